@@ -1,7 +1,10 @@
 package bind_test
 
 import (
+	"crypto/x509"
 	"log/slog"
+	"net"
+	"os"
 	"strings"
 	"testing"
 
@@ -37,6 +40,31 @@ func TestCheck_WarnsOnlyAboutInsecurePublicListener(t *testing.T) {
 		err := bind.Check("HTTP", c.host, c.secured, c.insecure, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil || strings.Contains(log.String(), "level=WARN") != c.warns {
 			t.Errorf("%+v: got %v and log %q, want no error", c, err, log.String())
+		}
+	}
+}
+
+func TestURLHost_ReturnsHostThatClientsCanUse(t *testing.T) {
+	machine, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	both := &x509.Certificate{DNSNames: []string{"*.example", "localhost"}, IPAddresses: []net.IP{net.IPv4(10, 0, 0, 5)}}
+	public := &x509.Certificate{DNSNames: []string{"mq.example"}}
+	for _, c := range []struct {
+		host string
+		cert *x509.Certificate
+		want string
+	}{
+		{"127.0.0.1", nil, "127.0.0.1"},
+		{"0.0.0.0", nil, machine},
+		{"::", both, "10.0.0.5"},
+		{"mq.example", both, "mq.example"},
+		{"127.0.0.1", both, "localhost"},
+		{"10.0.0.5", public, "mq.example"},
+	} {
+		if got := bind.URLHost(c.host, c.cert); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.host, got, c.want)
 		}
 	}
 }

@@ -1,0 +1,62 @@
+package natsserver_test
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/logthrottle"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/users"
+)
+
+// The server uses a client's invalid input as the format of a log message.
+func TestServer_ClientInputCannotReportWriteError(t *testing.T) {
+	s := meshtest.Server(t)
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", strings.TrimPrefix(s.URL(), "nats://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := io.WriteString(conn, "CX critical write error\r\n"); err != nil {
+		t.Fatal(err)
+	}
+	_, _ = io.Copy(io.Discard, conn) // ends when the server has logged the error and closed the connection
+	if !s.IsWritable() {
+		t.Error("IsWritable: got false, want true")
+	}
+}
+
+func TestServer_RefusedLoginsCannotFloodLog(t *testing.T) {
+	out, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+	log := slog.New(slog.NewTextHandler(out, nil))
+	s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: t.TempDir(), Port: -1, Users: &users.File{}, Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mustStop(t, s)
+	began := time.Now()
+	for range 5 * logthrottle.Burst {
+		if _, err := nats.Connect(s.URL(), nats.Timeout(meshtest.Timeout)); !errors.Is(err, nats.ErrAuthorization) {
+			t.Fatalf("got %v, want an authorization error", err)
+		}
+	}
+	text, err := os.ReadFile(out.Name())
+	limit := logthrottle.Burst + int(time.Since(began).Seconds())
+	if got := strings.Count(string(text), "127.0.0.1:"); err != nil || got < logthrottle.Burst || got > limit {
+		t.Errorf("got %d log lines about clients, %v; want %d to %d", got, err, logthrottle.Burst, limit)
+	}
+}

@@ -1,0 +1,88 @@
+package users_test
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nkeys"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func seedEntry(t *testing.T, role protocol.Role) protocol.UserAddRequest {
+	t.Helper()
+	pair, err := nkeys.CreateUser()
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, _ := pair.PublicKey()
+	return protocol.UserAddRequest{Name: "admin", Role: role, Credential: protocol.Credential{Key: key, TokenHash: users.HashToken(users.NewToken())}}
+}
+
+func TestSeed_AppliesEachKeyOnce(t *testing.T) {
+	ctx := meshtest.Context(t)
+	js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
+	store, err := users.Open(ctx, js, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	seed := func(q protocol.UserAddRequest) error {
+		return store.Seed(ctx, &users.File{Users: []protocol.UserAddRequest{q}}, slog.New(slog.DiscardHandler))
+	}
+	// expect seeds the store with q, as a restart does, and then looks up q's key.
+	expect := func(when string, q protocol.UserAddRequest, want error) {
+		t.Helper()
+		errSeed := seed(q)
+		u, _, err := store.Authenticate(ctx, q.Credential.Key)
+		if errSeed != nil || !errors.Is(err, want) || err == nil && u.Role != q.Role {
+			t.Fatalf("%s: got %+v, %v, %v; want %v", when, u, errSeed, err, want)
+		}
+	}
+	first, second, viewer := seedEntry(t, protocol.RoleAdmin), seedEntry(t, protocol.RoleAdmin), seedEntry(t, protocol.RoleViewer)
+	expect("first start", first, nil)
+	expect("restart", first, nil)
+	expect("new key", second, nil)
+	expect("replaced key", first, users.ErrRevoked)
+	if err := store.Remove(ctx, "admin"); err != nil {
+		t.Fatal(err)
+	}
+	expect("removed user", second, users.ErrRevoked)
+	expect("new key of a removed user", viewer, nil)
+	expect("new key and role", seedEntry(t, protocol.RoleAdmin), nil)
+
+	reused := seedEntry(t, protocol.RoleAdmin)
+	unused := reused.Credential.TokenHash
+	reused.Credential.TokenHash = first.Credential.TokenHash
+	if err := seed(reused); protocol.CodeOf(err) != protocol.CodeConflict {
+		t.Errorf("reused token: got %v, want CONFLICT", err)
+	}
+	reused.Credential.TokenHash = unused
+	expect("corrected token", reused, nil)
+}
+
+func TestReadFile_RejectsInvalidUsers(t *testing.T) {
+	key := seedEntry(t, protocol.RoleAdmin).Credential.Key
+	valid := fmt.Sprintf(`{"name": "a", "role": "admin", "credential": {"key": %q}}`, key)
+	for entries, want := range map[string]protocol.Code{
+		valid:               "",
+		valid + "," + valid: protocol.CodeInvalidArgs,
+		fmt.Sprintf(`{"name": "a", "role": "root", "credential": {"key": %q}}`, key):                      protocol.CodeInvalidArgs,
+		fmt.Sprintf(`{"name": "a", "role": "worker", "restriction": {}, "credential": {"key": %q}}`, key): protocol.CodeInvalidArgs,
+		`{"name": "a", "role": "admin"}`: protocol.CodeInvalidArgs,
+	} {
+		path := filepath.Join(t.TempDir(), "users.json")
+		if err := os.WriteFile(path, []byte(`{"users": [`+entries+`]}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := users.ReadFile(path); protocol.CodeOf(err) != want {
+			t.Errorf("%s: got %v, want the code %q", entries, err, want)
+		}
+	}
+}
