@@ -492,3 +492,29 @@ func TestStart_UnreachableNATSErrorNamesURL(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestRecovery_AcceptsReportOfUsersWorker(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	s := f.startRouter("a", func(o *router.Options) { o.DrainTimeout = time.Millisecond })
+	deliveries, err := f.nc.SubscribeSync(protocol.DeliverSubject("alice", "s"))
+	f.must(err)
+	_, err = f.nc.Subscribe(protocol.WorkerSubject("alice/w", protocol.VerbProbe), func(m *nats.Msg) { _ = m.Respond(nil) }) // fails only at the end of the test
+	f.must(err)
+	f.announceWorker(protocol.Worker{ID: "alice/w", User: "alice", Subscriptions: []protocol.Subscription{{
+		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
+	}}})
+	f.mustPublish("r")
+	m, err := deliveries.NextMsgWithContext(f.timeoutContext())
+	f.must(err)
+	f.must(s.Stop(context.Background()))
+	_, token, _ := protocol.SplitOutcome(m.Reply)
+	f.serve(protocol.WorkerSubject("alice/w", protocol.VerbInFlight), func([]byte) any {
+		return protocol.InFlightReport{Completed: []protocol.CompletedDelivery{{Token: token, Outcome: protocol.Acknowledged}}}
+	})
+	f.must(f.nc.Flush())
+	f.startRouter("b", nil)
+	if got := f.awaitEmpty("r").Counters[protocol.CountAcknowledged]; got != 1 {
+		t.Errorf("got %d acknowledged messages, want 1", got)
+	}
+}

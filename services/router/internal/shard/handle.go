@@ -5,12 +5,13 @@ import (
 	"context"
 	"encoding/json"
 	"strconv"
-	"strings"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
@@ -21,6 +22,11 @@ import (
 
 // maxBacklogBytes is the number of uncommitted bytes at which a shard refuses publishes.
 const maxBacklogBytes = 64 << 20
+
+const (
+	maxReplyBytes = 16 << 20 // limit of the workers' replies that wait in a shard's event queue
+	replyOverhead = 256      // approximate bytes of memory that a reply uses in addition to its size
+)
 
 var (
 	errShardOverloaded = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
@@ -38,6 +44,7 @@ type Handle struct {
 	running       *ledger.Running[event]
 	started       atomic.Bool   // running is set
 	opened        chan struct{} // closed once running is set or opening has failed
+	replyBytes    atomic.Int64  // see throttleReplies
 }
 
 // NewHandle returns the handle of a shard that is not open yet. If draining is set, the shard
@@ -93,7 +100,18 @@ func (o *Handle) HandleOutcome(m *nats.Msg) {
 	<-o.opened
 	if o.running != nil {
 		o.running.Send(m)
+		o.throttleReplies(m)
 	}
+}
+
+// throttleReplies counts a worker's reply that was sent to the shard. After every maxReplyBytes, it
+// blocks until the shard has processed them or is closed. The shard's event queue has no limit, so a
+// flood of replies must back up in the NATS subscription, which has one.
+func (o *Handle) throttleReplies(m *nats.Msg) {
+	if o.replyBytes.Add(int64(m.Size())+replyOverhead) < maxReplyBytes {
+		return
+	}
+	_ = o.exec(context.Background(), func() { o.replyBytes.Store(0) }) // fails only if the shard is closed
 }
 
 // Compact compacts the log by rewriting the live records below the sequence target.
@@ -232,8 +250,13 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	return reply, err
 }
 
-// Revalidate reports which of a worker's deliveries are still assigned to it.
+// Revalidate reports which of a worker's deliveries are still assigned to it. The worker must
+// belong to the requesting user.
 func (o *Handle) Revalidate(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
+	var err error
+	if r.WorkerID, err = access.WorkerID(mesh.UserOf(ctx), r.WorkerID); err != nil {
+		return protocol.RevalidateReply{}, err
+	}
 	return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return sh.revalidator.Revalidate(r) })
 }
 
@@ -250,7 +273,6 @@ func (o *Handle) exec(ctx context.Context, f func()) error {
 // subscription. Their subjects have the form <inbox>.<kind>.<shard>.<detail>.
 const (
 	replyKindActions     = "actions"    // detail: request id
-	replyKindInFlight    = "inflight"   // detail: <request time>-<worker id>
 	replyKindDeadLetters = "dlq-exists" // detail: request id
 )
 
@@ -265,12 +287,16 @@ func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
 		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
 			o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
 		}
-	case replyKindInFlight:
-		timestamp, worker, _ := strings.Cut(detail, "-")
-		if requestedAt, err := strconv.ParseInt(timestamp, 10, 64); err == nil {
-			o.send(funcEvent(func(sh *shard) { sh.recovery.HandleReport(worker, requestedAt, m) }))
-		}
 	}
+}
+
+// HandleReport passes a worker's in-flight report, or "no responders", to the shard.
+func (o *Handle) HandleReport(r workers.Reply, m *nats.Msg) {
+	o.send(funcEvent(func(sh *shard) {
+		// The worker chooses the subject of its reply, so the time of the request may be forged.
+		sh.recovery.HandleReport(r.Worker, min(r.Requested, sh.clock.Now), m)
+	}))
+	o.throttleReplies(m)
 }
 
 // Configure applies the mesh settings. It returns once the shard uses them and the mapping of
