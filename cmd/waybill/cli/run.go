@@ -45,8 +45,8 @@ type commands struct {
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version and exit."`
 
-	Init initCmd `cmd:"" group:"run" help:"Set up a mesh with authentication and TLS."`
 	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
+	Init initCmd `cmd:"" group:"run" help:"Set up a mesh with authentication and TLS."`
 	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
 	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary mesh."`
 
