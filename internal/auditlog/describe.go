@@ -85,7 +85,7 @@ func outcomeOf(reply any) string {
 		return pairs("missing", r.Missing, "unverified", r.Unverified)
 	case protocol.Execution:
 		return pairs("state", r.State, "remaining", r.Remaining)
-	case protocol.WebhookSecret:
+	case protocol.Webhook:
 		return pairs("revision", r.Revision)
 	case protocol.ConfigEditReply:
 		keys := make([]string, len(r.Differences))
