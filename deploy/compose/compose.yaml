@@ -5,7 +5,8 @@
 #   docker compose -f deploy/compose/compose.yaml up --build --wait
 #   waybill queue ls
 #
-# Waybill listens only on loopback, so it uses the host network. The other containers publish their ports on loopback.
+# This mesh has no authentication, so it listens on the host network's loopback address. The other containers publish
+# their ports on loopback. To accept other hosts, see docs/how-to/secure-a-mesh.md.
 name: waybill
 
 services:

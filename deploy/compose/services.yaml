@@ -4,7 +4,8 @@
 #   docker compose -f deploy/compose/services.yaml up --wait --scale router=2
 #   waybill queue ls
 #
-# The services listen only on loopback, so all containers use the host network.
+# This mesh has no authentication, so it listens on loopback and all containers use the host network. To accept other
+# hosts, see docs/how-to/secure-separate-services.md.
 name: waybill-services
 
 x-service: &service

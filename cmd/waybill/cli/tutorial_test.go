@@ -11,12 +11,15 @@ import (
 	"time"
 )
 
-const gettingStarted = "../../../docs/tutorial/getting-started.md"
+const (
+	gettingStarted = "../../../docs/tutorial/getting-started.md"
+	secureAMesh    = "../../../docs/how-to/secure-a-mesh.md"
+)
 
 var (
 	messageID = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 	// variableText matches output that differs between runs: ids, ports and durations.
-	variableText = regexp.MustCompile(messageID.String() + `|127\.0\.0\.1:\d+|\b[\d.m]+(µs|ms|s)\b`)
+	variableText = regexp.MustCompile(messageID.String() + `|(127\.0\.0\.1|mq\.example\.com):\d+|\b[\d.m]+(µs|ms|s)\b`)
 	// readOnlyCommand matches commands that are safe to repeat until the mesh has caught up.
 	readOnlyCommand = regexp.MustCompile(`^waybill (\w+ ls|dlq show|history)\b`)
 )
@@ -26,8 +29,8 @@ func TestGettingStarted_CommandsPrintDocumentedOutput(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), pollTimeout)
 	defer cancel()
-	steps := readTutorial(t)
-	address := startTutorialMesh(t, steps[0])
+	steps := readTutorial(t, gettingStarted)
+	address := startTutorialMesh(t, t.TempDir(), steps[0])
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 
@@ -47,6 +50,35 @@ func TestGettingStarted_CommandsPrintDocumentedOutput(t *testing.T) {
 				t.Fatalf("%s: error %v, output:\n%s\nwant:\n%s", step.command, err, out, step.output)
 			}
 			<-tick.C
+		}
+	}
+}
+
+// TestSecureAMesh_CommandsPrintDocumentedOutput runs the console blocks of the guide in order. One directory stands for
+// both of the guide's hosts. The first command is waybill init, and the second starts the mesh.
+func TestSecureAMesh_CommandsPrintDocumentedOutput(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), pollTimeout)
+	defer cancel()
+	dir, steps := t.TempDir(), readTutorial(t, secureAMesh)
+	exports := "export GORACE=atexit_sleep_ms=0; unset WAYBILL_NATS\n"
+	run := func(step tutorialStep) {
+		cmd := exec.CommandContext(ctx, "sh", "-c", exports+"exec "+step.command)
+		cmd.Dir = dir
+		// Only a command that is documented to print FORBIDDEN may fail.
+		out, err := cmd.CombinedOutput()
+		if (err != nil) != strings.Contains(step.output, "FORBIDDEN") || !step.matches(string(out)) {
+			t.Fatalf("%s: error %v, output:\n%s\nwant:\n%s", step.command, err, out, step.output)
+		}
+	}
+	run(steps[0])
+	address := startTutorialMesh(t, dir, steps[1])
+	run(tutorialStep{command: "cp mesh/ca.pem ."}) // in place of scp
+	for _, step := range steps[2:] {
+		if strings.HasPrefix(step.command, "export ") {
+			exports += strings.ReplaceAll(step.command, "tls://mq.example.com:4222", address) + "\n"
+		} else {
+			run(step)
 		}
 	}
 }
@@ -72,9 +104,9 @@ func normalize(line string) string {
 	return strings.Join(strings.Fields(variableText.ReplaceAllString(line, "_")), " ")
 }
 
-func readTutorial(t *testing.T) (steps []tutorialStep) {
+func readTutorial(t *testing.T, path string) (steps []tutorialStep) {
 	t.Helper()
-	page, err := os.ReadFile(gettingStarted)
+	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,16 +117,16 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 		}
 	}
 	if len(steps) < 5 {
-		t.Fatalf("found %d commands in %s, want at least 5", len(steps), gettingStarted)
+		t.Fatalf("found %d commands in %s, want at least 5", len(steps), path)
 	}
 	return steps
 }
 
-// startTutorialMesh runs the tutorial's waybill up command on free ports and returns the NATS URL.
-func startTutorialMesh(t *testing.T, step tutorialStep) string {
+// startTutorialMesh runs the tutorial's waybill up command in dir, on free ports, and returns the NATS URL.
+func startTutorialMesh(t *testing.T, dir string, step tutorialStep) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", "exec "+step.command+" --listen 127.0.0.1:0 --http 127.0.0.1:0")
-	cmd.Dir, cmd.Stderr = t.TempDir(), t.Output()
+	cmd.Dir, cmd.Stderr = dir, t.Output()
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -107,5 +139,5 @@ func startTutorialMesh(t *testing.T, step tutorialStep) string {
 	if err != nil || !step.matches(line) {
 		t.Fatalf("%s: error %v, output:\n%s\nwant:\n%s", step.command, err, line, step.output)
 	}
-	return regexp.MustCompile(`nats://[0-9.:]+`).FindString(line)
+	return regexp.MustCompile(`(nats|tls)://[0-9.:]+`).FindString(line)
 }
