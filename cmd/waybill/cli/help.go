@@ -21,9 +21,9 @@ var commandGroups = []kong.Group{
 }
 
 // helpFooter ends the top-level help.
-const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo, filter, broker
-capabilities, config check and config schema work without a running mesh. To
-configure a stopped mesh, use config --data DIR.
+const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo, filter,
+broker capabilities, config check and config schema work without a running mesh.
+To configure a stopped mesh, use config --data DIR.
 
 Terms:
   mesh          one deployment of Waybill's services, connected through NATS
