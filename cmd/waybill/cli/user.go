@@ -23,10 +23,10 @@ type userCmd struct {
 // restrictionFlags are not split at commas, because that would drop an empty value and leave the
 // user unrestricted.
 type restrictionFlags struct {
-	Execution []string `sep:"none" help:"Permit the queues of this execution (pipeline run). Repeatable." placeholder:"ID"`
-	Topic     []string `sep:"none" help:"Permit this topic, or a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
-	Queue     []string `sep:"none" help:"Permit this named queue, or a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
-	Namespace []string `sep:"none" help:"Permit the functions in this namespace. Repeatable. Default with --queue: default." placeholder:"NAMESPACE"`
+	Execution []string `sep:"none" help:"Let the user use the queues of this execution (one run of a pipeline). Repeatable." placeholder:"ID"`
+	Topic     []string `sep:"none" help:"Let the user use this topic, or those matching a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
+	Queue     []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
+	Namespace []string `sep:"none" help:"Let the user use the functions in this namespace. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`
 }
 
 func (f *restrictionFlags) restrictions() protocol.Restrictions {
@@ -206,7 +206,7 @@ func (c *userRmCmd) Run(a *app) error {
 
 type userPermissionsCmd struct {
 	Name string        `arg:"" help:"Name of the user."`
-	Role protocol.Role `help:"Use this role and the restriction flags instead of reading the user from the mesh." placeholder:"ROLE"`
+	Role protocol.Role `help:"Print the permissions for this role, restricted by --execution, --topic, --queue and --namespace, instead of those of the stored user." placeholder:"ROLE"`
 	restrictionFlags
 }
 

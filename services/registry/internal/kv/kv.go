@@ -107,7 +107,7 @@ func (b *Bucket) Keys(ctx context.Context, pattern string) ([]string, error) {
 		}
 		keys = append(keys, entry.Key())
 	}
-	return nil, unavailable(errors.Join(errors.New("the listing ended early"), ctx.Err()))
+	return nil, unavailable(errors.Join(errors.New("the listing of records ended before all were read"), ctx.Err()))
 }
 
 // History returns a key's retained revisions, oldest first, without delete markers.
