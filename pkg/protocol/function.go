@@ -228,7 +228,7 @@ type WorkersList struct {
 	Workers []ListedWorker `json:"workers"`
 }
 
-// ListedWorker describes a worker to other workers. It omits the worker ID, which is private.
+// ListedWorker describes a worker to other workers. It omits the worker ID.
 type ListedWorker struct {
 	Name        string   `json:"name"`
 	Namespace   string   `json:"namespace"`

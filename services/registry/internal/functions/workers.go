@@ -54,7 +54,7 @@ func builtinWorkerName(f protocol.FunctionSpec) string {
 	}
 }
 
-// workersList lists the workers without their ids, which are secret. In every namespace that is in
+// workersList lists the workers by name, without their ids. In every namespace that is in
 // use, it adds the pseudo-worker under which the built-in functions are listed.
 func (p *Provider) workersList(_ context.Context, q protocol.WorkersListRequest) (protocol.WorkersList, error) {
 	if q.Namespace != "" {
