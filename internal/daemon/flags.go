@@ -14,7 +14,7 @@ import (
 
 // Flags holds the command-line flags of every service, with kong struct tags.
 type Flags struct {
-	NATS     string        `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"Comma-separated NATS URLs." placeholder:"URL"`
+	NATS     string        `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS,NATS_URL" help:"Comma-separated NATS URLs." placeholder:"URL"`
 	Wait     time.Duration `default:"5s" help:"How long to wait for NATS at startup. A connection lost later is retried indefinitely." placeholder:"DURATION"`
 	Name     string        `env:"WAYBILL_NAME" help:"Instance name. It must be unique among running instances and stable across restarts. Default: random." placeholder:"NAME"`
 	Drain    time.Duration `name:"drain-timeout" default:"10s" help:"How long a shutdown waits for in-flight work." placeholder:"DURATION"`
