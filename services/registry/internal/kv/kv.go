@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -19,6 +20,9 @@ import (
 // topic subscribers, closed executions and the configuration.
 const BucketName = "WAYBILL_REGISTRY"
 
+// subjectPrefix is followed by a key in the subjects of the bucket's stream.
+const subjectPrefix = "$KV." + BucketName + "."
+
 // MaxRevisions is the number of revisions that the bucket retains per key. NATS does not persist
 // the removal of revisions beyond this limit, so after a crash an old revision of a deleted record
 // can reappear. Purges are persisted, so Put purges old revisions before the limit is reached.
@@ -30,6 +34,7 @@ var ErrConflict = errors.New("the record was modified concurrently")
 // Bucket is the registry's KV bucket. It is safe for concurrent use. Its methods return UNAVAILABLE
 // if JetStream does not respond.
 type Bucket struct {
+	js     jetstream.JetStream
 	kv     jetstream.KeyValue
 	stream jetstream.Stream // backs kv
 }
@@ -46,7 +51,7 @@ func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Bucket, e
 	if err != nil {
 		return nil, fmt.Errorf("failed to open bucket %s: %w", BucketName, err)
 	}
-	return &Bucket{kv: kv, stream: stream}, nil
+	return &Bucket{js: js, kv: kv, stream: stream}, nil
 }
 
 // Get decodes a key's newest revision into r and returns the revision. If the key does not exist,
@@ -93,21 +98,25 @@ func (b *Bucket) Append(ctx context.Context, key string, data []byte, expected u
 	return revision, unavailable(err)
 }
 
-// Keys returns the keys that match a subject pattern.
+// Keys returns the keys that match a subject pattern, in no particular order. It can include keys that
+// are being deleted.
+//
+// It reads the stream's subjects instead of using a KV watcher. A watcher waits for as many entries
+// as it counted at the start, and so can hang if Put or Delete purges one in the meantime.
 func (b *Bucket) Keys(ctx context.Context, pattern string) ([]string, error) {
-	w, err := b.kv.Watch(ctx, pattern, jetstream.MetaOnly(), jetstream.IgnoreDeletes())
+	stream, err := b.js.Stream(ctx, "KV_"+BucketName) // Info is not safe for concurrent use on b.stream
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
-	var keys []string
-	for entry := range w.Updates() { // closed when ctx ends
-		if entry == nil {
-			return keys, nil
-		}
-		keys = append(keys, entry.Key())
+	info, err := stream.Info(ctx, jetstream.WithSubjectFilter(subjectPrefix+pattern))
+	if err != nil {
+		return nil, unavailable(err)
 	}
-	return nil, unavailable(errors.Join(errors.New("the listing of records ended before all were read"), ctx.Err()))
+	keys := make([]string, 0, len(info.State.Subjects))
+	for subject := range info.State.Subjects {
+		keys = append(keys, strings.TrimPrefix(subject, subjectPrefix))
+	}
+	return keys, nil
 }
 
 // History returns a key's retained revisions, oldest first, without delete markers.
@@ -144,7 +153,7 @@ func (b *Bucket) Watch(ctx context.Context, w mesh.Watcher) {
 }
 
 func matching(pattern string) jetstream.StreamPurgeOpt {
-	return jetstream.WithPurgeSubject("$KV." + BucketName + "." + pattern)
+	return jetstream.WithPurgeSubject(subjectPrefix + pattern)
 }
 
 // unavailable converts a bucket error to UNAVAILABLE. It returns nil if err is nil.

@@ -2,6 +2,7 @@ package kv_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/kvdoc"
@@ -92,4 +93,20 @@ func TestBucket_MapsErrorsToCodes(t *testing.T) {
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "bucket")
 	_, err = env.Bucket.Put(t.Context(), "k", &record{}, 0)
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "bucket")
+}
+
+func TestKeys_ReturnsWhileRecordsArePurged(t *testing.T) {
+	b, ctx := registrytest.New(t).Bucket, meshtest.Context(t)
+	put(t, b, "other", "x", 0)
+	put(t, b, "w.kept", "x", 0)
+	for range 50 {
+		put(t, b, "w.purged", "x", 0)
+		purged := make(chan error, 1)
+		go func() { purged <- b.Purge(ctx, "w.purged") }()
+		keys, err := b.Keys(ctx, "w.>")
+		registrytest.NoError(t, errors.Join(err, <-purged))
+		if !slices.Contains(keys, "w.kept") || slices.Contains(keys, "other") {
+			t.Fatalf("got keys %q, want w.kept and at most w.purged", keys)
+		}
+	}
 }
