@@ -45,7 +45,12 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 		defer m.server.stop()
 		url = m.server.url
 	}
-	if m.broker, err = sys.connect(ctx, url); err != nil {
+	if sys.secured {
+		m.broker, err = connectMeshAs(ctx, url, loginsIn(m.server.dir))
+	} else {
+		m.broker, err = sys.connect(ctx, url)
+	}
+	if err != nil {
 		return nil, costs, err
 	}
 	if profiles != "" {

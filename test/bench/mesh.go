@@ -25,6 +25,7 @@ const (
 // meshBroker is the mesh used through its SDK.
 type meshBroker struct {
 	url          string
+	logins       logins
 	admin        *nats.Conn
 	producer     *client.Client
 	publisher    *client.Publisher
@@ -34,18 +35,26 @@ type meshBroker struct {
 }
 
 func connectMesh(ctx context.Context, url string) (broker, error) {
-	b := &meshBroker{url: url}
+	return connectMeshAs(ctx, url, logins{})
+}
+
+func connectMeshAs(ctx context.Context, url string, l logins) (broker, error) {
+	b := &meshBroker{url: url, logins: l}
 	if err := b.start(ctx); err != nil {
 		return nil, errors.Join(err, b.close(ctx))
 	}
 	return b, nil
 }
 
-func (b *meshBroker) start(ctx context.Context) (err error) {
-	if b.admin, err = nats.Connect(b.url); err != nil {
+func (b *meshBroker) start(ctx context.Context) error {
+	options, err := b.logins.service.NATS()
+	if err != nil {
 		return err
 	}
-	if b.producer, err = client.Connect(ctx, b.url, client.Name("bench/producer")); err != nil {
+	if b.admin, err = nats.Connect(b.url, options...); err != nil {
+		return err
+	}
+	if b.producer, err = client.Connect(ctx, b.url, client.Name("bench/producer"), client.Auth(b.logins.producer)); err != nil {
 		return err
 	}
 	b.publisher, err = b.producer.NewPublisher(client.MaxPending(window))
@@ -66,7 +75,7 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 		b.destinations = append(b.destinations, client.Queue(meshExecution, route(queue)))
 	}
 	for first := 0; first < w.queues; first += maxQueuesPerWorker {
-		c, err := client.Connect(ctx, b.url, client.Name("bench/worker"))
+		c, err := client.Connect(ctx, b.url, client.Name("bench/worker"), client.Auth(b.logins.worker))
 		if err != nil {
 			return err
 		}
@@ -102,7 +111,7 @@ func handler(w work) client.Handler {
 // observe starts all observers (durable subscribers) of the topic on one client.
 func (b *meshBroker) observe(ctx context.Context, w work) error {
 	b.destinations = []client.Destination{client.Topic(meshExecution)}
-	c, err := client.Connect(ctx, b.url, client.Name("bench/observer"))
+	c, err := client.Connect(ctx, b.url, client.Name("bench/observer"), client.Auth(b.logins.worker))
 	if err != nil {
 		return err
 	}

@@ -62,7 +62,10 @@ func (r *report) String() string {
 }
 
 // ratios lists the comparison columns as numerator and denominator.
-var ratios = [][2]string{{mesh2m, raw}, {meshAlways, raw}, {meshAlways, rawAlways}, {meshAlways, rawEach}, {meshAlways, inProcess}, {meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar}}
+var ratios = [][2]string{
+	{mesh2m, raw}, {meshAlways, raw}, {meshAlways, rawAlways}, {meshSecured, meshAlways}, {meshAlways, rawEach}, {meshAlways, inProcess},
+	{meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar},
+}
 
 func (r *report) figures() table {
 	head := append(make([]string, 0, 2+len(r.systems)+len(ratios)), "", "")

@@ -68,10 +68,11 @@ const (
 
 // scenarios returns all scenarios in report order.
 func scenarios(s settings) []scenario {
+	withSecured := append(slices.Clone(defaultSystems), meshSecured)
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
-		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, run: jobs(1, 128, 1)},
-		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, run: jobs(1, 1024, 1)},
+		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: withSecured, run: jobs(1, 128, 1)},
+		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withSecured, run: jobs(1, 1024, 1)},
 		{name: "queues-10", title: "jobs of 128 B, 10 queues", rows: perSecond, run: jobs(10, 128, 1)},
 		{
 			name: "queues-each", title: fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.Queues)), rows: perSecond,

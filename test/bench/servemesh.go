@@ -18,6 +18,7 @@ type serveMeshCommand struct {
 	Data    string  `required:""`
 	Adapter string  `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
 	At      string  `help:"Address of the broker."`
+	Secured bool    `help:"Require TLS and authentication, and write the credentials to the data directory."`
 }
 
 // Run starts the same services as `waybill up`.
@@ -38,6 +39,11 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 			delete(of, "")
 		}
 		o.Change = config.Document{"adapter": map[string]any{"name": name, "config": of}}
+	}
+	if c.Secured {
+		if err := secure(&o); err != nil {
+			return err
+		}
 	}
 	mesh, err := up.Start(ctx, o)
 	if err != nil {

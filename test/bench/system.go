@@ -11,6 +11,8 @@ type system struct {
 	title   string
 	serve   []string // arguments that start its server; nil if it needs none
 	connect func(ctx context.Context, url string) (broker, error)
+	// secured replaces connect: the clients log in to a mesh with the files in its data directory.
+	secured bool
 	// For systems on a remote broker, at is the address for one measurement and adapter is the
 	// --adapter value: "NAME KEY", or "NAME " if at is the whole configuration.
 	at, adapter string
@@ -23,6 +25,7 @@ const (
 	rawAlways   = "raw-always"
 	mesh2m      = "mesh-2m"
 	meshAlways  = "mesh-always"
+	meshSecured = "mesh-secured"
 	rawEach     = "raw-each"
 	inProcess   = "in-process"
 	rawRabbit   = "raw-rabbitmq"
@@ -39,6 +42,7 @@ var systems = []system{
 	{name: mesh2m, title: "mesh, sync 2m", serve: []string{"serve-mesh", "--sync=2m"}, connect: connectMesh},
 	{name: rawAlways, title: "raw JetStream, sync always", serve: []string{"serve-raw", "--sync=always"}, connect: connectRaw},
 	{name: meshAlways, title: "mesh, sync always", serve: []string{"serve-mesh", "--sync=always"}, connect: connectMesh},
+	{name: meshSecured, title: "mesh, sync always, TLS and authentication", serve: []string{"serve-mesh", "--sync=always", "--secured"}, secured: true},
 	{name: rawEach, title: "raw JetStream, sync 2m, a consumer for each queue", serve: []string{"serve-raw", "--sync=2m"}, connect: connectRawEach},
 	{name: inProcess, title: "a Go channel", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},
 }

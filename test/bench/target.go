@@ -18,15 +18,17 @@ var targets = []target{
 	{name: "one queue: ratio to raw JetStream with SyncAlways", value: ratioToJobs("jobs", rawAlways), atLeast: 25},
 	{name: "failing once: ratio to no failures", value: ratioToJobs("fail-once", meshAlways), atLeast: 0.4},
 	{name: "10% traced: ratio to untraced", value: tracingRatio("traced-10"), atLeast: 0.7},
+	{name: "TLS and authentication, 128 B: ratio to plaintext", value: ratioBetween("jobs", meshSecured, meshAlways), atLeast: 0.85},
+	{name: "TLS and authentication, 1 KiB: ratio to plaintext", value: ratioBetween("jobs-1k", meshSecured, meshAlways), atLeast: 0.85},
 	{name: "redrive", value: meshMedian("redrive", ""), atLeast: 30_000, unit: "/s"},
 	{name: "latency p50", value: meshMedian("latency", "p50"), below: 0.8, unit: " ms"},
 	{name: "latency p99", value: meshMedian("latency", "p99"), below: 2, unit: " ms"},
-	{name: "one queue on RabbitMQ: ratio to a raw client", value: ratioToRaw("jobs", meshRabbit, rawRabbit), atLeast: 0.9},
-	{name: "10 queues on RabbitMQ: ratio to a raw client", value: ratioToRaw("queues-10", meshRabbit, rawRabbit), atLeast: 0.9},
-	{name: "one queue on Artemis: ratio to a raw client", value: ratioToRaw("jobs", meshArtemis, rawArtemis), atLeast: 0.9},
-	{name: "10 queues on Artemis: ratio to a raw client", value: ratioToRaw("queues-10", meshArtemis, rawArtemis), atLeast: 0.9},
-	{name: "one queue on Pulsar: ratio to a raw client", value: ratioToRaw("jobs", meshPulsar, rawPulsar), atLeast: 0.9},
-	{name: "10 queues on Pulsar: ratio to a raw client", value: ratioToRaw("queues-10", meshPulsar, rawPulsar), atLeast: 0.9},
+	{name: "one queue on RabbitMQ: ratio to a raw client", value: ratioBetween("jobs", meshRabbit, rawRabbit), atLeast: 0.9},
+	{name: "10 queues on RabbitMQ: ratio to a raw client", value: ratioBetween("queues-10", meshRabbit, rawRabbit), atLeast: 0.9},
+	{name: "one queue on Artemis: ratio to a raw client", value: ratioBetween("jobs", meshArtemis, rawArtemis), atLeast: 0.9},
+	{name: "10 queues on Artemis: ratio to a raw client", value: ratioBetween("queues-10", meshArtemis, rawArtemis), atLeast: 0.9},
+	{name: "one queue on Pulsar: ratio to a raw client", value: ratioBetween("jobs", meshPulsar, rawPulsar), atLeast: 0.9},
+	{name: "10 queues on Pulsar: ratio to a raw client", value: ratioBetween("queues-10", meshPulsar, rawPulsar), atLeast: 0.9},
 	{name: "lateness p99", value: meshMedian("lateness", "p99"), below: 5, unit: " ms"},
 }
 
@@ -38,10 +40,10 @@ func ratioToJobs(scenario, system string) func(r *report) (float64, bool) {
 	}
 }
 
-// ratioToRaw divides the mesh's result on a broker by a raw client's result on the same broker.
-func ratioToRaw(scenario, mesh, raw string) func(r *report) (float64, bool) {
+// ratioBetween divides one system's result in a scenario by another system's.
+func ratioBetween(scenario, over, under string) func(r *report) (float64, bool) {
 	return func(r *report) (float64, bool) {
-		return quotient(r.find(scenario, "", mesh), r.find(scenario, "", raw))
+		return quotient(r.find(scenario, "", over), r.find(scenario, "", under))
 	}
 }
 

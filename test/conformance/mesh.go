@@ -5,9 +5,11 @@ package conformance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -16,10 +18,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -28,6 +34,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
 // Options configures a Mesh.
@@ -38,6 +45,8 @@ type Options struct {
 	Instances int
 	// Tombstone is how long a closed execution stays closed. The default is one day.
 	Tombstone time.Duration
+	// Secured enables TLS and authentication. The services log in with the service user's key.
+	Secured bool
 }
 
 // Adapter returns a configuration that places every queue on the named broker.
@@ -59,6 +68,7 @@ type Mesh struct {
 	data string
 	port int // -1 before the first start
 	log  *slog.Logger
+	site *secured.Site // nil unless opts.Secured is set
 
 	server    *natsserver.Server
 	instances map[string][]service // by service name
@@ -75,6 +85,9 @@ func Start(t *testing.T, opts Options) *Mesh {
 		opts: opts, data: t.TempDir(), port: -1, instances: make(map[string][]service),
 		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
+	if opts.Secured {
+		m.site = secured.NewSite(t, m.URL)
+	}
 	m.start(t)
 	t.Cleanup(func() { m.stop(t) })
 	return m
@@ -87,10 +100,17 @@ func (m *Mesh) URL() string { return m.server.URL() }
 // external broker, the caller replaces Disconnect and sets Put, which writes a message directly to
 // the broker.
 func (m *Mesh) Target(brokerName string, capabilities driver.Capabilities) brokertest.Target {
-	return brokertest.Target{
+	target := brokertest.Target{
 		URL: m.URL(), Broker: brokerName, Capabilities: capabilities,
 		Restart: m.restart, SuspendRetry: m.suspendRetry, Disconnect: m.restartNATS,
 	}
+	if m.site != nil {
+		target.AddUser = func(t *testing.T, name string, role protocol.Role, restrictions protocol.Restrictions) natsauth.Options {
+			t.Helper()
+			return m.site.AddUser(t, name, role, restrictions).Auth
+		}
+	}
+	return target
 }
 
 // RunMeshDelay runs the suite on a broker configured with `delay: mesh`, which makes Waybill hold
@@ -143,6 +163,9 @@ func (m *Mesh) startService(t *testing.T, name string) {
 
 func (m *Mesh) newInstance(name, instance string) (service, error) {
 	connect := mesh.ConnectOptions{URL: m.URL(), Options: []nats.Option{nats.ConnectHandler(m.addConn)}}
+	if m.site != nil {
+		connect.Auth = m.site.Service.Auth
+	}
 	switch name {
 	case "registry":
 		return registry.New(registry.Options{
@@ -200,7 +223,7 @@ func (m *Mesh) suspendRetry(t *testing.T) (resume func()) {
 
 func (m *Mesh) startNATS(t *testing.T) {
 	t.Helper()
-	server, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: m.data, Port: m.port, Logger: m.log})
+	server, err := natsserver.Start(meshtest.Context(t), m.natsOptions(t))
 	if err != nil {
 		t.Fatalf("start NATS: %v", err)
 	}
@@ -212,6 +235,30 @@ func (m *Mesh) startNATS(t *testing.T) {
 	if m.port, err = strconv.Atoi(address.Port()); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func (m *Mesh) natsOptions(t *testing.T) natsserver.Options {
+	t.Helper()
+	o := natsserver.Options{DataDir: m.data, Port: m.port, Logger: m.log}
+	if m.site == nil {
+		return o
+	}
+	var errTLS, errUsers error
+	o.TLS, errTLS = certs.Load(filepath.Join(m.site.Dir, setup.CertFile), filepath.Join(m.site.Dir, setup.CertKeyFile), m.log)
+	o.Users, errUsers = users.ReadFile(filepath.Join(m.site.Dir, setup.UsersFile))
+	if err := errors.Join(errTLS, errUsers); err != nil {
+		t.Fatal(err)
+	}
+	return o
+}
+
+// connectAdmin returns a connection that may read the state of the services.
+func (m *Mesh) connectAdmin(t *testing.T) *nats.Conn {
+	t.Helper()
+	if m.site != nil {
+		return m.site.Connect(t, m.site.Admin)
+	}
+	return meshtest.Connect(t, m.server)
 }
 
 func (m *Mesh) stopNATS(t *testing.T) {
@@ -233,7 +280,7 @@ func (m *Mesh) restartNATS(t *testing.T) {
 func (m *Mesh) awaitReady(t *testing.T) {
 	t.Helper()
 	ctx := meshtest.Context(t)
-	nc := meshtest.Connect(t, m.server)
+	nc := m.connectAdmin(t)
 	defer nc.Close()
 	for ready := 0; ready < len(startOrder)*m.opts.Instances; {
 		replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 20*time.Millisecond)
@@ -254,7 +301,7 @@ func (m *Mesh) awaitReady(t *testing.T) {
 func (m *Mesh) awaitBalanced(t *testing.T) {
 	t.Helper()
 	ctx := meshtest.Context(t)
-	nc := meshtest.Connect(t, m.server)
+	nc := m.connectAdmin(t)
 	defer nc.Close()
 	allReplied := func(pages []protocol.QueuesPage) bool { return len(pages) == m.opts.Instances }
 	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {

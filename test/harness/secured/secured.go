@@ -23,14 +23,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Mesh is a running mesh that was set up as by waybill init. Its methods fail the test on error.
+// Mesh is a running mesh that was set up as by waybill init.
 type Mesh struct {
 	*up.Mesh
+	*Site
+}
 
+// Site holds the files and users of a secured mesh. Its methods fail the test on error.
+type Site struct {
 	// Dir contains the files of waybill init; package setup has their names.
 	Dir string
 	// Admin and Service are the initial users. Service has no token.
 	Admin, Service User
+
+	url func() string
 }
 
 // User holds what a client needs to log in.
@@ -44,8 +50,8 @@ type User struct {
 // configure may change the options first. The certificate is also valid for 127.0.0.2.
 func Start(t testing.TB, configure ...func(*up.Options)) *Mesh {
 	t.Helper()
-	m := &Mesh{Dir: t.TempDir()}
-	must(t, setup.Init(m.Dir, setup.Options{Hosts: []string{"127.0.0.2"}, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"}))
+	m := &Mesh{}
+	m.Site = NewSite(t, func() string { return m.NATS() }) //nolint:gocritic // m.Mesh is set later
 	o, err := setup.Read(m.Dir)
 	must(t, err)
 	for _, change := range configure {
@@ -58,20 +64,29 @@ func Start(t testing.TB, configure ...func(*up.Options)) *Mesh {
 			t.Error(err)
 		}
 	})
-	token, err := os.ReadFile(filepath.Join(m.Dir, setup.AdminTokenFile))
-	must(t, err)
-	m.Admin = m.user(setup.AdminUser, filepath.Join(m.Dir, setup.AdminKeyFile), strings.TrimSpace(string(token)))
-	m.Service = m.user(setup.ServiceUser, filepath.Join(m.Dir, setup.ServiceKeyFile), "")
 	return m
 }
 
-func (m *Mesh) user(name, keyFile, token string) User {
-	return User{Name: name, Auth: natsauth.Options{NKey: keyFile, CA: filepath.Join(m.Dir, setup.CAFile)}, Token: token}
+// NewSite writes the files of waybill init to a temporary directory. The caller starts a mesh from
+// them, and url returns that mesh's NATS URL.
+func NewSite(t testing.TB, url func() string) *Site {
+	t.Helper()
+	s := &Site{Dir: t.TempDir(), url: url}
+	must(t, setup.Init(s.Dir, setup.Options{Hosts: []string{"127.0.0.2"}, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"}))
+	token, err := os.ReadFile(filepath.Join(s.Dir, setup.AdminTokenFile))
+	must(t, err)
+	s.Admin = s.user(setup.AdminUser, filepath.Join(s.Dir, setup.AdminKeyFile), strings.TrimSpace(string(token)))
+	s.Service = s.user(setup.ServiceUser, filepath.Join(s.Dir, setup.ServiceKeyFile), "")
+	return s
+}
+
+func (s *Site) user(name, keyFile, token string) User {
+	return User{Name: name, Auth: natsauth.Options{NKey: keyFile, CA: filepath.Join(s.Dir, setup.CAFile)}, Token: token}
 }
 
 // NewCredential generates secrets for the named user without sending anything to the mesh. The
 // credential is their public part, for a request that adds the user or rotates its credentials.
-func (m *Mesh) NewCredential(t testing.TB, name string) (User, protocol.Credential) {
+func (s *Site) NewCredential(t testing.TB, name string) (User, protocol.Credential) {
 	t.Helper()
 	pair, err := nkeys.CreateUser()
 	must(t, err)
@@ -79,24 +94,24 @@ func (m *Mesh) NewCredential(t testing.TB, name string) (User, protocol.Credenti
 	must(t, err)
 	seed, err := pair.Seed()
 	must(t, err)
-	u := m.user(name, filepath.Join(t.TempDir(), name+".nk"), users.NewToken())
+	u := s.user(name, filepath.Join(t.TempDir(), name+".nk"), users.NewToken())
 	must(t, os.WriteFile(u.Auth.NKey, natsauth.FormatKey(name, seed), 0o600))
 	return u, protocol.Credential{Key: key, TokenHash: users.HashToken(u.Token)}
 }
 
 // AddUser creates a user. The zero Restrictions permit all names.
-func (m *Mesh) AddUser(t testing.TB, name string, role protocol.Role, restrictions protocol.Restrictions) User {
+func (s *Site) AddUser(t testing.TB, name string, role protocol.Role, restrictions protocol.Restrictions) User {
 	t.Helper()
-	u, credential := m.NewCredential(t, name)
-	m.AsAdmin(t, protocol.SubjectUserAdd, protocol.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
+	u, credential := s.NewCredential(t, name)
+	s.AsAdmin(t, protocol.SubjectUserAdd, protocol.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
 	return u
 }
 
 // AsAdmin sends a request as Admin and discards the reply. The subject is in its plain form, such as
 // protocol.SubjectUserRemove.
-func (m *Mesh) AsAdmin(t testing.TB, subject string, request any) {
+func (s *Site) AsAdmin(t testing.TB, subject string, request any) {
 	t.Helper()
-	nc := m.Connect(t, m.Admin)
+	nc := s.Connect(t, s.Admin)
 	defer nc.Close()
 	_, err := mesh.Request[struct{}](meshtest.Context(t), nc, subject, request)
 	must(t, err)
@@ -105,7 +120,7 @@ func (m *Mesh) AsAdmin(t testing.TB, subject string, request any) {
 // Connect returns a NATS connection of u that is closed when the test ends. Except for Service, it
 // has the user's inbox prefix, so mesh.Request and admin.Client send the user's form of a subject.
 // The options are applied last.
-func (m *Mesh) Connect(t testing.TB, u User, options ...nats.Option) *nats.Conn {
+func (s *Site) Connect(t testing.TB, u User, options ...nats.Option) *nats.Conn {
 	t.Helper()
 	all, err := u.Auth.NATS()
 	must(t, err)
@@ -113,16 +128,16 @@ func (m *Mesh) Connect(t testing.TB, u User, options ...nats.Option) *nats.Conn 
 	if u.Name != setup.ServiceUser {
 		all = append(all, nats.CustomInboxPrefix(protocol.InboxPrefix+u.Name))
 	}
-	nc, err := nats.Connect(m.NATS(), append(all, options...)...)
+	nc, err := nats.Connect(s.url(), append(all, options...)...)
 	must(t, err)
 	t.Cleanup(nc.Close)
 	return nc
 }
 
 // HTTPClient returns a client that trusts the mesh's CA. It adds no token to requests.
-func (m *Mesh) HTTPClient(t testing.TB) *http.Client {
+func (s *Site) HTTPClient(t testing.TB) *http.Client {
 	t.Helper()
-	ca, err := os.ReadFile(m.Admin.Auth.CA)
+	ca, err := os.ReadFile(s.Admin.Auth.CA)
 	must(t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)

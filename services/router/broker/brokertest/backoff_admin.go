@@ -3,7 +3,6 @@ package brokertest
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -29,7 +28,7 @@ func (s *suite) fifoBackoffAdmin() {
 
 	list := protocol.DelayedListRequest{Execution: s.execution, Limit: 1}
 	for _, want := range []string{first, second} {
-		page, err := mesh.Request[protocol.DelayedPage](s.callContext(), s.nc, protocol.SubjectDelayedList, list)
+		page, err := request[protocol.DelayedPage](s, protocol.SubjectDelayedList, list)
 		if err != nil || page.Total != 2 || len(page.Messages) != 1 {
 			s.Fatalf("got %+v, %v; want 1 of 2 delayed messages", page, err)
 		}
@@ -41,7 +40,7 @@ func (s *suite) fifoBackoffAdmin() {
 
 	apply := func(subject string, q protocol.DelayedOpRequest, want int64) {
 		s.Helper()
-		if reply, err := mesh.Request[protocol.DelayedOpReply](s.callContext(), s.nc, subject, q); err != nil || reply.Count != want {
+		if reply, err := request[protocol.DelayedOpReply](s, subject, q); err != nil || reply.Count != want {
 			s.Fatalf("%s: got %d, %v; want %d", subject, reply.Count, err, want)
 		}
 	}

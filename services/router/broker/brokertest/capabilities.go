@@ -1,7 +1,6 @@
 package brokertest
 
 import (
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -29,7 +28,7 @@ func (s *suite) capabilities() {
 		"retries": {c.Retries, func(p *protocol.SubscriptionSpec) { p.MaxRetries = 5 }},
 		"backoff": {c.Delay.IsArbitrary(), func(p *protocol.SubscriptionSpec) { p.MaxRetries, p.BackoffMs = 2, 77 }},
 		"delay": {c.Scheduling, func(p *protocol.SubscriptionSpec) {
-			*p = tuned(s.execution+"-"+"t", "late", `{"delaySeconds":1}`)
+			*p = tuned(s.topic(), "late", `{"delaySeconds":1}`)
 		}},
 		"nothing": {true, func(*protocol.SubscriptionSpec) {}},
 	} {
@@ -96,7 +95,7 @@ func (s *suite) checkDelayedCountOnly(queue string) {
 		s.Errorf("got %+v, want a total of 2 and no listed messages", list)
 	}
 	for _, subject := range []string{protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel} {
-		if _, err := mesh.Request[protocol.DelayedOpReply](s.callContext(), s.nc, subject, protocol.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
+		if _, err := request[protocol.DelayedOpReply](s, subject, protocol.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
 			s.Errorf("%s: %v, want %s", subject, err, protocol.CodeUnsupported)
 		}
 	}

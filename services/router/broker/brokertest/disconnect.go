@@ -76,7 +76,7 @@ const publishers = 4
 func (s *suite) keepPublishing(route string) *backgroundPublisher {
 	ctx, cancel := context.WithCancel(s.Context())
 	p := &backgroundPublisher{s: s, stored: make(chan string, 1<<16), refused: map[string]error{}}
-	nc := s.connect()
+	nc := s.connect(s.producer)
 	for range publishers {
 		p.wg.Go(func() {
 			for ctx.Err() == nil {
@@ -98,7 +98,7 @@ func (p *backgroundPublisher) publish(ctx context.Context, nc *nats.Conn, route 
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	body := strconv.FormatInt(p.number.Add(1), 10)
-	response, err := nc.RequestWithContext(ctx, protocol.PublishQueueSubject(p.s.execution, route), []byte(body))
+	response, err := nc.RequestWithContext(ctx, p.s.producer.subject(protocol.PublishQueueSubject(p.s.execution, route)), []byte(body))
 	if err != nil {
 		return
 	}

@@ -3,7 +3,6 @@ package brokertest
 import (
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -67,7 +66,7 @@ func (s *suite) executionClosed() {
 	s.awaitEmpty("r", 0)
 
 	for _, q := range []protocol.DLQOpRequest{{MessageID: deadLetter.MessageID}, {Queue: deadLetter.Queue}} {
-		_, err := mesh.Request[protocol.DLQOpReply](s.callContext(), s.nc, protocol.SubjectDLQRedrive, q)
+		_, err := request[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, q)
 		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
 			s.Errorf("redriving %+v: got %v, want %s", q, err, protocol.CodeExecutionClosed)
 		}
@@ -122,7 +121,7 @@ func (s *suite) executionReopened() {
 	equal(s, "message", string(d.Data), "after")
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
-	_, err := mesh.Request[protocol.Empty](s.callContext(), s.nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: s.execution})
+	_, err := request[protocol.Empty](s, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: s.execution})
 	equal(s, "reopened twice", protocol.CodeOf(err), protocol.CodeNotFound)
 }
 
@@ -136,7 +135,7 @@ func (s *suite) executionSimilarIDs() {
 	}
 	for _, bad := range []string{"*", ">", "", ".", id + "/r", id + ".r", id + "*", id + ".>", "a b", longestExecutionID + "x", "/queue/" + id, "ä"} {
 		for _, purge := range []bool{false, true} {
-			_, err := mesh.Request[protocol.Execution](s.callContext(), s.nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: bad, Purge: purge})
+			_, err := request[protocol.Execution](s, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: bad, Purge: purge})
 			if protocol.CodeOf(err) != protocol.CodeInvalidName {
 				s.Errorf("closing %q: got %v, want %s", bad, err, protocol.CodeInvalidName)
 			}

@@ -62,9 +62,9 @@ func (s *suite) filters() {
 	for range payloads {
 		all.next().end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "urgent"), 9, 3, 6)
-	s.expectCounters(observerQueue(topic, "nobody"), 9, 0, 9)
-	s.expectCounters(observerQueue(topic, "all"), 9, 9, 0)
+	s.expectCounters(s.observerQueue(topic, "urgent"), 9, 3, 6)
+	s.expectCounters(s.observerQueue(topic, "nobody"), 9, 0, 9)
+	s.expectCounters(s.observerQueue(topic, "all"), 9, 9, 0)
 	equal(s, "extra deliveries", len(urgent.deliveries)+len(unmatched.deliveries)+len(all.deliveries), 0)
 }
 
@@ -80,7 +80,7 @@ func (s *suite) filtersOnly() {
 		equal(s, "payload", string(d.Data), fmt.Sprintf(`{"n":%d}`, i))
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "a"), 10, 4, 6)
+	s.expectCounters(s.observerQueue(topic, "a"), 10, 4, 6)
 }
 
 // filtersChange checks that an observer's backlog is matched against the filter with which it
@@ -98,7 +98,7 @@ func (s *suite) filtersChange() {
 		equal(s, "payload", string(d.Data), `"even"`)
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "a"), 6, 3, 3)
+	s.expectCounters(s.observerQueue(topic, "a"), 6, 3, 3)
 	// A connected observer's latest filter applies.
 	second.register(filtered(topic, "a", `{"input":{"$eq":"odd"}}`))
 	s.publishTopic(topic, []byte(`"even"`))
@@ -111,7 +111,7 @@ func (s *suite) filtersChange() {
 	d = second.next()
 	equal(s, "payload", string(d.Data), `"even"`)
 	d.end(protocol.Acknowledged)
-	s.expectCounters(observerQueue(topic, "a"), 9, 5, 4)
+	s.expectCounters(s.observerQueue(topic, "a"), 9, 5, 4)
 }
 
 // filtersRetry checks that a matching message that fails gets all of its attempts.
@@ -126,7 +126,7 @@ func (s *suite) filtersRetry() {
 		equal(s, "attempt", d.attempt(), attempt)
 		d.end(protocol.Failed)
 	}
-	q := s.settled(observerQueue(topic, "a"), 1)
+	q := s.settled(s.observerQueue(topic, "a"), 1)
 	equal(s, "filtered", q.Counters[protocol.CountFiltered], 1)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
@@ -245,7 +245,7 @@ func (s *suite) filtersOrder() {
 		s.consistently("one at a time", func() bool { return len(w.deliveries) == 0 })
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "a"), 6, 2, 4)
+	s.expectCounters(s.observerQueue(topic, "a"), 6, 2, 4)
 }
 
 // filterRefused checks that one invalid filter rejects the whole registration.
@@ -279,7 +279,7 @@ func (s *suite) serial() {
 		}
 		d.end(protocol.Acknowledged)
 	}
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // groupField checks that message_group_field takes the group from the payload. Messages without the
@@ -309,7 +309,7 @@ func (s *suite) groupField() {
 	for range 9 - len(first) {
 		w.next().end(protocol.Acknowledged)
 	}
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // groupFieldKept checks that a message keeps its group when it is published to an offline observer,
@@ -334,7 +334,7 @@ func (s *suite) groupFieldKept() {
 	a.end(protocol.Rejected)
 	again := w.next()
 	equal(s, "after the dead letter", string(again.Data), `{"g":"a","n":1}`)
-	queue := observerQueue(topic, "a")
+	queue := s.observerQueue(topic, "a")
 	s.eventually("the dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
 	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("the redriven message", func() bool { return s.queueNamed(queue).Ready == 1 })
@@ -365,7 +365,7 @@ func (s *suite) initialDelay() {
 	d = slow.next()
 	equal(s, "attempt", d.attempt(), 2)
 	d.end(protocol.Acknowledged)
-	s.settled(observerQueue(topic, "slow"), 0)
+	s.settled(s.observerQueue(topic, "slow"), 0)
 }
 
 // delayedOrder checks that an initial delay preserves publish order.
@@ -383,7 +383,7 @@ func (s *suite) delayedOrder() {
 		}
 		d.end(protocol.Acknowledged)
 	}
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // backoffTypes checks that no attempt arrives early with fixed, linear or exponential backoff.
@@ -449,17 +449,17 @@ func (s *suite) pausedObserver() {
 	for range 5 {
 		s.publishTopic(topic, nil)
 	}
-	s.eventually("a backlog", func() bool { return s.queueNamed(observerQueue(topic, "a")).Ready == 5 })
+	s.eventually("a backlog", func() bool { return s.queueNamed(s.observerQueue(topic, "a")).Ready == 5 })
 	s.consistently("nothing delivered", func() bool { return len(w.deliveries) == 0 })
 	w.register(tuned(topic, "a", `{"concurrency":2}`))
 	for range 5 {
 		d := w.next()
-		if n := s.queueNamed(observerQueue(topic, "a")).InFlight; n > 2 {
+		if n := s.queueNamed(s.observerQueue(topic, "a")).InFlight; n > 2 {
 			s.Errorf("got %d in flight, want at most 2", n)
 		}
 		d.end(protocol.Acknowledged)
 	}
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // observedPriority checks that maxPriority enables priorities on an observer's queue.
@@ -515,5 +515,5 @@ func (s *suite) filtersOverRestart() {
 		seen++
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "a"), 6, 4, 2)
+	s.expectCounters(s.observerQueue(topic, "a"), 6, 4, 2)
 }

@@ -190,7 +190,7 @@ func (s *suite) fairness() {
 // publishAsync publishes without waiting for the acknowledgment.
 func (s *suite) publishAsync(route string) {
 	s.Helper()
-	if err := s.nc.Publish(protocol.PublishQueueSubject(s.execution, route), []byte("x")); err != nil {
+	if err := s.producer.nc.Publish(s.producer.subject(protocol.PublishQueueSubject(s.execution, route)), []byte("x")); err != nil {
 		s.Fatal(err)
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -27,7 +26,7 @@ func (s *suite) define(config string) protocol.DefineReply {
 	var r protocol.DefineReply
 	s.eventually("the definition", func() (done bool) {
 		var err error
-		r, err = mesh.Request[protocol.DefineReply](s.callContext(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
+		r, err = request[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
 		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 			s.Fatalf("defining a queue: %v", err)
 		}
@@ -39,7 +38,7 @@ func (s *suite) define(config string) protocol.DefineReply {
 // tryDefine defines a queue and returns the error, if any.
 func (s *suite) tryDefine(queue, config string) *protocol.Error {
 	s.Helper()
-	_, err := mesh.Request[protocol.DefineReply](s.callContext(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
+	_, err := request[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
 	if err != nil {
 		return protocol.AsError(err)
 	}
@@ -74,7 +73,7 @@ func jobHeader(function string) nats.Header {
 // callEnqueue submits a job by calling the mesh's built-in enqueue function.
 func (s *suite) callEnqueue(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
 	s.Helper()
-	return mesh.Request[protocol.EnqueueReply](s.callContext(), s.nc, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
+	return request[protocol.EnqueueReply](s, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
 }
 
 func (s *suite) jobs() protocol.QueueInfo {
@@ -428,7 +427,7 @@ func (s *suite) jobNamespaces() {
 func (s *suite) jobQueueRemoved() {
 	s.define(`{}`)
 	s.enqueue("f", "{}")
-	_, err := mesh.Request[protocol.QueueRemoveReply](s.callContext(), s.nc, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution})
+	_, err := request[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
 		s.Errorf("removing a queue with a job: %v, want CONFLICT", err)
 	}

@@ -101,7 +101,7 @@ func (s *suite) largeGroupKeys() {
 		d.end(protocol.Acknowledged)
 	}
 	s.awaitDone(0)
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // retentionCountsMissed checks an observer (durable topic subscriber) that stays offline for longer

@@ -248,7 +248,7 @@ func (s *suite) fifoObserved() {
 		}
 	}
 	for id, queue := range map[string]string{
-		"one": observerQueue(topic, "one"), "@several": groupQueue(topic, "several"), "plain": observerQueue(topic, "plain"),
+		"one": s.observerQueue(topic, "one"), "@several": groupQueue(topic, "several"), "plain": s.observerQueue(topic, "plain"),
 	} {
 		q := s.settled(queue, 0)
 		equal(s, "acknowledged by "+id, q.Counters[protocol.CountAcknowledged], groups*each)
@@ -277,7 +277,7 @@ func (s *suite) fifoObservedBlocks() {
 		equal(s, "message", string(d.Data), name)
 		d.end(protocol.Acknowledged)
 	}
-	queue := observerQueue(topic, "strict")
+	queue := s.observerQueue(topic, "strict")
 	s.eventually("the group to be blocked", func() bool { return s.queueNamed(queue).BlockedGroups == 1 && s.queueNamed(queue).Dead == 1 })
 	s.consistently("the group waits", func() bool { return len(blocked.deliveries) == 0 })
 	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 1)
@@ -287,7 +287,7 @@ func (s *suite) fifoObservedBlocks() {
 		d.end(protocol.Acknowledged)
 	}
 	s.settled(queue, 0)
-	equal(s, "delivered to the other", s.settled(observerQueue(topic, "other"), 0).Counters[protocol.CountDelivered], 2)
+	equal(s, "delivered to the other", s.settled(s.observerQueue(topic, "other"), 0).Counters[protocol.CountDelivered], 2)
 }
 
 // blocked checks the block policy: a dead letter stops only its own message group, until it is

@@ -18,7 +18,7 @@ import (
 // the routers agree on each destination's shard.
 func (s *suite) pipelinedOrder() {
 	const messages = 50
-	c, err := client.Connect(s.callContext(), s.URL)
+	c, err := client.Connect(s.callContext(), s.URL, client.Auth(s.producer.auth))
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -61,8 +61,8 @@ func (s *suite) pipelinedOrder() {
 func (s *suite) publishStamps() {
 	info := mustRequest[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
 	queue := scope.ScopedName(s.execution, "r")
-	producer := nats.NewInbox()
-	replies, err := s.nc.SubscribeSync(producer + ".>")
+	producer := s.producer.nc.NewInbox()
+	replies, err := s.producer.nc.SubscribeSync(producer + ".>")
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -89,8 +89,8 @@ func (s *suite) publishStamps() {
 			Producer: producer, Sequence: step.sequence, Previous: step.previous, ExpiresMs: time.Now().Add(protocol.PublishTTL + step.skew).UnixMilli(),
 		}
 		shard := (protocol.ShardOf(queue, info.Shards) + step.shardOffset) % info.Shards
-		subject := protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, "r"))
-		if err := s.nc.PublishMsg(&nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}); err != nil {
+		subject := s.producer.subject(protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, "r")))
+		if err := s.producer.nc.PublishMsg(&nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}); err != nil {
 			s.Fatal(err)
 		}
 		reply, err := replies.NextMsgWithContext(s.callContext())

@@ -33,11 +33,11 @@ func (s *suite) publishAck() {
 	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
 	equal(s, "listeners", s.publish("r", []byte("two")).Listeners, 1)
 
-	js, err := jetstream.New(s.nc)
+	js, err := jetstream.New(s.producer.nc)
 	if err != nil {
 		s.Fatal(err)
 	}
-	got, err := js.Publish(s.callContext(), protocol.PublishQueueSubject(s.execution, "r"), []byte("three"))
+	got, err := js.Publish(s.callContext(), s.producer.subject(protocol.PublishQueueSubject(s.execution, "r")), []byte("three"))
 	if err != nil {
 		s.Fatalf("publishing with the JetStream client: %v", err)
 	}
@@ -191,15 +191,15 @@ func (s *suite) publishAtOnce(route string, bodies [][]byte, headers nats.Header
 
 func (s *suite) publishAll(all []*nats.Msg) []protocol.PublishAck {
 	s.Helper()
-	inbox := nats.NewInbox()
+	inbox := s.producer.nc.NewInbox()
 	responses := make(chan *nats.Msg, len(all))
-	sub, err := s.nc.ChanSubscribe(inbox, responses)
+	sub, err := s.producer.nc.ChanSubscribe(inbox, responses)
 	if err != nil {
 		s.Fatal(err)
 	}
 	for _, m := range all {
-		m.Reply = inbox
-		if err := s.nc.PublishMsg(m); err != nil {
+		m.Subject, m.Reply = s.producer.subject(m.Subject), inbox
+		if err := s.producer.nc.PublishMsg(m); err != nil {
 			s.Fatal(err)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -103,7 +102,7 @@ func (s *suite) topicDelivers() {
 		}
 		member.next().end(protocol.Acknowledged)
 	}
-	for _, queue := range []string{observerQueue(topic, "one"), observerQueue(topic, "two"), groupQueue(topic, "g")} {
+	for _, queue := range []string{s.observerQueue(topic, "one"), s.observerQueue(topic, "two"), groupQueue(topic, "g")} {
 		s.expectCounters(queue, 3, 3, 0)
 	}
 	equal(s, "deliveries", len(member.deliveries), 0)
@@ -123,7 +122,7 @@ func (s *suite) pubSubDedup() {
 		equal(s, "payload", string(d.Data), want)
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "a"), 2, 2, 0)
+	s.expectCounters(s.observerQueue(topic, "a"), 2, 2, 0)
 }
 
 // topicMissed checks that a message published without subscribers is lost, even if they reconnect
@@ -153,9 +152,9 @@ func (s *suite) topicSingleAttempt() {
 		w.next().end(how)
 		raw.next().end(how)
 	}
-	q := s.settled(observerQueue(topic, "a"), 0)
+	q := s.settled(s.observerQueue(topic, "a"), 0)
 	s.eventually("the counters", func() bool {
-		q = s.queueNamed(observerQueue(topic, "a"))
+		q = s.queueNamed(s.observerQueue(topic, "a"))
 		return q.Counters[protocol.CountDiscarded] == 2
 	})
 	for counter, want := range map[string]uint64{
@@ -179,10 +178,10 @@ func (s *suite) topicNoDLQ() {
 	s.worker(pubSubObserver(topic, "a"))
 	for what, err := range map[string]error{
 		"list":    expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Topic: topic}),
-		"of one":  expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: observerQueue(topic, "a")}),
+		"of one":  expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}),
 		"unknown": expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Topic: s.topic()}),
 		"redrive": expectError[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}),
-		"discard": expectError[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: observerQueue(topic, "a")}),
+		"discard": expectError[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
 	} {
 		s.unsupported(what, protocol.AsError(err))
 	}
@@ -190,7 +189,7 @@ func (s *suite) topicNoDLQ() {
 
 func expectError[R any](s *suite, subject string, q any) error {
 	s.Helper()
-	_, err := mesh.Request[R](s.callContext(), s.nc, subject, q)
+	_, err := request[R](s, subject, q)
 	if err == nil {
 		s.Errorf("%s with %+v succeeded, want an error", subject, q)
 	}
@@ -211,7 +210,7 @@ func (s *suite) topicFiltered() {
 		equal(s, "payload", string(d.Data), want)
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(observerQueue(topic, "some"), 4, 2, 2)
+	s.expectCounters(s.observerQueue(topic, "some"), 4, 2, 2)
 }
 
 // topicDisconnect checks that delivery resumes after a lost connection without operator action.

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -31,6 +33,10 @@ type Target struct {
 	// is given by its full Waybill name, such as /queue/<execution>/<route>. Put is nil if the
 	// broker does not support such producers.
 	Put func(t *testing.T, queue string, headers map[string]any, body []byte)
+	// AddUser creates a user and returns its login and TLS options. It is nil if the mesh has no
+	// authentication. Otherwise each case publishes as a producer and consumes as a worker, both
+	// restricted to the case's names where possible, and sends its other requests as an operator.
+	AddUser func(t *testing.T, name string, role protocol.Role, restrictions protocol.Restrictions) natsauth.Options
 }
 
 type testCase struct {
@@ -203,12 +209,12 @@ func run(t *testing.T, target Target, together, alone []testCase) {
 		for _, c := range together {
 			t.Run(c.name, func(t *testing.T) {
 				t.Parallel()
-				c.test(newSuite(t, target))
+				c.test(newSuite(t, target, c.name))
 			})
 		}
 	})
 	for _, c := range alone {
-		t.Run(c.name, func(t *testing.T) { c.test(newSuite(t, target)) })
+		t.Run(c.name, func(t *testing.T) { c.test(newSuite(t, target, c.name)) })
 	}
 }
 

@@ -30,14 +30,18 @@ const (
 type suite struct {
 	*testing.T
 	Target
-	nc        *nats.Conn
+	users
 	execution string
 	topics    []string
+	permitted context.Context //nolint:containedctx // ends with the case, or when NATS denies a subject
+	deny      context.CancelCauseFunc
 }
 
-func newSuite(t *testing.T, target Target) *suite {
+func newSuite(t *testing.T, target Target, caseName string) *suite {
 	s := &suite{T: t, Target: target, execution: "e" + nuid.Next()}
-	s.nc = s.connect()
+	s.permitted, s.deny = context.WithCancelCause(t.Context())
+	s.Cleanup(s.failIfDenied)
+	s.logIn(caseName)
 	s.Cleanup(s.logQueuesOnFailure)
 	return s
 }
@@ -55,25 +59,16 @@ func (s *suite) logQueuesOnFailure() {
 	}
 	for _, q := range requested {
 		for _, subject := range queueSubjects {
-			page, err := mesh.Gather[json.RawMessage](ctx, s.nc, subject, q, 0)
+			page, err := mesh.Gather[json.RawMessage](ctx, s.operator.nc, subject, q, 0)
 			s.Logf("%s of %+v: %s %v", subject, q, page, err)
 		}
 	}
 }
 
-func (s *suite) connect() *nats.Conn {
-	s.Helper()
-	nc, err := nats.Connect(s.URL, nats.Timeout(testTimeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
-	if err != nil {
-		s.Fatalf("connecting: %v", err)
-	}
-	s.Cleanup(nc.Close)
-	return nc
-}
-
-// callContext returns a context for one call, limited by testTimeout.
+// callContext returns a context for one call, limited by testTimeout. It also ends if NATS denies
+// a subject to one of the case's users, because the call would then get no reply.
 func (s *suite) callContext() context.Context {
-	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
+	ctx, cancel := context.WithTimeout(s.permitted, testTimeout)
 	s.Cleanup(cancel)
 	return ctx
 }
@@ -97,11 +92,11 @@ func (s *suite) publishTo(execution, route string, data []byte, headers ...strin
 // tryPublish publishes a message and returns the acknowledgment or the mesh's error.
 func (s *suite) tryPublish(subject string, data []byte, headers nats.Header) (protocol.PublishAck, *protocol.Error) {
 	s.Helper()
-	m := &nats.Msg{Subject: subject, Data: data, Header: headers}
+	m := &nats.Msg{Subject: s.producer.subject(subject), Data: data, Header: headers}
 	var response *nats.Msg
 	s.eventually("a reply to a publish", func() bool {
 		var err error
-		response, err = s.nc.RequestMsgWithContext(s.callContext(), m)
+		response, err = s.producer.nc.RequestMsgWithContext(s.callContext(), m)
 		if err != nil && !errors.Is(err, nats.ErrNoResponders) {
 			s.Fatalf("publishing on %s: %v", subject, err)
 		}
@@ -125,10 +120,15 @@ func pairs(headers []string) nats.Header {
 	return h
 }
 
+// request sends a request to a service as the least privileged user that may send it.
+func request[R any](s *suite, subject string, q any) (R, error) {
+	return mesh.Request[R](s.callContext(), s.userFor(subject).nc, subject, q)
+}
+
 // mustRequest sends a request to a service and fails the test on an error.
 func mustRequest[R any](s *suite, subject string, q any) R {
 	s.Helper()
-	r, err := mesh.Request[R](s.callContext(), s.nc, subject, q)
+	r, err := request[R](s, subject, q)
 	if err != nil {
 		s.Fatalf("request on %s: %v", subject, err)
 	}
@@ -164,7 +164,7 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 		ctx, cancel := context.WithTimeout(s.Context(), requestTimeout)
 		defer cancel()
 		var err error
-		pages, err = mesh.GatherUntil(ctx, s.nc, subject, q, time.Second, coverAllShards)
+		pages, err = mesh.GatherUntil(ctx, s.operator.nc, subject, q, time.Second, coverAllShards)
 		if code := protocol.CodeOf(err); err != nil && code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
 			s.Fatalf("listing queues: %v", err)
 		}

@@ -2,15 +2,16 @@ package brokertest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -18,10 +19,13 @@ import (
 
 // topic returns a new, unique topic name.
 func (s *suite) topic() string {
-	topic := "topic." + nuid.Next()
+	topic := s.topicPrefix() + strconv.Itoa(len(s.topics))
 	s.topics = append(s.topics, topic)
 	return topic
 }
+
+// topicPrefix starts the names of the case's topics.
+func (s *suite) topicPrefix() string { return "topic." + s.execution + "." }
 
 // observe returns the subscription of an observer (a topic subscriber with its own durable queue)
 // with a 1 ms backoff. An id that starts with "@" names a consumer group.
@@ -42,7 +46,15 @@ func listenTo(topic string) protocol.SubscriptionSpec {
 	return protocol.SubscriptionSpec{Ref: topic, Kind: protocol.KindListen, Topic: topic}
 }
 
-func observerQueue(topic, id string) string { return topic + "::observer:" + id }
+// observerQueue returns the name of an observer's queue. The mesh prefixes the id with the name of
+// the worker's user, if it has one.
+func (s *suite) observerQueue(topic, id string) string {
+	if s.consumer.name != "" {
+		id = s.consumer.name + ":" + id
+	}
+	return topic + "::observer:" + id
+}
+
 func groupQueue(topic, group string) string { return topic + "::@" + group }
 
 // publishTopic publishes to a topic and expects it to be stored.
@@ -70,7 +82,7 @@ func (w *worker) rejectedSubscriptions(specs ...protocol.SubscriptionSpec) []pro
 func (s *suite) topicCopies() {
 	topic, payload := s.topic(), []byte{0, 255, '{', 10, 0}
 	inOne, inOther := observe(topic, "one"), listenTo(topic)
-	inOne.Execution, inOther.Execution = s.execution, "other"
+	inOne.Execution, inOther.Execution = s.execution, s.execution+"b"
 	copies := map[string]*worker{"one": s.worker(inOne), "other": s.worker(inOther), "none": s.worker(observe(topic, "three"))}
 	ack := s.publishTopic(topic, payload, trickyHeaders...)
 	equal(s, "listeners", ack.Listeners, 3)
@@ -81,7 +93,7 @@ func (s *suite) topicCopies() {
 		d.end(protocol.Acknowledged)
 	}
 	for _, id := range []string{"one", "three"} {
-		q := s.settled(observerQueue(topic, id), 0)
+		q := s.settled(s.observerQueue(topic, id), 0)
 		equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 		equal(s, "topic", q.Topic, topic)
 	}
@@ -126,7 +138,7 @@ func (s *suite) topicRefused() {
 		"a listeners": {Ref: "r", Kind: protocol.KindListen, Topic: "t", ObserverID: "x"},
 	} {
 		w := s.unregistered()
-		_, err := mesh.Request[protocol.RegisterReply](s.callContext(), s.nc, protocol.SubjectRegister,
+		_, err := request[protocol.RegisterReply](s, protocol.SubjectRegister,
 			protocol.RegisterRequest{WorkerID: w.id, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}})
 		if code := protocol.CodeOf(err); code != protocol.CodeInvalidName && code != protocol.CodeInvalidArgs {
 			s.Errorf("%s: %v", what, err)
@@ -166,9 +178,9 @@ func (s *suite) observerRetries() {
 		d.end(protocol.Failed)
 	}
 	fine.next().end(protocol.Acknowledged)
-	equal(s, "delivered", s.settled(observerQueue(topic, "fine"), 0).Counters[protocol.CountDelivered], 1)
-	s.settled(observerQueue(topic, "one"), 1)
-	s.settled(observerQueue(topic, "four"), 1)
+	equal(s, "delivered", s.settled(s.observerQueue(topic, "fine"), 0).Counters[protocol.CountDelivered], 1)
+	s.settled(s.observerQueue(topic, "one"), 1)
+	s.settled(s.observerQueue(topic, "four"), 1)
 }
 
 // observerReturns checks that an observer that reconnects with the same ID, from any worker,
@@ -182,7 +194,7 @@ func (s *suite) observerReturns() {
 	for i := range 5 {
 		equal(s, "listeners", s.publishTopic(topic, fmt.Append(nil, i+1)).Listeners, 1)
 	}
-	equal(s, "attached without a subscriber", s.wantReady(observerQueue(topic, "a"), 5).DetachedAt.IsZero(), false)
+	equal(s, "attached without a subscriber", s.wantReady(s.observerQueue(topic, "a"), 5).DetachedAt.IsZero(), false)
 	second := s.worker(observe(topic, "a"))
 	found := make([]string, 0, 5)
 	for range 5 {
@@ -194,7 +206,7 @@ func (s *suite) observerReturns() {
 		slices.Sort(found)
 	}
 	equal(s, "payloads", strings.Join(found, " "), "1 2 3 4 5")
-	q := s.settled(observerQueue(topic, "a"), 0)
+	q := s.settled(s.observerQueue(topic, "a"), 0)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 6)
 	equal(s, "attached", q.DetachedAt.IsZero(), true)
 }
@@ -207,12 +219,12 @@ func (s *suite) observerRemoved() {
 		w.register(observe(topic, "b"))
 		s.publishTopic(topic, []byte("x"))
 		d := w.next()
-		equal(s, "subject", d.Subject, protocol.DeliverSubject("local", w.ids[topic+"/b"]))
+		equal(s, "subject", d.Subject, protocol.DeliverSubject(cmp.Or(s.consumer.name, protocol.LocalUser), w.ids[topic+"/b"]))
 		d.end(protocol.Acknowledged)
 		w.deregister()
 		s.publishTopic(topic, []byte("y"))
 		equal(s, "deliveries", len(w.deliveries), 0)
-		equal(s, "delivered to the observer that was removed", s.wantReady(observerQueue(topic, "a"), 2).Counters[protocol.CountDelivered], 0)
+		equal(s, "delivered to the observer that was removed", s.wantReady(s.observerQueue(topic, "a"), 2).Counters[protocol.CountDelivered], 0)
 	}
 }
 
@@ -231,8 +243,9 @@ func (s *suite) observerConflict() {
 	equal(s, "rejected while the holder is alive", len(same.rejectedSubscriptions(observe(topic, "a"))), 1)
 	held := first.next()
 	first.kill()
+	prober := s.serviceConn()
 	s.eventually("the server to notice", func() bool {
-		_, err := s.nc.Request(protocol.WorkerSubject(first.id, protocol.VerbProbe), nil, minPollInterval)
+		_, err := prober.Request(first.subject(protocol.VerbProbe), nil, minPollInterval)
 		return errors.Is(err, nats.ErrNoResponders)
 	})
 	same.register(observe(topic, "a"))
@@ -240,7 +253,7 @@ func (s *suite) observerConflict() {
 	equal(s, "message id", again.id(), held.id())
 	equal(s, "attempt", again.attempt(), 1)
 	again.end(protocol.Acknowledged)
-	s.settled(observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
 // group checks that each message goes to one member of a consumer group, and that delivery
@@ -362,7 +375,7 @@ func (s *suite) listenerGone() {
 // counter returns the sum of a counter over the whole mesh.
 func (s *suite) counter(name string) (n uint64) {
 	s.Helper()
-	all, err := mesh.Gather[protocol.Stats](s.callContext(), s.nc, protocol.SubjectStats, protocol.Empty{}, 0)
+	all, err := mesh.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.SubjectStats, protocol.Empty{}, 0)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -405,7 +418,7 @@ func (s *suite) fanOut() {
 		return len(seen) == observers*messages
 	})
 	for i := range observers {
-		q := s.settled(observerQueue(topic, fmt.Sprint("o", i)), 0)
+		q := s.settled(s.observerQueue(topic, fmt.Sprint("o", i)), 0)
 		equal(s, "delivered", q.Counters[protocol.CountDelivered], messages)
 	}
 }
@@ -423,9 +436,9 @@ func (s *suite) topicDeadLetters() {
 		return s.listDeadLetters(r).Total
 	}
 	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
-	equal(s, "of one", list(protocol.DLQListRequest{Queue: observerQueue(topic, "a")}), 1)
+	equal(s, "of one", list(protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}), 1)
 	equal(s, "of another topic", list(protocol.DLQListRequest{Topic: topic + ".x"}), 0)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: observerQueue(topic, "a")}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}), 1)
 	d := a.next()
 	equal(s, "message id", d.id(), ack.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
@@ -434,9 +447,9 @@ func (s *suite) topicDeadLetters() {
 	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 2)
 	a.next().end(protocol.Acknowledged)
 	b.next().end(protocol.Acknowledged)
-	s.settled(observerQueue(topic, "a"), 0)
-	s.settled(observerQueue(topic, "b"), 0)
-	equal(s, "delivered to the other", s.queueNamed(observerQueue(topic, "fine")).Counters[protocol.CountDelivered], 1)
+	s.settled(s.observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "b"), 0)
+	equal(s, "delivered to the other", s.queueNamed(s.observerQueue(topic, "fine")).Counters[protocol.CountDelivered], 1)
 }
 
 // topicOverRestart checks that observers and their backlogs survive a restart, as does a listener
@@ -462,5 +475,5 @@ func (s *suite) topicOverRestart() {
 		equal(s, "payload", string(d.Data), "after")
 		d.end(protocol.Acknowledged)
 	}
-	s.settled(observerQueue(topic, "away"), 0)
+	s.settled(s.observerQueue(topic, "away"), 0)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -65,15 +64,15 @@ func (s *suite) on(route string) protocol.SubscriptionSpec {
 func (s *suite) unregistered() *worker {
 	s.Helper()
 	w := &worker{
-		s: s, nc: s.connect(), id: nuid.Next(), name: s.Name(),
+		s: s, nc: s.connect(s.consumer), id: nuid.Next(), name: s.Name(),
 		deliveries: make(chan delivery, 4096),
 		subs:       make(map[string]bool), running: make(map[string]bool), finished: make(map[string]*nats.Msg),
 		ids:     make(map[string]string),
 		stopped: make(chan struct{}),
 	}
 	w.stop = sync.OnceFunc(func() { close(w.stopped) })
-	w.subscribe(protocol.WorkerSubject(w.id, protocol.VerbProbe), func(m *nats.Msg) { w.respond(m, nil) })
-	w.subscribe(protocol.WorkerSubject(w.id, protocol.VerbInFlight), w.reportInFlight)
+	w.subscribe(w.subject(protocol.VerbProbe), func(m *nats.Msg) { w.respond(m, nil) })
+	w.subscribe(w.subject(protocol.VerbInFlight), w.reportInFlight)
 	var beating sync.WaitGroup
 	beating.Go(w.runKeepalive)
 	s.Cleanup(func() {
@@ -81,6 +80,11 @@ func (s *suite) unregistered() *worker {
 		beating.Wait()
 	})
 	return w
+}
+
+// subject returns the subject on which the worker serves a verb.
+func (w *worker) subject(verb string) string {
+	return protocol.WorkerSubject(protocol.QualifyWorker(w.s.consumer.name, w.id), verb)
 }
 
 func (w *worker) subscribe(subject string, h nats.MsgHandler) {
@@ -107,7 +111,7 @@ func (w *worker) register(specs ...protocol.SubscriptionSpec) {
 	var r protocol.RegisterReply
 	w.s.eventually("the registration", func() (done bool) {
 		var err error
-		r, err = mesh.Request[protocol.RegisterReply](w.s.callContext(), w.s.nc, protocol.SubjectRegister, req)
+		r, err = request[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
 		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 			w.s.Fatalf("registering: %v", err)
 		}
@@ -174,7 +178,7 @@ func (w *worker) tryRegister(specs ...protocol.SubscriptionSpec) (refused *proto
 	w.s.Helper()
 	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.dropFastBackoff(specs)}
 	w.s.eventually("a reply to the registration", func() bool {
-		_, err := mesh.Request[protocol.RegisterReply](w.s.callContext(), w.s.nc, protocol.SubjectRegister, req)
+		_, err := request[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
 		refused = protocol.AsError(err)
 		return protocol.CodeOf(err) != protocol.CodeUnavailable
 	})
@@ -230,7 +234,7 @@ func (w *worker) reportInFlight(m *nats.Msg) {
 func (w *worker) runKeepalive() {
 	t := time.NewTicker(time.Second)
 	defer t.Stop()
-	inbox := nats.NewInbox()
+	inbox := w.nc.NewInbox()
 	if _, err := w.nc.Subscribe(inbox, w.onKeepaliveReply); err != nil {
 		return // the connection is already closed
 	}
@@ -249,7 +253,7 @@ func (w *worker) keepalive(inbox string) {
 	body, err := json.Marshal(protocol.Keepalive{Revision: w.revision, InFlight: len(w.running)})
 	w.mu.Unlock()
 	if err == nil && w.nc.IsConnected() {
-		_ = w.nc.PublishRequest(protocol.SubjectKeepalive+w.id, inbox, body) // on failure, the next keepalive serves as the retry
+		_ = w.nc.PublishRequest(w.s.consumer.subject(protocol.SubjectKeepalive+w.id), inbox, body) // on failure, the next keepalive serves as the retry
 	}
 }
 
@@ -263,7 +267,7 @@ func (w *worker) onKeepaliveReply(m *nats.Msg) {
 	body, err := json.Marshal(w.registration())
 	w.mu.Unlock()
 	if err == nil {
-		_ = w.nc.Publish(protocol.SubjectRegister, body) // the next keepalive triggers a retry
+		_ = w.nc.Publish(w.s.consumer.subject(protocol.SubjectRegister), body) // the next keepalive triggers a retry
 	}
 }
 

@@ -1,0 +1,134 @@
+package brokertest
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// user is an identity with which a case connects.
+type user struct {
+	name string // empty for a service, and on a mesh without authentication
+	auth natsauth.Options
+	nc   *nats.Conn
+}
+
+// subject returns the form of a plain subject that the user must publish to.
+func (u user) subject(plain string) string { return protocol.UserSubject(u.name, plain) }
+
+// users are the identities of one case. On a mesh without authentication, they share one connection.
+type users struct {
+	producer user
+	consumer user // has the worker role; all workers of the case belong to it
+	operator user
+}
+
+// unrestrictedCases names the cases whose producer and workers cannot be confined to the case's own
+// execution, topics, named queue and namespace.
+var unrestrictedCases = []string{
+	// These send invalid names, which restrictions would deny before the mesh could validate them.
+	"PublishRefused", "TopicRefused", "JobDefined",
+	// These call the built-in enqueue function, which restricted users may not call.
+	"JobRuns", "JobRefused", "JobNamespaces",
+	// These make up further names.
+	"Isolation", "ExecutionSimilarIDs",
+}
+
+// logIn creates and connects the users of the named case.
+func (s *suite) logIn(caseName string) {
+	s.Helper()
+	if s.AddUser == nil {
+		shared := user{nc: s.connect(user{})}
+		s.users = users{producer: shared, consumer: shared, operator: shared}
+		return
+	}
+	var own protocol.Restrictions
+	if !slices.Contains(unrestrictedCases, caseName) {
+		own = protocol.Restrictions{
+			Executions: []string{s.execution, s.execution + "b", s.execution + "p", pad(s.execution)}, // some cases need a second execution
+			Topics:     []string{s.topicPrefix() + ">"},
+			Queues:     []string{s.execution},
+			Namespaces: []string{s.execution},
+		}
+	}
+	s.users = users{
+		producer: s.newUser(protocol.RoleProducer, own),
+		consumer: s.newUser(protocol.RoleWorker, own),
+		operator: s.newUser(protocol.RoleOperator, protocol.Restrictions{}),
+	}
+}
+
+// newUser creates and connects a user with a random name. It requires Target.AddUser.
+func (s *suite) newUser(role protocol.Role, restrictions protocol.Restrictions) user {
+	s.Helper()
+	name := string(role) + "-" + strings.ToLower(rand.Text()[:12])
+	u := user{auth: s.AddUser(s.T, name, role, restrictions)}
+	if role != protocol.RoleService {
+		u.name = name
+	}
+	u.nc = s.connect(u)
+	return u
+}
+
+// userFor returns the least privileged user that may send a request on a plain subject.
+func (s *suite) userFor(subject string) user {
+	rule, _ := access.RuleFor(subject)
+	switch {
+	case access.Includes(protocol.RoleProducer, rule.Role):
+		return s.producer
+	case access.Includes(protocol.RoleWorker, rule.Role):
+		return s.consumer
+	default:
+		return s.operator
+	}
+}
+
+// serviceConn returns a connection that may use the subjects that are reserved for services.
+func (s *suite) serviceConn() *nats.Conn {
+	s.Helper()
+	if s.AddUser == nil {
+		return s.operator.nc
+	}
+	return s.newUser(protocol.RoleService, protocol.Restrictions{}).nc
+}
+
+// connect opens a connection of u that is closed when the case ends.
+func (s *suite) connect(u user) *nats.Conn {
+	s.Helper()
+	options, err := u.auth.NATS()
+	if err != nil {
+		s.Fatalf("reading the credentials: %v", err)
+	}
+	options = append(options, nats.Timeout(testTimeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+	if u.name != "" {
+		options = append(options, nats.CustomInboxPrefix(protocol.InboxPrefix+u.name), nats.ErrorHandler(s.onAsyncError))
+	}
+	nc, err := nats.Connect(s.URL, options...)
+	if err != nil {
+		s.Fatalf("connecting: %v", err)
+	}
+	s.Cleanup(nc.Close)
+	return nc
+}
+
+func (s *suite) onAsyncError(_ *nats.Conn, _ *nats.Subscription, err error) {
+	if errors.Is(err, nats.ErrPermissionViolation) {
+		s.deny(err)
+	}
+}
+
+// failIfDenied fails the case if NATS has denied a subject to one of its users.
+func (s *suite) failIfDenied() {
+	if err := context.Cause(s.permitted); errors.Is(err, nats.ErrPermissionViolation) {
+		s.Error(err)
+	}
+}
