@@ -45,9 +45,10 @@ suite-brokers   = $(1) ./test/brokers
 suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
 suite-stocknats = $(1) ./test/stocknats
+suite-security  = $(1) ./test/conformance -run Secured
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats)
+INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts scale)
 
