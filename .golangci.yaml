@@ -331,7 +331,7 @@ linters:
           - unparam
       - path: (^|/)(brokertest|test)/ # test support code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
-      - path: (^|/)examples/|(^|/)pkg/client/example_test\.go$ # examples use log.Fatal for brevity and need no cleanup
+      - path: (^|/)examples/|(^|/)pkg/client/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer
 

@@ -23,7 +23,7 @@ func TestPublishRetry_DropsDedupIDOnlyIfSafe(t *testing.T) {
 		"earlier attempt may be stored": {id: "id", generated: true, maybeStored: true},
 	} {
 		r := publishRetry{
-			c: &Client{}, m: Message{DedupID: tc.id}, deadline: time.Now().Add(time.Hour),
+			c: &Client{lifetime: t.Context()}, m: Message{DedupID: tc.id}, deadline: time.Now().Add(time.Hour),
 			generatedID: tc.generated, maybeStored: tc.maybeStored,
 		}
 		if got := r.shouldRetry(t.Context(), full); got != tc.want {
@@ -37,7 +37,7 @@ func TestPublishRetry_StopsAfterUnknownResultWithoutDedupID(t *testing.T) {
 	for _, code := range []protocol.Code{protocol.CodeTimeout, protocol.CodeUnavailable} {
 		for id, want := range map[string]bool{"id": true, "": false} {
 			r := publishRetry{
-				c: &Client{}, m: Message{DedupID: id}, deadline: time.Now().Add(time.Hour),
+				c: &Client{lifetime: t.Context()}, m: Message{DedupID: id}, deadline: time.Now().Add(time.Hour),
 				generatedID: true, maybeStored: true,
 			}
 			if got := r.shouldRetry(t.Context(), protocol.Errorf(code, "no reply")); got != want {

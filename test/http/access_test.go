@@ -291,7 +291,7 @@ func TestUser_IsRecordedInAuditLog(t *testing.T) {
 	g := startSecured(t)
 	forged := []string{protocol.HeaderUser, "admin"}
 	g.expect("worker", "POST "+api+"/functions/default/"+protocol.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
-	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/"}`, http.StatusCreated, "", forged...)
+	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/", "secret": "`+testSecret+`"}`, http.StatusCreated, "", forged...)
 	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forged...)
 	for action, want := range map[string]string{"queue.define": "worker", "webhook.set": "operator", "dlq.redrive": "operator"} {
 		var entries []protocol.AuditLogEntry

@@ -16,7 +16,7 @@ func TestAuditLog_RecordsHTTPOperationsOnceUnderTheUser(t *testing.T) {
 	g.expect("worker", "PUT "+api+"/job-queues/mail", `{}`, http.StatusOK, "")
 	g.expect("operator", "POST "+api+"/functions/default/"+protocol.FunctionRedrive, `{"queue":"mail"}`, http.StatusOK, "")
 	g.expect("admin", "DELETE "+api+"/job-queues/mail?purge=true", "", http.StatusOK, "") // also cancels the queue's delayed jobs
-	g.expect("operator", "POST "+api+"/webhooks", `{"name":"w","url":"https://hooks.example/s3cr3t","topic":"t"}`, http.StatusCreated, "")
+	g.expect("operator", "POST "+api+"/webhooks", `{"name":"w","url":"https://hooks.example/s3cr3t","topic":"t","secret":"`+testSecret+`"}`, http.StatusCreated, "")
 	var got []string
 	meshtest.Eventually(t, "the last operation's entry", func() bool {
 		var page protocol.AuditLogPage
