@@ -112,7 +112,7 @@ func (b *Bucket) Keys(ctx context.Context, pattern string) ([]string, error) {
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	keys := make([]string, 0, len(info.State.Subjects))
+	var keys []string
 	for subject := range info.State.Subjects {
 		keys = append(keys, strings.TrimPrefix(subject, subjectPrefix))
 	}
