@@ -265,6 +265,10 @@ func (c *checker) texts(k *Key, at string, value any) {
 	}
 	if !valid || slices.Contains(texts, "") {
 		c.errorf(at, "must be %s, such as [a, b]", k.describeType())
+		return
+	}
+	if len(texts) == 0 { // an empty allow list reads as "nothing", but would permit everything
+		c.errorf(at, "must not be empty: add an entry or remove the key")
 	} else if c.applySetters {
 		if err := k.Set(texts); err != nil {
 			c.errorf(at, "%s", errorMessage(err))

@@ -18,7 +18,7 @@ const (
 	Named        // a mapping with user-defined names; each entry has Keys or is a Choice
 	Choice       // a name from Choices, a config with that choice's keys, and Keys
 	List         // a sequence whose entries have Keys
-	Texts        // a sequence of non-empty strings, separated by commas in the environment; requires Set
+	Texts        // one or more non-empty strings, separated by commas in the environment; requires Set
 )
 
 // Key describes a configuration key.

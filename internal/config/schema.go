@@ -59,7 +59,7 @@ func (k *Key) schema() map[string]any {
 	case List:
 		schema = map[string]any{typeKey: []any{"array", typeNull}, "items": k.entry().schema()}
 	case Texts:
-		schema = map[string]any{typeKey: "array", "items": map[string]any{typeKey: "string", "minLength": 1}}
+		schema = map[string]any{typeKey: "array", "minItems": 1, "items": map[string]any{typeKey: "string", "minLength": 1}}
 	case Choice:
 		schema = k.choiceSchema()
 	}

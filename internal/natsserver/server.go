@@ -16,7 +16,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/bind"
@@ -45,7 +44,8 @@ type Options struct {
 	Users *users.File
 	// TLS, if not nil, requires TLS on every TCP connection.
 	TLS *certs.Reloader
-	// Insecure allows any Host without authentication or TLS, and logs a warning.
+	// Insecure allows any Host without authentication or TLS, and logs a warning. It also allows
+	// omitting Users for a store that has been served with them.
 	Insecure bool
 	// InProcessOnly opens no listener, so that clients can connect only through InProcess.
 	InProcessOnly bool
@@ -86,8 +86,8 @@ type Server struct {
 
 // Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
 // holder's PID, if another process has locked the data directory; a *StoreError, without modifying
-// any file, if the store is damaged; FORBIDDEN if Host is not allowed; UNAVAILABLE if the address
-// is in use; and ctx's error if ctx ends first.
+// any file, if the store is damaged; FORBIDDEN if Host is not allowed or the store requires Users;
+// UNAVAILABLE if the address is in use; and ctx's error if ctx ends first.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
@@ -128,6 +128,9 @@ func lockBoth(data, store string) (release func() error, err error) {
 }
 
 func start(ctx context.Context, o Options) (*Server, error) {
+	if err := o.keepSecured(); err != nil {
+		return nil, err
+	}
 	marks := newHighWater(o.StoreDir)
 	if err := o.checkStore(marks); err != nil {
 		return nil, err
@@ -175,23 +178,6 @@ func (s *Server) create(o Options) (err error) {
 		s.login.Attach(s.nats)
 	}
 	s.nats.SetLoggerV2(s.log, false, false, false)
-	return nil
-}
-
-// admitUsers opens and seeds the user store. The logins of users wait until it has done so.
-func (s *Server) admitUsers(ctx context.Context, initial *users.File) error {
-	js, err := jetstream.New(s.conn)
-	if err != nil {
-		return err
-	}
-	store, err := users.Open(ctx, js, 1)
-	if err != nil {
-		return err
-	}
-	if err := store.Seed(ctx, initial, s.log.log); err != nil {
-		return err
-	}
-	s.login.Start(store)
 	return nil
 }
 

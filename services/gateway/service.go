@@ -67,7 +67,8 @@ type Options struct {
 	Auth bool
 	// TLS makes the gateway serve HTTPS instead of HTTP. It must provide a server certificate.
 	TLS *tls.Config
-	// Insecure permits a Listen address other than loopback without Auth and TLS.
+	// Insecure permits a Listen address other than loopback without Auth and TLS. It also permits
+	// running without Auth although NATS requires credentials.
 	Insecure bool
 	// AllowedHosts lists the host names and IP addresses, without ports, that the Host header of a
 	// request may name. Loopback hosts are always allowed, and "*" allows every host. If the list is
@@ -145,8 +146,9 @@ func New(o Options) (*Service, error) {
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
-// address is in use, it releases all resources and returns UNAVAILABLE. It does not wait for the
-// other services; /readyz reports their state. Start must be called only once.
+// address is in use, it releases all resources and returns UNAVAILABLE. It returns FORBIDDEN if NATS
+// requires credentials and neither Auth nor Insecure is set. It does not wait for the other
+// services; /readyz reports their state. Start must be called only once.
 func (s *Service) Start(ctx context.Context) error {
 	if err := s.start(ctx); err != nil {
 		return errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -160,6 +162,9 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
+	if err := s.o.checkAuth(nc, s.log); err != nil {
+		return err
+	}
 	sdk, err := s.connectClient(ctx)
 	if err != nil {
 		return err
@@ -206,6 +211,21 @@ func (s *Service) start(ctx context.Context) error {
 		s.background("reconciliation", func(ctx context.Context) { reconciler.Run(ctx, s.o.Reconcile) })
 	}
 	return endpoints.Flush(ctx)
+}
+
+// checkAuth returns FORBIDDEN if the gateway would give anonymous HTTP clients the access that its
+// own credentials have on NATS. With Insecure it logs a warning instead.
+func (o *Options) checkAuth(nc *nats.Conn, log *slog.Logger) error {
+	switch {
+	case o.Auth, !nc.AuthRequired() && o.Mesh.Auth.Cert == "":
+		return nil
+	case o.Insecure:
+		log.Warn("insecure gateway: NATS requires credentials, but every HTTP client can use the mesh without any")
+		return nil
+	default:
+		return protocol.Errorf(protocol.CodeForbidden,
+			"NATS requires credentials, but this gateway would let every HTTP client use the mesh without any: start it with --auth, or accept the risk with --insecure")
+	}
 }
 
 // openUsers opens the user records, against which bearer tokens are verified.

@@ -33,7 +33,7 @@ func TestSchema_MatchesParser(t *testing.T) {
 	for _, text := range []string{
 		`{}`, `[{}]`, `null`, `[{}, {}]`, `[]`, `3`, `"x"`,
 		`{"data":"d","listen":"127.0.0.1:1","http":"127.0.0.1:0","sync":"2m","drain_timeout":"3s","max_payload":5,"limits":{"queue_bytes":0}}`,
-		`{"tls":{"cert_file":"c","key_file":"k"},"auth":{"users_file":"u"},"allowed_hosts":["a"],"webhook_allow":[]}`,
+		`{"tls":{"cert_file":"c","key_file":"k"},"auth":{"users_file":"u"},"allowed_hosts":["a"]}`, `{"webhook_allow":[]}`, `{"auth":{}}`,
 		`{"allowed_hosts":"a"}`, `{"allowed_hosts":null}`, `{"webhook_deny":[""]}`, `{"webhook_deny":[1]}`, `{"auth":{"frob":1}}`,
 		`{"max_payload":0}`, `{"limits":{"queue_bytes":-1}}`, `{"limits":{"frob":1}}`, `{"data":3}`, `{"frob":1}`, `{"limits":null}`, `{"data":null}`,
 		`{"adapter":{"name":"builtin","config":{"store_method":"in_memory","file_path":"x","save_interval_ms":1}}}`, `{"adapter":{"config":{"store_method":"file_based"}}}`,

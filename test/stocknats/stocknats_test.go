@@ -75,7 +75,7 @@ func startServices(t *testing.T, flags []string) string {
 	for _, service := range harness.Services {
 		args := slices.Concat(flags, []string{"--wait", "1m"})
 		if service == "gateway" {
-			args = append(args, "--http", "127.0.0.1:0")
+			args = append(args, "--http", "127.0.0.1:0", "--insecure") // the mesh has no users for --auth
 		}
 		running[service] = harness.Service(t, service, args...)
 	}

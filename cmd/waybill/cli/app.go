@@ -48,18 +48,19 @@ func (a *app) log(level slog.Level) *slog.Logger {
 	return slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: level}))
 }
 
-// printf prints a line of text to stdout, or to stderr with --json.
+// printf prints a line of text to stdout, or to stderr with --json. Like hintf, it replaces control
+// characters, because the text may come from another user.
 func (a *app) printf(format string, args ...any) {
 	w := a.stdout
 	if a.flags.JSON {
 		w = a.stderr
 	}
-	_, _ = fmt.Fprintf(w, format+"\n", args...)
+	_, _ = fmt.Fprintln(w, printable(fmt.Sprintf(format, args...)))
 }
 
 // hintf prints a line to stderr.
 func (a *app) hintf(format string, args ...any) {
-	_, _ = fmt.Fprintf(a.stderr, format+"\n", args...)
+	_, _ = fmt.Fprintln(a.stderr, printable(fmt.Sprintf(format, args...)))
 }
 
 // show prints value as JSON if --json is set, and calls printText otherwise.

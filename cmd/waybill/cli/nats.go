@@ -20,7 +20,7 @@ type natsCmd struct {
 	Listen     string     `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
 	Sync       string     `help:"Fsync policy: always (before each write is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
 	Config     string     `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, tls and auth apply; flags take precedence." placeholder:"FILE" type:"path"`
-	Insecure   bool       `help:"Allow a listen address other than loopback without authentication and TLS. Anyone who can reach it may read and publish messages."`
+	Insecure   bool       `help:"Allow a listen address other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
@@ -31,6 +31,9 @@ const natsStopTimeout = 30 * time.Second
 func (c *natsCmd) Run(a *app) error {
 	o, err := c.options(a)
 	if err != nil {
+		return err
+	}
+	if err := checkNotSecured(&o); err != nil {
 		return err
 	}
 	s, err := up.StartNATS(a.ctx, o)
@@ -46,6 +49,9 @@ func (c *natsCmd) Run(a *app) error {
 	}
 	a.printf("NATS is up: %s, data in %s", s.URL(), o.Data)
 	a.printf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with %s", o.Sync, flags)
+	if o.UsersFile != "" {
+		a.printf("waybill-gateway also needs --auth")
+	}
 	if err := s.Watch(a.ctx.Done()); err != nil {
 		return errors.Join(err, stopNATS(s))
 	}

@@ -149,11 +149,18 @@ func (c *observerRmCmd) Run(a *app) error {
 	all := []protocol.ObserverRemoveReply{}
 	for _, queue := range queues {
 		removed, err := request(a, (*admin.Client).RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
+		if err != nil && len(all) > 0 { // the earlier removals have happened
+			return cmp.Or(err, showRemovedObservers(a, all))
+		}
 		if err != nil {
 			return err
 		}
 		all = append(all, removed)
 	}
+	return showRemovedObservers(a, all)
+}
+
+func showRemovedObservers(a *app, all []protocol.ObserverRemoveReply) error {
 	return a.show(all, func() {
 		if len(all) == 0 {
 			a.printf("nothing to remove")

@@ -118,7 +118,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 		err = cmp.Or(a.denial(), err)
 	}
 	if err != nil && !errors.Is(err, errNoMatch) {
-		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n", err)
+		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %s\n", printable(err.Error()))
 		if next := a.nextStep(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
 			_, _ = fmt.Fprintf(stderr, "  next: %s\n", next)
 		}

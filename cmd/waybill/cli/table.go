@@ -29,6 +29,8 @@ func newGrid(columns ...any) *grid {
 func (g *grid) row(cells ...any) {
 	for i, cell := range cells {
 		switch n := cell.(type) {
+		case string:
+			cells[i] = strings.ReplaceAll(printable(n), "\n", " ") // a line break could pose as another row
 		case int:
 			cells[i] = count(n)
 		case int64:
@@ -42,7 +44,7 @@ func (g *grid) row(cells ...any) {
 
 func (g *grid) write(w io.Writer) {
 	for line := range strings.Lines(g.t.Render()) {
-		_, _ = fmt.Fprintln(w, strings.TrimRight(line, " \n"))
+		_, _ = fmt.Fprintln(w, printable(strings.TrimRight(line, " \n")))
 	}
 }
 
@@ -58,10 +60,11 @@ func abbreviate(s string, limit int) string {
 	return s
 }
 
-// printable replaces invalid UTF-8 and all control characters except newline and tab.
+// printable replaces invalid UTF-8, the characters that override the direction of text, and all
+// control characters except newline and tab.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) && r != '\n' && r != '\t' {
+		if unicode.IsControl(r) && r != '\n' && r != '\t' || unicode.Is(unicode.Bidi_Control, r) {
 			return '\uFFFD'
 		}
 		return r

@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"time"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
@@ -31,7 +34,7 @@ type upCmd struct {
 	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
 	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
 	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
-	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS. Anyone who can reach them may read and publish messages."`
+	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
@@ -39,6 +42,9 @@ type upCmd struct {
 func (c *upCmd) Run(a *app) error {
 	o, err := c.options(a)
 	if err != nil {
+		return err
+	}
+	if err := checkNotSecured(&o); err != nil {
 		return err
 	}
 	defer daemon.TuneGC()()
@@ -59,6 +65,26 @@ func (c *upCmd) Run(a *app) error {
 		return err
 	}
 	return m.Err()
+}
+
+// checkNotSecured returns FORBIDDEN if o would serve a directory of waybill init, or its data
+// directory, without authentication. Unlike the server's own check, it applies before the mesh's
+// first start and can name the configuration file.
+func checkNotSecured(o *up.Options) error {
+	if o.UsersFile != "" || o.Insecure {
+		return nil
+	}
+	data, err := filepath.Abs(cmp.Or(o.Data, up.DefaultData))
+	if err != nil {
+		return err
+	}
+	for _, dir := range []string{data, filepath.Dir(data)} {
+		if secured, err := setup.Read(dir); err == nil && secured.UsersFile != "" && (dir == data || secured.Data == data) {
+			return protocol.Errorf(protocol.CodeForbidden, "%s belongs to a mesh that requires authentication: start it with --config %s, or accept the risk with --insecure",
+				data, shellQuote(filepath.Join(dir, setup.ConfigFile)))
+		}
+	}
+	return nil
 }
 
 var errInterrupted = errors.New("interrupted during startup")

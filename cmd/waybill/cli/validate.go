@@ -20,7 +20,8 @@ func validateFlags(command *kong.Context) error {
 			continue
 		}
 		switch v := reflect.Indirect(p.Flag.Target); {
-		case v.Kind() == reflect.String && (v.Len() == 0 || p.Flag.Tag.Type != "" && hasEmptyValue(p.Flag.Name, command.Args)):
+		case v.Kind() == reflect.Slice && v.Len() == 0,
+			v.Kind() == reflect.String && (v.Len() == 0 || p.Flag.Tag.Type != "" && hasEmptyValue(p.Flag.Name, command.Args)):
 			return protocol.Errorf(protocol.CodeInvalidArgs, "--%s is empty: provide a value or omit the flag", p.Flag.Name)
 		case v.CanInt() && v.Int() < 0 && v.Type() != reflect.TypeFor[slog.Level](): // the debug level is negative
 			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --%s %v: must not be negative", p.Flag.Name, v.Interface())

@@ -62,7 +62,7 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 	if !a.flags.JSON {
 		head := "every " + w.Interval.String() + ", at " + time.Now().Format(time.TimeOnly)
 		if err != nil {
-			head += ": " + err.Error()
+			head += ": " + printable(err.Error())
 		}
 		text = append([]byte(head+"\n\n"), text...)
 		if isTerminal(a.stdout) {

@@ -50,6 +50,9 @@ func keys(o *Options, dir string) []config.Key {
 	}
 	data := path("data", "Data directory.", &o.Data)
 	data.Default = DefaultData
+	usersFile := path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
+		"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile)
+	usersFile.Required = true // an empty auth section would not enable authentication
 	limit := func(name, doc string, target *int64) config.Key {
 		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Max: math.MaxInt64, Doc: doc + "; with 0 only the memory and storage quotas apply.", Set: into(target)}
 	}
@@ -61,10 +64,7 @@ func keys(o *Options, dir string) []config.Key {
 			path("cert_file", "PEM file with the server's certificate chain.", &o.CertFile),
 			path("key_file", "PEM file with the certificate's private key.", &o.KeyFile),
 		}},
-		{Name: "auth", Kind: config.Section, Doc: "Authentication for NATS and HTTP.", Keys: []config.Key{
-			path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
-				"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile),
-		}},
+		{Name: "auth", Kind: config.Section, Doc: "Authentication for NATS and HTTP.", Keys: []config.Key{usersFile}},
 		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: into(&o.AllowedHosts)},
 		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},

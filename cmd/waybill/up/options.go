@@ -38,7 +38,8 @@ type Options struct {
 	// UsersFile enables authentication for NATS and the gateway. It is a JSON file with the initial
 	// users, as written by package setup.
 	UsersFile string
-	// Insecure allows any listen address without authentication or TLS, and logs a warning.
+	// Insecure allows any listen address without authentication or TLS, and logs a warning. It also
+	// allows starting without UsersFile on data that has been served with authentication.
 	Insecure bool
 	// AllowedHosts lists the hosts that HTTP requests may name; see gateway.Options.
 	AllowedHosts []string

@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway"
 )
 
 func must(t *testing.T, err error) {
@@ -175,5 +176,69 @@ func TestStartNATS_ResetAdminRevokesPreviousKey(t *testing.T) {
 		if _, err := logIn(t, s.URL(), dir, keyFile); !errors.Is(err, want) {
 			t.Errorf("%s: got %v, want %v", keyFile, err, want)
 		}
+	}
+}
+
+func TestStart_RefusesSecuredDataWithoutAuthentication(t *testing.T) {
+	_, o := initialized(t)
+	o.Listen = "127.0.0.1:0"
+	s, err := up.StartNATS(t.Context(), o)
+	must(t, err)
+	must(t, s.Stop(context.Background()))
+
+	plain := up.Options{Data: o.Data, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"}
+	m, err := up.Start(t.Context(), plain)
+	if err == nil {
+		stop(t, m)
+	}
+	if protocol.CodeOf(err) != protocol.CodeForbidden || !strings.Contains(err.Error(), "--config") {
+		t.Fatalf("got %v, want FORBIDDEN with the remedy", err)
+	}
+	plain.Insecure = true
+	s, err = up.StartNATS(t.Context(), plain)
+	must(t, err)
+	must(t, s.Stop(context.Background()))
+	plain.Insecure = false
+	if _, err := up.StartNATS(t.Context(), plain); protocol.CodeOf(err) != protocol.CodeForbidden {
+		t.Errorf("after an insecure start: got %v, want FORBIDDEN", err)
+	}
+}
+
+func TestGateway_RefusesSecuredNATSWithoutAuthentication(t *testing.T) {
+	dir, o := initialized(t)
+	o.Listen = "127.0.0.1:0"
+	s, err := up.StartNATS(t.Context(), o)
+	must(t, err)
+	t.Cleanup(func() { must(t, s.Stop(context.Background())) })
+	login := natsauth.Options{NKey: filepath.Join(dir, setup.ServiceKeyFile), CA: filepath.Join(dir, setup.CAFile)}
+	for name, c := range map[string]struct {
+		o    gateway.Options
+		want protocol.Code
+	}{
+		"neither": {want: protocol.CodeForbidden}, "auth": {o: gateway.Options{Auth: true}}, "insecure": {o: gateway.Options{Insecure: true}},
+	} {
+		c.o.Listen, c.o.Mesh = "127.0.0.1:0", mesh.ConnectOptions{URL: s.URL(), Auth: login, Timeout: meshtest.Timeout}
+		g, err := gateway.New(c.o)
+		must(t, err)
+		if err := g.Start(t.Context()); protocol.CodeOf(err) != c.want || (err == nil) != (c.want == "") {
+			t.Errorf("%s: got %v, want code %q", name, err, c.want)
+		}
+		must(t, g.Stop(context.Background()))
+	}
+}
+
+func TestResetAdmin_IsRecordedInAuditLog(t *testing.T) {
+	dir, o := initialized(t)
+	stop(t, mustStart(t, o))
+	must(t, setup.ResetAdmin(dir))
+	m := mustStart(t, o)
+	defer stop(t, m)
+	nc, err := mesh.Connect(t.Context(), m.InProcess())
+	must(t, err)
+	defer nc.Close()
+	page, err := admin.New(nc).AuditLogEntries(meshtest.Context(t), protocol.AuditLogRequest{Action: "user"})
+	must(t, err)
+	if e := page.Entries; len(e) != 1 || e[0].Action != "user.rotate" || e[0].Target != "user=admin" || e[0].SelfReported != "users file" {
+		t.Errorf("got %+v, want one user.rotate of admin by the users file", e)
 	}
 }

@@ -4,6 +4,7 @@ package main
 
 import (
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"os"
 
@@ -24,7 +25,7 @@ type flags struct {
 	Auth           bool             `help:"Require a user's bearer token on HTTP requests, except for health probes and the API documentation."`
 	HTTPCert       string           `name:"http-cert-file" and:"https" help:"PEM certificate chain for serving HTTPS. It is reloaded when it changes." placeholder:"FILE" type:"path"`
 	HTTPKey        string           `name:"http-key-file" and:"https" help:"PEM private key of --http-cert-file." placeholder:"FILE" type:"path"`
-	Insecure       bool             `help:"Allow an --http address other than loopback without both --auth and HTTPS."`
+	Insecure       bool             `help:"Allow an --http address other than loopback without both --auth and HTTPS, and allow omitting --auth although NATS requires credentials."`
 	AllowedHosts   []string         `name:"allowed-host" help:"Host name or IP address that clients use to reach the gateway, or * for all. Repeatable. Loopback hosts are always allowed. Default: every host with --auth, every IP address with --insecure." placeholder:"HOST"`
 	WebhookSecrets string           `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
 	WebhookAllow   []string         `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
@@ -36,6 +37,17 @@ func main() {
 	var f flags
 	kong.Parse(&f, kong.Name("waybill-gateway"), kong.Description("Serve the HTTP API, health checks and metrics, and deliver webhooks."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("gateway", version, &f.Flags, os.Stderr, f.service))
+}
+
+// AfterApply is a kong hook that refuses a list flag without entries. For example, an unset shell
+// variable in --webhook-allow would otherwise permit every target.
+func (*flags) AfterApply(command *kong.Context) error {
+	for _, p := range command.Path {
+		if p.Flag != nil && p.Flag.IsSlice() && p.Flag.Target.Len() == 0 {
+			return fmt.Errorf("--%s is empty: provide a value or omit the flag", p.Flag.Name)
+		}
+	}
+	return nil
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/swaggest/swgui"
 	"github.com/swaggest/swgui/v5emb"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -53,6 +54,8 @@ type meshAPI struct {
 	admin      *admin.Client
 	monitor    *diagnose.Monitor
 	reconciler *metrics.Reconciler
+
+	readyChecks singleflight.Group
 }
 
 // addAPI registers every operation on mux, along with /readyz, /openapi.json, /openapi.yaml

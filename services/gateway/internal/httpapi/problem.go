@@ -3,6 +3,7 @@ package httpapi
 import (
 	"encoding/json"
 	"net/http"
+	"strings"
 	"sync"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -62,11 +63,10 @@ func newProblem(status int, message string, errs ...error) huma.StatusError {
 
 // redactDetail keeps a validation error from echoing secrets in the request body.
 func redactDetail(detail *huma.ErrorDetail) *huma.ErrorDetail {
-	switch value := detail.Value.(type) {
-	case string:
-		detail.Value = redact.Text(value)
-	case map[string]any, []any, []byte:
-		detail.Value = nil
+	if strings.HasPrefix(detail.Location, "body") {
+		detail.Value = nil // after a syntax error, it is the whole body
+	} else if text, isText := detail.Value.(string); isText {
+		detail.Value = redact.Text(text)
 	}
 	return detail
 }

@@ -61,7 +61,16 @@ func bulletList(lines []string) string {
 	return text.String()
 }
 
+// readiness returns the result of the check in progress, or starts one. /readyz needs no token, so
+// the load on the services must not grow with the number of its callers. They share the result's
+// slices and must not modify them.
 func (s *meshAPI) readiness(ctx context.Context) Readiness {
+	shared, _, _ := s.readyChecks.Do("", func() (any, error) { return s.checkReadiness(context.WithoutCancel(ctx)), nil })
+	r, _ := shared.(Readiness)
+	return r
+}
+
+func (s *meshAPI) checkReadiness(ctx context.Context) Readiness {
 	r := Readiness{NotReady: []string{}, Services: []protocol.Ready{}}
 	if !s.nc.IsConnected() {
 		r.NotReady = append(r.NotReady, "NATS is not connected; reconnecting")

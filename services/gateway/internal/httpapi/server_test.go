@@ -8,6 +8,8 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -155,5 +157,38 @@ func TestNotReadyReasons_ListInstancesThenAbsentServices(t *testing.T) {
 	want := []string{"router a: opening", "retry b is not ready", "registry: no instance responded; start one or check its log"}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestErrors_DoNotRepeatRequestBody(t *testing.T) {
+	a := newTestAPI(t)
+	for _, body := range []string{
+		`{"name": "w", "secret": "whsec_S3cret",}`,
+		`{"name": "w", "secret": "whsec_S3cret", "url": "https://example.com/", "topic": "t", "concurrency": 1e30}`,
+		`"whsec_S3cret"`,
+	} {
+		if w := a.expect("POST /webhooks", body, http.StatusBadRequest, "INVALID_ARGS"); strings.Contains(w.Body.String(), "S3cret") {
+			t.Errorf("%s: got %s, want an error without the secret", body, w.Body)
+		}
+	}
+}
+
+// The probe needs no token, so its callers must not be able to multiply the load on the services.
+func TestReadyz_SharesOneCheckAmongConcurrentRequests(t *testing.T) {
+	a := newTestAPI(t)
+	var checks atomic.Int64
+	if _, err := a.nc.Subscribe(protocol.SubjectReady, func(m *nats.Msg) { checks.Add(1); _ = m.Respond([]byte("{}")) }); err != nil {
+		t.Fatal(err)
+	}
+	const probes = 200
+	var wg sync.WaitGroup
+	for range probes {
+		wg.Go(func() {
+			a.handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/readyz", http.NoBody))
+		})
+	}
+	wg.Wait()
+	if got := checks.Load(); got >= probes/2 {
+		t.Errorf("got %d requests to the services for %d probes, want them to share one", got, probes)
 	}
 }

@@ -85,8 +85,9 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	resp, err := c.httpClient.Do(r)
 	c.count(ctx, d.Name, resp)
 	if err != nil {
-		return fmt.Errorf("webhook %s: %w", d.Name, withoutURL(err))
+		return fmt.Errorf("webhook %s: %w", d.Name, maskError(withoutURL(err), r.URL))
 	}
+	resp.Status = string(maskEcho([]byte(resp.Status), r.URL))
 	defer resp.Body.Close() //nolint:errcheck // the body was already read
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
@@ -103,14 +104,41 @@ func maskEcho(body []byte, request *url.URL) []byte {
 			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.URL(origin+part), origin)))
 		}
 	}
-	for _, values := range request.Query() {
-		for _, value := range values {
-			if len(value) >= minTokenBytes {
-				body = bytes.ReplaceAll(body, []byte(value), []byte(redact.Mask))
-			}
+	for _, token := range tokensOf(request) {
+		if len(token) >= minTokenBytes {
+			body = bytes.ReplaceAll(body, []byte(token), []byte(redact.Mask))
 		}
 	}
 	return body[:min(len(body), maxExcerptBytes)]
+}
+
+// tokensOf returns the path segments and query values that redact.URL masks, both encoded and
+// decoded.
+func tokensOf(request *url.URL) []string {
+	var tokens []string
+	for segment := range strings.SplitSeq(request.EscapedPath(), "/") {
+		if alone := "http://host/" + segment; redact.URL(alone) != alone {
+			decoded, _ := url.PathUnescape(segment) // empty if the encoding is invalid
+			tokens = append(tokens, segment, decoded)
+		}
+	}
+	for parameter := range strings.SplitSeq(request.RawQuery, "&") {
+		name, value, _ := strings.Cut(parameter, "=")
+		if strings.Trim(value, "=") == "" { // a bare token, possibly with base64 padding
+			value = name
+		}
+		decoded, _ := url.QueryUnescape(value) // empty if the encoding is invalid
+		tokens = append(tokens, value, decoded)
+	}
+	return tokens
+}
+
+// maskError applies maskEcho to an error of the HTTP client, which quotes malformed responses.
+func maskError(err error, request *url.URL) error {
+	if masked := string(maskEcho([]byte(err.Error()), request)); masked != err.Error() {
+		return errors.New(masked)
+	}
+	return err
 }
 
 // withoutURL strips the request URL from err, because the URL may contain a token.

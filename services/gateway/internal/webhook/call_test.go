@@ -1,6 +1,7 @@
 package webhook
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -107,5 +109,35 @@ func TestCall_SignsAndHidesURL(t *testing.T) {
 	wantFailure(t.Context(), "control character")
 	if want := []protocol.Outcome{protocol.Failed, protocol.Cancelled}; !slices.Equal(results, want) {
 		t.Errorf("got results %v, want %v", results, want)
+	}
+}
+
+func TestCall_HidesTokensThatServerRepeats(t *testing.T) {
+	const target = "http://host/hook/S3cretS3cretS3cretS3cret?token=S3cret%2Bvalue"
+	for name, response := range map[string]string{
+		"path segment":  "HTTP/1.1 404 Not Found\r\n\r\nno hook S3cretS3cretS3cretS3cret",
+		"encoded value": "HTTP/1.1 403 Forbidden\r\n\r\ninvalid token S3cret%2Bvalue",
+		"status line":   "HTTP/1.1 403 invalid token S3cret+value\r\n\r\n",
+		"redirect":      "HTTP/1.1 302 Found\r\nLocation: /%zz?token=S3cret%2Bvalue\r\n\r\n",
+		"echo":          "POST /hook/S3cretS3cretS3cretS3cret\r\n\r\n",
+	} {
+		var served sync.WaitGroup
+		transport := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
+			near, far := net.Pipe()
+			served.Go(func() {
+				defer far.Close()
+				if _, err := http.ReadRequest(bufio.NewReader(far)); err == nil {
+					_, _ = io.WriteString(far, response)
+				}
+			})
+			return near, nil
+		}}
+		c := caller{httpClient: &http.Client{Transport: transport}, onCall: func(string, protocol.Outcome) {}}
+		rec := &record{Keys: []signingKey{{Secret: secretA}}}
+		rec.URL = target
+		if err := c.call(t.Context(), rec, message{Delivery: &client.Delivery{}}); err == nil || strings.Contains(err.Error(), "S3cret") {
+			t.Errorf("%s: got %v, want an error without the token", name, err)
+		}
+		served.Wait()
 	}
 }

@@ -1,0 +1,85 @@
+package natsserver
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// securedFile is an empty file in the directory of a store that has been served with authentication.
+const securedFile = "auth-required"
+
+// keepSecured marks the store if o requires logins. It returns FORBIDDEN if o would serve a marked
+// store without them, which would let any local client read its secrets and add an admin.
+func (o Options) keepSecured() error {
+	marker := filepath.Join(o.StoreDir, securedFile)
+	_, err := os.Stat(marker)
+	isMissing := errors.Is(err, os.ErrNotExist)
+	switch {
+	case isMissing && o.Users != nil:
+		return os.WriteFile(marker, nil, 0o600)
+	case isMissing, o.Users != nil, o.InProcessOnly:
+		return nil
+	case err != nil:
+		return err
+	case o.Insecure:
+		o.Logger.Warn("insecure start: serving the data of a secured mesh without authentication", "store", o.StoreDir)
+		return nil
+	default:
+		return protocol.Errorf(protocol.CodeForbidden, "the data in %s belongs to a mesh that requires authentication, but auth is not configured: "+
+			"pass --config with the mesh's waybill.yaml, or accept the risk with --insecure (to stop requiring authentication, delete %s)", o.StoreDir, marker)
+	}
+}
+
+// admitUsers opens and seeds the user store. The logins of users wait until it has done so.
+func (s *Server) admitUsers(ctx context.Context, initial *users.File) error {
+	js, err := jetstream.New(s.conn)
+	if err != nil {
+		return err
+	}
+	store, err := users.Open(ctx, js, 1)
+	if err != nil {
+		return err
+	}
+	before, err := store.List(ctx)
+	if err != nil {
+		return err
+	}
+	errSeed := store.Seed(ctx, initial, s.log.log) // may have applied some entries even if it fails
+	after, err := store.List(ctx)
+	if len(before) > 0 { // a new mesh has no audit log yet
+		for i := range after {
+			if op := seedOperation(before, &after[i]); op != nil {
+				auditlog.Record(ctx, s.conn, s.log.log, op)
+			}
+		}
+	}
+	if err := errors.Join(errSeed, err); err != nil {
+		return err
+	}
+	s.login.Start(store)
+	return nil
+}
+
+// seedOperation describes how the users file changed u, given all users before it was applied. It
+// returns nil if u is unchanged.
+func seedOperation(before []protocol.User, u *protocol.User) *auditlog.Operation {
+	subject, request := protocol.SubjectUserAdd, any(protocol.UserAddRequest{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions})
+	if i := slices.IndexFunc(before, func(b protocol.User) bool { return b.Name == u.Name && b.Created.Equal(u.Created) }); i >= 0 {
+		if slices.EqualFunc(before[i].Credentials, u.Credentials, func(a, b protocol.Credential) bool { return a.Key == b.Key }) {
+			return nil
+		}
+		subject, request = protocol.SubjectUserRotate, protocol.UserRotateRequest{Name: u.Name}
+	}
+	rule, _ := access.RuleFor(subject)
+	return &auditlog.Operation{Action: rule.Action, SelfReported: "users file", Request: request}
+}
