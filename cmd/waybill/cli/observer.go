@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -150,7 +151,7 @@ func (c *observerRmCmd) Run(a *app) error {
 	for _, queue := range queues {
 		removed, err := request(a, (*admin.Client).RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
 		if err != nil && len(all) > 0 { // the earlier removals have happened
-			return cmp.Or(err, showRemovedObservers(a, all))
+			return errors.Join(err, showRemovedObservers(a, all))
 		}
 		if err != nil {
 			return err
