@@ -43,6 +43,10 @@ func TestStockNATS_RoundTripWithEachLogin(t *testing.T) {
 			cli := (&harness.Mesh{URL: url}).For(t)
 			checkRefusal(t, cli, l)
 			gateway := startServices(t, append([]string{"--nats", url}, l.flags...))
+			// The user that the key file of nkeyLogin names needs a record to register a worker.
+			if got := cli.Run(append([]string{"user", "add", "service", "--role", "admin", "--external", "--dir", t.TempDir()}, l.flags...)...); got.Code != 0 {
+				t.Fatalf("user add: got %+v, want exit code 0", got)
+			}
 			for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}} {
 				if got := cli.Run(append(strings.Fields(c[0]), l.flags...)...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
 					t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
