@@ -10,11 +10,13 @@ import (
 
 const (
 	requirementsPage = "docs/development/requirements.md"
+	threatModelPage  = "docs/concepts/threat-model.md"
 	conformanceDir   = "services/router/broker/brokertest"
 )
 
 var (
 	requirementRow = regexp.MustCompile(`(?m)^\| ([A-Z]\d+) \| .* \| (.*) \| (\S+) \|$`)
+	threatRow      = regexp.MustCompile(`(?m)^\| (.*) \| .* \| (.*) \|$`)
 	testFunc       = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark)\w+)\(`)
 	testMention    = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z]\w+`)
 	nameLiteral    = regexp.MustCompile(`"(\w[\w ]*)"`)
@@ -55,6 +57,30 @@ func TestRequirements_NameExistingTests(t *testing.T) {
 			for name := range strings.SplitSeq(list, ", ") {
 				if !packages[dir].has(name, cases) {
 					t.Errorf("%s: %s has no test %q", id, dir, name)
+				}
+			}
+		}
+	}
+}
+
+// Every threat must name at least one test, in the notation of the requirements page.
+func TestThreatModel_NamesExistingTests(t *testing.T) {
+	_, text, _ := strings.Cut(readFile(t, threatModelPage), "\n## Threats\n")
+	rows := threatRow.FindAllStringSubmatch(text, -1)
+	if want := strings.Count(text, "\n| "); len(rows) != want || want == 0 {
+		t.Fatalf("parsed %d rows of %s, want %d", len(rows), threatModelPage, want)
+	}
+	for _, row := range rows {
+		threat, cell := row[1], row[2]
+		if threat == "Threat" {
+			continue // a table's header
+		}
+		for group := range strings.SplitSeq(cell, "; ") {
+			location, list, _ := strings.Cut(group, " ")
+			names := loadNames(t, strings.Trim(location, "`"))
+			for name := range strings.SplitSeq(list, ", ") {
+				if !names.has(name, nil) {
+					t.Errorf("%s: %s has no test %q", threat, location, name)
 				}
 			}
 		}
