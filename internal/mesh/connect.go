@@ -10,8 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
@@ -104,9 +106,11 @@ func (o ConnectOptions) options() []nats.Option {
 		opts = append(opts, nats.ReconnectBufSize(-1))
 	}
 	opts = append(opts, o.Options...)
+	asyncLog := logthrottle.New(log) // any sender can cause an error per message, with a malformed header
 	return append(opts,
+		subjectguard.Connection,
 		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
-			logAsync(log, sub, err)
+			logAsync(asyncLog, sub, err)
 			if o.OnError != nil {
 				o.OnError(nc, err)
 			}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -145,6 +146,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 	}
 	defaults := []nats.Option{nats.PingInterval(protocol.PingInterval), nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding)}
 	return append(slices.Concat(defaults, o.nats),
+		subjectguard.Connection,
 		nats.Name(o.name),
 		nats.Timeout(timeout),
 		nats.MaxReconnects(-1),

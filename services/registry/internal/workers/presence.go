@@ -5,7 +5,13 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
+
+// maxUserLookups limits the concurrent reads that one user's keepalives cause. A user can send
+// keepalives for any number of invented workers.
+const maxUserLookups = 256
 
 // presence tracks the last keepalive of each worker on this process's monotonic clock.
 type presence struct {
@@ -17,10 +23,11 @@ type presence struct {
 	lastCheck      time.Time       // last call of checkConnection
 	reconnects     uint64          // NATS reconnect count at lastCheck
 	lookups        map[string]bool // workers whose record is being read
+	userLookups    map[string]int  // number of lookups, by user
 }
 
 func newPresence(timeout time.Duration) *presence {
-	return &presence{timeout: timeout, lastSeen: map[string]time.Time{}, lookups: map[string]bool{}}
+	return &presence{timeout: timeout, lastSeen: map[string]time.Time{}, lookups: map[string]bool{}, userLookups: map[string]int{}}
 }
 
 // interval returns the interval at which workers send keepalives.
@@ -76,13 +83,16 @@ func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool
 }
 
 // beginLookup marks a worker's record as being read from the bucket. It returns false if a read is
-// already in progress. If it returns true, the caller must call endLookup.
+// already in progress, or if the worker's user has reached maxUserLookups. If it returns true, the
+// caller must call endLookup.
 func (p *presence) beginLookup(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.lookups[id] {
+	user, _ := protocol.SplitWorker(id)
+	if p.lookups[id] || p.userLookups[user] >= maxUserLookups {
 		return false
 	}
+	p.userLookups[user]++
 	p.lookups[id] = true
 	return true
 }
@@ -91,4 +101,8 @@ func (p *presence) endLookup(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.lookups, id)
+	user, _ := protocol.SplitWorker(id)
+	if p.userLookups[user]--; p.userLookups[user] == 0 {
+		delete(p.userLookups, user)
+	}
 }

@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"cmp"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -10,6 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
+
+// natsTracePrefix starts the headers that make NATS publish a report to a subject of the sender's choice.
+const natsTracePrefix = "Nats-Trace-"
 
 // handler validates the publishes of one subscription and submits them to their shards. It is not
 // safe for concurrent use.
@@ -156,6 +160,13 @@ func (h *handler) submit(t *target, shard Shard, p *request) error {
 // forward sends a publish or call to the shard's owner, which replies directly to the publisher.
 // suffix follows the verb in the subject. A publish is forwarded at most once.
 func (h *handler) forward(t *target, suffix string, m *nats.Msg) error {
+	// NATS acts on tracing headers with the sender's permissions, which from here on are the router's.
+	// It may have overlooked them in the original, because it parses headers more strictly than nats.go.
+	for name := range m.Header {
+		if strings.Contains(name, natsTracePrefix) {
+			return protocol.Errorf(protocol.CodeReservedHeader, "header %.200q is reserved for NATS message tracing: remove it", name)
+		}
+	}
 	if !h.canForward || !t.forwarded.add(m.Reply) {
 		return publish.ErrShardMoving
 	}

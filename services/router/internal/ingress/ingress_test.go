@@ -264,6 +264,16 @@ func TestForward_ReachesOwnerAtMostOnce(t *testing.T) {
 	}
 }
 
+func TestForward_RefusesNATSTracingHeaders(t *testing.T) {
+	f := newFixture(t)
+	f.detach()
+	for _, m := range []*nats.Msg{toQueue(nil), call(protocol.FunctionPublish, `{"topic":"t","data":1}`)} {
+		m.Header = nats.Header{"Nats-Trace-Dest": {"$KV.WAYBILL_users.user.admin"}}
+		f.receive(m)
+		f.expectRefusal("reply", protocol.CodeReservedHeader)
+	}
+}
+
 func TestForward_FailsOnlyPublishesThatOwnerMayHaveMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)

@@ -1,0 +1,44 @@
+package subjectguard
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestLineFilter_ChangesOnlyMessageLines(t *testing.T) {
+	const (
+		greeting = "INFO {}\r\nPING\r\n"
+		payload  = "MSG a\rb 1 0\r\n" // 13 bytes that resemble a line
+		input    = greeting + "MSG a\r7 1 13\r\n" + payload + "\r\nPONG\r\nHMSG b 2 c\r\rd 0 13\r\n" + payload + "\r\nMSG e\r 3 0\r\n\r\n"
+		want     = greeting + "MSG a?7 1 13\r\n" + payload + "\r\nPONG\r\nHMSG b 2 c??d 0 13\r\n" + payload + "\r\nMSG e? 3 0\r\n\r\n"
+	)
+	for size := 1; size <= len(input); size++ {
+		var f lineFilter
+		at := 0
+		for part := range slices.Chunk([]byte(input), size) {
+			got, wantPart := string(part[:f.apply(part)]), want[at:at+len(part)]
+			at += len(part)
+			if input[at-1] == '\r' && isInMessageLine(input, at-1) {
+				wantPart = wantPart[:len(wantPart)-1]
+			}
+			if got != wantPart {
+				t.Fatalf("reads of %d bytes, up to byte %d: got %q, want %q", size, at, got, wantPart)
+			}
+		}
+	}
+}
+
+// isInMessageLine reports whether the byte at the index belongs to one of the test's message lines.
+func isInMessageLine(input string, index int) bool {
+	line := input[strings.LastIndexByte(input[:index], '\n')+1:]
+	return strings.HasPrefix(line, "MSG a\r7") || strings.HasPrefix(line, "HMSG b") || strings.HasPrefix(line, "MSG e")
+}
+
+func TestLineFilter_IgnoresWebSocket(t *testing.T) {
+	const want = "HTTP/1.1 101\r\n\r\nMSG a\rb\r"
+	got := []byte(want)
+	if got = got[:new(lineFilter).apply(got)]; string(got) != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
