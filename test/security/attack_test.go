@@ -116,9 +116,9 @@ func TestCarriageReturn_CannotRedirectToAnotherEndpoint(t *testing.T) {
 	s := dialSocket(t, m)
 	s.send(t, s.login(t, mallory, ""))
 	for id := range 200 {
-		s.send(t, pubLine(fmt.Sprintf("wb.v1.user.mallory.keepalive.w\r%d", id), string(body)))
+		s.send(t, pubLine(fmt.Sprintf("wb.v1.user.mallory.keepalive.%s\r%d", strings.Repeat("w", 64), id), string(body)))
 	}
-	// This request follows the forged one on the same subscription, and fails if that has succeeded.
+	// This request arrives after the forged one, and fails if that has created the user.
 	_, err = mesh.Request[protocol.User](meshtest.Context(t), m.Connect(t, m.Service), protocol.SubjectUserAdd,
 		protocol.UserAddRequest{Name: "intruder", Role: protocol.RoleViewer})
 	if err != nil {
