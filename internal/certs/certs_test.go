@@ -103,18 +103,3 @@ func TestReloader_KeepsCertificateUntilBothFilesAreReplaced(t *testing.T) {
 		t.Errorf("got %d warnings, want 1: %s", got, log.String())
 	}
 }
-
-func TestPinnedConfig_AcceptsOnlyServedCertificate(t *testing.T) {
-	_, old := issue(t, "mq.example")
-	_, renewed := issue(t, "mq.example")
-	_, other := issue(t, "mq.example")
-	dir := t.TempDir()
-	r := load(t, dir, old, nil)
-	pinned, before := r.PinnedConfig(), r.Leaf()
-	write(t, dir, renewed)
-	for leaf, want := range map[*x509.Certificate]bool{before: true, r.Leaf(): true, load(t, t.TempDir(), other, nil).Leaf(): false} {
-		if err := pinned.VerifyConnection(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}}); (err == nil) != want {
-			t.Errorf("got %v, want accepted = %t", err, want)
-		}
-	}
-}

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"log/slog"
 	"os"
 	"sync"
@@ -24,7 +23,6 @@ type Reloader struct {
 	mu       sync.Mutex
 	contents Pair // the files as last read, even if they were invalid
 	current  *tls.Certificate
-	previous *tls.Certificate // may still be in use by a handshake
 }
 
 // Load reads a certificate chain and its private key. It returns INVALID_ARGS if a file is
@@ -53,23 +51,6 @@ func (r *Reloader) ServerConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return r.certificate(), nil },
-	}
-}
-
-// PinnedConfig returns a new configuration for a client in the server's own process. It accepts
-// only the certificate that r serves, whatever its names, issuer and expiry time.
-func (r *Reloader) PinnedConfig() *tls.Config {
-	return &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection compares the certificate itself
-		VerifyConnection: func(state tls.ConnectionState) error {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			if peer := state.PeerCertificates[0]; peer.Equal(r.current.Leaf) || peer.Equal(r.previous.Leaf) {
-				return nil
-			}
-			return errors.New("the server presented a certificate other than " + r.certFile)
-		},
 	}
 }
 
@@ -102,7 +83,7 @@ func (r *Reloader) use(contents Pair) error {
 	if err != nil {
 		return err
 	}
-	r.previous, r.current = cmp.Or(r.current, &cert), &cert
+	r.current = &cert
 	if time.Now().After(cert.Leaf.NotAfter) {
 		r.log.Warn("the TLS certificate has expired, so clients will reject it; replace it", "file", r.certFile, "expired", cert.Leaf.NotAfter)
 	}

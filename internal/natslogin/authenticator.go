@@ -6,8 +6,8 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
-	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 
@@ -44,6 +44,10 @@ type Store interface {
 // Authenticator implements server.Authentication. The user store is kept in the server itself, so
 // the order of calls is New, Configure, Attach, the server's Start, Start, and finally Stop.
 type Authenticator struct {
+	// RealAddress converts the address at which the server sees a client to the one to log. By
+	// default it returns its argument. Replace it before the server starts if clients are relayed.
+	RealAddress func(seen net.Addr) net.Addr
+
 	log      *slog.Logger
 	refusals *slog.Logger // rate-limited
 	// ownKey has full access. It exists only in this process's memory.
@@ -76,6 +80,7 @@ func New(log *slog.Logger) (*Authenticator, error) {
 		return nil, err
 	}
 	a := &Authenticator{log: log, refusals: logthrottle.New(log), ownKey: key, ownPublic: public, started: make(chan struct{})}
+	a.RealAddress = func(seen net.Addr) net.Addr { return seen }
 	a.running, a.stop = context.WithCancel(context.Background())
 	return a, nil
 }
@@ -188,7 +193,7 @@ func (a *Authenticator) reportStatus(c server.ClientAuthentication, state error)
 // refuse logs a refused login and returns false. key is empty unless the client has proved that it
 // holds the key: an unverified value could be a secret that was sent by mistake.
 func (a *Authenticator) refuse(c server.ClientAuthentication, key string, cause error) bool {
-	a.refusals.Warn("refused a NATS login", "remote", fmt.Sprint(c.RemoteAddress()), "key", key, "error", cause)
+	a.refusals.Warn("refused a NATS login", "remote", a.RealAddress(c.RemoteAddress()), "key", key, "error", cause)
 	if key != "" && !isInvalid(cause) {
 		// The key may be valid. Client libraries stop reconnecting after repeated authorization
 		// errors, so close the connection before the server sends one.

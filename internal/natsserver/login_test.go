@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/logthrottle"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
@@ -59,4 +60,29 @@ func TestServer_RefusedLoginsCannotFloodLog(t *testing.T) {
 	if got := strings.Count(string(text), "127.0.0.1:"); err != nil || got < logthrottle.Burst || got > limit {
 		t.Errorf("got %d log lines about clients, %v; want %d to %d", got, err, logthrottle.Burst, limit)
 	}
+}
+
+func TestServer_LoopbackPortBehindTLSRequiresLogin(t *testing.T) {
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "cert"), filepath.Join(dir, "key")
+	ca, errCA := certs.NewCA()
+	pair, errIssue := certs.Issue(ca, []string{"mesh.example"})
+	errWrite := errors.Join(os.WriteFile(certFile, pair.Cert, 0o600), os.WriteFile(keyFile, pair.Key, 0o600))
+	certificate, errLoad := certs.Load(certFile, keyFile, nil)
+	if err := errors.Join(errCA, errIssue, errWrite, errLoad); err != nil {
+		t.Fatal(err)
+	}
+	s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: dir, Port: -1, Users: &users.File{}, TLS: certificate})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mustStop(t, s)
+	if _, err := nats.Connect(s.OwnURL(), nats.Timeout(meshtest.Timeout)); !errors.Is(err, nats.ErrAuthorization) {
+		t.Errorf("without credentials: got %v, want an authorization error", err)
+	}
+	own, err := nats.Connect(s.OwnURL(), append(s.OwnOptions(), nats.Timeout(meshtest.Timeout))...)
+	if err != nil {
+		t.Errorf("with the process's own key: %v", err)
+	}
+	own.Close()
 }

@@ -42,7 +42,8 @@ type Options struct {
 	// Users, if not nil, requires every client to log in as a user of the mesh. Its entries are
 	// applied at startup; see users.Store.Seed.
 	Users *users.File
-	// TLS, if not nil, requires TLS on every TCP connection.
+	// TLS, if not nil, requires TLS on Host and Port. The server then also listens without TLS on a
+	// free loopback port, which requires the same logins; see OwnURL.
 	TLS *certs.Reloader
 	// Insecure allows any Host without authentication or TLS, and logs a warning. It also allows
 	// omitting Users for a store that has been served with them.
@@ -76,8 +77,10 @@ type Server struct {
 	log     *logger
 	conn    *nats.Conn // serves protocol.SubjectSpace and accesses the user store
 	host    string
-	port    int                      // 0 without a listener
-	tls     *certs.Reloader          // nil without TLS
+	port    int             // 0 without a listener
+	tls     *certs.Reloader // nil without TLS
+	secure  *tlsListener    // nil without TLS or without a listener
+	relayed relayedClients
 	login   *natslogin.Authenticator // nil without authentication
 
 	stopCheckpoints context.CancelFunc
@@ -146,12 +149,13 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err := s.create(o); err != nil {
 		return nil, err
 	}
-	if err := startServer(ctx, s.nats, s.log); err != nil {
+	err = startServer(ctx, s.nats, s.log)
+	if err == nil {
+		err = s.listen(ctx, o)
+	}
+	if err != nil {
 		s.shutDown()
 		return nil, err
-	}
-	if address, ok := s.nats.Addr().(*net.TCPAddr); ok {
-		s.port = address.Port
 	}
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s.stopCheckpoints = stop
@@ -163,12 +167,14 @@ func start(ctx context.Context, o Options) (*Server, error) {
 func (s *Server) create(o Options) (err error) {
 	options := o.server(s.name)
 	if o.TLS != nil {
-		options.TLSConfig = o.TLS.ServerConfig()
+		// Clients connect through a tlsListener.
+		options.Host, options.Port = "127.0.0.1", server.RANDOM_PORT
 	}
 	if o.Users != nil {
 		if s.login, err = natslogin.New(o.Logger); err != nil {
 			return err
 		}
+		s.login.RealAddress = s.relayed.realAddress
 		s.login.Configure(options)
 	}
 	if s.nats, err = server.NewServer(options); err != nil {
@@ -181,6 +187,30 @@ func (s *Server) create(o Options) (err error) {
 	return nil
 }
 
+// listen starts the TLS listener, if o requires one, and records the port for clients.
+func (s *Server) listen(ctx context.Context, o Options) error {
+	own, isListening := s.nats.Addr().(*net.TCPAddr)
+	if !isListening {
+		return nil
+	}
+	if o.TLS == nil {
+		s.port = own.Port
+		return nil
+	}
+	port := max(cmp.Or(o.Port, server.DEFAULT_PORT), 0)
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(o.Host, strconv.Itoa(port)))
+	if err != nil {
+		return listenError(err.Error())
+	}
+	s.port = listener.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert,errcheck // a TCP listener
+	s.secure = startTLSListener(listener, o.TLS.ServerConfig(), own.String(), &s.relayed, s.log.clients)
+	return nil
+}
+
+func listenError(cause string) error {
+	return protocol.Errorf(protocol.CodeUnavailable, "failed to start NATS: %s (if the address is in use, free it or choose another with --listen)", cause)
+}
+
 // shutDown closes all connections and the store.
 func (s *Server) shutDown() {
 	if s.login != nil {
@@ -189,6 +219,9 @@ func (s *Server) shutDown() {
 	s.conn.Close() // does nothing if it is nil
 	s.nats.Shutdown()
 	s.nats.WaitForShutdown()
+	if s.secure != nil {
+		s.secure.stop()
+	}
 }
 
 // checkStore returns an error if the store is damaged, or repairs the store if AcceptLoss is set.
@@ -219,7 +252,6 @@ func (o Options) server(name string) *server.Options {
 		Host:              o.Host,
 		Port:              o.Port,
 		DontListen:        o.InProcessOnly,
-		TLSTimeout:        loginTimeout.Seconds(),
 		AuthTimeout:       loginTimeout.Seconds(),
 		MaxPayload:        cmp.Or(o.MaxPayload, DefaultMaxPayload),
 		NoSigs:            true, // the embedding program handles signals
@@ -242,7 +274,7 @@ func (o Options) server(name string) *server.Options {
 func startServer(ctx context.Context, srv *server.Server, log *logger) error {
 	srv.Start()
 	if text := log.fatal(); text != "" {
-		return protocol.Errorf(protocol.CodeUnavailable, "failed to start NATS: %s (if the address is in use, free it or choose another with --listen)", text)
+		return listenError(text)
 	}
 	if !srv.ReadyForConnections(readyTimeout) {
 		return protocol.Errorf(protocol.CodeUnavailable, "NATS started but is not accepting connections")
@@ -253,7 +285,7 @@ func startServer(ctx context.Context, srv *server.Server, log *logger) error {
 	return nil
 }
 
-// loginTimeout is how long a client may take for the TLS handshake, and then to send its
+// loginTimeout is how long a client may take for the TLS handshake and to send its
 // credentials. The server's default of 2 s is too short when many clients reconnect at once.
 const loginTimeout = 10 * time.Second
 
@@ -278,41 +310,37 @@ func serverName(dir string) (string, error) {
 // URL returns the URL for clients, with the port that the server actually listens on and a host
 // that they can use; see bind.URLHost. It returns "" if the server has no listener.
 func (s *Server) URL() string {
-	if s.tls != nil {
-		return s.url("tls", bind.URLHost(s.host, s.tls.Leaf()))
+	switch {
+	case s.port == 0:
+		return ""
+	case s.tls != nil:
+		return "tls://" + net.JoinHostPort(bind.URLHost(s.host, s.tls.Leaf()), strconv.Itoa(s.port))
+	default:
+		return "nats://" + net.JoinHostPort(bind.URLHost(s.host, nil), strconv.Itoa(s.port))
 	}
-	return s.url("nats", bind.URLHost(s.host, nil))
 }
 
 // OwnURL returns the URL with which components of this process connect over TCP, using OwnOptions.
+// It needs no TLS. It returns "" if the server has no listener.
 func (s *Server) OwnURL() string {
-	// With the scheme tls, a component's in-process connections would be encrypted too.
-	if net.ParseIP(s.host).IsUnspecified() {
-		return s.url("nats", "127.0.0.1")
-	}
-	return s.url("nats", s.host)
-}
-
-func (s *Server) url(scheme, host string) string {
-	if s.port == 0 {
+	own, isListening := s.nats.Addr().(*net.TCPAddr)
+	switch {
+	case !isListening:
 		return ""
+	case own.IP.IsUnspecified():
+		return "nats://127.0.0.1:" + strconv.Itoa(own.Port)
+	default:
+		return "nats://" + own.String()
 	}
-	return scheme + "://" + net.JoinHostPort(host, strconv.Itoa(s.port))
 }
 
 // OwnOptions returns the options that give a component of this process full access, through OwnURL
-// or InProcess. They accept the server's certificate whatever hosts it names.
+// or InProcess.
 func (s *Server) OwnOptions() []nats.Option {
-	var options []nats.Option
-	if s.login != nil {
-		options = append(options, s.login.OwnLogin())
+	if s.login == nil {
+		return nil
 	}
-	if s.tls != nil {
-		// Unlike nats.Secure, this uses TLS only where the server requires it, which excludes
-		// in-process connections.
-		options = append(options, func(o *nats.Options) error { o.TLSConfig = s.tls.PinnedConfig(); return nil })
-	}
-	return options
+	return []nats.Option{s.login.OwnLogin()}
 }
 
 // Port returns the port that the server listens on, or 0 if it has no listener.

@@ -110,9 +110,6 @@ func TestMesh_ServesOperatorCertificateOnAllAddresses(t *testing.T) {
 	if _, err := logIn(t, "127.0.0.1:"+natsPort, dir, setup.AdminKeyFile, nats.Secure(renewed)); err != nil {
 		t.Errorf("NATS after the certificate was replaced: %v", err)
 	}
-	own, err := mesh.Connect(t.Context(), mesh.ConnectOptions{URL: "127.0.0.1:" + natsPort, Options: m.InProcess().Options, Timeout: meshtest.Timeout})
-	must(t, err)
-	own.Close()
 	web := &http.Client{Transport: &http.Transport{TLSClientConfig: renewed, DisableKeepAlives: true}}
 	for path, want := range map[string]int{"/healthz": http.StatusOK, "/metrics": http.StatusUnauthorized} {
 		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://127.0.0.1:"+httpPort+path, http.NoBody)
