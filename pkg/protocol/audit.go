@@ -64,9 +64,9 @@ const (
 	AuditMissing      = "missing"
 )
 
-// Status returns the result of the comparison. More messages than expected count as balanced unless
-// the counters are uncertain, because duplicates and other programs' writes to the broker cause
-// that without any loss.
+// Status returns the result of the comparison. A broker that holds more messages than expected is
+// normally balanced, because duplicates and other programs' writes add messages without losing any.
+// If Uncertain is set and Approximate is not, any difference makes the result inconclusive.
 func (a *AuditOnBroker) Status() string {
 	switch {
 	case a.Missing > 0:

@@ -162,14 +162,14 @@ func TestMalformedMessages_DoNotBreakTheReceiver(t *testing.T) {
 func TestLogin_RefusedConnectionCannotPublish(t *testing.T) {
 	m := secured.Start(t)
 	mallory := m.AddUser(t, "mallory", protocol.RoleProducer, only("mine"))
-	stranger, _ := m.NewCredential(t, "stranger")
+	unknown, _ := m.NewCredential(t, "unknown")
 	service := connect(t, m, m.Service)
 	received := service.tap(t, "secret")
 	serviceKey := fmt.Sprintf(`,"nkey":%q`, loginOptions(t, m.Service).Nkey)
 	for name, opening := range map[string]func(s *socket) string{
 		"no login":               func(*socket) string { return "" },
 		"no key":                 func(*socket) string { return "CONNECT {}\r\n" },
-		"unknown key":            func(s *socket) string { return s.login(t, stranger, "") },
+		"unknown key":            func(s *socket) string { return s.login(t, unknown, "") },
 		"replayed login":         func(*socket) string { return dialSocket(t, m).login(t, m.Service, "") },
 		"system account":         func(s *socket) string { return s.login(t, mallory, `,"account":"$SYS"`) },
 		"status of a valid key":  func(s *socket) string { return s.login(t, mallory, `,"auth_token":"`+natsauth.StatusRevoked+`"`) },

@@ -123,14 +123,14 @@ func TestCall_HidesTokensThatServerRepeats(t *testing.T) {
 	} {
 		var served sync.WaitGroup
 		transport := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-			near, far := net.Pipe()
+			client, server := net.Pipe()
 			served.Go(func() {
-				defer far.Close()
-				if _, err := http.ReadRequest(bufio.NewReader(far)); err == nil {
-					_, _ = io.WriteString(far, response)
+				defer server.Close()
+				if _, err := http.ReadRequest(bufio.NewReader(server)); err == nil {
+					_, _ = io.WriteString(server, response)
 				}
 			})
-			return near, nil
+			return client, nil
 		}}
 		c := caller{httpClient: &http.Client{Transport: transport}, onCall: func(string, protocol.Outcome) {}}
 		rec := &record{Keys: []signingKey{{Secret: secretA}}}

@@ -150,7 +150,8 @@ func (x *session) SetPrefetch(window int) {
 	x.dispatchAndUnlock(x.takeBatchLocked())
 }
 
-// dispatchAndUnlock releases x.mu, which must be held, and passes deliveries to the shard.
+// dispatchAndUnlock releases x.mu, which must be held, and passes deliveries to the router through
+// sink.Arrived.
 func (x *session) dispatchAndUnlock(all []driver.Delivery) {
 	x.dispatching += len(all)
 	x.mu.Unlock()
