@@ -83,8 +83,9 @@ func endpointSubjects(u *protocol.User) []string {
 
 // builtinSubjects returns the plain subjects of the functions that the mesh reserves.
 func builtinSubjects() []string {
-	var subjects []string
-	for _, f := range protocol.ReservedFunctions() {
+	functions := protocol.ReservedFunctions()
+	subjects := make([]string, 0, len(functions))
+	for _, f := range functions {
 		subjects = append(subjects, protocol.FunctionSubject(f.Namespace, f.ID))
 	}
 	return subjects

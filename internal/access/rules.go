@@ -147,8 +147,9 @@ func toTopics(subject string, r protocol.Restrictions) []string {
 }
 
 func toJobs(subject string, r protocol.Restrictions) []string {
-	var subjects []string
-	for _, queue := range dottedPatterns(r.Queues) {
+	queues := dottedPatterns(r.Queues)
+	subjects := make([]string, 0, len(queues)*len(r.Namespaces))
+	for _, queue := range queues {
 		subjects = append(subjects, expand(subject, r.Namespaces, "."+queue)...)
 	}
 	return subjects

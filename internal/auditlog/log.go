@@ -149,7 +149,8 @@ func (l *Log) scan(ctx context.Context, q *protocol.AuditLogRequest, visit func(
 		if err != nil || q.Before != 0 && e.Sequence >= q.Before {
 			return err
 		}
-		if visit(&e); isLast {
+		visit(&e)
+		if isLast {
 			return nil
 		}
 	}

@@ -10,8 +10,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/certs/certstest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -76,6 +78,20 @@ func TestLoad_RejectsInvalidFiles(t *testing.T) {
 	for _, key := range []string{keyFile, keyFile + ".missing", ""} {
 		if _, err := certs.Load(certFile, key, nil); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("key %q: got %v, want INVALID_ARGS", key, err)
+		}
+	}
+}
+
+func TestLoad_WarnsAboutExpiry(t *testing.T) {
+	const day = 24 * time.Hour
+	ca := certstest.NewAuthority(t)
+	for lifetime, want := range map[time.Duration]string{-day: "has expired", 13 * day: "expires soon", 15 * day: ""} {
+		var log strings.Builder
+		certFile, keyFile := ca.Issue(t, lifetime)
+		_, err := certs.Load(certFile, keyFile, slog.New(slog.NewTextHandler(&log, nil)))
+		must(t, err)
+		if got := log.String(); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%v left: got the log %q, want %q", lifetime, got, want)
 		}
 	}
 }

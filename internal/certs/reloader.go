@@ -16,6 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+// expiryWarning is the remaining lifetime below which loading a certificate logs a warning.
+const expiryWarning = 14 * 24 * time.Hour
+
 // Reloader serves the certificate in a pair of PEM files. It is safe for concurrent use.
 type Reloader struct {
 	certFile, keyFile string
@@ -28,8 +31,8 @@ type Reloader struct {
 }
 
 // Load reads a certificate chain and its private key. It returns INVALID_ARGS if a file is
-// unreadable or the two do not match. Reloads and an expired certificate are reported to log, which
-// may be nil.
+// unreadable or the two do not match. It logs reloads, and the loading of a certificate that has
+// expired or expires within 14 days, to log, which may be nil.
 func Load(certFile, keyFile string, log *slog.Logger) (*Reloader, error) {
 	if certFile == "" || keyFile == "" {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "TLS needs both a certificate file and a key file")
@@ -105,6 +108,8 @@ func (r *Reloader) use(contents Pair) error {
 	r.previous, r.current = cmp.Or(r.current, &cert), &cert
 	if time.Now().After(cert.Leaf.NotAfter) {
 		r.log.Warn("the TLS certificate has expired, so clients will reject it; replace it", "file", r.certFile, "expired", cert.Leaf.NotAfter)
+	} else if time.Until(cert.Leaf.NotAfter) < expiryWarning {
+		r.log.Warn("the TLS certificate expires soon; renew it", "file", r.certFile, "expires", cert.Leaf.NotAfter)
 	}
 	return nil
 }

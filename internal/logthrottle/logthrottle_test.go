@@ -17,7 +17,7 @@ func TestNew_DropsAndCountsExcessRecords(t *testing.T) {
 		for i := range logthrottle.Burst + 100 {
 			log.With("client", i).Warn("refused")
 		}
-		time.Sleep(time.Second)
+		<-time.After(time.Second)
 		log.Warn("refused")
 		if got := out.String(); strings.Count(got, "\n") != logthrottle.Burst+1 || !strings.HasSuffix(got, "suppressed=100\n") {
 			t.Errorf("got %s; want %d lines, the last with suppressed=100", got, logthrottle.Burst+1)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -106,7 +107,7 @@ func TestConnect_ExplainsLoginAndTLSFailures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			// A retried failure would end as UNAVAILABLE.
 			_, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{
-				URL: fmt.Sprintf("nats://%s:%d", c.host, startStock(t, c.server)), Auth: c.auth, Options: []nats.Option{nats.Timeout(meshtest.Timeout)},
+				URL: "nats://" + net.JoinHostPort(c.host, strconv.Itoa(startStock(t, c.server))), Auth: c.auth, Options: []nats.Option{nats.Timeout(meshtest.Timeout)},
 			})
 			if got := fmt.Sprint(err); protocol.CodeOf(err) != c.code || !strings.Contains(got, c.want) || strings.Contains(got, "waybill up") || strings.Contains(got, "S3cret") {
 				t.Errorf("got %v, want %s with %q, without the secret and without a hint to run waybill up", err, c.code, c.want)

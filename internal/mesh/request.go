@@ -31,7 +31,10 @@ func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (
 func requestError(subject string, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrNoResponders):
-		return noRespondersError{protocol.Errorf(protocol.CodeUnavailable, "no responders on %s (check that the mesh is running and the service is ready)", subject)}
+		return noRespondersError{
+			error:       protocol.Errorf(protocol.CodeUnavailable, "no responders on %s (check that the mesh is running and the service is ready)", subject),
+			undelivered: true,
+		}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		return protocol.Errorf(protocol.CodeTimeout, "request on %s timed out", subject)
 	case errors.Is(err, nats.ErrMaxPayload):
@@ -39,12 +42,16 @@ func requestError(subject string, err error) error {
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("request on %s: %w", subject, err)
 	default:
-		return noRespondersError{protocol.Errorf(protocol.CodeUnavailable, "failed to send request on %s: %v", subject, err)}
+		return noRespondersError{error: protocol.Errorf(protocol.CodeUnavailable, "failed to send request on %s: %v", subject, err)}
 	}
 }
 
 // noRespondersError marks a request that reached no service.
-type noRespondersError struct{ error }
+type noRespondersError struct {
+	error
+
+	undelivered bool // confirmed by NATS
+}
 
 func (n noRespondersError) Unwrap() error { return n.error }
 
@@ -53,6 +60,13 @@ func (n noRespondersError) Unwrap() error { return n.error }
 func IsNoResponders(err error) bool {
 	_, is := errors.AsType[noRespondersError](err)
 	return is
+}
+
+// IsUndelivered reports whether NATS confirmed that a request had no subscriber, which proves that
+// it had no effect. Unlike IsNoResponders, it is false if the connection closed before the reply.
+func IsUndelivered(err error) bool {
+	n, _ := errors.AsType[noRespondersError](err)
+	return n.undelivered
 }
 
 // decodeReply decodes a reply into r, or returns the error that the reply carries.

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -42,7 +41,7 @@ type Store interface {
 }
 
 // Authenticator implements server.Authentication. The user store is kept in the server itself, so
-// the order of calls is New, Configure, Attach, the server's Start, Start, and finally Stop.
+// the order of calls is New, Configure, Attach, and then, once the server runs, Start and Stop.
 type Authenticator struct {
 	log      *slog.Logger
 	refusals *slog.Logger // rate-limited
@@ -188,7 +187,11 @@ func (a *Authenticator) reportStatus(c server.ClientAuthentication, state error)
 // refuse logs a refused login and returns false. key is empty unless the client has proved that it
 // holds the key: an unverified value could be a secret that was sent by mistake.
 func (a *Authenticator) refuse(c server.ClientAuthentication, key string, cause error) bool {
-	a.refusals.Warn("refused a NATS login", "remote", fmt.Sprint(c.RemoteAddress()), "key", key, "error", cause)
+	var remote string
+	if address := c.RemoteAddress(); address != nil { // nil once the connection is closed
+		remote = address.String()
+	}
+	a.refusals.Warn("refused a NATS login", "remote", remote, "key", key, "error", cause)
 	if key != "" && !isInvalid(cause) {
 		// The key may be valid. Client libraries stop reconnecting after repeated authorization
 		// errors, so close the connection before the server sends one.

@@ -18,16 +18,13 @@ import (
 // securedFile is an empty file in the directory of a store that has been served with authentication.
 const securedFile = "auth-required"
 
-// keepSecured marks the store if o requires logins. It returns FORBIDDEN if o would serve a marked
-// store without them, which would let any local client read its secrets and add an admin.
+// keepSecured returns FORBIDDEN if o would serve a secured store without logins, which would let any
+// local client read its secrets and add an admin.
 func (o Options) keepSecured() error {
 	marker := filepath.Join(o.StoreDir, securedFile)
 	_, err := os.Stat(marker)
-	isMissing := errors.Is(err, os.ErrNotExist)
 	switch {
-	case isMissing && o.Users != nil:
-		return os.WriteFile(marker, nil, 0o600)
-	case isMissing, o.Users != nil, o.InProcessOnly:
+	case errors.Is(err, os.ErrNotExist), o.Users != nil, o.InProcessOnly:
 		return nil
 	case err != nil:
 		return err
@@ -40,14 +37,42 @@ func (o Options) keepSecured() error {
 	}
 }
 
+// secureStore marks the store in dir as secured, unless it already is. It first removes all users,
+// because any client could have added them while the store was served without authentication.
+func (s *Server) secureStore(ctx context.Context, js jetstream.JetStream, store *users.Store, dir string) error {
+	marker := filepath.Join(dir, securedFile)
+	if _, err := os.Stat(marker); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	untrusted, _ := store.List(ctx) // only for the log; a malformed record must not prevent the removal
+	if err := users.RemoveAll(ctx, js); err != nil {
+		return err
+	}
+	for i := range untrusted {
+		s.log.log.Warn("removed a user that was stored while the mesh had no authentication; add it again if it is needed", "user", untrusted[i].Name)
+	}
+	if err := os.WriteFile(marker, nil, 0o600); err != nil {
+		return err
+	}
+	// If a power failure lost the marker, the next start would remove the users again.
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
 // admitUsers opens and seeds the user store. The logins of users wait until it has done so.
-func (s *Server) admitUsers(ctx context.Context, initial *users.File) error {
+func (s *Server) admitUsers(ctx context.Context, initial *users.File, storeDir string) error {
 	js, err := jetstream.New(s.conn)
 	if err != nil {
 		return err
 	}
 	store, err := users.Open(ctx, js, 1)
 	if err != nil {
+		return err
+	}
+	if err := s.secureStore(ctx, js, store, storeDir); err != nil {
 		return err
 	}
 	before, err := store.List(ctx)

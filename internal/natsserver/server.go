@@ -106,7 +106,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	s.release = release
 	err = s.serveSpace()
 	if err == nil && s.login != nil {
-		err = s.admitUsers(ctx, o.Users)
+		err = s.admitUsers(ctx, o.Users, o.StoreDir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))

@@ -27,10 +27,10 @@ const Bucket = "WAYBILL_users"
 
 const (
 	userKey = "user." // followed by the name
-	// credentialKey is followed by a public key or a token hash, and its value is the user's name.
+	// ownerKey is followed by a public key or a token hash, and its value is the user's name.
 	// The entry is never deleted: a credential that has one but is missing from the user's record has
 	// been revoked.
-	credentialKey = "credential."
+	ownerKey = "credential."
 )
 
 // Errors of Authenticate.
@@ -128,7 +128,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	entry, err := s.kv.Get(ctx, credentialKey+id)
+	entry, err := s.kv.Get(ctx, ownerKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
@@ -226,6 +226,16 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	return unavailable(s.kv.Delete(ctx, userKey+name))
 }
 
+// RemoveAll deletes every user record, including malformed ones, which revokes all credentials. The
+// bucket must exist. Watchers are not notified, so call it before any client is admitted.
+func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
+	stream, err := js.Stream(ctx, "KV_"+Bucket)
+	if err == nil {
+		err = stream.Purge(ctx, jetstream.WithPurgeSubject("$KV."+Bucket+"."+userKey+">"))
+	}
+	return unavailable(err)
+}
+
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
 // start and about once a minute, in case it missed a change.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
@@ -267,7 +277,7 @@ func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) e
 		if id == "" {
 			continue
 		}
-		_, err := s.kv.Create(ctx, credentialKey+id, []byte(name))
+		_, err := s.kv.Create(ctx, ownerKey+id, []byte(name))
 		if errors.Is(err, jetstream.ErrKeyExists) {
 			return protocol.Errorf(protocol.CodeConflict, "the key or token has been used before: generate a new one")
 		}

@@ -89,8 +89,8 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 	}
 	c.session = newSession(c)
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
-	c.login = &loginMonitor{log: c.log, refusals: make(chan error, 1), check: func(ctx context.Context, refusal error) error {
-		return o.auth.CheckWithdrawn(ctx, address, o.nats, refusal)
+	c.login = &loginMonitor{log: c.log, refusals: make(chan refusal, 1), check: func(ctx context.Context, cause error) error {
+		return o.auth.CheckWithdrawn(ctx, address, o.nats, cause)
 	}}
 	c.lifetime, c.end = context.WithCancelCause(context.Background())
 	if err := c.open(ctx, address, &o); err != nil {

@@ -14,13 +14,16 @@ import (
 // additional connections.
 const loginCheckInterval = time.Second
 
+// refusal is a reconnect that NATS refused.
+type refusal struct{ cause error }
+
 // loginMonitor finds out why NATS refuses a reconnect. A refusal alone is not permanent, because a
 // restarting mesh refuses every user until its user store is open.
 type loginMonitor struct {
 	log *slog.Logger
 	// check returns an error if a refusal's cause is that the credentials were revoked or expired.
-	check    func(ctx context.Context, refusal error) error
-	refusals chan error
+	check    func(ctx context.Context, cause error) error
+	refusals chan refusal
 	// reconnecting is set by the connection's handlers, which nats.go calls in the order of events.
 	reconnecting atomic.Bool
 	// revoked is true if the server ended the last connection with nats.ErrAuthRevoked. It reports
@@ -45,7 +48,7 @@ func (m *loginMonitor) observe(err error) bool {
 	}
 	m.refused.Store(true)
 	select {
-	case m.refusals <- err:
+	case m.refusals <- refusal{err}:
 	default:
 	}
 	return true
@@ -69,12 +72,12 @@ func (m *loginMonitor) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case refusal := <-m.refusals:
-			if err := m.check(ctx, refusal); err != nil {
+		case r := <-m.refusals:
+			if err := m.check(ctx, r.cause); err != nil {
 				return err
 			}
 			if ctx.Err() == nil && m.refused.Load() && !m.warned.Swap(true) {
-				m.log.Warn("the mesh refused the login; retrying", "error", refusal)
+				m.log.Warn("the mesh refused the login; retrying", "error", r.cause)
 			}
 			waitFor(ctx, nil, loginCheckInterval)
 		}

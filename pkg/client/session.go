@@ -418,6 +418,8 @@ func (p *session) resendOutcomes(ctx context.Context) {
 	p.confirm(ctx, connection, mark)
 }
 
+// reregister registers the workers and functions that the registry has already accepted. It omits
+// new ones, whose callers register them and receive any rejection.
 func (p *session) reregister(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
@@ -425,7 +427,7 @@ func (p *session) reregister(ctx context.Context) error {
 		return err
 	}
 	defer p.unlockRegistration()
-	return p.register(ctx, nil, maxRegisterBatch)
+	return p.register(ctx, nil, 0)
 }
 
 // register sends the client's complete registration and applies the reply. Of the unregistered

@@ -184,7 +184,7 @@ func secretReader(flag, path string) (func() string, error) {
 // readFile returns the contents of the file that flag names, or INVALID_ARGS if it is unreadable or
 // empty.
 func readFile(flag, path string) ([]byte, error) {
-	contents, err := os.ReadFile(path) //nolint:gosec // the operator selects the file
+	contents, err := os.ReadFile(path)
 	if err != nil {
 		return nil, invalidf("failed to read the %s file: %v", flag, err)
 	}

@@ -85,10 +85,10 @@ func TestNATS_RereadsTokenAndKeepsLastReadable(t *testing.T) {
 	token := apply(t, natsauth.Options{TokenFile: file}).TokenHandler
 	got := token()
 	check(t, os.WriteFile(file, []byte("new\r\n"), 0o600))
-	got += " " + token()
+	got += "," + token()
 	check(t, os.Remove(file))
-	if got += " " + token(); got != "old new new" {
-		t.Errorf("got tokens %q, want old new new", got)
+	if got += "," + token(); got != "old,new,new" {
+		t.Errorf("got tokens %q, want old,new,new", got)
 	}
 }
 

@@ -31,7 +31,7 @@ func (logRecorder) Enabled(_ context.Context, level slog.Level) bool { return le
 func (l logRecorder) WithAttrs([]slog.Attr) slog.Handler             { return l }
 func (l logRecorder) WithGroup(string) slog.Handler                  { return l }
 
-func (l logRecorder) Handle(_ context.Context, r slog.Record) error { //nolint:gocritic // the signature of slog.Handler
+func (l logRecorder) Handle(_ context.Context, r slog.Record) error {
 	l <- r.Message
 	return nil
 }
@@ -113,6 +113,7 @@ func TestSecuredMesh(t *testing.T) {
 		"DeniedPublishKeepsOrderOfOthers":   m.deniedPublishKeepsOrderOfOthers,
 		"DeniedJobDoesNotFailItsSuccessors": m.deniedJobDoesNotFailItsSuccessors,
 		"ForbiddenRegistrationKeepsOthers":  m.forbiddenRegistrationKeepsOthers,
+		"ForbiddenSubscriptionsLogNothing":  m.forbiddenSubscriptionsLogNothing,
 		"WorkerAnswersUsersAndServices":     m.workerAnswersUsersAndServices,
 		"WorkerDropsCallsWithForeignReply":  m.workerDropsCallsWithForeignReply,
 		"RevocationStopsClient":             m.revocationStopsClient,
@@ -234,6 +235,20 @@ func (m *securedMesh) forbiddenRegistrationKeepsOthers(t *testing.T) {
 		_, err = c.Publish(ctx, to, []byte("x"))
 		wantNoError(t, err)
 		receive(t, received)
+	}
+}
+
+// Each failure starts a registration in the background, which overlaps with the next subscription.
+func (m *securedMesh) forbiddenSubscriptionsLogNothing(t *testing.T) {
+	log := newLogRecorder()
+	ctx, c := testContext(t), m.client(t, m.alice, client.Logger(slog.New(log)))
+	for range 20 {
+		_, err := c.Work(ctx, "other", "r", sendTo(nil))
+		wantForbidden(t, err, "alice", "other")
+	}
+	wantNoError(t, c.Close(ctx))
+	if got := log.count("registration failed"); got != 0 {
+		t.Errorf("got %d log entries about a failed registration, want 0 because the callers received the errors", got)
 	}
 }
 

@@ -35,6 +35,7 @@ type login struct {
 }
 
 func TestStockNATS_RoundTripWithEachLogin(t *testing.T) {
+	t.Parallel()
 	for name, newLogin := range map[string]func(*testing.T) login{"creds": credsLogin, "nkey": nkeyLogin, "mTLS": mutualTLSLogin, "TLS first and password": passwordLogin} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -89,7 +90,7 @@ func startServices(t *testing.T, flags []string) string {
 			return harness.Service(t, service, append([]string{"--check"}, flags...)...).Exit(harness.Timeout) == 0
 		})
 	}
-	return running["gateway"].AwaitOutput(regexp.MustCompile(`http://[0-9.]+:[0-9]+`))[0]
+	return running["gateway"].AwaitOutput(regexp.MustCompile(`http://[0-9.]+:\d+`))[0]
 }
 
 // checkDiagnostic runs the gateway's diagnostic, which opens a connection of its own with the SDK.

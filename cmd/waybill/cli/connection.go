@@ -30,11 +30,14 @@ const loginGroup = "login"
 type loginFlags struct {
 	natsauth.Options
 
-	MeshUser string `env:"WAYBILL_USER" help:"Waybill user that the NATS login belongs to. Set it if an external NATS server checks the login. Default: the user that the --nkey file names." placeholder:"NAME"`
+	MeshUser string `env:"WAYBILL_USER" help:"Waybill user that the NATS login belongs to. Set it if an external NATS server checks the login. The value local acts as no user, which requires the role service. Default: the user that the --nkey file names." placeholder:"NAME"`
 }
 
 // user returns the Waybill user that the flags select, or "" if there is none.
 func (f *loginFlags) user() (string, error) {
+	if f.MeshUser == protocol.LocalUser {
+		return "", nil
+	}
 	keyUser, err := f.Options.MeshUser()
 	if err != nil {
 		return "", err
@@ -100,10 +103,7 @@ func (a *app) client(opts ...client.Option) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts = append(opts, client.Auth(a.flags.Login.Options), client.Logger(slog.New(consoleHandler{a: a})))
-	if user != "" {
-		opts = append(opts, client.User(user))
-	}
+	opts = append(opts, client.Auth(a.flags.Login.Options), client.Logger(slog.New(consoleHandler{a: a})), client.User(cmp.Or(user, protocol.LocalUser)))
 	ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
 	defer cancel()
 	return client.Connect(ctx, a.flags.NATS, opts...)
@@ -165,13 +165,13 @@ func (a *app) command(rest string) string {
 
 // command returns a waybill command line that the user can paste, including --nats if necessary.
 // It has no login flags; see app.command.
-func command(nats, rest string) string {
+func command(url, rest string) string {
 	program := programName()
 	const defaultURL = "nats://" + up.DefaultListen
 	inherited := cmp.Or(os.Getenv("WAYBILL_NATS"), os.Getenv("NATS_URL"), defaultURL)
 	// A masked URL cannot be pasted, so omit the flag if the environment supplies it.
-	masked := redact.URL(nats)
-	if nats == inherited && (nats == defaultURL || masked != nats) {
+	masked := redact.URL(url)
+	if url == inherited && (url == defaultURL || masked != url) {
 		return program + " " + rest
 	}
 	return program + " --nats " + masked + " " + rest

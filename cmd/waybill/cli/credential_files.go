@@ -17,7 +17,7 @@ import (
 )
 
 // credentialFiles holds the paths of a user's secrets. The files are the only copy, so they are
-// written before the mesh accepts the credential, and deleted only if the mesh has rejected it.
+// written before the mesh accepts the credential, and deleted only if it certainly has not.
 type credentialFiles struct {
 	Key   string `json:"key_file,omitempty"` // empty if an external NATS server authenticates the user
 	Token string `json:"token_file"`
@@ -116,8 +116,16 @@ func (f credentialFiles) generate(lifetime time.Duration) (protocol.Credential, 
 	return c, contents, err
 }
 
+// undeliveredError marks the failure of a request that no service received.
+type undeliveredError struct{ error }
+
+func (e undeliveredError) Unwrap() error { return e.error }
+
 // isRejection reports whether err proves that a request had no effect.
 func isRejection(err error) bool {
+	if _, is := errors.AsType[undeliveredError](err); is {
+		return true
+	}
 	switch protocol.CodeOf(err) {
 	case protocol.CodeInvalidArgs, protocol.CodeInvalidName, protocol.CodeConflict, protocol.CodeNotFound, protocol.CodeForbidden:
 		return true
@@ -131,7 +139,7 @@ func createSecretFile(path string, data []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "failed to create the directory for the credentials: %v; choose another --dir", err)
 	}
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) //nolint:gosec // the operator chooses the path
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
 		return protocol.Errorf(protocol.CodeConflict, "%s already exists and may be the only copy of a credential: move it, or choose another --dir; nothing was changed", path)
 	}

@@ -4,7 +4,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -34,4 +39,30 @@ func TestCredentialFiles_TimeoutKeepsOldAndNewSecrets(t *testing.T) {
 			t.Errorf("%s: got %v, %v, want mode 0600", path, info, err)
 		}
 	}
+}
+
+func TestCredentialFiles_AreDeletedOnlyIfRequestWasUndelivered(t *testing.T) {
+	a, nc := &app{ctx: t.Context()}, meshtest.Connect(t, meshtest.Server(t))
+	send := func(protocol.Credential) (protocol.User, error) {
+		u, err := admin.New(nc).AddUser(meshtest.Context(t), protocol.UserAddRequest{})
+		return u, a.credentialError(err)
+	}
+	expect := func(when string, wantFiles int) {
+		t.Helper()
+		for _, operation := range []func(credentialFiles, time.Duration, sendCredential) (protocol.User, error){credentialFiles.issue, credentialFiles.replace} {
+			dir := t.TempDir()
+			_, err := operation(newCredentialFiles(dir, "alice", true), 0, send)
+			if protocol.CodeOf(err) != protocol.CodeUnavailable || strings.Contains(err.Error(), "may have accepted") != (wantFiles > 0) {
+				t.Errorf("%s: got error %v, want UNAVAILABLE that mentions the files only if they are kept", when, err)
+			}
+			if got, err := os.ReadDir(dir); err != nil || len(got) != wantFiles {
+				t.Errorf("%s: got files %v, %v; want %d", when, got, err, wantFiles)
+			}
+		}
+	}
+	expect("no responders", 0)
+	if _, err := nc.Subscribe(protocol.SubjectUserAdd, func(*nats.Msg) { nc.Close() }); err != nil {
+		t.Fatal(err)
+	}
+	expect("connection closed before the reply", 2)
 }

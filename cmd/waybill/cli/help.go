@@ -168,8 +168,8 @@ var details = map[string]string{
 	"serve":               "Prints each input, or passes it to the --exec command.",
 	"user add":            "Writes the user's NATS key to NAME.nk and its HTTP token to NAME.token; the mesh stores neither secret. A producer or worker with any restriction flag may use only the listed names. The name * permits all names of its kind.",
 	"user permissions":    "Prints a permissions block for the user's entry in a nats-server configuration. Do not add allow_responses to it. With --role, the command does not need a running mesh.",
-	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed.",
-	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old.",
+	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed. The user's observer queues remain, and a new user with the same name inherits them.",
+	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old. If the current credentials have an expiry time, pass --expires or --no-expiry.",
 	"webhook rotate":      "HTTP requests are signed with both the old and the new secret for one day.",
 	"work":                "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
 }

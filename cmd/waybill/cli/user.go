@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -38,7 +39,7 @@ func (f *restrictionFlags) restrictions() protocol.Restrictions {
 }
 
 type credentialFlags struct {
-	Expires time.Duration `help:"Let the new credentials expire after this time, such as 720h. Default: never." placeholder:"DURATION"`
+	Expires time.Duration `help:"Let the new credentials expire after this time, such as 720h." placeholder:"DURATION"`
 	Dir     string        `default:"." help:"Directory for the credential files. Default: the current directory." placeholder:"DIR"`
 }
 
@@ -67,15 +68,28 @@ func (c *userAddCmd) Run(a *app) error {
 	u, err := files.issue(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
 		q.Credential = credential
 		added, err := admin.New(nc).AddUser(ctx, q)
-		return added, a.withServiceHint(err)
+		return added, a.credentialError(err)
 	})
 	if err != nil {
 		return err
 	}
 	if !nc.AuthRequired() {
-		a.hintf("this mesh does not authenticate clients: the user takes effect only once the mesh is secured (see `waybill help init`)")
+		a.hintf("this mesh does not authenticate clients: the credentials have no effect, and the embedded NATS server removes the user once the mesh is secured (see `waybill help init`)")
 	}
 	return a.showCredentials("added", &u, files)
+}
+
+// credentialError describes the failure of a request that carried a new credential, so that
+// isRejection recognizes a request that NATS did not deliver. It returns nil if err is nil.
+func (a *app) credentialError(err error) error {
+	switch {
+	case err != nil && a.denial() != nil:
+		return a.denial()
+	case mesh.IsUndelivered(err):
+		return undeliveredError{a.withServiceHint(err)}
+	default:
+		return a.withServiceHint(err)
+	}
 }
 
 // showCredentials prints the paths of a user's new credential files and how to use them.
@@ -176,6 +190,23 @@ type userRotateCmd struct {
 	Name  string        `arg:"" help:"Name of the user."`
 	Grace time.Duration `help:"Keep accepting the previous credentials for this time, such as 1h. Default: revoke them now." placeholder:"DURATION"`
 	credentialFlags
+
+	NoExpiry bool `help:"Let the new credentials never expire, although the current ones do."`
+}
+
+// checkExpiry returns INVALID_ARGS if the flags conflict, or would remove the expiry time of the
+// user's credentials without --no-expiry.
+func (c *userRotateCmd) checkExpiry(u *protocol.User) error {
+	expires := len(u.Credentials) > 0 && !u.Credentials[len(u.Credentials)-1].Expires.IsZero()
+	switch {
+	case c.NoExpiry && c.Expires > 0:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--expires and --no-expiry conflict: pass only one")
+	case expires && !c.NoExpiry && c.Expires <= 0:
+		return protocol.Errorf(protocol.CodeInvalidArgs,
+			"the credentials of user %s have an expiry time: pass --expires DURATION for the new ones, or --no-expiry to make them permanent; nothing was changed", u.Name)
+	default:
+		return nil
+	}
 }
 
 func (c *userRotateCmd) Run(a *app) error {
@@ -183,9 +214,20 @@ func (c *userRotateCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	if err := c.checkExpiry(current); err != nil {
+		return err
+	}
+	nc, err := a.connect()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
+	defer cancel()
 	files := newCredentialFiles(c.Dir, c.Name, hasKey(current))
 	u, err := files.replace(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
-		return request(a, (*admin.Client).RotateUser, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
+		rotated, err := admin.New(nc).RotateUser(ctx, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
+		return rotated, a.credentialError(err)
 	})
 	if err != nil {
 		return err
@@ -201,7 +243,31 @@ func (c *userRmCmd) Run(a *app) error {
 	if _, err := request(a, (*admin.Client).RemoveUser, protocol.UserRemoveRequest{Name: c.Name}); err != nil {
 		return err
 	}
-	return a.show(protocol.Empty{}, func() { a.printf("removed user %s", c.Name) })
+	if err := a.show(protocol.Empty{}, func() { a.printf("removed user %s", c.Name) }); err != nil {
+		return err
+	}
+	c.reportObservers(a)
+	return nil
+}
+
+// reportObservers names the observer queues that a new user with the same name would inherit. It
+// runs after the removal, so that an unavailable router cannot delay a revocation.
+func (c *userRmCmd) reportObservers(a *app) {
+	observers, err := request(a, (*admin.Client).AllObservers, protocol.ObserversRequest{})
+	if err != nil {
+		a.hintf("failed to check for observer queues that a new user named %s would inherit (%s); list them with %s", c.Name, protocol.CodeOf(err), a.command("observer ls"))
+		return
+	}
+	var queues []string
+	for i := range observers {
+		if strings.HasPrefix(observers[i].ObserverID, c.Name+":") {
+			queues = append(queues, shellQuote(observers[i].Queue))
+		}
+	}
+	if len(queues) > 0 {
+		a.hintf("the user's observer queues remain, and a new user named %s would inherit them with their messages", c.Name)
+		a.hintf("  next: remove them with %s", a.command("observer rm "+strings.Join(queues, " ")))
+	}
 }
 
 type userPermissionsCmd struct {

@@ -147,9 +147,9 @@ func RenewCertificate(dir string, hosts []string) (configChanged bool, err error
 	if err != nil {
 		return false, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the CA: %v", err)
 	}
-	var files []file
+	var config []file
 	if len(hosts) > 0 {
-		files, err = allowHosts(dir, o.AllowedHosts, hosts)
+		config, err = allowHosts(dir, o.AllowedHosts, hosts)
 	} else {
 		hosts, err = currentHosts(o)
 	}
@@ -160,7 +160,7 @@ func RenewCertificate(dir string, hosts []string) (configChanged bool, err error
 	if err != nil {
 		return false, err
 	}
-	return len(files) > 0, replace(dir, append(files, file{CertKeyFile, server.Key, private}, file{CertFile, server.Cert, public}))
+	return len(config) > 0, replace(dir, slices.Concat(config, []file{{CertKeyFile, server.Key, private}, {CertFile, server.Cert, public}}))
 }
 
 // Read returns the options in the configuration file in dir, ignoring the environment.

@@ -37,21 +37,21 @@ func ValidDelivery(subject string) bool {
 // drops the others. To keep a sender from flooding log, it logs only the 1st, 2nd, 4th,
 // 8th... dropped message.
 func Requests(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
-	return guard(log, ValidReply, "dropped a request with a reserved or oversized reply subject; the sender must use an inbox", next)
+	return guard(log, ValidReply, "an inbox that is neither reserved nor oversized", next)
 }
 
 // Calls is like Requests for the calls of a function that a worker serves on a mesh with
 // authentication. A reply subject must have the form _CALL.<user>.<token>. With any other, a caller
 // could make the worker publish where only the worker may, such as its replies to routers.
 func Calls(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
-	return guard(log, validCallReply, "dropped a function call with an invalid reply subject; the caller must use _CALL.<user>.<random token>", next)
+	return guard(log, validCallReply, "_CALL.<user>.<random token>", next)
 }
 
 func validCallReply(subject string) bool {
 	return subject == "" || len(subject) <= MaxLength && strings.HasPrefix(subject, protocol.CallPrefix) && strings.Count(subject, ".") == 2
 }
 
-func guard(log *slog.Logger, valid func(reply string) bool, warning string, next nats.MsgHandler) nats.MsgHandler {
+func guard(log *slog.Logger, valid func(reply string) bool, want string, next nats.MsgHandler) nats.MsgHandler {
 	var dropped atomic.Uint64
 	return func(m *nats.Msg) {
 		if valid(m.Reply) {
@@ -59,7 +59,7 @@ func guard(log *slog.Logger, valid func(reply string) bool, warning string, next
 			return
 		}
 		if n := dropped.Add(1); bits.OnesCount64(n) == 1 {
-			log.Warn(warning, "subject", m.Subject, "reply", m.Reply, "dropped", n)
+			log.Warn("dropped a request with an invalid reply subject", "subject", m.Subject, "reply", m.Reply, "want", want, "dropped", n)
 		}
 	}
 }

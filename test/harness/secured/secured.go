@@ -51,7 +51,7 @@ type User struct {
 func Start(t testing.TB, configure ...func(*up.Options)) *Mesh {
 	t.Helper()
 	m := &Mesh{}
-	m.Site = NewSite(t, func() string { return m.NATS() }) //nolint:gocritic // m.Mesh is set later
+	m.Site = NewSite(t, func() string { return m.NATS() }) // m.Mesh is set later
 	o, err := setup.Read(m.Dir)
 	must(t, err)
 	for _, change := range configure {

@@ -64,7 +64,8 @@ func (oc *Outcomes) applyFrame(b []byte) {
 	for o, err := range frame.Outcomes(b) {
 		if err != nil {
 			// Any worker can send frames, so only the 1st, 2nd, 4th, 8th... failure is logged.
-			if oc.malformedFrames++; bits.OnesCount64(oc.malformedFrames) == 1 {
+			oc.malformedFrames++
+			if bits.OnesCount64(oc.malformedFrames) == 1 {
 				oc.Log.Warn("failed to decode outcome frame", "shard", oc.ShardName, "error", err, "failures", oc.malformedFrames)
 			}
 			return
