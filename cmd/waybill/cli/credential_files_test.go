@@ -42,7 +42,7 @@ func TestCredentialFiles_TimeoutKeepsOldAndNewSecrets(t *testing.T) {
 }
 
 func TestCredentialFiles_AreDeletedOnlyIfRequestWasUndelivered(t *testing.T) {
-	a, nc := &app{ctx: t.Context()}, meshtest.Connect(t, meshtest.Server(t))
+	a, nc := &app{ctx: t.Context(), flags: &globals{}}, meshtest.Connect(t, meshtest.Server(t))
 	send := func(protocol.Credential) (protocol.User, error) {
 		u, err := admin.New(nc).AddUser(meshtest.Context(t), protocol.UserAddRequest{})
 		return u, a.credentialError(err)
