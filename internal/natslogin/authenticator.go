@@ -42,7 +42,7 @@ type Store interface {
 }
 
 // Authenticator implements server.Authentication. The user store is kept in the server itself, so
-// the order of calls is New, Configure, Attach, the server's Start, Start, and finally Stop.
+// the order of calls is New, Configure, Attach, and then, once the server runs, Start and Stop.
 type Authenticator struct {
 	// RealAddress converts the address at which the server sees a client to the one to log. By
 	// default it returns its argument. Replace it before the server starts if clients are relayed.
