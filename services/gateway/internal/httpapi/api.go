@@ -6,6 +6,7 @@ import (
 	"path"
 	"reflect"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -64,7 +65,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	replaceErrors()
 	config := huma.DefaultConfig("Waybill", o.Version)
 	config.Info.Description = "Publish messages and administer a Waybill mesh. Errors are RFC 9457 problem details that include a Waybill error code."
-	config.DocsPath, config.SchemasPath = "", ""
+	config.OpenAPIPath, config.DocsPath, config.SchemasPath = "", "", ""
 	config.CreateHooks = nil // omit schema links from responses
 	config.RejectUnknownQueryParameters = true
 	api := humago.New(mux, config)
@@ -85,10 +86,31 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		register(api)
 	}
 	registerWebhooks(api, ac)
+	addSpecification(mux, api.OpenAPI())
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) { system.readyz(w, r, g.isViewer(r)) })
 	ui := v5emb.NewWithConfig(swgui.Config{SettingsUI: map[string]string{"validatorUrl": "null"}})
 	mux.Handle("GET /docs/", ui("Waybill", "/openapi.json", "/docs/"))
+}
+
+// addSpecification serves the OpenAPI document as JSON and YAML, in versions 3.1 and 3.0. Each form is
+// rendered once, on first use. Huma's own handlers are not safe for concurrent first requests.
+func addSpecification(mux *http.ServeMux, spec *huma.OpenAPI) {
+	for name, render := range map[string]func() ([]byte, error){
+		"openapi.json": spec.MarshalJSON, "openapi-3.0.json": spec.Downgrade,
+		"openapi.yaml": spec.YAML, "openapi-3.0.yaml": spec.DowngradeYAML,
+	} {
+		document := sync.OnceValues(render)
+		mux.HandleFunc("GET /"+name, func(w http.ResponseWriter, _ *http.Request) {
+			body, err := document()
+			if err != nil {
+				http.Error(w, "failed to render the OpenAPI document: "+err.Error(), http.StatusInternalServerError)
+				return
+			}
+			w.Header().Set("Content-Type", "application/openapi+"+strings.TrimPrefix(path.Ext(name), "."))
+			_, _ = w.Write(body) // fails only if the client has disconnected
+		})
+	}
 }
 
 // allowedWhileDisconnected lists the operations that handle a NATS outage themselves. Publishes and
