@@ -32,7 +32,7 @@ async def publish_gallery(delivery):
 
 
 async def main():
-    mesh = await waybill.connect(os.environ.get("WAYBILL_NATS", "nats://127.0.0.1:4222"))
+    mesh = await waybill.connect(os.environ.get("WAYBILL_NATS") or os.environ.get("NATS_URL", "nats://127.0.0.1:4222"))
     mesh.work("run-1", "thumbnails", make_thumbnail, concurrency=4, max_retries=3, backoff_ms=500)
     mesh.observe("uploads", count, observer_id="counter")
     mesh.serve("gallery::publish", publish_gallery)

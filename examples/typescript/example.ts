@@ -18,7 +18,7 @@ async function publishGallery(d: Delivery): Promise<{ published: string }> {
   return { published: gallery.name };
 }
 
-const mesh = await connect(process.env.WAYBILL_NATS);
+const mesh = await connect(process.env.WAYBILL_NATS ?? process.env.NATS_URL);
 mesh.work("run-1", "thumbnails", makeThumbnail, { concurrency: 4, max_retries: 3, backoff_ms: 500 });
 mesh.observe("uploads", async (d) => console.log(`new upload: ${d.text}`), { observer_id: "counter" });
 mesh.serve({ id: "gallery::publish" }, publishGallery);

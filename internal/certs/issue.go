@@ -64,6 +64,12 @@ func Issue(ca Pair, hosts []string) (Pair, error) {
 	return create(template, &issuer)
 }
 
+// IsIssuedBy reports whether the certificate of ca has signed cert, even if either has expired.
+func IsIssuedBy(cert *x509.Certificate, ca Pair) bool {
+	issuer, err := tls.X509KeyPair(ca.Cert, ca.Key)
+	return err == nil && cert.CheckSignatureFrom(issuer.Leaf) == nil
+}
+
 // Hosts returns the DNS names and then the IP addresses that a certificate is valid for.
 func Hosts(cert *x509.Certificate) []string {
 	hosts := append([]string(nil), cert.DNSNames...)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 type enqueueCmd struct {
@@ -41,6 +42,10 @@ func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
 		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls /jobs/"+queue))
 	}
 	if r.Listeners == 0 {
-		a.hintf("no worker serves this queue yet; start one with %s", a.command("serve "+c.Function))
+		serve := "serve " + c.Function
+		if c.Namespace != protocol.DefaultNamespace {
+			serve += " --namespace " + c.Namespace
+		}
+		a.hintf("no worker serves this queue yet; start one with %s", a.command(serve))
 	}
 }

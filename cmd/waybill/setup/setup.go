@@ -147,6 +147,9 @@ func RenewCertificate(dir string, hosts []string) (configChanged bool, err error
 	if err != nil {
 		return false, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the CA: %v", err)
 	}
+	if current, err := certs.Load(o.CertFile, o.KeyFile, nil); err == nil && !certs.IsIssuedBy(current.Leaf(), ca) {
+		return false, protocol.Errorf(protocol.CodeInvalidArgs, "%s was issued by another CA and was not replaced: renew it with its own issuer, or move it away and name the hosts with --host", o.CertFile)
+	}
 	var config []file
 	if len(hosts) > 0 {
 		config, err = allowHosts(dir, o.AllowedHosts, hosts)

@@ -1,6 +1,7 @@
 package up_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -237,5 +238,20 @@ func TestResetAdmin_IsRecordedInAuditLog(t *testing.T) {
 	must(t, err)
 	if e := page.Entries; len(e) != 1 || e[0].Action != "user.rotate" || e[0].Target != "user=admin" || e[0].SelfReported != "users file" {
 		t.Errorf("got %+v, want one user.rotate of admin by the users file", e)
+	}
+}
+
+func TestRenewCertificate_KeepsCertificateOfAnotherIssuer(t *testing.T) {
+	dir, o := initialized(t)
+	ca, err := certs.NewCA()
+	must(t, err)
+	own, err := certs.Issue(ca, []string{"own.example"})
+	must(t, err)
+	must(t, errors.Join(os.WriteFile(o.CertFile, own.Cert, 0o600), os.WriteFile(o.KeyFile, own.Key, 0o600)))
+	if _, err := setup.RenewCertificate(dir, nil); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		t.Errorf("got %v, want INVALID_ARGS", err)
+	}
+	if got, err := os.ReadFile(o.CertFile); !bytes.Equal(got, own.Cert) {
+		t.Errorf("got a different certificate file (error %v), want it unchanged", err)
 	}
 }
