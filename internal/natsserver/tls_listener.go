@@ -74,10 +74,9 @@ func (l *tlsListener) stop() {
 // serve relays one client until either side disconnects. It returns an error only if the
 // connection could not be established.
 func (l *tlsListener) serve(ctx context.Context, client net.Conn, backend string) error {
-	defer client.Close()
 	server, err := (&net.Dialer{Timeout: loginTimeout}).DialContext(ctx, "tcp", backend)
 	if err != nil {
-		return err
+		return errors.Join(err, client.Close())
 	}
 	disconnect := func() { _, _ = client.Close(), server.Close() } // either may already be closed
 	defer disconnect()

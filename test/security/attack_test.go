@@ -38,7 +38,9 @@ func dialSocket(t *testing.T, m *secured.Mesh) *socket {
 	check(t, plain.SetDeadline(time.Now().Add(meshtest.Timeout)))
 	greeting, err := bufio.NewReader(plain).ReadString('\n')
 	check(t, err)
-	var info struct{ Nonce string }
+	var info struct {
+		Nonce string `json:"nonce"`
+	}
 	check(t, json.Unmarshal([]byte(strings.TrimPrefix(greeting, "INFO ")), &info))
 	roots, err := loginOptions(t, m.Admin).RootCAsCB()
 	check(t, err)

@@ -90,7 +90,7 @@ func (c conn) errorCode(t *testing.T, subject string, header nats.Header, body s
 	t.Helper()
 	reply, err := c.RequestMsgWithContext(meshtest.Context(t), &nats.Msg{Subject: c.own(subject), Header: header, Data: []byte(body)})
 	check(t, err)
-	var failure struct{ Code protocol.Code }
+	var failure protocol.Error
 	check(t, json.Unmarshal(reply.Data, &failure))
 	return failure.Code
 }

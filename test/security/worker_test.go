@@ -35,7 +35,7 @@ type delivery struct {
 
 // startWorker registers a worker with one subscription and keeps it registered until the test ends.
 // Every such worker has the same name.
-func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec) *rawWorker { //nolint:gocritic // callers pass a literal
+func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec) *rawWorker {
 	t.Helper()
 	spec.Ref = "only"
 	w := &rawWorker{conn: c, registration: protocol.RegisterRequest{WorkerID: id, Name: "host/program", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}}

@@ -61,9 +61,9 @@ func TestSecureAMesh_CommandsPrintDocumentedOutput(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), pollTimeout)
 	defer cancel()
 	dir, steps := t.TempDir(), readTutorial(t, secureAMesh)
-	exports := "export GORACE=atexit_sleep_ms=0; unset WAYBILL_NATS\n"
+	exports := []string{"export GORACE=atexit_sleep_ms=0", "unset WAYBILL_NATS"}
 	run := func(step tutorialStep) {
-		cmd := exec.CommandContext(ctx, "sh", "-c", exports+"exec "+step.command)
+		cmd := exec.CommandContext(ctx, "sh", "-c", strings.Join(exports, "\n")+"\nexec "+step.command)
 		cmd.Dir = dir
 		// Only a command that is documented to print FORBIDDEN may fail.
 		out, err := cmd.CombinedOutput()
@@ -76,7 +76,7 @@ func TestSecureAMesh_CommandsPrintDocumentedOutput(t *testing.T) {
 	run(tutorialStep{command: "cp mesh/ca.pem ."}) // in place of scp
 	for _, step := range steps[2:] {
 		if strings.HasPrefix(step.command, "export ") {
-			exports += strings.ReplaceAll(step.command, "tls://mq.example.com:4222", address) + "\n"
+			exports = append(exports, strings.ReplaceAll(step.command, "tls://mq.example.com:4222", address))
 		} else {
 			run(step)
 		}

@@ -102,7 +102,8 @@ func (p *presence) endLookup(id string) {
 	defer p.mu.Unlock()
 	delete(p.lookups, id)
 	user, _ := protocol.SplitWorker(id)
-	if p.userLookups[user]--; p.userLookups[user] == 0 {
+	p.userLookups[user]--
+	if p.userLookups[user] == 0 {
 		delete(p.userLookups, user)
 	}
 }

@@ -16,7 +16,8 @@ func TestBeginLookup_IsLimitedPerUser(t *testing.T) {
 	if !p.beginLookup("bob/w") {
 		t.Error("got a refusal for another user, want a lookup")
 	}
-	if p.endLookup("mallory/0"); !p.beginLookup("mallory/w") {
+	p.endLookup("mallory/0")
+	if !p.beginLookup("mallory/w") {
 		t.Error("got a refusal after a lookup ended, want a lookup")
 	}
 }
