@@ -217,17 +217,12 @@ func (c *userRotateCmd) Run(a *app) error {
 	if err := c.checkExpiry(current); err != nil {
 		return err
 	}
-	nc, err := a.connect()
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
-	defer cancel()
 	files := newCredentialFiles(c.Dir, c.Name, hasKey(current))
-	u, err := files.replace(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
-		rotated, err := admin.New(nc).RotateUser(ctx, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
-		return rotated, a.credentialError(err)
+	u, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (protocol.User, error) {
+		return files.replace(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
+			rotated, err := ac.RotateUser(ctx, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
+			return rotated, a.credentialError(err)
+		})
 	})
 	if err != nil {
 		return err
