@@ -36,6 +36,7 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
+suite-cluster   = $(1) ./test/cluster
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
 suite-artemis   = $(1) ./test/artemis
@@ -48,9 +49,9 @@ suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
+INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
 EXTENDED    := test-race $(INTEGRATION) lint
-SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts scale)
+SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
@@ -78,7 +79,7 @@ test-all: test ## Run test, then test-extended
 	@$(MAKE) --no-print-directory test-extended
 
 # At most two suites run at once: a broker that is starved of CPU misses its heartbeats.
-test-extended: ## Run lint and the race, chaos, scale, broker, language and contract suites
+test-extended: ## Run lint and the race, chaos, cluster, scale, broker, language and contract suites
 	@$(call run-parts,$(EXTENDED),2)
 
 # These tests are slow under the race detector and repeat code that others cover there (the two-instance

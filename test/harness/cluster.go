@@ -114,14 +114,3 @@ func (c *Cluster) StartServer(i int) {
 	c.servers[i] = c.server(c.options[i])
 	Await(c.t, "all servers have joined the cluster", c.hasLeader)
 }
-
-// FreePort returns a port that was free at the time of the call.
-func FreePort(t testing.TB) int {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port
-}

@@ -25,6 +25,7 @@ type Proxy struct {
 	blackholed [2]bool
 	shaping    [2]shaping
 	closed     bool
+	holdCloses bool // a stalled direction also holds back the end of a connection
 }
 
 // Direction is a direction of data through a Proxy.
@@ -102,6 +103,19 @@ func (p *Proxy) Stall(dir Direction) {
 	p.stalled[dir] = true
 }
 
+// stallCloses makes Stall also hide from the receiver that the sender has closed the connection.
+func (p *Proxy) stallCloses() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.holdCloses = true
+}
+
+func (p *Proxy) holdsCloses() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.holdCloses
+}
+
 // Blackhole discards data in one direction but keeps the connections open. Their streams are
 // corrupt afterwards, so call Cut.
 func (p *Proxy) Blackhole(dir Direction) {
@@ -175,6 +189,9 @@ func (p *Proxy) pump(l *link, dir Direction, from io.Reader, to io.Writer, obser
 	for {
 		n, err := from.Read(buffer)
 		if n == 0 && err != nil {
+			if p.holdsCloses() {
+				p.admit(l, dir)
+			}
 			return
 		}
 		shape, pass := p.admit(l, dir)
