@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
@@ -53,6 +55,28 @@ type Compactor struct {
 
 	behind bool   // the last sweep left the stream oversized
 	target uint64 // the sequence up to which the current compaction rewrites
+
+	heldUntil atomic.Pointer[time.Time] // nil if HoldCompaction was never called
+}
+
+const (
+	subjectHold = protocol.SubjectEvent + "ledger.hold"
+	holdTime    = 15 * time.Second
+)
+
+// HoldCompaction suspends every running Compactor of the mesh for 15 s, so that a reader can copy the
+// streams. The reader must repeat the call until it has finished. The hold is best effort: it does not
+// stop a sweep that is in progress, so the reader must still detect purged frames, as Cut does.
+func HoldCompaction(conn *nats.Conn) error { return conn.Publish(subjectHold, nil) }
+
+func (j *Compactor) hold(now time.Time) {
+	until := now.Add(holdTime)
+	j.heldUntil.Store(&until)
+}
+
+func (j *Compactor) isHeld(now time.Time) bool {
+	until := j.heldUntil.Load()
+	return until != nil && now.Before(*until)
 }
 
 // Compactable is an open ledger that can be compacted. *Running implements it.
@@ -68,6 +92,9 @@ func (j *Compactor) Run(ctx context.Context) {
 	}
 	if every == 0 {
 		every = max(minSweepInterval, DefaultSweepInterval*time.Duration(min(j.slack(), DefaultSlack))/DefaultSlack)
+	}
+	if sub, err := j.Conn.Subscribe(subjectHold, func(*nats.Msg) { j.hold(time.Now()) }); err == nil {
+		defer sub.Unsubscribe() //nolint:errcheck // like Subscribe, it fails only if the connection is closed
 	}
 	t := time.NewTicker(every)
 	defer t.Stop()
@@ -89,6 +116,9 @@ func (j *Compactor) Run(ctx context.Context) {
 // Sweep checks the stream once, truncating it and triggering compaction as needed.
 func (j *Compactor) Sweep(ctx context.Context) error {
 	j.behind = false
+	if j.isHeld(time.Now()) {
+		return nil
+	}
 	s, err := jslog.StreamInfo(ctx, j.Conn, j.Stream, ">")
 	many := s.Messages > frameSlack+s.Bytes/smallFrame
 	if err != nil || !many && s.Bytes <= j.slack() {
