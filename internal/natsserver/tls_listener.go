@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol/tlsbatch"
 )
 
 const (
@@ -88,11 +89,10 @@ func (l *tlsListener) serve(ctx context.Context, client net.Conn, backend string
 		return err
 	}
 	fromServer := bufio.NewReader(server)
-	toServer := bufio.NewWriterSize(timedWriter{server}, relayBufferSize)
 	if err := forwardInfo(client, fromServer); err != nil {
 		return err
 	}
-	secure := tls.Server(&flushingConn{Conn: client, in: bufio.NewReaderSize(client, relayBufferSize), out: toServer}, l.config)
+	secure := tlsbatch.Server(client, l.config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		return err
 	}
@@ -101,8 +101,7 @@ func (l *tlsListener) serve(ctx context.Context, client net.Conn, backend string
 	}
 	var upstream sync.WaitGroup
 	upstream.Go(func() {
-		relay(toServer, secure)
-		_ = toServer.Flush() // fails only if the server has disconnected
+		relay(timedWriter{server}, secure)
 		// The server still processes what it has received, and then closes the connection.
 		_ = server.(*net.TCPConn).CloseWrite() //nolint:forcetypeassert,errcheck // dialed over TCP; fails only if closed
 	})
@@ -123,8 +122,8 @@ func forwardInfo(client net.Conn, fromServer *bufio.Reader) error {
 	return err
 }
 
-// relay copies src to dst until either fails. Unlike io.Copy, it never lets dst read from src, so
-// reading may flush dst.
+// relay copies src to dst until either fails. Unlike io.Copy, it always uses a buffer of
+// relayBufferSize.
 func relay(dst io.Writer, src io.Reader) {
 	_, _ = io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, relayBufferSize))
 }
@@ -137,24 +136,6 @@ func (w timedWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return w.conn.Write(p)
-}
-
-// flushingConn buffers its input, and flushes out before each read that may block. All TLS records
-// that arrive together thus reach the server in one write.
-type flushingConn struct {
-	net.Conn
-
-	in  *bufio.Reader
-	out *bufio.Writer
-}
-
-func (c *flushingConn) Read(p []byte) (int, error) {
-	if c.in.Buffered() == 0 {
-		if err := c.out.Flush(); err != nil {
-			return 0, err
-		}
-	}
-	return c.in.Read(p)
 }
 
 // relayedClients maps the server's view of each relayed connection to the client's real address. The

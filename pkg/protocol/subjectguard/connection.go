@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol/tlsbatch"
 )
 
 // Connection is a nats.Option that neutralizes carriage returns in the subjects and reply subjects
@@ -85,7 +87,7 @@ func (d *dialer) SkipTLSHandshake() bool {
 		c.failure = err
 		return true
 	}
-	secure := tls.Client(c.Conn, config)
+	secure := tlsbatch.Client(c.Conn, config)
 	c.Conn, c.unconfirmed = secure, true
 	if err := secure.Handshake(); err != nil { //nolint:noctx // nats.go has set a deadline
 		c.failure = fmt.Errorf("%w: %w", nats.ErrTLS, err)
