@@ -40,6 +40,16 @@ func NewCA() (Pair, error) {
 // Issue returns a server certificate for DNS names and IP addresses, signed by ca and valid for two
 // years. It returns INVALID_ARGS if a host is invalid, or if ca is invalid or has expired.
 func Issue(ca Pair, hosts []string) (Pair, error) {
+	return issue(ca, "Waybill server", hosts, x509.ExtKeyUsageServerAuth)
+}
+
+// IssueNode returns a certificate with which any node can join the cluster that trusts ca; see
+// LoadNode. It is valid for two years. IssueNode returns INVALID_ARGS if ca is invalid or has expired.
+func IssueNode(ca Pair) (Pair, error) {
+	return issue(ca, "Waybill cluster node", []string{NodeName}, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+}
+
+func issue(ca Pair, name string, hosts []string, usages ...x509.ExtKeyUsage) (Pair, error) {
 	issuer, err := tls.X509KeyPair(ca.Cert, ca.Key)
 	if err != nil {
 		return Pair{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid CA certificate or key: %v", err)
@@ -48,8 +58,8 @@ func Issue(ca Pair, hosts []string) (Pair, error) {
 		return Pair{}, protocol.Errorf(protocol.CodeInvalidArgs, "the CA certificate has expired or cannot sign certificates: create a new CA")
 	}
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Waybill server"}, NotAfter: time.Now().Add(serverLifetime),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(serverLifetime),
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages,
 	}
 	for _, host := range hosts {
 		switch ip := net.ParseIP(host); {

@@ -27,6 +27,8 @@ const (
 	lookupTimeout = 10 * time.Second
 	// statusLifetime is how long a connection lasts that only reports the state of a key.
 	statusLifetime = 1500 * time.Millisecond
+	// systemToken selects the system account for a login with the process's own key. It is not secret.
+	systemToken = "system"
 )
 
 var (
@@ -96,6 +98,14 @@ func (a *Authenticator) Attach(s *server.Server) { a.server = s }
 // OwnLogin returns the option with which components of this process log in, with full access.
 func (a *Authenticator) OwnLogin() nats.Option { return nats.Nkey(a.ownPublic, a.ownKey.Sign) }
 
+// SystemLogin returns the option with which this process logs in to the NATS system account.
+func (a *Authenticator) SystemLogin() nats.Option {
+	return func(o *nats.Options) error {
+		o.Token = systemToken
+		return a.OwnLogin()(o)
+	}
+}
+
 // Start admits the users in store, including those whose logins are waiting, and begins to
 // disconnect clients whose keys become invalid. It must be called only once.
 func (a *Authenticator) Start(store Store) {
@@ -128,6 +138,9 @@ func (a *Authenticator) Check(c server.ClientAuthentication) bool {
 		return a.refuse(c, "", err)
 	}
 	switch {
+	case options.Nkey == a.ownPublic && options.Token == systemToken:
+		c.RegisterUser(&server.User{Account: a.server.SystemAccount()})
+		return true
 	case options.Nkey == a.ownPublic:
 		c.RegisterUser(&server.User{})
 		return true

@@ -23,13 +23,17 @@ type logger struct {
 	mu         sync.Mutex
 	firstFatal string
 
-	unwritable atomic.Bool // a stream can no longer be written
+	unwritable    atomic.Bool // a stream can no longer be written
+	duplicateName atomic.Bool // a cluster node with this server's name has connected
 }
 
 // writeErrorMarker appears in the message that the server logs when it cannot write a stream's
 // file, for example on a full disk. The server keeps running, but the stream rejects writes until a
 // restart.
 const writeErrorMarker = "critical write error"
+
+// duplicateNameFormat is the message that the server logs when a node with its own name connects.
+const duplicateNameFormat = "Remote server has a duplicate name"
 
 // clientMarker appears in every message about one client, which can cause such messages at will.
 // The server even includes the client's name and input in the format string.
@@ -50,6 +54,9 @@ func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, forma
 func (l *logger) Errorf(format string, v ...any) {
 	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {
 		l.unwritable.Store(true)
+	}
+	if strings.Contains(format, duplicateNameFormat) && !strings.Contains(format, clientMarker) {
+		l.duplicateName.Store(true)
 	}
 	l.logf(slog.LevelError, format, v)
 }

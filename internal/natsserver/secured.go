@@ -63,23 +63,31 @@ func (s *Server) secureStore(ctx context.Context, js jetstream.JetStream, store 
 }
 
 // admitUsers opens and seeds the user store. The logins of users wait until it has done so.
-func (s *Server) admitUsers(ctx context.Context, initial *users.File, storeDir string) error {
+func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	js, err := jetstream.New(s.conn)
 	if err != nil {
 		return err
 	}
-	store, err := users.Open(ctx, js, 1)
-	if err != nil {
-		return err
+	replicas := 1
+	if o.Cluster != nil {
+		replicas = MinClusterSize
 	}
-	if err := s.secureStore(ctx, js, store, storeDir); err != nil {
-		return err
+	store, err := users.Open(ctx, js, replicas)
+	if err != nil {
+		return protocol.Errorf(protocol.CodeUnavailable, "%v", err)
+	}
+	// A secured cluster has never run without authentication (see identity), and the users that a new
+	// node finds are those of the other nodes.
+	if o.Cluster == nil {
+		if err := s.secureStore(ctx, js, store, o.StoreDir); err != nil {
+			return err
+		}
 	}
 	before, err := store.List(ctx)
 	if err != nil {
 		return err
 	}
-	errSeed := store.Seed(ctx, initial, s.log.log) // may have applied some entries even if it fails
+	errSeed := store.Seed(ctx, o.Users, s.log.log) // may have applied some entries even if it fails
 	after, err := store.List(ctx)
 	if len(before) > 0 { // a new mesh has no audit log yet
 		for i := range after {

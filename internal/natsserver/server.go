@@ -36,6 +36,13 @@ type Options struct {
 	// StoreDir holds the JetStream data in StoreDir/jetstream and is locked like DataDir. The
 	// default is DataDir.
 	StoreDir string
+	// Name is the server's name. A cluster node requires it. The default is generated at the first
+	// start and stored in DataDir.
+	Name string
+	// Cluster, if not nil, makes the server a cluster node.
+	Cluster *Cluster
+	// OnWait, if not nil, is called repeatedly with the reason while Start waits for the cluster.
+	OnWait func(reason string)
 	// Host is the address to listen on. The default is 127.0.0.1. An address other than loopback
 	// requires both Users and TLS, or Insecure.
 	Host string
@@ -58,7 +65,7 @@ type Options struct {
 	// MaxPayload is the message size limit in bytes. The default is DefaultMaxPayload.
 	MaxPayload int32
 	// AcceptLoss allows starting on a damaged store by removing the unreadable data. By default,
-	// Start fails.
+	// Start fails. A cluster node only skips the check and leaves the recovery to JetStream.
 	AcceptLoss bool
 	// UseWholeDisk removes the server's storage limit. The caller must then monitor Space and stop
 	// writing in time. By default, the server uses three quarters of the space that is free at
@@ -70,18 +77,20 @@ type Options struct {
 
 // Server is a running embedded NATS server.
 type Server struct {
-	nats    *server.Server
-	release func() error // releases the directory locks
-	name    string
-	dir     string // the store directory
-	log     *logger
-	conn    *nats.Conn // serves protocol.SubjectSpace and accesses the user store
-	host    string
-	port    int             // 0 without a listener
-	tls     *certs.Reloader // nil without TLS
-	secure  *tlsListener    // nil without TLS or without a listener
-	relayed relayedClients
-	login   *natslogin.Authenticator // nil without authentication
+	nats        *server.Server
+	release     func() error // releases the directory locks
+	name        string
+	dir         string // the store directory
+	log         *logger
+	conn        *nats.Conn  // serves protocol.SubjectSpace and accesses the user store
+	system      *nats.Conn  // in the system account; nil unless the server is a cluster node
+	systemLogin nats.Option // nil unless the server is a cluster node
+	host        string
+	port        int             // 0 without a listener
+	tls         *certs.Reloader // nil without TLS
+	secure      *tlsListener    // nil without TLS or without a listener
+	relayed     relayedClients
+	login       *natslogin.Authenticator // nil without authentication
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -91,10 +100,16 @@ type Server struct {
 // holder's PID, if another process has locked the data directory; a *StoreError, without modifying
 // any file, if the store is damaged; FORBIDDEN if Host is not allowed or the store requires Users;
 // UNAVAILABLE if the address is in use; and ctx's error if ctx ends first.
+//
+// A cluster node also waits for quorum, without a time limit. Start then returns INVALID_ARGS for
+// invalid cluster settings, and CONFLICT if the name is in use or the data belongs to another node.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if err := bind.Check("NATS", o.Host, o.Users != nil && o.TLS != nil, o.Insecure, o.Logger); err != nil {
+		return nil, err
+	}
+	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	o.StoreDir = cmp.Or(o.StoreDir, o.DataDir)
@@ -108,8 +123,14 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	}
 	s.release = release
 	err = s.serveSpace()
-	if err == nil && s.login != nil {
-		err = s.admitUsers(ctx, o.Users, o.StoreDir)
+	switch {
+	case err != nil:
+	case o.Cluster != nil:
+		if s.system, err = s.connect(s.systemLogin); err == nil {
+			err = s.join(ctx, o)
+		}
+	case s.login != nil:
+		err = s.admitUsers(ctx, o)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -131,36 +152,96 @@ func lockBoth(data, store string) (release func() error, err error) {
 }
 
 func start(ctx context.Context, o Options) (*Server, error) {
-	if err := o.keepSecured(); err != nil {
+	id, err := o.checkIdentity()
+	if err != nil {
 		return nil, err
 	}
+	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS}
 	marks := newHighWater(o.StoreDir)
-	if err := o.checkStore(marks); err != nil {
-		return nil, err
+	if id != nil {
+		err = o.prepareNode(ctx, id)
+	} else {
+		err = o.prepareSingle(marks)
 	}
-	if err := marks.reset(); err != nil {
-		return nil, fmt.Errorf("failed to reset high-water marks (each stream's last recorded sequence): %w", err)
+	if err == nil && s.name == "" {
+		s.name, err = serverName(o.DataDir)
 	}
-	name, err := serverName(o.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	s := &Server{name: name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS}
-	if err := s.create(o); err != nil {
-		return nil, err
-	}
-	err = startServer(ctx, s.nats, s.log)
 	if err == nil {
-		err = s.listen(ctx, o)
+		err = s.serve(ctx, o)
 	}
 	if err != nil {
-		s.shutDown()
 		return nil, err
 	}
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s.stopCheckpoints = stop
-	s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, o.Logger) })
+	if id == nil { // Raft may truncate or reset a replica, so a cluster node has no high-water marks
+		s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, o.Logger) })
+	}
 	return s, nil
+}
+
+// prepareSingle checks the store of a single node and resets its high-water marks.
+func (o Options) prepareSingle(marks *highWater) error {
+	if err := o.keepSecured(); err != nil {
+		return err
+	}
+	if err := o.checkStore(marks); err != nil {
+		return err
+	}
+	if err := marks.reset(); err != nil {
+		return fmt.Errorf("failed to reset high-water marks (each stream's last recorded sequence): %w", err)
+	}
+	return nil
+}
+
+// prepareNode checks the store and the peers of a cluster node, and stores its identity. It never
+// repairs blocks: a replica without some of its records would differ from the others unnoticed.
+func (o Options) prepareNode(ctx context.Context, id *identity) error {
+	err := checkStore(filepath.Join(o.StoreDir, "jetstream"))
+	if damage, ok := errors.AsType[*StoreError](err); ok {
+		damage.Replica = true
+		if o.AcceptLoss {
+			o.Logger.Warn("replica is damaged; starting because of --accept-loss", "file", damage.File, "error", damage.Reason)
+			err = nil
+		}
+	}
+	if err == nil {
+		err = o.Cluster.checkRunningPeers(ctx, id)
+	}
+	if err != nil {
+		return err
+	}
+	return id.write(o.StoreDir)
+}
+
+// serve starts the NATS server and, if o requires one, the TLS listener in front of it.
+func (s *Server) serve(ctx context.Context, o Options) (err error) {
+	var listener net.Listener
+	if o.TLS != nil && !o.InProcessOnly { // opened first, because a cluster node announces its port
+		port := max(cmp.Or(o.Port, server.DEFAULT_PORT), 0)
+		if listener, err = new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(o.Host, strconv.Itoa(port))); err != nil {
+			return listenError(err.Error())
+		}
+		s.port = listener.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert,errcheck // a TCP listener
+		defer func() {
+			if err != nil {
+				err = errors.Join(err, listener.Close())
+			}
+		}()
+	}
+	if err := s.create(o); err != nil {
+		return err
+	}
+	if err := startServer(ctx, s.nats, s.log); err != nil {
+		s.shutDown()
+		return err
+	}
+	if own, isListening := s.nats.Addr().(*net.TCPAddr); listener != nil {
+		s.secure = startTLSListener(listener, o.TLS.ServerConfig(), own.String(), &s.relayed, s.log.clients)
+	} else if isListening {
+		s.port = own.Port
+	}
+	return nil
 }
 
 // create sets s.nats to a server that has not been started, and s.login if o requires logins.
@@ -177,6 +258,14 @@ func (s *Server) create(o Options) (err error) {
 		s.login.RealAddress = s.relayed.realAddress
 		s.login.Configure(options)
 	}
+	if o.Cluster != nil {
+		o.configureCluster(options, s.port)
+		if s.login != nil {
+			s.systemLogin = s.login.SystemLogin()
+		} else {
+			s.systemLogin = addSystemUser(options)
+		}
+	}
 	if s.nats, err = server.NewServer(options); err != nil {
 		return fmt.Errorf("invalid options for the embedded NATS server: %w", err)
 	}
@@ -187,28 +276,8 @@ func (s *Server) create(o Options) (err error) {
 	return nil
 }
 
-// listen starts the TLS listener, if o requires one, and records the port for clients.
-func (s *Server) listen(ctx context.Context, o Options) error {
-	own, isListening := s.nats.Addr().(*net.TCPAddr)
-	if !isListening {
-		return nil
-	}
-	if o.TLS == nil {
-		s.port = own.Port
-		return nil
-	}
-	port := max(cmp.Or(o.Port, server.DEFAULT_PORT), 0)
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(o.Host, strconv.Itoa(port)))
-	if err != nil {
-		return listenError(err.Error())
-	}
-	s.port = listener.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert,errcheck // a TCP listener
-	s.secure = startTLSListener(listener, o.TLS.ServerConfig(), own.String(), &s.relayed, s.log.clients)
-	return nil
-}
-
 func listenError(cause string) error {
-	return protocol.Errorf(protocol.CodeUnavailable, "failed to start NATS: %s (if the address is in use, free it or choose another with --listen)", cause)
+	return protocol.Errorf(protocol.CodeUnavailable, "failed to start NATS: %s (if the address is in use, free it or choose another with --listen or --cluster-listen)", cause)
 }
 
 // shutDown closes all connections and the store.
@@ -217,6 +286,7 @@ func (s *Server) shutDown() {
 		s.login.Stop()
 	}
 	s.conn.Close() // does nothing if it is nil
+	s.system.Close()
 	s.nats.Shutdown()
 	s.nats.WaitForShutdown()
 	if s.secure != nil {
@@ -337,10 +407,19 @@ func (s *Server) OwnURL() string {
 // OwnOptions returns the options that give a component of this process full access, through OwnURL
 // or InProcess.
 func (s *Server) OwnOptions() []nats.Option {
-	if s.login == nil {
-		return nil
+	var options []nats.Option
+	if s.login != nil {
+		options = append(options, s.login.OwnLogin())
 	}
-	return []nats.Option{s.login.OwnLogin()}
+	if s.systemLogin != nil { // a component must not fail over to another node
+		options = append(options, nats.IgnoreDiscoveredServers())
+	}
+	return options
+}
+
+// connect opens an in-process connection with the given login.
+func (s *Server) connect(login ...nats.Option) (*nats.Conn, error) {
+	return nats.Connect("", append(login, nats.InProcessServer(s.nats), nats.Name("waybill-nats"), nats.Timeout(time.Minute))...)
 }
 
 // Port returns the port that the server listens on, or 0 if it has no listener.

@@ -35,7 +35,7 @@ const unlimitedSpace = 1 << 60
 
 // serveSpace replies to protocol.SubjectSpace until the server stops.
 func (s *Server) serveSpace() (err error) {
-	s.conn, err = nats.Connect("", append(s.OwnOptions(), nats.InProcessServer(s.nats), nats.Name("waybill-nats"), nats.Timeout(time.Minute))...)
+	s.conn, err = s.connect(s.OwnOptions()...)
 	if err != nil {
 		return err
 	}

@@ -15,11 +15,16 @@ import (
 
 // StoreError reports that the store is damaged. No file was modified.
 type StoreError struct {
-	File   string // the damaged or missing file, or its directory
-	Reason string
+	File    string // the damaged or missing file, or its directory
+	Reason  string
+	Replica bool // the store belongs to a cluster node
 }
 
 func (e *StoreError) Error() string {
+	if e.Replica {
+		return fmt.Sprintf("this node's replica is damaged: %s: %s; nothing was changed (while the other nodes are running, empty this node's data directory "+
+			"and start it under the same name; use --accept-loss only if no other node has an intact replica)", e.File, e.Reason)
+	}
 	return fmt.Sprintf("the store is damaged: %s: %s; nothing was changed (restore the data directory from a backup, or start with --accept-loss to drop the unreadable data)", e.File, e.Reason)
 }
 

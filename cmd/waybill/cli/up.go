@@ -37,6 +37,8 @@ type upCmd struct {
 	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
+
+	Node nodeFlags `embed:""`
 }
 
 func (c *upCmd) Run(a *app) error {
@@ -95,9 +97,9 @@ func startupError(a *app, command string, err error) error {
 	if a.ctx.Err() != nil {
 		return errInterrupted
 	}
-	_, store := errors.AsType[*natsserver.StoreError](err)
+	damage, store := errors.AsType[*natsserver.StoreError](err)
 	_, log := errors.AsType[*ledger.CorruptionError](err)
-	if store || log {
+	if store && !damage.Replica || log {
 		return fmt.Errorf("%w\n  next: restore the data directory from a backup, or drop the unreadable data with waybill %s --accept-loss", err, command)
 	}
 	return err
@@ -118,6 +120,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	for _, text := range warnings {
 		a.hintf("%s", text)
 	}
+	c.Node.apply(&o)
 	override(&o.Data, c.Data)
 	override(&o.Listen, c.Listen)
 	override(&o.HTTP, c.HTTP)

@@ -28,6 +28,8 @@ const (
 	CAKeyFile      = "ca-key.pem"
 	CertFile       = "server.pem"
 	CertKeyFile    = "server-key.pem"
+	NodeCertFile   = "node.pem"
+	NodeKeyFile    = "node-key.pem"
 	UsersFile      = "users.json"
 	AdminKeyFile   = "admin.nk"
 	AdminTokenFile = "admin.token"
@@ -65,6 +67,11 @@ http: %q
 tls:
   cert_file: ` + CertFile + `
   key_file: ` + CertKeyFile + `
+# Mutual TLS between cluster nodes. A single node does not use these files.
+cluster_tls:
+  cert_file: ` + NodeCertFile + `
+  key_file: ` + NodeKeyFile + `
+  ca_file: ` + CAFile + `
 # The initial users. Manage all users with: waybill user
 auth:
   users_file: ` + UsersFile + `
@@ -91,16 +98,18 @@ func Init(dir string, o Options) error {
 	if err != nil {
 		return err
 	}
+	node, errNode := certs.IssueNode(ca)
 	admin, adminFiles, errAdmin := newAdmin()
 	service, serviceKey, errService := newUser(ServiceUser, protocol.RoleService)
 	initial, errUsers := encodeUsers(&users.File{Users: []protocol.UserAddRequest{admin, service}})
-	if err := cmp.Or(errAdmin, errService, errUsers); err != nil {
+	if err := cmp.Or(errNode, errAdmin, errService, errUsers); err != nil {
 		return err
 	}
 	return create(dir, append(adminFiles,
 		file{ServiceKeyFile, serviceKey, private}, file{UsersFile, initial, private},
 		file{CAKeyFile, ca.Key, private}, file{CAFile, ca.Cert, public},
 		file{CertKeyFile, server.Key, private}, file{CertFile, server.Cert, public},
+		file{NodeKeyFile, node.Key, private}, file{NodeCertFile, node.Cert, public},
 		file{ConfigFile, fmt.Appendf(nil, configTemplate, o.Listen, o.HTTP, formatAllowedHosts(hosts)), private},
 	))
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -65,6 +66,16 @@ func keys(o *Options, dir string) []config.Key {
 			path("key_file", "PEM file with the certificate's private key.", &o.KeyFile),
 		}},
 		{Name: "auth", Kind: config.Section, Doc: "Authentication for NATS and HTTP.", Keys: []config.Key{usersFile}},
+		{Name: "name", Doc: "Name of this node. A cluster node needs a unique name and keeps it as long as its data directory.", Set: into(&o.Name)},
+		{Name: "cluster_listen", Doc: "Address on which this cluster node accepts other nodes. A host other than loopback requires cluster_tls or --insecure.", Set: into(&o.ClusterListen)},
+		{Name: "peers", Kind: config.Texts, Doc: "Cluster addresses of all three or five nodes. This node's own address is optional.", Set: into(&o.Peers)},
+		{Name: "cluster_advertise", Doc: "Cluster address that other nodes dial, if it differs from cluster_listen.", Set: into(&o.ClusterAdvertise)},
+		{Name: "advertise", Doc: "NATS address of this cluster node that is announced to clients for failover. Default: listen, or none if its host is a wildcard.", Set: into(&o.Advertise)},
+		{Name: "cluster_tls", Kind: config.Section, Doc: "Mutual TLS between cluster nodes; not used by a single node. New connections use the current certificate and key.", Keys: []config.Key{
+			path("cert_file", "PEM file with a certificate for the DNS name "+certs.NodeName+", for both server and client authentication.", &o.ClusterCertFile),
+			path("key_file", "PEM file with the certificate's private key.", &o.ClusterKeyFile),
+			path("ca_file", "PEM file with the only CAs that may issue node certificates. It is read at startup.", &o.ClusterCAFile),
+		}},
 		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: into(&o.AllowedHosts)},
 		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -74,6 +75,8 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 func StartConfiguration(ctx context.Context, o Options) (*Mesh, error) {
 	m := newMesh(o)
 	m.registryOnly = true
+	// Without cluster settings, the server refuses a cluster node's data and never contacts a peer.
+	m.o.ClusterListen, m.o.Peers, m.o.ClusterAdvertise, m.o.Advertise = "", nil, "", ""
 	err := m.checkStoreExists()
 	if err == nil {
 		err = m.startNATS(ctx)
@@ -166,7 +169,7 @@ const (
 	readyPollInterval = 20 * time.Millisecond
 )
 
-// awaitReady polls until every service is ready. The services depend on each other, so a service
+// awaitReady polls until every service of this process is ready. The services depend on each other, so a service
 // may not be ready when its Start returns.
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
@@ -175,7 +178,7 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			reason := notReadyReason(replies)
+			reason := notReadyReason(slices.DeleteFunc(replies, func(r protocol.Ready) bool { return r.Instance != m.nats.Name() }))
 			if reason == "" {
 				return nil
 			}

@@ -11,7 +11,8 @@ import (
 )
 
 // StartNATS starts only the NATS server of a mesh whose services run in other processes. It uses
-// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss and Logger.
+// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss and Logger,
+// and those of a cluster node.
 func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
 	options, err := o.withDefaults().natsOptions()
 	if err != nil {
@@ -25,7 +26,7 @@ func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
 func (o Options) natsOptions() (natsserver.Options, error) {
 	host, port, err := SplitAddress("listen", o.Listen)
 	n := natsserver.Options{
-		DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
+		Name: o.Name, DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
 		SyncInterval: time.Duration(o.Sync), AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
 	}
 	if err == nil && (o.CertFile != "" || o.KeyFile != "") {
@@ -34,5 +35,16 @@ func (o Options) natsOptions() (natsserver.Options, error) {
 	if err == nil && o.UsersFile != "" {
 		n.Users, err = users.ReadFile(o.UsersFile)
 	}
+	if err == nil && o.IsClustered() {
+		n.Cluster, err = o.clusterOptions()
+	}
 	return n, err
+}
+
+func (o Options) clusterOptions() (c *natsserver.Cluster, err error) {
+	c = &natsserver.Cluster{Listen: o.ClusterListen, Peers: o.Peers, Advertise: o.ClusterAdvertise, ClientAdvertise: o.Advertise}
+	if o.ClusterCertFile != "" || o.ClusterKeyFile != "" || o.ClusterCAFile != "" {
+		c.TLS, err = certs.LoadNode(o.ClusterCertFile, o.ClusterKeyFile, o.ClusterCAFile, o.Logger)
+	}
+	return c, err
 }

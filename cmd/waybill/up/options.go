@@ -32,6 +32,19 @@ type Options struct {
 	// defaults are DefaultListen and DefaultHTTP.
 	Listen string
 	HTTP   string
+	// Name is the name of the NATS server and of each service instance. A cluster node requires a
+	// unique name, which is fixed for its data directory. The default is generated and stored.
+	Name string
+	// ClusterListen and Peers make the process a cluster node. ClusterListen is the <host>:<port> on
+	// which it accepts other nodes. Peers are the addresses of the other nodes, and optionally its own.
+	ClusterListen string
+	Peers         []string
+	// ClusterAdvertise is the address that other nodes dial, and Advertise the NATS address that is
+	// announced to clients; see natsserver.Cluster for the defaults.
+	ClusterAdvertise, Advertise string
+	// ClusterCertFile, ClusterKeyFile and ClusterCAFile are PEM files that enable mutual TLS between
+	// cluster nodes; see certs.LoadNode. A single node does not read them.
+	ClusterCertFile, ClusterKeyFile, ClusterCAFile string
 	// CertFile and KeyFile are PEM files that enable TLS for NATS and the gateway. New connections
 	// use their current contents.
 	CertFile, KeyFile string
@@ -82,6 +95,11 @@ func (o Options) withDefaults() Options {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	return o
+}
+
+// IsClustered reports whether o has a setting that applies only to a cluster node.
+func (o Options) IsClustered() bool {
+	return o.ClusterListen != "" || len(o.Peers) > 0 || o.ClusterAdvertise != "" || o.Advertise != ""
 }
 
 // absolute returns the absolute form of path, or path itself if that fails.
