@@ -239,6 +239,13 @@ func (m *Mesh) dualConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{URL: m.nats.OwnURL(), InProcess: m.nats.InProcess(), Options: m.nats.OwnOptions()}
 }
 
+func (m *Mesh) replicas() int {
+	if m.nats.IsClustered() {
+		return natsserver.MinClusterSize
+	}
+	return 1
+}
+
 // Service instances use the NATS server's name, which is stable across restarts, so that a
 // restarted mesh reclaims its leases immediately.
 
@@ -246,23 +253,23 @@ func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
-		AuditRetention: m.o.AuditRetention,
+		AuditRetention: m.o.AuditRetention, Replicas: m.replicas(),
 	})
 }
 
 func (m *Mesh) retry() (service, error) {
-	return retry.New(retry.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return retry.New(retry.Options{Replicas: m.replicas(), Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) dlq() (service, error) {
-	return dlq.New(dlq.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return dlq.New(dlq.Options{Replicas: m.replicas(), Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
+		Replicas: m.replicas(), Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
 		// the other services.
@@ -273,7 +280,7 @@ func (m *Mesh) router() (service, error) {
 func (m *Mesh) http() (service, error) {
 	o := gateway.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
-		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
+		Replicas: m.replicas(), Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
 	}
 	if m.tls != nil {
