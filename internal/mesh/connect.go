@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/nodewatch"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -51,7 +52,8 @@ const (
 	reconnectFactor       = 2
 )
 
-// Connect returns a NATS connection that reconnects indefinitely. It returns UNAVAILABLE, with the
+// Connect returns a NATS connection that reconnects indefinitely, and that leaves a node of a cluster
+// if the node hangs or is cut off from the majority. It returns UNAVAILABLE, with the
 // address, if NATS is unreachable until the timeout or until ctx ends. It does not retry
 // invalid Auth options or a login or TLS failure; see natsauth.Options.Explain for those errors.
 func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
@@ -60,12 +62,14 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts = append(opts, o.options()...)
+	node := new(nodewatch.Watcher)
+	opts = append(opts, o.options(node)...)
 	retrying, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
 	for attempt := 1; ; attempt++ {
 		nc, err := nats.Connect(o.URL, opts...)
 		if err == nil {
+			node.Attach(nc)
 			return nc, nil
 		}
 		if explained := o.Auth.Explain(ctx, o.URL, err); explained != nil {
@@ -84,7 +88,7 @@ func (o ConnectOptions) address() string {
 	return redact.URL(o.URL)
 }
 
-func (o ConnectOptions) options() []nats.Option {
+func (o ConnectOptions) options(node *nodewatch.Watcher) []nats.Option {
 	log := o.Logger
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -96,8 +100,8 @@ func (o ConnectOptions) options() []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(),
 		nats.CustomReconnectDelay(reconnectDelay),
-		nats.PingInterval(protocol.PingInterval),
-		nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding),
+		nats.PingInterval(protocol.ClientPingInterval),
+		nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
 	}
 	if o.InProcess != nil {
 		opts = append(opts, nats.InProcessServer(o.InProcess))
@@ -108,6 +112,7 @@ func (o ConnectOptions) options() []nats.Option {
 	opts = append(opts, o.Options...)
 	asyncLog := logthrottle.New(log) // any sender can cause an error per message, with a malformed header
 	return append(opts,
+		node.Option,
 		subjectguard.Connection,
 		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
 			logAsync(asyncLog, sub, err)

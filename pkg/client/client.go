@@ -18,6 +18,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/nodewatch"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -32,6 +33,10 @@ const (
 // Client is a connection to a mesh. It is safe for concurrent use and reconnects automatically,
 // without a limit on attempts, unless its credentials are revoked or expire (see Done).
 //
+// On a cluster, the client learns the addresses of all nodes, and moves to another node if its own
+// crashes, hangs or is cut off from the majority. Publish, Enqueue, Define and new subscriptions block
+// during the failover and then succeed. Their default timeout is 25 s there, instead of 10 s.
+//
 // An operation that the client's user may not perform returns FORBIDDEN and is not retried.
 type Client struct {
 	nc               *nats.Conn
@@ -39,6 +44,8 @@ type Client struct {
 	name             string
 	user             string // protocol.LocalUser if the client acts as no user
 	secured          bool   // NATS may deny subjects, because it authenticates clients
+	clustered        bool   // the NATS server belongs to a cluster
+	node             nodewatch.Watcher
 	denials          denials
 	login            *loginMonitor
 	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
@@ -109,6 +116,8 @@ func (c *Client) open(ctx context.Context, address string, o *options) (err erro
 		}
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
 	}
+	c.node.Attach(c.nc)
+	c.clustered = c.nc.ConnectedClusterName() != ""
 	c.secured = c.user != protocol.LocalUser || c.nc.AuthRequired()
 	c.online.open()
 	if err = c.checkInbox(ctx); err == nil {
@@ -144,8 +153,9 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
-	defaults := []nats.Option{nats.PingInterval(protocol.PingInterval), nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding)}
+	defaults := []nats.Option{nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding)}
 	return append(slices.Concat(defaults, o.nats),
+		c.node.Option,
 		subjectguard.Connection,
 		nats.Name(o.name),
 		nats.Timeout(timeout),
@@ -185,7 +195,7 @@ func (c *Client) openPublishers() []*Publisher {
 func (c *Client) onReconnect() {
 	c.login.reset()
 	c.online.open()
-	c.session.requestRegistration()
+	c.session.onReconnect()
 	c.log.Info("reconnected to the mesh", "server", redact.URL(c.nc.ConnectedUrl()))
 }
 
@@ -262,7 +272,7 @@ func (c *Client) waitConnected(ctx context.Context) error {
 	if c.online.isOpen.Load() {
 		return nil
 	}
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
 	select {
 	case <-c.online.opening():
@@ -290,10 +300,21 @@ func (c *Client) markDisconnected() {
 }
 
 // request sends msg to a service and returns the reply. It converts connection errors and error
-// replies to coded errors. action describes the request in a FORBIDDEN error.
+// replies to coded errors. action describes the request in a FORBIDDEN error. The request must be
+// idempotent, because on a cluster it is repeated until the failover is over.
 func (c *Client) request(ctx context.Context, action string, msg *nats.Msg) (*nats.Msg, error) {
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
+	if !c.clustered {
+		return c.requestOnce(ctx, action, msg)
+	}
+	reply, err := repeatRequest(ctx, func(ctx context.Context) (*nats.Msg, error) {
+		return c.requestOnce(ctx, action, &nats.Msg{Subject: msg.Subject, Data: msg.Data})
+	})
+	return reply, c.withOutageCause(err)
+}
+
+func (c *Client) requestOnce(ctx context.Context, action string, msg *nats.Msg) (*nats.Msg, error) {
 	reply, err := c.exchange(ctx, msg)
 	if errors.Is(err, errDenied) {
 		return nil, c.forbidden(action)

@@ -20,8 +20,8 @@ type Result struct {
 }
 
 // Publish publishes one message and returns when it is committed. While the mesh is unavailable or
-// does not reply, Publish retries until ctx is done, or for 10 s if ctx has no deadline. All
-// attempts share one DedupID, generated if none is set, so that the message is stored once. Retries
+// does not reply, Publish retries until ctx is done, or for 10 s (25 s on a cluster) if ctx has no
+// deadline. All attempts share one DedupID, generated if none is set, so that the message is stored once. Retries
 // end one minute after the first attempt with an unknown result, because later ones might not be
 // deduplicated.
 //
@@ -32,7 +32,22 @@ func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts 
 	for _, opt := range opts {
 		opt(&m)
 	}
-	return c.publishWithRetry(ctx, m)
+	return c.publishWithRetry(ctx, c.sender.unordered, m)
+}
+
+// PublishAs is like Publish, but the history of the message shows publisher in place of the client's
+// Name, unless publisher is empty. It is for programs that publish on behalf of others. If the client
+// is authenticated as a user, the history always shows that user.
+func (c *Client) PublishAs(ctx context.Context, publisher string, m Message) (*Receipt, error) {
+	return c.publishWithRetry(ctx, &producer{id: c.producerID(publisher)}, m)
+}
+
+// producerID returns a new producer id that names publisher, or the client if publisher is empty.
+func (c *Client) producerID(publisher string) string {
+	if publisher == "" {
+		return c.sender.nextID()
+	}
+	return c.sender.nextIDWith("." + protocol.PublisherToken(publisher) + ".")
 }
 
 // PublishMany publishes messages in a pipeline and returns one Result per message, in the same
@@ -54,13 +69,9 @@ func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result,
 // client's Name, unless publisher is empty. It is for programs that publish on behalf of others. If
 // the client is authenticated as a user, the history always shows that user.
 func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages []Message) ([]Result, error) {
-	suffix := c.inboxSuffix
-	if publisher != "" {
-		suffix = "." + protocol.PublisherToken(publisher) + "."
-	}
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
-	batch := &producer{id: c.sender.nextIDWith(suffix), ordered: len(messages) > 1, last: make(map[string]uint64)}
+	batch := &producer{id: c.producerID(publisher), ordered: len(messages) > 1, last: make(map[string]uint64)}
 	runs := make(jobRuns)
 	var down error // once set, the remaining messages fail without waiting
 	for i, m := range messages {

@@ -14,16 +14,17 @@ import (
 const (
 	// minPublishBackoff and maxPublishBackoff bound the delay between attempts to publish.
 	minPublishBackoff = 20 * time.Millisecond
-	maxPublishBackoff = time.Second
+	maxPublishBackoff = 500 * time.Millisecond
 	// resendInterval is how long a request waits for its reply before it is sent
 	// again. The router that received it may be dead or frozen.
-	resendInterval = 2 * time.Second
+	resendInterval = time.Second
 )
 
 // publishRetry holds the retry state of one Client.Publish call.
 type publishRetry struct {
 	c           *Client
 	m           Message
+	from        *producer
 	generatedID bool // the client generated the DedupID
 	deadline    time.Time
 	backoff     time.Duration // delay before the next attempt
@@ -33,21 +34,21 @@ type publishRetry struct {
 // publishWithRetry publishes m until it succeeds, fails permanently or runs out of time. All
 // attempts share one trace span, so that the message's later spans have the right parent whichever
 // attempt was stored.
-func (c *Client) publishWithRetry(ctx context.Context, m Message) (*Receipt, error) {
+func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message) (*Receipt, error) {
 	ctx, span := c.tracePublish(ctx, &m)
-	receipt, err := c.retryLoop(ctx, m)
+	receipt, err := c.retryLoop(ctx, from, m)
 	endPublish(span, receipt, err)
 	return receipt, err
 }
 
-func (c *Client) retryLoop(ctx context.Context, m Message) (*Receipt, error) {
-	r := publishRetry{c: c, m: m, generatedID: m.DedupID == "", backoff: minPublishBackoff}
+func (c *Client) retryLoop(ctx context.Context, from *producer, m Message) (*Receipt, error) {
+	r := publishRetry{c: c, m: m, from: from, generatedID: m.DedupID == "", backoff: minPublishBackoff}
 	if r.generatedID {
 		r.m.DedupID = c.sender.nextID()
 	}
 	var isSet bool
 	if r.deadline, isSet = ctx.Deadline(); !isSet {
-		r.deadline = time.Now().Add(defaultRequestTimeout)
+		r.deadline = time.Now().Add(c.failoverTimeout())
 	}
 	for {
 		receipt, err := r.attempt(ctx)
@@ -56,7 +57,7 @@ func (c *Client) retryLoop(ctx context.Context, m Message) (*Receipt, error) {
 			return receipt, nil
 		}
 		if !r.shouldRetry(ctx, err) {
-			return nil, r.finalError(ctx, err)
+			return nil, c.withOutageCause(r.finalError(ctx, err))
 		}
 	}
 }
@@ -67,7 +68,7 @@ func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	defer cancel()
 	sender := r.c.sender
 	f := &Future{done: make(chan struct{})}
-	c, msg, err := sender.call(ctx, sender.unordered, &r.m, nil, f.resolve)
+	c, msg, err := sender.call(ctx, r.from, &r.m, nil, f.resolve)
 	if err != nil {
 		return nil, err
 	}
@@ -97,6 +98,7 @@ func (r *publishRetry) resend(ctx context.Context, f *Future, msg *nats.Msg) (re
 			return resent
 		case <-tick.C:
 			resent = r.c.nc.PublishMsg(msg) == nil || resent
+			r.c.shards.poll(ctx)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func (r *revalidator) request(ctx context.Context, shard string, tokens []string
 	if err != nil {
 		return reply, err
 	}
-	msg, err := r.p.c.request(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
+	msg, err := r.p.c.requestOnce(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
 	if err == nil {
 		err = json.Unmarshal(msg.Data, &reply)
 	}

@@ -72,9 +72,10 @@ type session struct {
 	settling sync.RWMutex  // read-locked between recording an outcome and sending it
 	resentOn atomic.Uint64 // latest connection on which unconfirmed outcomes were resent
 
-	renew      chan struct{} // requests a new registration
-	stop       context.CancelFunc
-	goroutines sync.WaitGroup
+	renew       chan struct{} // requests a new registration
+	reconnected chan struct{} // requests a keepalive on a new connection
+	stop        context.CancelFunc
+	goroutines  sync.WaitGroup
 }
 
 func newSession(c *Client) *session {
@@ -87,6 +88,7 @@ func newSession(c *Client) *session {
 
 		subscriptions: make(map[string]*Worker),
 		renew:         make(chan struct{}, 1),
+		reconnected:   make(chan struct{}, 1),
 	}
 }
 
@@ -112,7 +114,7 @@ func (p *session) addFunction(ctx context.Context, f *Function) error {
 
 // add calls do to add a worker or function, and registers it. If that fails, it calls undo.
 func (p *session) add(ctx context.Context, item any, do, undo func()) error {
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := p.c.withFailoverTimeout(ctx)
 	defer cancel()
 	if err := p.checkPermission(ctx, item); err != nil {
 		return err
@@ -305,7 +307,8 @@ func (p *session) start() error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	p.stop = cancel
-	p.goroutines.Go(func() { p.loop(ctx) })
+	p.goroutines.Go(func() { p.keepAlive(ctx) })
+	p.goroutines.Go(func() { p.keepRegistered(ctx) })
 	p.goroutines.Go(func() { p.outbox.run(ctx) })
 	p.goroutines.Go(func() { p.revalidator.lease.run(ctx, p.c.nc, p.revalidator.wakeup) })
 	p.goroutines.Go(func() { p.revalidator.run(ctx) })
@@ -322,22 +325,37 @@ func (p *session) requestRegistration() {
 	}
 }
 
-func (p *session) loop(ctx context.Context) {
+// onReconnect shows the mesh at once that the worker is alive, and schedules a new registration.
+func (p *session) onReconnect() {
+	trySignal(p.reconnected)
+	p.requestRegistration()
+}
+
+// keepAlive sends keepalives until ctx ends. It does not wait for registrations, which block while
+// the registry's storage fails over.
+func (p *session) keepAlive(ctx context.Context) {
 	for {
-		timer := time.NewTimer(p.keepaliveInterval())
 		select {
 		case <-ctx.Done():
-		case <-timer.C:
-			p.sendKeepalive(ctx)
-			if p.hasRejected() {
-				p.requestRegistration()
-			}
+			return
+		case <-p.reconnected:
+		case <-time.After(p.keepaliveInterval()):
+		}
+		p.sendKeepalive(ctx)
+		if p.hasRejected() {
+			p.requestRegistration()
+		}
+	}
+}
+
+// keepRegistered performs the scheduled registrations until ctx ends.
+func (p *session) keepRegistered(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
 		case <-p.renew:
 			p.resume(ctx)
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
-			return
 		}
 	}
 }

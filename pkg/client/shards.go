@@ -16,6 +16,9 @@ import (
 // routers' clock and the client's estimate of that clock.
 const shardInfoTTL = 10 * time.Minute
 
+// pollTimeout limits a request for the routers' state, which delays the publish that sends it.
+const pollTimeout = 250 * time.Millisecond
+
 var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill stats` or run `waybill up`)")
 
 // shardInfo holds the shard count and clock reading from a router, and the local time at which they
@@ -37,6 +40,31 @@ type shardCache struct {
 	request  func(context.Context, *nats.Msg) (*nats.Msg, error)
 	fetching chan struct{} // holds a token during a fetch
 	info     atomic.Pointer[shardInfo]
+	latest   atomic.Pointer[shardInfo] // like info, but never invalidated
+	polled   time.Time                 // start of the last poll; guarded by fetching
+}
+
+// poll fetches the routers' state while a publish is unanswered, so that its error can name the cause.
+// It sends at most one request per resendInterval for all callers.
+func (s *shardCache) poll(ctx context.Context) {
+	select {
+	case s.fetching <- struct{}{}:
+		defer func() { <-s.fetching }()
+	default:
+		return
+	}
+	if time.Since(s.polled) >= resendInterval {
+		s.polled = time.Now()
+		_, _ = s.fetch(ctx, pollTimeout) // without a reply, the cause remains unknown
+	}
+}
+
+// outage returns the reason that a router has recently given for storing no messages, or "".
+func (s *shardCache) outage() string {
+	if info := s.latest.Load(); info != nil && time.Since(info.received) < defaultRequestTimeout {
+		return info.Outage
+	}
+	return ""
 }
 
 func (s *shardCache) invalidate() { s.info.Store(nil) }
@@ -92,5 +120,6 @@ func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardIn
 		return nil, protocol.Errorf(protocol.CodeInternal, "invalid reply %.200q on %s; the message was not sent", reply.Data, protocol.SubjectShardInfo)
 	}
 	s.info.Store(info)
+	s.latest.Store(info)
 	return info, nil
 }

@@ -27,12 +27,17 @@ const (
 	LoadInterval      = time.Second
 	DedupWindow       = 2 * time.Minute
 
-	// PingInterval is how often the SDK, the services and the embedded NATS server
-	// check that the other end of a connection responds.
+	// PingInterval is how often the embedded NATS server checks that a client responds.
 	PingInterval = 3 * time.Second
 	// MaxPingsOutstanding unanswered pings close a connection. A frozen peer is
 	// therefore disconnected after about KeepaliveTimeout.
 	MaxPingsOutstanding = 4
+	// ClientPingInterval is how often the SDK and the services check that their NATS server responds.
+	// They leave a node of a cluster after four intervals without any input.
+	ClientPingInterval = time.Second
+	// ClientMaxPingsOutstanding unanswered pings close the connection to a single NATS server, after
+	// about KeepaliveTimeout.
+	ClientMaxPingsOutstanding = 14
 
 	DefaultMaxPayload = 1 << 20 // bytes
 	MaxHeaderBytes    = 64 << 10

@@ -27,6 +27,9 @@ type ShardInfo struct {
 	// TimeMs is the router's clock in milliseconds since 1970. Producers derive
 	// PublishStamp.ExpiresMs from it, so their own clocks need not be synchronized.
 	TimeMs int64 `json:"time_ms"`
+	// Outage is set while the router cannot store messages because JetStream does not accept writes.
+	// It describes the cause, for use in the error of a publish that received no reply.
+	Outage string `json:"outage,omitempty"`
 }
 
 // ShardOf returns the shard, from 0 to n-1, of a queue such as

@@ -165,7 +165,7 @@ const (
 	// configuration.
 	SubjectConfigChanged = SubjectEvent + "registry.config"
 	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when the
-	// instance starts or gives up shards.
+	// instance starts or gives up shards. With the suffix ".beacon", it carries liveness signals.
 	SubjectLeases = SubjectEvent + "leases."
 	// SubjectLoad carries a Load from each instance that owns shards, every LoadInterval.
 	SubjectLoad = SubjectEvent + "mesh.load"

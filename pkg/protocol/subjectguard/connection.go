@@ -26,7 +26,8 @@ import (
 // permissions, or break that connection with a parse error.
 //
 // The option performs the TLS handshake in place of nats.go, because it must see the decrypted
-// input. nats.Conn.TLSConnectionState therefore fails on such a connection.
+// input. nats.Conn.TLSConnectionState therefore fails on such a connection. If the connections of an
+// earlier dialer have a method ObserveInfo(body []byte), it receives the JSON of each INFO message.
 func Connection(o *nats.Options) error {
 	d := &dialer{options: o, custom: o.CustomDialer, inProcess: o.InProcessServer}
 	o.CustomDialer, o.SkipHostLookup = d, true // TLS needs the host name
@@ -72,6 +73,9 @@ func (d *dialer) filter(conn net.Conn, err error) (net.Conn, error) {
 		return nil, err
 	}
 	d.current = &filteredConn{Conn: conn}
+	if observer, ok := conn.(interface{ ObserveInfo(body []byte) }); ok {
+		d.current.lines.onInfo = observer.ObserveInfo
+	}
 	return d.current, nil
 }
 

@@ -9,6 +9,9 @@ type lineFilter struct {
 	op       byte // first byte of the current line; 0 between lines
 	size     int  // value of the current line's last field so far
 	payload  int  // remaining bytes of the current message, including its final CRLF
+
+	onInfo func(body []byte) // if set, receives the JSON body of each INFO line
+	info   []byte            // the current INFO line so far
 }
 
 // apply filters the next part of the input in place and returns its new length.
@@ -36,12 +39,24 @@ func (f *lineFilter) apply(input []byte) int {
 				n-- // it may or may not end the line, and nats.go accepts a line without it
 			}
 		}
+		f.collectInfo(line, complete)
 		if complete {
 			f.op = 0
 		}
 		input = rest
 	}
 	return n
+}
+
+// collectInfo passes the current line to onInfo once it is complete, if it is an INFO line.
+func (f *lineFilter) collectInfo(part []byte, complete bool) {
+	if f.op != 'I' || f.onInfo == nil {
+		return
+	}
+	if f.info = append(f.info, part...); complete {
+		f.onInfo(bytes.TrimPrefix(f.info, []byte("INFO")))
+		f.info = nil
+	}
 }
 
 // scan replaces the carriage returns in part of a message's line, and updates f.size.

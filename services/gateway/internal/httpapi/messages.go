@@ -150,11 +150,11 @@ func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Pub
 }
 
 func (s *publishAPI) publishMessage(ctx context.Context, m client.Message) (*response[protocol.PublishAck], error) {
-	results, err := s.client.PublishManyAs(ctx, mesh.UserOf(ctx), []client.Message{m})
+	receipt, err := s.client.PublishAs(ctx, mesh.UserOf(ctx), m)
 	if err != nil {
 		return nil, err
 	}
-	return &response[protocol.PublishAck]{*results[0].Receipt}, nil
+	return &response[protocol.PublishAck]{*receipt}, nil
 }
 
 type enqueueInput struct {
