@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -63,20 +64,20 @@ func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, a
 	if err != nil {
 		return err
 	}
-	m, err := conn.RequestWithContext(ctx, "$JS.API."+verb, data)
+	reply, err := mesh.RequestLeader(ctx, conn, verb, data)
 	if err != nil {
 		return err
 	}
 	var failed struct {
 		Error *apiError `json:"error"`
 	}
-	if err := json.Unmarshal(m.Data, &failed); err != nil {
+	if err := json.Unmarshal(reply, &failed); err != nil {
 		return err
 	}
 	if failed.Error != nil {
 		return failed.Error
 	}
-	return json.Unmarshal(m.Data, answer)
+	return json.Unmarshal(reply, answer)
 }
 
 // NewestOf requests a subject's newest frame from the stream's leader. The sequence is 0 if there

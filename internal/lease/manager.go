@@ -87,11 +87,12 @@ type Manager struct {
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup // the heartbeat goroutine and the Compactor
 	wake    chan struct{}  // signaled when a released ledger closes or a peer reports a change
-	hints   *nats.Subscription
+	subs    []*nats.Subscription
 	stop    sync.Once
 	stopErr error
 
-	peers peerView // used only by Start and then by the heartbeat goroutine
+	peers  *peerView
+	beacon beacon
 
 	storage  atomic.Pointer[StreamStorage]
 	throttle ledger.Throttle
@@ -112,9 +113,11 @@ func NewManager(o Options) *Manager {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Logger = o.Logger.With("service", o.Service)
+	peers := newPeerView(o.Instance, o.Lease)
 	return &Manager{
 		o: o, wake: make(chan struct{}, 1),
-		peers: peerView{}, runners: map[string]*runner{}, leaving: map[string]*runner{},
+		peers: peers, beacon: beacon{conn: o.Conn, subject: protocol.SubjectLeases + o.Service + ".beacon", view: peers},
+		runners: map[string]*runner{}, leaving: map[string]*runner{},
 	}
 }
 
@@ -125,6 +128,11 @@ func (m *Manager) Start(ctx context.Context) error {
 	if err := m.prepare(ctx); err != nil {
 		return err
 	}
+	beacons, err := m.beacon.subscribe()
+	if err != nil {
+		return err
+	}
+	m.subs = append(m.subs, beacons)
 	if err := m.firstRenewal(ctx); err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
@@ -132,11 +140,12 @@ func (m *Manager) Start(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
-	m.hints = hints
+	m.subs = append(m.subs, hints)
 	m.notifyPeers()
 	working, cancel := context.WithCancel(context.Background())
 	m.cancel = cancel
 	m.tasks.Go(func() { m.run(working) })
+	m.tasks.Go(func() { m.beacon.run(working, m.o.heartbeatInterval()) })
 	compactor := ledger.Compactor{Conn: m.o.Conn, Stream: shardmap.StreamName(m.o.Service), LocalLedgers: m.openLedgers, Slack: m.o.Slack, Throttle: &m.throttle, Logger: m.o.Logger}
 	m.tasks.Go(func() {
 		if compactor.Slack == 0 {
@@ -229,8 +238,8 @@ func (m *Manager) Stop(ctx context.Context) error {
 }
 
 func (m *Manager) shutdown(ctx context.Context) error {
-	if m.hints != nil {
-		_ = m.hints.Unsubscribe() // fails only if the connection is closed
+	for _, sub := range m.subs {
+		_ = sub.Unsubscribe() // fails only if the connection is closed
 	}
 	if m.cancel != nil {
 		m.cancel()
@@ -351,6 +360,31 @@ func (m *Manager) LeaseState(name string) State {
 }
 
 func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease }
+
+// Disrupted reports whether this instance has missed two renewals, or another instance two beacons. That
+// is the first sign of a failed NATS node.
+func (m *Manager) Disrupted() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	since := time.Now().Add(-2 * m.o.heartbeatInterval())
+	return m.lastRenewal.Before(since) || m.peers.anySilent(since)
+}
+
+// Outage describes why this instance cannot renew its leases, for the error of a publish. It returns ""
+// while the leases are current.
+func (m *Manager) Outage() string {
+	m.mu.Lock()
+	current := m.currentLocked()
+	m.mu.Unlock()
+	switch {
+	case current:
+		return ""
+	case m.o.Conn.ConnectedClusterName() == "":
+		return "storage unavailable: JetStream accepts no writes"
+	default:
+		return "storage unavailable: the NATS cluster has no quorum or is electing a leader (check `waybill cluster status`)"
+	}
+}
 
 // Ready reports whether every ledger of the service has a live owner and all ledgers of this
 // instance are open and able to commit. If not, it returns the reasons.

@@ -20,14 +20,17 @@ import (
 // renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
 // then opens and closes ledgers (the shards' logs) to match.
 func (m *Manager) renew(ctx context.Context) error {
-	began := time.Now()
 	closed, kept := m.closedLedgers(), m.activeLedgers()
 	var (
 		now     table
 		surplus []string
+		failed  map[string]bool
+		began   time.Time
 	)
 	err := m.updateLeases(ctx, func(t *table) {
-		t.renew(m.o.Instance, m.peers.expired(time.Now(), m.o.Lease, t.Instances))
+		began = time.Now() // precedes the announcement and the write, from which the peers count the lease
+		failed = m.peers.expired(began, t.Instances)
+		m.beacon.send(t.renew(m.o.Instance, failed))
 		for _, name := range closed {
 			if t.Holders[name] == m.o.Instance {
 				delete(t.Holders, name)
@@ -50,10 +53,13 @@ func (m *Manager) renew(ctx context.Context) error {
 	for _, name := range closed {
 		delete(m.leaving, name)
 	}
-	if len(closed) > 0 {
+	for instance := range failed {
+		m.o.Logger.Warn("lease expired; failing over", "instance", instance)
+	}
+	if len(closed)+len(failed) > 0 {
 		m.notifyPeers()
 	}
-	m.others = m.peers.countAlive(m.o.Instance)
+	m.others = m.peers.countAlive()
 	m.applyAssignments(&now, surplus)
 	return nil
 }
@@ -112,7 +118,7 @@ func (m *Manager) applyAssignments(t *table, surplus []string) {
 		switch holder, ok := t.Holders[name]; {
 		case !ok:
 			m.orphans = append(m.orphans, name+" has no owner yet")
-		case holder != m.o.Instance && !m.peers[holder].alive:
+		case holder != m.o.Instance && !m.peers.isAlive(holder):
 			m.orphans = append(m.orphans, fmt.Sprintf("%s is assigned to %s, which has not sent a heartbeat yet", name, holder))
 		}
 	}
@@ -216,51 +222,4 @@ func lostTail(stream string, last, seen uint64) *ledger.CorruptionError {
 		Ledger: stream,
 		Detail: fmt.Sprintf("the stream ends at sequence %d but previously reached %d: commits after %d are lost", last, seen, last),
 	}
-}
-
-// peerView holds the heartbeats that this instance has observed, timed by its own monotonic clock.
-type peerView map[string]peerStatus
-
-type peerStatus struct {
-	heartbeat   uint64
-	at          time.Time // when the heartbeat last changed
-	lastChecked time.Time // when the heartbeat was last read
-	alive       bool      // the heartbeat has changed at least once
-}
-
-// countAlive returns the number of instances other than self that are known to be alive.
-func (v peerView) countAlive(self string) (n int) {
-	for id, s := range v {
-		if id != self && s.alive {
-			n++
-		}
-	}
-	return n
-}
-
-// expired updates v and reports for each instance whether its heartbeat has been unchanged for
-// lease. If this instance itself did not check for more than half a lease, the timers restart, so
-// that its own outage does not expire its peers.
-func (v peerView) expired(now time.Time, lease time.Duration, instances map[string]holder) map[string]bool {
-	silent := map[string]bool{}
-	for id, l := range instances {
-		s, known := v[id]
-		switch {
-		case !known:
-			s = peerStatus{heartbeat: l.Heartbeat, at: now}
-		case s.heartbeat != l.Heartbeat:
-			s = peerStatus{heartbeat: l.Heartbeat, at: now, alive: true}
-		case now.Sub(s.lastChecked) > lease/2:
-			s.at = now
-		}
-		s.lastChecked = now
-		v[id] = s
-		silent[id] = now.Sub(s.at) >= lease
-	}
-	for id := range v {
-		if _, ok := instances[id]; !ok {
-			delete(v, id)
-		}
-	}
-	return silent
 }

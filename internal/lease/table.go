@@ -2,6 +2,7 @@ package lease
 
 import (
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -16,7 +17,7 @@ type table struct {
 	// Tail is the highest stream sequence ever observed. A stream that ends before it has lost
 	// commits.
 	Tail uint64 `json:"tail"`
-	// Instances holds the heartbeat counter of each participating instance.
+	// Instances holds the latest heartbeat of each participating instance.
 	Instances map[string]holder `json:"instances"`
 	// Holders maps each leased ledger to its instance. Other ledgers are free.
 	Holders map[string]string `json:"holders"`
@@ -26,14 +27,16 @@ type holder struct {
 	Heartbeat uint64 `json:"heartbeat"`
 }
 
-// renew increments the heartbeat of self, removes the expired instances and frees their ledgers.
-func (t *table) renew(self string, silent map[string]bool) {
+// renew removes the expired instances, frees their ledgers, and returns the new heartbeat of self. The
+// heartbeat is random, so that its announcement identifies one attempt to write the table.
+func (t *table) renew(self string, silent map[string]bool) uint64 {
 	if t.Instances == nil {
 		t.Instances, t.Holders = map[string]holder{}, map[string]string{}
 	}
 	maps.DeleteFunc(t.Instances, func(id string, _ holder) bool { return silent[id] && id != self })
-	t.Instances[self] = holder{Heartbeat: t.Instances[self].Heartbeat + 1}
+	t.Instances[self] = holder{Heartbeat: rand.Uint64()} //nolint:gosec // it only has to be unique
 	maps.DeleteFunc(t.Holders, func(_, holder string) bool { _, alive := t.Instances[holder]; return !alive })
+	return t.Instances[self].Heartbeat
 }
 
 // leave removes self and frees its ledgers.

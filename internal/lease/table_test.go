@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 var fiveLedgers = []string{"s-0", "s-1", "s-2", "s-3", "s-4"}
@@ -57,34 +56,5 @@ func TestTable_FreesLedgersOfDepartedInstances(t *testing.T) {
 	leases.renew("a", map[string]bool{"a": true, "c": true}) // an instance never expires itself
 	if got := leases.held("a"); len(leases.Instances) != 1 || len(leases.Holders) != len(want) || !maps.Equal(got, want) {
 		t.Errorf("got %+v, want only instance a with %v", leases, want)
-	}
-}
-
-func TestPeerView_Expiry(t *testing.T) {
-	const ttl = 4 * time.Second
-	view := peerView{}
-	for _, c := range []struct {
-		second    int64
-		heartbeat uint64
-		expired   bool
-		alive     int
-	}{
-		{0, 1, false, 0}, // a heartbeat that never changed may be left over from a crash
-		{2, 2, false, 1},
-		{4, 2, false, 1},
-		{6, 2, true, 1},
-		{7, 3, false, 1},
-		{20, 3, false, 1}, // this instance was paused, so the timer restarts
-		{22, 3, false, 1},
-		{24, 3, true, 1},
-	} {
-		expired := view.expired(time.Unix(c.second, 0), ttl, map[string]holder{"peer": {c.heartbeat}})["peer"]
-		if alive := view.countAlive("self"); expired != c.expired || alive != c.alive {
-			t.Errorf("%+v: got expired %t and %d alive", c, expired, alive)
-		}
-	}
-	view.expired(time.Unix(25, 0), ttl, nil)
-	if got := view.countAlive("self"); got != 0 {
-		t.Errorf("got %d alive after the peer left, want 0", got)
 	}
 }

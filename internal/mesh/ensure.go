@@ -62,5 +62,5 @@ func EnsureBucket(ctx context.Context, js jetstream.JetStream, cfg jetstream.Key
 	if err != nil {
 		return nil, fmt.Errorf("failed to open bucket %s: %w", cfg.Bucket, err)
 	}
-	return kv, nil
+	return LeaderKV{KeyValue: kv, Conn: js.Conn()}, nil
 }

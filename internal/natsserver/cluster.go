@@ -25,12 +25,13 @@ const MinClusterSize = 3
 
 const (
 	// A node closes its route (connection) to a peer, and drops the peer's subscriptions, when
-	// routeMaxPings consecutive pings are unanswered: 5 to 6 s after the peer hangs. One reply resets
-	// the count, so a peer that is only slow keeps its route.
+	// routeMaxPings consecutive pings are unanswered: 3 to 4 s after the peer hangs. One reply resets
+	// the count, so a peer that is only slow keeps its route. In a one-way partition, the election of
+	// new leaders starts only after that.
 	routePingInterval = time.Second
-	routeMaxPings     = 5
+	routeMaxPings     = 3
 	// routeTimeout limits the TLS handshake of a route, and a write that makes no progress.
-	routeTimeout = routeMaxPings * routePingInterval
+	routeTimeout = 5 * time.Second
 	// routeErrorReports is the number of failed attempts, one per second, between two log entries
 	// about an unreachable peer.
 	routeErrorReports = 60

@@ -57,7 +57,7 @@ func (s *Service) wire(context.Context) error {
 	})
 	h.view = workers.NewView(workers.Options{
 		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, Inbox: env.WorkerInbox,
-		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon,
+		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon, Disrupted: env.Leases.Disrupted,
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
@@ -66,7 +66,7 @@ func (s *Service) wire(context.Context) error {
 	})
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
-		Shards: h.reportShards, ShardCount: h.shardCount, Process: h.processStats,
+		Shards: h.reportShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -82,11 +83,30 @@ func (d *Directory) expire(ctx context.Context) {
 		}
 		now := time.Now()
 		d.presence.checkConnection(d.nc, now)
-		for _, doc := range d.cache.all() {
+		overdue := slices.DeleteFunc(d.cache.all(), func(doc *workerDoc) bool { return !d.presence.isExpired(doc.ID, d.recoveryGrace(doc), now) })
+		d.probeOverdue(ctx, overdue)
+		for _, doc := range overdue {
 			if d.presence.isExpired(doc.ID, d.recoveryGrace(doc), now) {
 				d.expireOne(ctx, doc)
 			}
 		}
+	}
+}
+
+// probeOverdue counts a reply to a probe as a keepalive. On a cluster, this registry misses keepalives
+// while its NATS node is cut off from the others, although it stays connected.
+func (d *Directory) probeOverdue(ctx context.Context, overdue []*workerDoc) {
+	if len(overdue) == 0 || d.nc.ConnectedClusterName() == "" {
+		return
+	}
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	for _, doc := range overdue {
+		probes.Go(func() {
+			if probeWorker(ctx, d.nc, doc.ID) == nil {
+				d.presence.touch(doc.ID)
+			}
+		})
 	}
 }
 
@@ -111,6 +131,7 @@ func (d *Directory) expireOne(ctx context.Context, doc *workerDoc) {
 		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", d.presence.timeout)
 	case errors.Is(err, kv.ErrConflict):
 	default:
+		d.presence.restart(time.Now()) // the same outage may have cut this registry off from the workers
 		d.log.Warn("failed to remove expired worker; retrying", "worker", doc.ID, "error", err)
 	}
 }

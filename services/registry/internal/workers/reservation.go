@@ -178,19 +178,24 @@ func observes(doc *workerDoc, queue string) bool {
 	return !doc.Removed && slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Queue == queue })
 }
 
-// isConnected reports whether a worker is connected to NATS.
+// isConnected reports whether a worker may be connected to NATS. A timeout may mean that it is busy.
 func (o *observerIDs) isConnected(ctx context.Context, worker string) bool {
+	return !errors.Is(probeWorker(ctx, o.nc, worker), nats.ErrNoResponders)
+}
+
+// probeWorker returns nil if a worker replies to a probe, and nats.ErrNoResponders if it is disconnected.
+func probeWorker(ctx context.Context, nc *nats.Conn, worker string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	replies, err := o.nc.SubscribeSync(protocol.WorkerReplySubject(worker, nats.NewInbox()))
+	replies, err := nc.SubscribeSync(protocol.WorkerReplySubject(worker, nats.NewInbox()))
 	if err != nil {
-		return true // the worker keeps its observer ids unless it is known to be disconnected
+		return err
 	}
 	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	if err = o.nc.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbProbe), replies.Subject, nil); err == nil {
+	if err = nc.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbProbe), replies.Subject, nil); err == nil {
 		_, err = replies.NextMsgWithContext(ctx)
 	}
-	return !errors.Is(err, nats.ErrNoResponders) // a timeout may mean that the worker is busy
+	return err
 }
 
 // idConflictError returns an OBSERVER_ID_CONFLICT error that names the id's owner and the end of

@@ -151,7 +151,8 @@ func newFixture(t *testing.T) *fixture {
 	f.shard.queues = []brokerpool.Queue{{Broker: down, QueueName: "c"}, {Broker: up, QueueName: "a"}, {Broker: up, QueueName: "b"}}
 	f.Messages = &Messages{Shard: f.shard, Placement: pool.Current, MaxPayload: func() int64 { return 1 << 20 }}
 	f.Reports = &Reports{
-		Pool: pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
+		Outage: func() string { return "" },
+		Pool:   pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
 		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
 		ShardCount: func() int { return 4 },
 		Process:    func() ProcessStats { return ProcessStats{Load: protocol.Load{Messages: 100}, Refused: 7} },

@@ -57,6 +57,8 @@ type Reports struct {
 	Limits            *limits.Enforcer
 	// Shards returns the shards that this router owns.
 	Shards func() []ReportShard
+	// Outage returns the reason that this router cannot store messages, or "".
+	Outage func() string
 	// ShardCount returns the number of router shards in the mesh.
 	ShardCount func() int
 	// Process returns the statistics that belong to no shard.
@@ -88,7 +90,7 @@ func collect[R any](r *Reports, f func(shard ReportShard) (R, error)) ([]R, erro
 
 // ShardInfo returns the number of router shards and this router's current time.
 func (r *Reports) ShardInfo(context.Context, protocol.Empty) (protocol.ShardInfo, error) {
-	return protocol.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli()}, nil
+	return protocol.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli(), Outage: r.Outage()}, nil
 }
 
 // Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	auditInterval = 10 * time.Second
-	auditMargin   = 5 * time.Second // a younger delivery may not have reached its worker yet
+	auditInterval     = 10 * time.Second // between reports on a delivery that a report has listed
+	auditPollInterval = time.Second      // between searches for deliveries that need a report
+	auditMargin       = 5 * time.Second  // a younger delivery may not have reached its worker yet
 )
 
 const (
@@ -46,6 +47,8 @@ type Auditor struct {
 	WorkerByID func(id string) *workers.Worker
 
 	nextAudit int64
+	// audited holds, for each worker with an old delivery, when its latest report was requested.
+	audited map[*workers.Worker]int64
 }
 
 // Tick requests the reports that are due.
@@ -54,19 +57,27 @@ func (au *Auditor) Tick() {
 	au.pollOverdue()
 }
 
-// pollOldDeliveries periodically requests reports from the workers with long-running deliveries.
+// pollOldDeliveries requests reports from the workers with long-running deliveries: when a delivery
+// reaches the age auditMargin, and then every auditInterval. An unanswered request is repeated, because
+// the worker may be moving to another NATS node.
 func (au *Auditor) pollOldDeliveries() {
 	if au.Clock.Now < au.nextAudit {
 		return
 	}
-	au.nextAudit = au.Clock.Now + int64(auditInterval)
-	requested := make(map[*workers.Worker]bool)
+	au.nextAudit = au.Clock.Now + int64(auditPollInterval)
+	newest := make(map[*workers.Worker]int64) // start of each worker's newest old delivery
 	for _, list := range au.Tracker.deadlines {
-		for d := list.first; d != nil && d.Started < au.Clock.Now-int64(auditInterval); d = d.next {
-			if !requested[d.Consumer.Worker] {
-				requested[d.Consumer.Worker] = true
-				au.requestReport(d.Consumer.Worker)
-			}
+		for d := list.first; d != nil && d.Started < au.Clock.Now-int64(auditMargin); d = d.next {
+			newest[d.Consumer.Worker] = max(newest[d.Consumer.Worker], d.Started)
+		}
+	}
+	previous := au.audited
+	au.audited = make(map[*workers.Worker]int64, len(newest))
+	for w, started := range newest {
+		last := previous[w]
+		au.audited[w] = last
+		if last <= started+int64(auditMargin) || last <= au.Clock.Now-int64(auditInterval) {
+			au.requestReport(w)
 		}
 	}
 }
@@ -119,6 +130,9 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 		return nil
 	}
 	w.LastSeen.Store(au.Clock.Now)
+	if last, ok := au.audited[w]; ok {
+		au.audited[w] = max(last, requested)
+	}
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	for _, f := range inFlight.Completed {
 		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {

@@ -209,6 +209,24 @@ func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
 	shardtest.Equal(t, "states", got, [...]queue.State{queue.StateInFlight, queue.StateReady, queue.StateInFlight})
 }
 
+func TestAuditor_RequestsReportUntilAnsweredAndThenRarely(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	running := f.Enqueue("q", 0, "running")
+	f.dispatch()
+	requestsWithin := func(d time.Duration) int {
+		f.requests = 0
+		for range d / auditPollInterval {
+			f.Advance(auditPollInterval)
+			f.auditor.Tick()
+		}
+		return f.requests
+	}
+	shardtest.Equal(t, "requests for a young delivery", requestsWithin(auditMargin), 0)
+	shardtest.Equal(t, "requests without a reply", requestsWithin(3*auditPollInterval), 3)
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	shardtest.Equal(t, "requests after a report", requestsWithin(auditInterval), 1)
+}
+
 func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	f := newFixture(t, protocol.Subscription{Concurrency: 5})
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")

@@ -51,7 +51,7 @@ func (p *Presence) run(ctx context.Context) {
 }
 
 // resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent
-// while it was disconnected or stalled.
+// while it was disconnected or stalled, or while the mesh was disrupted.
 func (p *Presence) resetTimeouts() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,7 +72,7 @@ func (p *Presence) checkWorkers(now int64) {
 	if !p.opts.Conn.IsConnected() {
 		return
 	}
-	if p.detectStall(now) {
+	if p.detectStall(now) || p.opts.Disrupted() {
 		p.resetTimeouts()
 	}
 	for _, w := range append(p.cache.All(), p.deregisteredWorkers(now)...) {

@@ -51,6 +51,9 @@ type Options struct {
 	ShardCount func() int
 	// OnSettings is called after the settings have changed.
 	OnSettings func()
+	// Disrupted reports whether a part of the mesh has just become unreachable. Workers may then be
+	// moving to other NATS nodes.
+	Disrupted func() bool
 }
 
 // View is a router's view of the registry. It is safe for concurrent use.

@@ -55,7 +55,7 @@ func (s *fakeShard) expect(t *testing.T, want ...string) {
 func newTestView(conn *nats.Conn) (*View, *fakeShard) {
 	v, shard := NewView(Options{
 		Conn: conn, Log: slog.New(slog.DiscardHandler), Clock: clock.New(), Instance: "self", Inbox: "probes",
-		ShardCount: func() int { return 1 }, OnSettings: func() {},
+		ShardCount: func() int { return 1 }, OnSettings: func() {}, Disrupted: func() bool { return false },
 	}), new(fakeShard)
 	v.Attach(0, shard)
 	return v, shard
@@ -228,6 +228,10 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 		}, false},
 		"missed one probe":  {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses-1) }, false},
 		"missed all probes": {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses) }, true},
+		"missed all probes during a failover": {func(v *View, w *Worker, _ int64) {
+			miss(v, w, maxProbeMisses)
+			v.opts.Disrupted = func() bool { return true }
+		}, false},
 		"keepalive after misses": {func(v *View, w *Worker, _ int64) {
 			miss(v, w, maxProbeMisses)
 			v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + w.ID})

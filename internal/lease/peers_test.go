@@ -1,0 +1,78 @@
+package lease
+
+import (
+	"testing"
+	"time"
+)
+
+// timeline drives the view of instance "self" through a fault at second 10. Until then, "self" and
+// "peer" renew and send a beacon every second. The peer renews just after "self" has read the table.
+type timeline struct {
+	ownBeacons, peerBeacons bool // continue after the fault
+	unannounced             bool // the announcement of the peer's last heartbeat is lost
+	unreadableUntil         int64
+}
+
+// expiry returns the first second at which the peer counts as failed.
+func (c timeline) expiry() int64 {
+	const fault = 10
+	view, heartbeat := newPeerView("self", DefaultTTL), uint64(1)
+	for second := int64(1); second < 60; second++ {
+		now, healthy := time.Unix(second, 0), second <= fault
+		readable := healthy || second >= c.unreadableUntil
+		if readable || c.ownBeacons {
+			view.observeBeacon(now, "self", 0)
+		}
+		if readable && view.expired(now, map[string]holder{"peer": {heartbeat}})["peer"] {
+			return second
+		}
+		if healthy || c.peerBeacons {
+			view.observeBeacon(now, "peer", 0)
+		}
+		if healthy {
+			heartbeat++
+		}
+		if second < fault || second == fault && !c.unannounced {
+			view.observeBeacon(now, "peer", heartbeat)
+		}
+	}
+	return -1
+}
+
+func TestPeerView_Expiry(t *testing.T) {
+	for name, c := range map[string]struct {
+		timeline timeline
+		want     int64
+	}{
+		"peer crashes":                         {timeline{ownBeacons: true}, 15},
+		"lease runs out during an election":    {timeline{ownBeacons: true, unreadableUntil: 19}, 19},
+		"short election does not cut a lease":  {timeline{ownBeacons: true, unreadableUntil: 14}, 15},
+		"unannounced heartbeat gets its lease": {timeline{ownBeacons: true, unannounced: true, unreadableUntil: 19}, 24},
+		"live peer may renew after election":   {timeline{ownBeacons: true, peerBeacons: true, unreadableUntil: 19}, 24},
+		"beacons do not replace heartbeats":    {timeline{ownBeacons: true, peerBeacons: true}, 15},
+		"own pause does not expire the peer":   {timeline{unreadableUntil: 30}, 35},
+	} {
+		if got := c.timeline.expiry(); got != c.want {
+			t.Errorf("%s: got expiry at second %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestPeerView_TracksLiveAndSilentPeers(t *testing.T) {
+	view := newPeerView("self", DefaultTTL)
+	for second, c := range []struct {
+		instances map[string]holder
+		alive     int
+		silent    bool
+	}{
+		{map[string]holder{"peer": {1}}, 0, false}, // a heartbeat that never changed may be left over from a crash
+		{map[string]holder{"peer": {2}}, 1, true},
+		{nil, 0, false},
+	} {
+		now := time.Unix(int64(second), 0)
+		view.expired(now, c.instances)
+		if alive, silent := view.countAlive(), view.anySilent(now); alive != c.alive || silent != c.silent {
+			t.Errorf("second %d: got %d alive and silent %t, want %d and %t", second, alive, silent, c.alive, c.silent)
+		}
+	}
+}

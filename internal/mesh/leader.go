@@ -1,0 +1,169 @@
+package mesh
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+const (
+	// leaderResendInterval is how long a JetStream API request waits for its reply before it is sent again.
+	leaderResendInterval = 400 * time.Millisecond
+	// leaderReadTimeout applies to a KV read whose context has no deadline, as in nats.go.
+	leaderReadTimeout = 5 * time.Second
+	// staleReadDelay is how long a KV read with AllowStale waits for the leader.
+	staleReadDelay = time.Second
+	// errCodeNoLeader is JetStream's error code while a stream or the cluster has no leader.
+	errCodeNoLeader = 10008
+)
+
+var errNoLeader = fmt.Errorf("no JetStream leader replied, because of an election or because the NATS cluster has no quorum: %w", context.DeadlineExceeded)
+
+// RequestLeader sends an idempotent request to the JetStream API, such as STREAM.INFO.<stream>, and
+// returns the body of the reply. A cluster drops requests until it has replaced a failed leader, so the
+// request is resent until a leader replies or ctx ends.
+func RequestLeader(ctx context.Context, nc *nats.Conn, verb string, body []byte) ([]byte, error) {
+	subject := "$JS.API." + verb
+	if nc.ConnectedClusterName() == "" {
+		reply, err := nc.RequestWithContext(ctx, subject, body)
+		if err != nil {
+			return nil, err
+		}
+		return reply.Data, nil
+	}
+	replies, err := nc.SubscribeSync(nc.NewInbox())
+	if err != nil {
+		return nil, err
+	}
+	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+	return resendUntilLeader(ctx, func() error { return nc.PublishRequest(subject, replies.Subject, body) }, replies.NextMsgWithContext)
+}
+
+// resendUntilLeader calls send once per leaderResendInterval until next returns a leader's reply. All
+// copies share one reply subject, so a slow reply to an earlier copy is accepted.
+func resendUntilLeader(ctx context.Context, send func() error, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
+	for ctx.Err() == nil {
+		if err := send(); err != nil {
+			return nil, err
+		}
+		if body, err := awaitLeader(ctx, next); !errors.Is(err, context.DeadlineExceeded) {
+			return body, err
+		}
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return nil, ctx.Err()
+	}
+	return nil, errNoLeader
+}
+
+func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaderResendInterval)
+	defer cancel()
+	for {
+		reply, err := next(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if isFromLeader(reply.Data) {
+			return reply.Data, nil
+		}
+	}
+}
+
+// isFromLeader reports whether a JetStream API reply is authoritative. While a stream has no leader, its
+// replicas reply with an error, or describe their own state, which may lag.
+func isFromLeader(body []byte) bool {
+	var reply struct {
+		Error   *jetstream.APIError    `json:"error"`
+		Cluster *jetstream.ClusterInfo `json:"cluster"`
+	}
+	if json.Unmarshal(body, &reply) != nil {
+		return true // the caller reports the malformed reply
+	}
+	return (reply.Error == nil || reply.Error.ErrorCode != errCodeNoLeader) && (reply.Cluster == nil || reply.Cluster.Leader != "")
+}
+
+// LeaderKV is a KV bucket whose Get reads from the bucket's leader. On a cluster, the Get of nats.go
+// reads from a random replica, which may hang or may not have applied a confirmed write yet.
+type LeaderKV struct {
+	jetstream.KeyValue
+
+	Conn *nats.Conn
+}
+
+var validKey = regexp.MustCompile(`^[-/_=a-zA-Z0-9]+(\.[-/_=a-zA-Z0-9]+)*$`)
+
+// Get returns the latest value of key, or jetstream.ErrKeyNotFound. It waits for an election until ctx
+// ends, or for 5 s if ctx has no deadline.
+func (kv LeaderKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntry, error) {
+	if kv.Conn.ConnectedClusterName() == "" || !validKey.MatchString(key) {
+		return kv.KeyValue.Get(ctx, key)
+	}
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, leaderReadTimeout)
+		defer cancel()
+	}
+	if ctx.Value(staleKey{}) == nil {
+		return kv.getFromLeader(ctx, key)
+	}
+	limited, cancel := context.WithTimeout(ctx, staleReadDelay)
+	defer cancel()
+	entry, err := kv.getFromLeader(limited, key)
+	if errors.Is(err, errNoLeader) {
+		return kv.KeyValue.Get(ctx, key)
+	}
+	return entry, err
+}
+
+type staleKey struct{}
+
+// AllowStale returns a context with which LeaderKV.Get reads from any replica if no leader replies
+// within a second. The result may then lack the newest writes.
+func AllowStale(ctx context.Context) context.Context { return context.WithValue(ctx, staleKey{}, true) }
+
+func (kv LeaderKV) getFromLeader(ctx context.Context, key string) (jetstream.KeyValueEntry, error) {
+	body, err := RequestLeader(ctx, kv.Conn, "STREAM.MSG.GET.KV_"+kv.Bucket(), fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, kv.Bucket(), key))
+	if err != nil {
+		return nil, err
+	}
+	entry := &storedEntry{bucket: kv.Bucket(), key: key}
+	switch err := json.Unmarshal(body, entry); {
+	case err != nil:
+		return nil, fmt.Errorf("malformed reply from JetStream: %w", err)
+	case entry.Error != nil && entry.Error.ErrorCode != jetstream.JSErrCodeMessageNotFound:
+		return nil, entry.Error
+	case entry.Error != nil, bytes.Contains(entry.Message.Header, []byte("KV-Operation:")): // a delete or purge marker
+		return nil, jetstream.ErrKeyNotFound
+	default:
+		return entry, nil
+	}
+}
+
+// storedEntry is the reply to STREAM.MSG.GET, as a jetstream.KeyValueEntry.
+type storedEntry struct {
+	Error   *jetstream.APIError `json:"error"`
+	Message struct {
+		Seq    uint64    `json:"seq"`
+		Header []byte    `json:"hdrs"`
+		Data   []byte    `json:"data"`
+		Time   time.Time `json:"time"`
+	} `json:"message"`
+
+	bucket, key string
+}
+
+func (e *storedEntry) Bucket() string                { return e.bucket }
+func (e *storedEntry) Key() string                   { return e.key }
+func (e *storedEntry) Value() []byte                 { return e.Message.Data }
+func (e *storedEntry) Revision() uint64              { return e.Message.Seq }
+func (e *storedEntry) Created() time.Time            { return e.Message.Time }
+func (*storedEntry) Delta() uint64                   { return 0 }
+func (*storedEntry) Operation() jetstream.KeyValueOp { return jetstream.KeyValuePut }
