@@ -124,6 +124,8 @@ var rules = []Rule{
 	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator, Action: "dlq.discard"},
 
 	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: ActionConfigChange},
+	{Subject: protocol.SubjectBackupBegin, Role: admin, Action: "backup.begin"},
+	{Subject: protocol.SubjectBackupRead, Role: admin},
 	{Subject: protocol.SubjectUsers, Role: admin},
 	{Subject: protocol.SubjectUserAdd, Role: admin, Action: "user.add"},
 	{Subject: protocol.SubjectUserRotate, Role: admin, Action: "user.rotate"},

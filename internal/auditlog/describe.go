@@ -49,6 +49,8 @@ func targetOf(request any) string {
 		return pairs("webhook", q.Name)
 	case protocol.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
+	case protocol.BackupRequest:
+		return pairs("all", true)
 	case StartupEdit:
 		return pairs("config", "mesh", "startup", true)
 	case protocol.UserAddRequest:

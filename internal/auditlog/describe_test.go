@@ -89,7 +89,7 @@ func TestEntry_DescribesEveryActionWithoutSecrets(t *testing.T) {
 }
 
 func TestRules_OperatorChangesHaveAction(t *testing.T) {
-	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers}
+	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers, protocol.SubjectBackupRead}
 	for _, rule := range access.Rules() {
 		if access.Includes(rule.Role, protocol.RoleOperator) && rule.Action == "" && !slices.Contains(readOnly, rule.Subject) {
 			t.Errorf("the %s rule for %s has no Action: add one, or list the subject as read-only in this test", rule.Role, rule.Subject)

@@ -1,7 +1,6 @@
 package mesh
 
 import (
-	"encoding/json"
 	"errors"
 	"regexp"
 	"sync/atomic"
@@ -113,7 +112,7 @@ func (e *Subscription) countCalls(h nats.MsgHandler) nats.MsgHandler {
 // respondJSON replies to m, or sends PAYLOAD_TOO_LARGE if the reply exceeds the NATS limit. Other
 // send failures are only logged; the requester then times out.
 func (s *Service) respondJSON(m *nats.Msg, reply any) {
-	body, err := json.Marshal(reply)
+	body, err := encodeReply(reply)
 	if err == nil {
 		err = m.Respond(body)
 	}

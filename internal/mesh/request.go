@@ -69,10 +69,25 @@ func IsUndelivered(err error) bool {
 	return n.undelivered
 }
 
+// Bytes is a reply that Endpoint sends, and Request returns, without JSON encoding. It suits binary
+// data that could exceed the NATS max_payload in base64.
+type Bytes []byte
+
+func encodeReply(reply any) ([]byte, error) {
+	if raw, ok := reply.(Bytes); ok {
+		return raw, nil
+	}
+	return json.Marshal(reply)
+}
+
 // decodeReply decodes a reply into r, or returns the error that the reply carries.
 func decodeReply(msg *nats.Msg, r any) error {
 	if err := replyError(msg); err != nil {
 		return err
+	}
+	if raw, ok := r.(*Bytes); ok {
+		*raw = msg.Data
+		return nil
 	}
 	if err := json.Unmarshal(msg.Data, r); err != nil {
 		return protocol.Errorf(protocol.CodeInternal, "invalid JSON reply from %s: %v", msg.Subject, err)

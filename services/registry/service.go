@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -243,6 +244,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		backup.Serve(service, s.o.Version),
 		jslog.ServeStorage(service),
 	)
 }

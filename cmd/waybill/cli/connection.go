@@ -14,6 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -53,7 +54,7 @@ func (f *loginFlags) user() (string, error) {
 }
 
 // checkLoginFlags rejects login and TLS flags for a command that starts its own NATS server.
-// Otherwise, up --tlscert would appear to secure the listener. dataDir is the value of config --data.
+// Otherwise, up --tlscert would appear to secure the listener. dataDir is the value of --data of config or restore.
 func checkLoginFlags(command *kong.Context, dataDir string) error {
 	if group := command.Selected().ClosestGroup(); dataDir == "" && (group == nil || group.Key != "run") {
 		return nil
@@ -135,6 +136,9 @@ func deniedError(user, subject string) error {
 		if rule, ok := access.RuleFor(protocol.Prefix + rest); ok {
 			return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s, which requires the role %s or one that includes it: an admin can check the user's role and restrictions with waybill user ls", user, rest, rule.Role)
 		}
+	}
+	if strings.HasPrefix(subject, "$JS.") {
+		return protocol.Errorf(protocol.CodeForbidden, "user %s may not use JetStream directly, which requires the role service: log in with the key that the services use, such as %s", user, setup.ServiceKeyFile)
 	}
 	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use the NATS subject %s: an admin can check the user's role and restrictions with waybill user ls", user, subject)
 }

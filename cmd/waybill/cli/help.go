@@ -23,7 +23,7 @@ var commandGroups = []kong.Group{
 // helpFooter ends the top-level help.
 const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo, filter,
 broker capabilities, config check and config schema work without a running
-mesh. To configure a stopped mesh, use config --data DIR.
+mesh. For a stopped mesh, use config --data DIR and restore --data DIR.
 
 Terms:
   mesh          one deployment of Waybill's services, connected through NATS
@@ -128,6 +128,9 @@ var examples = map[string]string{
 	"config rollback": "waybill config rollback 57",
 	"config schema":   "waybill config schema > waybill.schema.json",
 
+	"backup":  "waybill backup mesh.tar.zst\nwaybill backup latest.tar.zst --overwrite",
+	"restore": "waybill restore mesh.tar.zst --verify\nwaybill restore mesh.tar.zst --data /var/lib/waybill\nwaybill restore mesh.tar.zst --nats tls://mq1.example.com:4222 --tlsca ca.pem --nkey service.nk",
+
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
@@ -146,6 +149,8 @@ var examples = map[string]string{
 // details holds the long help of the commands that need more than their summary line.
 var details = map[string]string{
 	"audit ls":            "Lists failed requests too. The actor is the authenticated user, or local for a client that did not log in as a user. The log keeps the newest 5,000 entries of each actor and 50,000 in total.",
+	"backup":              "Includes messages on the builtin broker, delayed messages, dead letters, the configuration, users, webhooks and the audit log. Messages on external brokers are not included. The mesh keeps running. On a secured mesh, the command requires the role admin.",
+	"restore":             "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",

@@ -33,7 +33,7 @@ func (p *page) roles() {
 		protocol.RoleWorker:   "Handle messages, serve functions and define named queues",
 		protocol.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
 		protocol.RoleOperator: "Redrive, discard and delete messages, close executions, manage webhooks and read the audit log",
-		protocol.RoleAdmin:    "Change the configuration and manage users",
+		protocol.RoleAdmin:    "Change the configuration, manage users and take backups, which contain all payloads and secrets",
 		protocol.RoleService:  "Use every subject, including storage. Only for the mesh's own service programs",
 	}
 	var rows [][]string

@@ -71,6 +71,8 @@ type commands struct {
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
+	Backup       backupCmd       `cmd:"" group:"manage" help:"Write a consistent backup of a running mesh to a file."`
+	Restore      restoreCmd      `cmd:"" group:"manage" help:"Verify a backup and restore it into an empty mesh."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
@@ -113,7 +115,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	a := &app{ctx: ctx, abort: abort, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
-	if err = cmp.Or(validateFlags(command), checkLoginFlags(command, c.Config.Data)); err == nil {
+	if err = cmp.Or(validateFlags(command), checkLoginFlags(command, cmp.Or(c.Config.Data, c.Restore.Data))); err == nil {
 		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 		err = cmp.Or(a.denial(), err)
 	}

@@ -36,6 +36,7 @@ type upCmd struct {
 	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
 	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
+	AwaitRestore          bool          `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 
 	Node nodeFlags `embed:""`
@@ -109,6 +110,9 @@ func startupError(a *app, command string, err error) error {
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
 	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
+	if c.AwaitRestore {
+		o.AwaitRestore = func(url string) { a.hintf("waiting for a restore; run waybill restore FILE --nats %s", url) }
+	}
 	o.Change = config.Overrides{
 		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,

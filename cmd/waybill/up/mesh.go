@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
@@ -105,6 +106,12 @@ func (m *Mesh) start(ctx context.Context) error {
 	}
 	if err := m.startNATS(ctx); err != nil {
 		return err
+	}
+	if m.o.AwaitRestore != nil {
+		onWait := func() { m.o.AwaitRestore(m.NATS()) }
+		if err := m.withConn(ctx, func(nc *nats.Conn) error { return backup.Await(ctx, nc, onWait) }); err != nil {
+			return err
+		}
 	}
 	for _, next := range []struct {
 		name string

@@ -78,8 +78,11 @@ type Options struct {
 	Drain time.Duration
 	// AcceptLoss allows starting on a corrupt store by dropping unreadable data.
 	AcceptLoss bool
-	Version    string
-	Logger     *slog.Logger // nil discards the log
+	// AwaitRestore, if not nil, delays the services until NATS holds a mesh, which waybill restore must
+	// supply. It is called with the NATS URL if Start has to wait.
+	AwaitRestore func(url string)
+	Version      string
+	Logger       *slog.Logger // nil discards the log
 }
 
 func (o Options) withDefaults() Options {

@@ -1,0 +1,256 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// RestoreOptions configures File.Restore.
+type RestoreOptions struct {
+	// Replicas is the replica count of the restored mesh. The default is 3 on a cluster, and otherwise 1.
+	Replicas int
+	// Insecure allows restoring a secured mesh into a NATS server that requires no authentication.
+	Insecure bool
+	Progress Progress     // required
+	Logger   *slog.Logger // required
+}
+
+// Restore restores the backup into the JetStream account of nc, which needs full access, and returns
+// the new mesh record. It waits until ctx ends while JetStream has no leader.
+//
+// It returns CONFLICT if the account holds a mesh, and FORBIDDEN if the backup is of a secured mesh
+// but NATS requires no authentication. After any other failure, services refuse to start until a
+// restore has succeeded.
+func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*layout.Record, error) {
+	secured := hasLogin(nc) && nc.AuthRequired()
+	if f.Manifest.Secured && !secured && !o.Insecure {
+		return nil, protocol.Errorf(protocol.CodeForbidden, "the backup is of a mesh that requires authentication, but this NATS server accepts anyone: "+
+			"start it with the mesh's --config, or accept the risk with --insecure")
+	}
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return nil, err
+	}
+	r := &restorer{RestoreOptions: o, js: js, secured: secured, manifest: &f.Manifest, users: map[string][]byte{}}
+	if err := r.claimTarget(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.run(ctx, f); err != nil {
+		return nil, fmt.Errorf("%w\n  the restore is incomplete, and no service will start on its data: run it again", err)
+	}
+	return r.record, nil
+}
+
+// restorer holds the state of one restore.
+type restorer struct {
+	RestoreOptions
+
+	js       jetstream.JetStream
+	secured  bool // the target requires authentication
+	manifest *Manifest
+	record   *layout.Record
+	users    map[string][]byte // the entries of the users bucket, by key
+
+	stream   string  // the stream whose batches are being read
+	upload   *upload // nil unless that stream is being uploaded
+	uploaded []string
+}
+
+// claimTarget marks the target as being restored, provided that it holds no mesh.
+func (r *restorer) claimTarget(ctx context.Context) (err error) {
+	r.record, err = layout.Open(ctx, r.js, layout.Options{Replicas: r.Replicas, DuringRestore: true, Logger: r.Logger})
+	if err != nil {
+		return err
+	}
+	if !r.record.Restoring {
+		// A secured NATS server creates the shared stores at its start, to hold its initial users.
+		registry, err := mesh.LeaderInfo(ctx, r.js, "KV_"+layout.RegistryBucket)
+		if err != nil {
+			return err
+		}
+		if len(r.record.Services) > 0 || registry.State.Msgs > 0 {
+			return protocol.Errorf(protocol.CodeConflict, "the target already holds a mesh, and nothing was changed: "+
+				"restore into an empty data directory, or into NATS servers on which no Waybill service has run")
+		}
+	}
+	r.record.Restoring = true
+	return layout.Write(ctx, r.js, r.record)
+}
+
+func (r *restorer) run(ctx context.Context, f *File) error {
+	if err := r.replaceRecord(ctx); err != nil {
+		return err
+	}
+	err := f.eachBatch(ctx, r.Progress, func(stream string, batch []jslog.Message) error { return r.addBatch(ctx, stream, batch) })
+	if err == nil {
+		err = r.finishUpload()
+	}
+	if err != nil {
+		if r.upload != nil {
+			_ = r.upload.send(nil) // otherwise NATS abandons the upload after 5 s
+		}
+		return err
+	}
+	for _, store := range r.record.Stores() {
+		if err := r.completeStore(ctx, &store); err != nil {
+			return fmt.Errorf("failed to restore stream %s: %w", store.Name, err)
+		}
+		r.record.Created = append(r.record.Created, store.Name)
+	}
+	// Any client could have added users to a mesh without authentication.
+	if r.manifest.Secured || !r.secured {
+		if err := users.Restore(ctx, r.js, r.users); err != nil {
+			return err
+		}
+	}
+	r.record.Restoring = false
+	return layout.Write(ctx, r.js, r.record)
+}
+
+// isReplaced reports whether a restore deletes and recreates a store. The users bucket stays, because
+// it authenticates the connection of the restore.
+func isReplaced(s *layout.Store) bool { return isCopied(s) && s.Name != usersStream }
+
+const usersStream = "KV_" + layout.UsersBucket
+
+// replaceRecord deletes the streams of the target's record, which are empty or left over from an
+// interrupted restore, and then records the backup's shard counts.
+func (r *restorer) replaceRecord(ctx context.Context) error {
+	for _, store := range r.record.Stores() {
+		if !isReplaced(&store) {
+			continue
+		}
+		if err := r.js.DeleteStream(ctx, store.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+			return fmt.Errorf("failed to delete stream %s: %w", store.Name, err)
+		}
+	}
+	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
+	for name, s := range r.manifest.Mesh.Services {
+		r.record.Services[name] = layout.Service{Shards: s.Shards} // on disk, even if the original was in memory
+	}
+	return layout.Write(ctx, r.js, r.record)
+}
+
+// describe returns the target's store with the given name, and its last sequence in the backup.
+func (r *restorer) describe(name string) (store layout.Store, last uint64, err error) {
+	stores := r.record.Stores()
+	i := slices.IndexFunc(stores, func(s layout.Store) bool { return s.Name == name })
+	if i < 0 {
+		return store, 0, protocol.Errorf(protocol.CodeUnsupported, "the backup contains the unknown stream %s: restore it with Waybill %s", name, r.manifest.Version)
+	}
+	store = stores[i]
+	for _, s := range r.manifest.Streams {
+		if s.Name == name {
+			store.Config.MaxAge, last = s.MaxAge, s.Last
+		}
+	}
+	return store, last, nil
+}
+
+func (r *restorer) addBatch(ctx context.Context, stream string, batch []jslog.Message) error {
+	if stream == usersStream {
+		for _, m := range batch {
+			r.users[strings.TrimPrefix(m.Subject, "$KV."+layout.UsersBucket+".")] = m.Data
+		}
+		return nil
+	}
+	if stream != r.stream && len(batch) > 0 {
+		if err := r.finishUpload(); err != nil {
+			return err
+		}
+		r.stream = stream
+		store, last, err := r.describe(stream)
+		if err != nil || last < batch[0].Seq {
+			return err
+		}
+		err = store.CreateWith(ctx, r.js, func(config jetstream.StreamConfig) (err error) {
+			r.upload, err = startUpload(ctx, r.js.Conn(), config, batch[0].Seq, last)
+			return err
+		})
+		if err != nil {
+			return r.uploadError(err)
+		}
+	}
+	if r.upload == nil {
+		return nil
+	}
+	return r.uploadError(r.upload.add(batch))
+}
+
+func (r *restorer) finishUpload() error {
+	u := r.upload
+	if u == nil {
+		return nil
+	}
+	r.upload, r.uploaded = nil, append(r.uploaded, r.stream)
+	return r.uploadError(u.finish())
+}
+
+func (r *restorer) uploadError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("failed to restore stream %s (this requires NATS 2.15 or later, enough storage, and the max_payload of the original mesh): %w", r.stream, err)
+}
+
+// completeStore creates a store for which the backup has no messages, and waits until every replica
+// of the store is up to date.
+func (r *restorer) completeStore(ctx context.Context, s *layout.Store) error {
+	store, _, err := r.describe(s.Name)
+	if err != nil {
+		return err
+	}
+	_, err = mesh.Ensure(ctx, r.Logger, func(ctx context.Context) (*jetstream.StreamInfo, error) {
+		if isReplaced(s) && !slices.Contains(r.uploaded, s.Name) {
+			if _, err := store.Create(ctx, r.js); err != nil {
+				return nil, err
+			}
+		}
+		info, err := mesh.LeaderInfo(ctx, r.js, s.Name)
+		if err != nil {
+			return nil, err
+		}
+		replicas := cmp.Or(info.Cluster, &jetstream.ClusterInfo{}).Replicas
+		if len(replicas)+1 < r.record.Replicas || slices.ContainsFunc(replicas, func(p *jetstream.PeerInfo) bool { return !p.Current || p.Lag > 0 }) {
+			return nil, fmt.Errorf("a replica of stream %s is not up to date yet: %w", s.Name, nats.ErrTimeout)
+		}
+		return info, nil
+	})
+	return err
+}
+
+// awaitInterval is the time between the checks of Await.
+const awaitInterval = 250 * time.Millisecond
+
+// Await returns once the JetStream account of nc holds a mesh that can be served, or with ctx's error.
+// It calls onWait once if it has to wait.
+func Await(ctx context.Context, nc *nats.Conn, onWait func()) error {
+	js, err := jetstream.New(nc)
+	for first := true; err == nil; first = false {
+		if r, err := layout.Read(ctx, js); err == nil && !r.Restoring && len(r.Services) > 0 {
+			return nil
+		}
+		if first {
+			onWait()
+		}
+		if !mesh.Sleep(ctx, awaitInterval) {
+			err = fmt.Errorf("waiting for waybill restore: %w", ctx.Err())
+		}
+	}
+	return err
+}

@@ -1,0 +1,116 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+	"github.com/nats-io/nats-server/v2/server/archive"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+)
+
+const (
+	// uploadBlockSize is the number of bytes per request, before compression. NATS may sync each
+	// message, and abandons a restore if it takes 5 s to store one block.
+	uploadBlockSize = 16 << 10
+	uploadTimeout   = time.Minute // bounds one request
+)
+
+// upload creates a stream through the restore API of JetStream. Unlike publishing, that preserves
+// timestamps, and the sequences to which ledgers and KV revisions refer.
+type upload struct {
+	last       uint64
+	send       sendFunc
+	compressor *s2.Writer
+	archive    *archive.Writer
+}
+
+// sendFunc sends one chunk of a snapshot. An empty chunk ends it.
+type sendFunc func(chunk []byte) error
+
+func (send sendFunc) Write(chunk []byte) (int, error) {
+	if len(chunk) == 0 {
+		return 0, nil
+	}
+	return len(chunk), send(chunk)
+}
+
+// startUpload starts restoring a stream that holds the sequences from first to last. The upload ends
+// when ctx ends.
+func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConfig, first, last uint64) (*upload, error) {
+	state := map[string]uint64{"first_seq": first, "last_seq": last}
+	body, errBody := json.Marshal(map[string]any{"config": config, "state": state})
+	stateEntry, errState := json.Marshal(state)
+	if err := errors.Join(errBody, errState); err != nil {
+		return nil, err
+	}
+	subject, err := restoreRequest(ctx, nc, "$JS.API.STREAM.RESTORE."+config.Name, body)
+	if err != nil {
+		return nil, err
+	}
+	u := &upload{last: last, send: func(chunk []byte) error {
+		_, err := restoreRequest(ctx, nc, subject, chunk)
+		return err
+	}}
+	// Without concurrency, the compressor has no goroutines and need not be closed after a failure.
+	u.compressor = s2.NewWriter(u.send, s2.WriterConcurrency(1), s2.WriterBlockSize(uploadBlockSize))
+	u.archive = archive.NewWriter(u.compressor)
+	return u, u.writeEntry(&archive.Header{Name: "state.json"}, nil, stateEntry)
+}
+
+// restoreRequest sends a request of the restore API. It returns the subject for the snapshot's chunks,
+// which only the first reply has.
+func restoreRequest(ctx context.Context, nc *nats.Conn, subject string, body []byte) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, uploadTimeout)
+	defer cancel()
+	m, err := nc.RequestWithContext(ctx, subject, body)
+	if err != nil || len(m.Data) == 0 {
+		return "", err
+	}
+	var reply struct {
+		Error   *jetstream.APIError `json:"error"`
+		Subject string              `json:"deliver_subject"`
+	}
+	if err := json.Unmarshal(m.Data, &reply); err != nil || reply.Error == nil {
+		return reply.Subject, err
+	}
+	return "", reply.Error
+}
+
+// add uploads the messages of a batch, up to the stream's last sequence.
+func (u *upload) add(batch []jslog.Message) error {
+	for i := 0; i < len(batch) && batch[i].Seq <= u.last; i++ {
+		m := &batch[i]
+		if err := u.writeEntry(&archive.Header{Name: m.Subject, Sequence: m.Seq, Timestamp: m.Time.UnixNano()}, m.Header, m.Data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (u *upload) writeEntry(h *archive.Header, header, data []byte) error {
+	h.HeaderSize, h.PayloadSize = int64(len(header)), int64(len(data))
+	err := u.archive.WriteHeader(h)
+	for _, part := range [][]byte{header, data} {
+		if err == nil && len(part) > 0 {
+			_, err = u.archive.Write(part)
+		}
+	}
+	return err
+}
+
+// finish returns once one server has stored the whole stream.
+func (u *upload) finish() error {
+	end := func() error { return u.writeEntry(&archive.Header{}, nil, nil) }
+	for _, step := range []func() error{end, u.archive.Close, u.compressor.Close} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return u.send(nil)
+}
