@@ -193,8 +193,11 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
         storage-leaves:
           list-mode: lax
-          files: ["${base-path}/internal/{jslog,message,pbwire,shardmap}/*.go", "!$test"]
+          files: ["${base-path}/internal/{jslog,jswait,layout,message,pbwire,shardmap}/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/internal/jswait$
+            - github.com/waybill-mq/waybill/internal/kvdoc$
+            - github.com/waybill-mq/waybill/internal/layout$
             - github.com/waybill-mq/waybill/internal/mesh$
             - github.com/waybill-mq/waybill/internal/pbwire$
             - github.com/waybill-mq/waybill/internal/shardmap$
@@ -215,7 +218,9 @@ linters:
           files: ["${base-path}/internal/{lease,tombstone}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/jslog$
+            - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/kvdoc$
+            - github.com/waybill-mq/waybill/internal/layout$
             - github.com/waybill-mq/waybill/internal/ledger$
             - github.com/waybill-mq/waybill/internal/mesh$
             - github.com/waybill-mq/waybill/internal/shardmap$

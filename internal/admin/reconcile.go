@@ -140,17 +140,7 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 	}
 	var all []auditTarget
 	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
-		n := storage.Shards[of[0]]
-		if n == 0 {
-			// The service has no stream, which normally means that it never started. If the owner
-			// of its first shard replies anyway, the stream was deleted.
-			first := auditTarget{name: shardmap.Name(of[0], 0)}
-			first.subject = of[1] + first.name + "." + protocol.VerbAudit
-			if _, err := auditOne(ctx, c, first, time.Time{}); err == nil {
-				all = append(all, first)
-			}
-		}
-		for i := range n {
+		for i := range storage.Shards[of[0]] {
 			name := shardmap.Name(of[0], i)
 			all = append(all, auditTarget{name, of[1] + name + "." + protocol.VerbAudit})
 		}

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
@@ -27,7 +28,7 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 
 	js, err := jetstream.New(c.nc)
 	noError(t, err)
-	_, err = jslog.EnsureStream(ctx, js, jslog.StreamOptions{Service: "router", Shards: 2, Memory: true})
+	_, err = layout.Open(ctx, js, layout.Options{Service: "router", Shards: 2, Memory: true})
 	noError(t, err)
 	for i := range 2 {
 		name := shardmap.Name("router", i)
@@ -45,20 +46,20 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 		Routes: []RouteBalance{{Route: "r", Published: 10, Acknowledged: 4, Live: 6}},
 	})
 
-	stream, err := js.Stream(ctx, shardmap.StreamName("router"))
+	stream, err := js.Stream(ctx, shardmap.StreamName("router", 1))
 	noError(t, err)
 	noError(t, stream.Purge(ctx))
 	r, err = c.Reconcile(ctx)
 	noError(t, err)
-	if r.Balanced || len(r.Gaps) != 2 {
-		t.Errorf("after a purge: got %+v, want one gap per ledger", r)
+	if r.Balanced || len(r.Gaps) != 1 || r.Gaps[0].Location != "router-01" {
+		t.Errorf("after a purge of the second stream: got %+v, want a gap for its ledger", r)
 	}
 
-	noError(t, js.DeleteStream(ctx, shardmap.StreamName("router")))
+	noError(t, js.DeleteStream(ctx, shardmap.StreamName("router", 0)))
 	r, err = c.Reconcile(ctx)
 	noError(t, err)
-	if r.Balanced || len(r.Gaps) != 1 {
-		t.Errorf("after deleting the stream: got %+v, want a gap for the first ledger", r)
+	if r.Balanced || len(r.Gaps) != 2 {
+		t.Errorf("after also deleting the first stream: got %+v, want one gap per ledger", r)
 	}
 }
 

@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
+	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -12,24 +13,18 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // StreamName is the JetStream stream that stores the audit log.
-const StreamName = "WAYBILL_AUDIT"
-
-// Retention limits. NATS deletes the oldest entries beyond them. The total size is limited by count
-// and not by bytes, because NATS would reserve that many bytes of the store.
-const (
-	defaultRetention = 90 * 24 * time.Hour
-	minRetention     = time.Hour
-	maxActorEntries  = 5000
-	maxEntries       = 50000
-)
+const StreamName = layout.AuditStream
 
 const (
-	defaultPage = 50
-	listTimeout = 10 * time.Second
+	minRetention = time.Hour
+	defaultPage  = 50
+	listTimeout  = 10 * time.Second
 )
 
 // Log reads the audit log. It is safe for concurrent use.
@@ -43,27 +38,24 @@ func CheckRetention(retention time.Duration) error {
 	return nil
 }
 
-// Open opens the log's stream. If it does not exist, Open creates it with the given replication
-// factor. Retention is the age at which entries are deleted; 0 keeps the stream's current setting,
-// which is initially 90 days.
-func Open(ctx context.Context, js jetstream.JetStream, replicas int, retention time.Duration) (*Log, error) {
-	stream, err := js.Stream(ctx, StreamName)
-	switch {
-	case errors.Is(err, jetstream.ErrStreamNotFound):
-		_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
-			Name: StreamName, Description: "Waybill: audit log", Subjects: []string{subjectPrefix + "*"},
-			Storage: jetstream.FileStorage, Replicas: replicas, MaxAge: cmp.Or(retention, defaultRetention),
-			MaxMsgs: maxEntries, MaxMsgsPerSubject: maxActorEntries, MaxMsgSize: maxEntryBytes,
-		})
-	case err == nil && retention != 0 && retention != stream.CachedInfo().Config.MaxAge:
-		config := stream.CachedInfo().Config
-		config.MaxAge = retention
-		_, err = js.UpdateStream(ctx, config)
-	}
-	if err != nil {
+// Open opens the log's stream. Retention is the age at which entries are deleted; 0 keeps the
+// stream's current setting, which is initially 90 days. Open waits for JetStream and fails like
+// layout.Open. log may be nil.
+func Open(ctx context.Context, js jetstream.JetStream, retention time.Duration, log *slog.Logger) (*Log, error) {
+	if _, err := layout.Open(ctx, js, layout.Options{Logger: log}); err != nil {
 		return nil, err
 	}
-	return &Log{js: js}, nil
+	return jswait.Ensure(ctx, log, func(ctx context.Context) (*Log, error) {
+		info, err := jswait.LeaderInfo(ctx, js, StreamName)
+		if err == nil && retention != 0 && retention != info.Config.MaxAge {
+			info.Config.MaxAge = retention
+			_, err = js.UpdateStream(ctx, info.Config)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("failed to open the audit log: %w", err)
+		}
+		return &Log{js: js}, nil
+	})
 }
 
 // List returns one page of entries, newest first. It returns INVALID_ARGS or INVALID_NAME for an

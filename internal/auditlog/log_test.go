@@ -44,7 +44,7 @@ func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, server: meshtest.Server(t)}
 	f.nc = meshtest.Connect(t, f.server)
 	f.js = must(jetstream.New(f.nc))
-	f.log = must(auditlog.Open(meshtest.Context(t), f.js, 1, 0))
+	f.log = must(auditlog.Open(meshtest.Context(t), f.js, 0, nil))
 	f.service = must(mesh.NewService(f.nc, mesh.ServiceOptions{Name: "registry"}))
 	t.Cleanup(func() {
 		if err := f.service.Stop(meshtest.Context(t)); err != nil {
@@ -167,7 +167,7 @@ func TestOpen_StoresRetention(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	for _, step := range []struct{ set, want time.Duration }{{0, 90 * 24 * time.Hour}, {time.Hour, time.Hour}, {0, time.Hour}} {
-		must(auditlog.Open(meshtest.Context(t), f.js, 1, step.set))
+		must(auditlog.Open(meshtest.Context(t), f.js, step.set, nil))
 		if got := f.config().MaxAge; got != step.want {
 			t.Errorf("after setting %s: got %s, want %s", step.set, got, step.want)
 		}

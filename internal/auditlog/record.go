@@ -15,17 +15,18 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 const (
 	// subjectPrefix is followed by the actor. No role except service can use these subjects.
-	subjectPrefix = "wb.audit."
+	subjectPrefix = layout.AuditSubjectPrefix
 	// storeTimeout limits how long storing an entry delays the reply to a request.
 	storeTimeout = time.Second
 	// maxEntryBytes limits an encoded entry, so that a full page fits into one NATS message.
-	maxEntryBytes = 1536
+	maxEntryBytes = layout.MaxAuditEntryBytes
 )
 
 // Operation is a finished request for an administrative change.

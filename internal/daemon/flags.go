@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -22,19 +23,16 @@ type Flags struct {
 	Log      string        `name:"log-format" default:"text" enum:"text,json" help:"Format of the log on stderr: text or json."`
 	LogLevel slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
-	Login natsauth.Options `embed:"" group:"NATS login and TLS"`
-}
+	Replicas   int  `env:"WAYBILL_REPLICAS" help:"Number of NATS servers that store a copy of the data, at most 5. Fixed when the first service of the mesh starts; a different value is refused later. Default: the stored value, initially 3 on a NATS cluster and 1 otherwise." placeholder:"N"`
+	AcceptLoss bool `help:"Start even if stored data is damaged or missing, dropping the unreadable data."`
 
-// StorageFlags holds the flags of services that store data in NATS.
-type StorageFlags struct {
-	Replicas int `default:"1" help:"Number of NATS servers that store a copy of the data. Fixed at the first start." placeholder:"N"`
+	Login natsauth.Options `embed:"" group:"NATS login and TLS"`
 }
 
 // LedgerFlags holds the flags of services that store messages in ledgers (append-only logs in
 // JetStream).
 type LedgerFlags struct {
-	StorageFlags
-	AcceptLoss bool `help:"Start even if the stored message log is damaged, dropping the unreadable data."`
+	Shards int `help:"Number of shards of this service, at most 256. Fixed at its first start; a different value is refused later. Default: the stored value, initially 16 for the router and 4 for retry and dlq." placeholder:"N"`
 }
 
 // ConnectOptions returns the NATS connection options that the flags select.
@@ -54,5 +52,5 @@ func (f *Flags) validate() error {
 	if f.Wait <= 0 || f.Drain <= 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--wait and --drain-timeout must be positive; got %v and %v", f.Wait, f.Drain)
 	}
-	return nil
+	return layout.CheckReplicas(f.Replicas)
 }

@@ -7,6 +7,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -14,7 +18,7 @@ import (
 const preflightRetryDelay = 200 * time.Millisecond
 
 // preflight checks, before a service starts, that NATS has the required features and that no other
-// instance uses this instance's name.
+// instance uses this instance's name. It also creates the mesh's record, or compares the flags with it.
 func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) error {
 	o := f.ConnectOptions()
 	o.Name, o.Logger = "waybill-"+service+"-start", log
@@ -23,7 +27,7 @@ func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) 
 		return err
 	}
 	defer nc.Close()
-	info, err := probe(ctx, nc, f.Wait)
+	info, err := probe(ctx, nc, f.Wait, log)
 	if err != nil {
 		return err
 	}
@@ -31,15 +35,25 @@ func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) 
 	if info.HasSmallMaxPayload() {
 		log.Warn("NATS max_payload is small, which slows commits and limits payload size; raise it to 8 MiB", "max_payload", info.MaxPayload)
 	}
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return err
+	}
+	if _, err := layout.Open(ctx, js, layout.Options{Replicas: f.Replicas, AcceptLoss: f.AcceptLoss, Logger: log}); err != nil {
+		return err
+	}
 	if f.Name == "" {
 		return nil
 	}
 	return awaitName(ctx, nc, service, f, log)
 }
 
-// probe calls mesh.Probe and retries for up to wait while JetStream is unavailable, because a
-// cluster that has just started has no leader yet.
-func probe(ctx context.Context, nc *nats.Conn, wait time.Duration) (*mesh.ServerInfo, error) {
+// probe calls mesh.Probe. It waits until ctx ends for a cluster to elect a JetStream leader, and up
+// to wait for a single server to respond.
+func probe(ctx context.Context, nc *nats.Conn, wait time.Duration, log *slog.Logger) (*mesh.ServerInfo, error) {
+	if nc.ConnectedClusterName() != "" {
+		return jswait.Ensure(ctx, log, func(ctx context.Context) (*mesh.ServerInfo, error) { return mesh.Probe(ctx, nc) })
+	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for {

@@ -102,15 +102,15 @@ func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Fra
 }
 
 // OldestStored returns the stream sequence of the oldest frame in the named ledger, which is one
-// log within a service's stream. It returns 0 if there is no frame or no stream.
-func OldestStored(ctx context.Context, conn *nats.Conn, name string) (uint64, error) {
+// log within the stream. It returns 0 if there is no frame or no stream.
+func OldestStored(ctx context.Context, conn *nats.Conn, stream, name string) (uint64, error) {
 	var got struct {
 		Message struct {
 			Seq uint64 `json:"seq"`
 		} `json:"message"`
 	}
 	service := shardmap.ServiceOf(name)
-	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+shardmap.StreamName(service), map[string]any{"seq": 1, "next_by_subj": shardmap.Subject(service, name)}, &got)
+	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, map[string]any{"seq": 1, "next_by_subj": shardmap.Subject(service, name)}, &got)
 	if e, ok := errors.AsType[*apiError](err); ok && (e.ErrCode == errCodeNotFound || e.ErrCode == int(jetstream.JSErrCodeStreamNotFound)) {
 		return 0, nil
 	}

@@ -119,9 +119,9 @@ func (s *Log) ConnectionLost() bool {
 // subscribe HandleAck to it.
 func (s *Log) AckSubject() string { return s.inbox + ".*" }
 
-// Scan calls f with every frame of a service's ledgers in order, until f returns false.
-func Scan(ctx context.Context, conn *nats.Conn, service string, f func(Frame) bool) error {
-	all := Log{conn: conn, stream: shardmap.StreamName(service), subject: shardmap.Subject(service, ">")}
+// Scan calls f with every frame of a stream's ledgers in order, until f returns false.
+func Scan(ctx context.Context, conn *nats.Conn, stream string, f func(Frame) bool) error {
+	all := Log{conn: conn, stream: stream, subject: shardmap.SubjectPrefix + ">"}
 	return all.Read(ctx, 1, math.MaxInt, f)
 }
 

@@ -3,18 +3,15 @@ package jslog_test
 import (
 	"bytes"
 	"errors"
-	"log/slog"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func must(t *testing.T, err error) {
@@ -77,7 +74,7 @@ func TestRead_ReturnsOwnFramesInRange(t *testing.T) {
 		}
 	}
 	var got []byte
-	must(t, jslog.Scan(t.Context(), nc, "test", func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
+	must(t, jslog.Scan(t.Context(), nc, jslogtest.StreamName, func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
 	if want := []byte{1, 2, 3, 4, 5}; !bytes.Equal(got, want) {
 		t.Errorf("Scan: got %v, want %v", got, want)
 	}
@@ -88,7 +85,7 @@ func TestPurge_IsNotReportedAsLoss(t *testing.T) {
 	nc, _, even := twoLogs(t)
 	must(t, jslog.Purge(t.Context(), nc, jslogtest.StreamName, 3))
 	for name, want := range map[string]uint64{"test-00": 3, "test-01": 4, "test-02": 0, "absent-00": 0} {
-		if got, err := jslog.OldestStored(t.Context(), nc, name); err != nil || got != want {
+		if got, err := jslog.OldestStored(t.Context(), nc, jslogtest.StreamName, name); err != nil || got != want {
 			t.Errorf("OldestStored(%s) = %d, %v, want %d", name, got, err, want)
 		}
 	}
@@ -122,45 +119,6 @@ func TestPublish_ReportsOnlyLatestResult(t *testing.T) {
 	(<-posts)()
 	if !errors.Is(err, nats.ErrConnectionClosed) || !log.ConnectionLost() {
 		t.Errorf("got %v and connection lost %t, want a closed connection", err, log.ConnectionLost())
-	}
-}
-
-func TestEnsureStream_FixesShardCount(t *testing.T) {
-	t.Parallel()
-	js, err := jetstream.New(connect(t))
-	must(t, err)
-	if _, err := jslog.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
-		t.Errorf("before the first start: got %v, want NOT_FOUND", err)
-	}
-	for _, c := range []struct {
-		service      string
-		shards, want int
-	}{{"router", 0, 16}, {"router", 2, 16}, {"dlq", 0, 4}, {"retry", 3, 3}} {
-		var logged bytes.Buffer
-		_, err := jslog.EnsureStream(t.Context(), js, jslog.StreamOptions{Service: c.service, Shards: c.shards, Logger: slog.New(slog.NewTextHandler(&logged, nil))})
-		must(t, err)
-		if got, err := jslog.ShardCount(t.Context(), js, c.service); err != nil || got != c.want {
-			t.Errorf("%+v: got %d, %v", c, got, err)
-		}
-		if want := c.shards != 0 && c.shards != c.want; (logged.Len() > 0) != want {
-			t.Errorf("%+v: got log %q, want a warning: %t", c, &logged, want)
-		}
-	}
-}
-
-func TestShardCount_RejectsForeignStream(t *testing.T) {
-	t.Parallel()
-	js, err := jetstream.New(connect(t))
-	must(t, err)
-	for want, metadata := range map[protocol.Code]map[string]string{
-		protocol.CodeConflict:    {"waybill.shards": "0", "waybill.hash": "xxh64"},
-		protocol.CodeUnsupported: {"waybill.shards": "4", "waybill.hash": "other"},
-	} {
-		_, err := js.CreateOrUpdateStream(t.Context(), jetstream.StreamConfig{Name: "WAYBILL_DLQ", Metadata: metadata})
-		must(t, err)
-		if _, err := jslog.ShardCount(t.Context(), js, "dlq"); protocol.CodeOf(err) != want {
-			t.Errorf("%v: got %v, want %s", metadata, err, want)
-		}
 	}
 }
 

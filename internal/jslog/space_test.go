@@ -11,7 +11,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -57,7 +56,7 @@ func checkMeasuredLimit(t *testing.T, nc *nats.Conn) {
 	ctx := t.Context()
 	js, err := jetstream.New(nc)
 	must(err)
-	_, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: shardmap.LeaseBucket})
+	_, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: shardmap.LeaseBucket})
 	must(err)
 	_, err = js.Publish(ctx, shardmap.Subject("test", "test-00"), make([]byte, stored))
 	must(err)

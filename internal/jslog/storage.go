@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -34,18 +35,22 @@ func readStorage(ctx context.Context, conn *nats.Conn, q protocol.StorageRequest
 	if err != nil {
 		return storage, err
 	}
-	for _, service := range []string{"router", "retry", "dlq"} {
-		shards, err := ShardCount(ctx, js, service)
-		if protocol.CodeOf(err) == protocol.CodeNotFound {
+	record, err := layout.Read(ctx, js)
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return storage, nil
+	}
+	if err != nil {
+		return storage, err
+	}
+	for service, s := range record.Services {
+		if !record.HasStarted(service) {
 			continue
 		}
-		if err != nil {
-			return storage, err
-		}
+		shards := s.Shards
 		storage.Shards[service] = shards
 		for i := 0; q.Oldest && i < shards; i++ {
 			name := shardmap.Name(service, i)
-			if storage.Oldest[name], err = OldestStored(ctx, conn, name); err != nil {
+			if storage.Oldest[name], err = OldestStored(ctx, conn, shardmap.StreamOf(name, shards), name); err != nil {
 				return storage, err
 			}
 		}

@@ -11,15 +11,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -45,29 +43,27 @@ type Handle interface {
 type Options struct {
 	Conn    *nats.Conn
 	Service string // router, retry or dlq
-	// Ledgers is the number of ledgers created at the service's first start. Later starts use the
-	// number stored in the stream. The default is 16 for the router and 4 for other services.
+	// Ledgers is the number of ledgers created at the service's first start. The default is 16 for
+	// the router and 4 for other services. Later starts must pass the same number or 0.
 	Ledgers int
 	// Instance names the lease holder and must be a single subject token. An instance that restarts
 	// under the same name reclaims its ledgers immediately. Two running instances with the same
 	// name keep fencing each other.
 	Instance string
-	// Replicas is the replication factor of the stream and the lease bucket. The default is 1.
-	Replicas int
 	// Open opens a ledger. It is called in one goroutine per ledger, and again whenever the ledger
 	// closes unexpectedly.
 	Open func(ctx context.Context, name string) (Handle, error)
 	// Lease is how long an instance may miss heartbeats before other instances acquire its ledgers.
 	// All instances must use the same value. The default is DefaultTTL.
 	Lease time.Duration
-	// AcceptLoss allows starting with a stream that ends before the last sequence known to be
-	// committed. If it is false, Start returns a *ledger.CorruptionError in that case.
+	// AcceptLoss allows starting with a stream that is missing or ends before the last sequence
+	// known to be committed. If it is false, Start returns CONFLICT or a *ledger.CorruptionError.
 	AcceptLoss bool
-	// Slack is the number of bytes by which the stream may exceed twice its live data before it is
+	// Slack is the number of bytes by which the streams together may exceed twice their live data before they are
 	// compacted. The default is ledger.SlackForCapacity of the measured storage, or
 	// ledger.DefaultSlack if the storage cannot be measured.
 	Slack int64
-	// Memory creates the stream, if it does not exist, with memory storage. Its contents are then
+	// Memory creates the streams, if they do not exist, with memory storage. Their contents are then
 	// lost when NATS stops.
 	Memory bool
 	Logger *slog.Logger // nil discards logs
@@ -75,26 +71,23 @@ type Options struct {
 
 func (o Options) heartbeatInterval() time.Duration { return o.Lease / 5 }
 
-// Manager keeps this instance's share of a service's ledgers open and runs the Compactor for
-// their stream. Leases only decide which instance tries to open a ledger. The log's fencing
+// Manager keeps this instance's share of a service's ledgers open and maintains
+// their streams. Leases only decide which instance tries to open a ledger. The log's fencing
 // guarantees a single writer.
 type Manager struct {
-	o      Options
-	stream jetstream.Stream
-	kv     jetstream.KeyValue
-	all    []string // names of all ledgers of the service
+	o       Options
+	streams *streamSet
+	kv      jetstream.KeyValue
+	all     []string // names of all ledgers of the service
 
 	cancel  context.CancelFunc
-	tasks   sync.WaitGroup // the heartbeat goroutine and the Compactor
+	tasks   sync.WaitGroup // the heartbeat goroutine and streamSet.run
 	wake    chan struct{}  // signaled when a released ledger closes or a peer reports a change
 	hints   *nats.Subscription
 	stop    sync.Once
 	stopErr error
 
 	peers peerView // used only by Start and then by the heartbeat goroutine
-
-	storage  atomic.Pointer[StreamStorage]
-	throttle ledger.Throttle
 
 	mu          sync.Mutex
 	runners     map[string]*runner
@@ -118,7 +111,7 @@ func NewManager(o Options) *Manager {
 	}
 }
 
-// Start creates the stream and the lease bucket if needed, acquires this instance's share of the
+// Start creates the streams and the lease bucket if needed, acquires this instance's share of the
 // ledgers and waits until they are open. On failure, including the first *ledger.CorruptionError, it
 // closes all ledgers again. Start must be called at most once.
 func (m *Manager) Start(ctx context.Context) error {
@@ -137,13 +130,7 @@ func (m *Manager) Start(ctx context.Context) error {
 	working, cancel := context.WithCancel(context.Background())
 	m.cancel = cancel
 	m.tasks.Go(func() { m.run(working) })
-	compactor := ledger.Compactor{Conn: m.o.Conn, Stream: shardmap.StreamName(m.o.Service), LocalLedgers: m.openLedgers, Slack: m.o.Slack, Throttle: &m.throttle, Logger: m.o.Logger}
-	m.tasks.Go(func() {
-		if compactor.Slack == 0 {
-			compactor.Slack = ledger.MeasureSlack(working, m.o.Conn, m.o.Logger)
-		}
-		compactor.Run(working)
-	})
+	m.tasks.Go(func() { m.streams.run(working, m.openLedgers) })
 	if err := m.awaitOpen(ctx); err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
@@ -155,28 +142,32 @@ func (m *Manager) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if m.stream, err = jslog.EnsureStream(ctx, js, jslog.StreamOptions{
-		Service: m.o.Service, Shards: m.o.Ledgers, Replicas: m.o.Replicas, Memory: m.o.Memory, Logger: m.o.Logger,
-	}); err != nil {
+	if m.streams, err = openStreams(ctx, js, m.o); err != nil {
 		return err
 	}
-	n, err := jslog.ShardCountOf(m.stream)
-	if err != nil {
-		return err
-	}
-	for i := range n {
+	for i := range m.streams.shards {
 		m.all = append(m.all, shardmap.Name(m.o.Service, i))
 	}
-	m.kv, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: shardmap.LeaseBucket, Description: "Waybill: shard ownership leases", History: 1, Replicas: cmp.Or(m.o.Replicas, 1),
+	m.kv, err = jswait.Ensure(ctx, m.o.Logger, func(ctx context.Context) (jetstream.KeyValue, error) {
+		return js.KeyValue(ctx, shardmap.LeaseBucket)
 	})
 	return err
 }
 
-// firstRenewal acquires the initial leases. It retries because a stream or bucket that another
-// instance has just created may not be visible on this server yet.
+// firstRenewal checks that no stream has lost commits and acquires the initial leases. It waits while
+// a stream or the lease bucket has no leader.
 func (m *Manager) firstRenewal(ctx context.Context) error {
-	_, err := mesh.Ensure(ctx, func(context.Context) (struct{}, error) { return struct{}{}, m.renew(ctx) })
+	_, err := jswait.Ensure(ctx, m.o.Logger, func(attempt context.Context) (none struct{}, err error) {
+		var t table
+		if _, err := m.read(attempt, &t); err != nil {
+			return none, err
+		}
+		m.streams.expect(t.Tails)
+		if err := m.streams.pollAll(attempt); err != nil {
+			return none, err
+		}
+		return none, m.renew(ctx)
+	})
 	return err
 }
 
@@ -253,6 +244,11 @@ func (m *Manager) shutdown(ctx context.Context) error {
 	if m.kv == nil {
 		return nil
 	}
+	if m.Alone() { // otherwise the other instances record the final tails
+		bounded, cancel := context.WithTimeout(ctx, m.o.Lease/2)
+		_ = m.streams.pollAll(bounded) // on failure, the tails of the previous poll are recorded
+		cancel()
+	}
 	err := m.updateLeases(ctx, func(t *table) { t.leave(m.o.Instance) })
 	if err == nil {
 		m.notifyPeers()
@@ -277,13 +273,13 @@ func (m *Manager) Owned() []string {
 	return slices.Sorted(maps.Keys(m.runners))
 }
 
-// openLedgers returns the ledgers that are open on this instance.
-func (m *Manager) openLedgers() []ledger.Compactable {
+// openLedgers returns the ledgers of a stream that are open on this instance.
+func (m *Manager) openLedgers(stream string) []ledger.Compactable {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var open []ledger.Compactable
-	for _, s := range m.runners {
-		if h := s.handle(); h != nil {
+	for name, s := range m.runners {
+		if h := s.handle(); h != nil && m.Stream(name) == stream {
 			open = append(open, h)
 		}
 	}
@@ -297,19 +293,23 @@ func (m *Manager) Alone() bool {
 	return m.others == 0
 }
 
-// StreamStorage describes how NATS stores a service's stream.
+// StreamStorage describes how NATS stores a service's streams.
 type StreamStorage struct {
 	Memory   bool
 	Replicas int
 }
 
-// Storage returns the stream's actual settings as of the last lease renewal. It must
-// be called after Start.
-func (m *Manager) Storage() StreamStorage { return *m.storage.Load() }
+// Storage returns the least durable actual settings of the service's streams. It must be called
+// after Start or from Options.Open.
+func (m *Manager) Storage() StreamStorage { return m.streams.weakestStorage() }
 
-// Throttle returns the rate limiter for message transfers into the managed ledgers. Pass it as
-// ledger.Options.Throttle when opening them.
-func (m *Manager) Throttle() *ledger.Throttle { return &m.throttle }
+// Stream returns the name of the stream that holds a ledger. Pass it as ledger.Options.Stream in
+// Options.Open.
+func (m *Manager) Stream(name string) string { return m.streams.of(name).name }
+
+// Throttle returns the rate limiter for message transfers into a ledger's stream. Pass it as
+// ledger.Options.Throttle in Options.Open.
+func (m *Manager) Throttle(name string) *ledger.Throttle { return &m.streams.of(name).throttle }
 
 // Total returns the number of the service's ledgers, or 0 before Start.
 func (m *Manager) Total() int { return len(m.all) }

@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -181,7 +181,7 @@ func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := jslog.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := layout.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("Count before the first start: got %v, want NOT_FOUND", err)
 	}
 	m := f.mustStart(nc, "a")
@@ -191,12 +191,12 @@ func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	if ok, reasons := m.Ready(); !ok || !m.Holds("router-00") {
 		t.Errorf("not ready: %v", reasons)
 	}
-	if n, err := jslog.ShardCount(t.Context(), js, "router"); err != nil || n != 8 {
+	if n, err := layout.ShardCount(t.Context(), js, "router"); err != nil || n != 8 {
 		t.Errorf("Count = %d, %v; want 8", n, err)
 	}
 	again := lease.NewManager(lease.Options{Conn: nc, Service: "router", Ledgers: 4, Instance: "a", Lease: longLease, Open: newFakes(t).Open})
-	if err := again.Start(testContext(t)); err != nil || again.Total() != 8 {
-		t.Errorf("after a restart with another ledger count: got %d ledgers, %v; want 8", again.Total(), err)
+	if err := again.Start(testContext(t)); protocol.CodeOf(err) != protocol.CodeConflict {
+		t.Errorf("after a restart with another ledger count: got %v, want CONFLICT", err)
 	}
 	if err := again.Stop(testContext(t)); err != nil {
 		t.Error(err)
@@ -368,14 +368,21 @@ func TestManager_RejectsTruncatedStream(t *testing.T) {
 	}
 	m := f.mustStart(nc, "a")
 	for range 3 {
-		if _, err := js.Publish(t.Context(), "wb.log.router.router-00", []byte("x")); err != nil {
+		if _, err := js.Publish(t.Context(), "wb.log.router.router-01", []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if err := m.Stop(testContext(t)); err != nil { // records the stream's last sequence
 		t.Fatal(err)
 	}
-	if err := js.DeleteStream(t.Context(), shardmap.StreamName("router")); err != nil {
+	stream, err := js.Stream(t.Context(), shardmap.StreamOf("router-01", 8))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := js.DeleteStream(t.Context(), stream.CachedInfo().Config.Name); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := js.CreateStream(t.Context(), stream.CachedInfo().Config); err != nil {
 		t.Fatal(err)
 	}
 	var corruption *ledger.CorruptionError

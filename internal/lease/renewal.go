@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -143,7 +142,7 @@ func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 		if err != nil {
 			return fmt.Errorf("failed to read the leases of %s: %w", m.o.Service, err)
 		}
-		if err := m.checkTail(ctx, &t); err != nil {
+		if err := m.streams.recordTails(&t); err != nil {
 			return err
 		}
 		change(&t)
@@ -185,37 +184,6 @@ func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
 	}
 	_, err = m.kv.Update(ctx, m.o.Service, data, revision)
 	return err
-}
-
-// checkTail verifies that the stream has not shrunk below t.Tail, the highest sequence seen so far,
-// and then updates t.Tail. The table was read before the stream info, so an intact stream can only
-// have grown.
-func (m *Manager) checkTail(ctx context.Context, t *table) error {
-	info, err := m.stream.Info(ctx)
-	if err != nil {
-		return fmt.Errorf("failed to read the stream of %s: %w", m.o.Service, err)
-	}
-	m.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
-	if info.Config.Storage == jetstream.MemoryStorage { // a memory stream is reset when NATS restarts
-		t.Tail = 0
-		return nil
-	}
-	last := info.State.LastSeq
-	if last < t.Tail && !m.o.AcceptLoss {
-		return lostTail(info.Config.Name, last, t.Tail)
-	}
-	if last < t.Tail {
-		m.o.Logger.Warn("stream has lost its newest commits; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
-	}
-	t.Tail = last
-	return nil
-}
-
-func lostTail(stream string, last, seen uint64) *ledger.CorruptionError {
-	return &ledger.CorruptionError{
-		Ledger: stream,
-		Detail: fmt.Sprintf("the stream ends at sequence %d but previously reached %d: commits after %d are lost", last, seen, last),
-	}
 }
 
 // peerView holds the heartbeats that this instance has observed, timed by its own monotonic clock.

@@ -13,9 +13,9 @@ import (
 // assignments and concurrent decisions cannot conflict.
 type table struct {
 	kvdoc.Header
-	// Tail is the highest stream sequence ever observed. A stream that ends before it has lost
-	// commits.
-	Tail uint64 `json:"tail"`
+	// Tails holds the highest sequence ever observed in each of the service's streams. A stream that
+	// ends before it has lost commits.
+	Tails map[string]uint64 `json:"tails"`
 	// Instances holds the heartbeat counter of each participating instance.
 	Instances map[string]holder `json:"instances"`
 	// Holders maps each leased ledger to its instance. Other ledgers are free.

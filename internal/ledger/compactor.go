@@ -12,12 +12,13 @@ import (
 )
 
 const (
-	// DefaultSlack is the default number of bytes by which a stream may exceed twice its live size.
+	// DefaultSlack is the default number of bytes by which a service's streams may exceed twice their
+	// live size.
 	DefaultSlack = 64 << 20
 	// slackDivisor limits the slack to a fraction of the storage capacity when that capacity is
 	// small.
 	slackDivisor = 16
-	// frameSlack is the number of small frames (log messages, one per commit) that a stream may
+	// frameSlack is the number of small frames (log messages, one per commit) that a service's streams may
 	// hold. A message published on its own takes a whole frame, and each frame costs memory and
 	// recovery time.
 	frameSlack = 100_000
@@ -31,7 +32,7 @@ const (
 )
 
 // Compactor limits the size of a stream of ledgers. When the stream exceeds twice its live size
-// plus Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite the
+// plus its share of Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite the
 // older half. It truncates the stream at the lowest low watermark of all its ledgers, where a low
 // watermark is the oldest sequence that a ledger still needs. Each process runs one Compactor per
 // stream. Concurrent Compactors are safe because low watermarks only increase.
@@ -43,6 +44,9 @@ type Compactor struct {
 	LocalLedgers func() []Compactable
 	// Slack is in bytes. The default is DefaultSlack.
 	Slack int64
+	// Streams is the number of streams that share Slack, and the allowance of small frames, in equal
+	// parts. The default is 1.
+	Streams int
 	// Interval is the time between sweeps. The default is DefaultSweepInterval, reduced in
 	// proportion to Slack because a small store fills sooner.
 	Interval time.Duration
@@ -81,7 +85,7 @@ func (j *Compactor) Run(ctx context.Context) {
 			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
 		}
 		if j.Throttle != nil && j.slack() < DefaultSlack {
-			j.Throttle.refill(time.Now(), j.slack(), j.behind)
+			j.Throttle.refill(time.Now(), j.share(j.slack()), j.behind)
 		}
 	}
 }
@@ -90,8 +94,8 @@ func (j *Compactor) Run(ctx context.Context) {
 func (j *Compactor) Sweep(ctx context.Context) error {
 	j.behind = false
 	s, err := jslog.StreamInfo(ctx, j.Conn, j.Stream, ">")
-	many := s.Messages > frameSlack+s.Bytes/smallFrame
-	if err != nil || !many && s.Bytes <= j.slack() {
+	many := s.Messages > j.share(frameSlack)+s.Bytes/smallFrame
+	if err != nil || !many && s.Bytes <= j.share(j.slack()) {
 		return err
 	}
 	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
@@ -101,7 +105,9 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 		return err
 	}
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
-	oversized := func() bool { return s.Messages > frameSlack+s.Bytes/smallFrame || s.Bytes > 2*live+j.slack() }
+	oversized := func() bool {
+		return s.Messages > j.share(frameSlack)+s.Bytes/smallFrame || s.Bytes > 2*live+j.share(j.slack())
+	}
 	if watermark > s.First && (oversized() || s.First < j.target) {
 		if err := jslog.Purge(ctx, j.Conn, j.Stream, watermark); err != nil {
 			return err
@@ -124,7 +130,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	return nil
 }
 
-// SlackForCapacity returns the slack of one stream when all logs together may occupy
+// SlackForCapacity returns the slack of one service when all logs together may occupy
 // capacity bytes.
 func SlackForCapacity(capacity int64) int64 {
 	return min(DefaultSlack, max(minSlack, capacity/slackDivisor))
@@ -142,6 +148,9 @@ func MeasureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
 	}
 	return SlackForCapacity(jslog.Capacity(space))
 }
+
+// share returns this stream's part of an allowance for all of the service's streams.
+func (j *Compactor) share(total int64) int64 { return total / int64(max(j.Streams, 1)) }
 
 func (j *Compactor) slack() int64 {
 	if j.Slack == 0 {

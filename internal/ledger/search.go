@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -33,20 +34,23 @@ type EntryHistory struct {
 // Live reports whether the entry is still in its ledger.
 func (t *EntryHistory) Live() bool { return t.EndedAt == 0 }
 
-// Search scans a service's entire log for a message while the service's instances keep writing. It
+// Search scans a service's streams for a message while the service's instances keep writing. It
 // also returns the time since which the log is complete; entries that ended earlier may have been
 // purged. The scan is sequential and can be slow.
-func Search(ctx context.Context, conn *nats.Conn, service string, id protocol.MessageID) (histories []*EntryHistory, since int64, err error) {
-	s := &search{id: id, open: map[string][]*EntryHistory{}}
-	var failed error
-	err = jslog.Scan(ctx, conn, service, func(at jslog.Frame) bool {
-		failed = s.frame(at)
-		return failed == nil
-	})
-	if failed != nil {
-		err = failed
+func Search(ctx context.Context, conn *nats.Conn, streams []string, id protocol.MessageID) (histories []*EntryHistory, since int64, err error) {
+	for _, stream := range streams {
+		s := &search{id: id, open: map[string][]*EntryHistory{}}
+		var failed error
+		err := jslog.Scan(ctx, conn, stream, func(at jslog.Frame) bool {
+			failed = s.frame(at)
+			return failed == nil
+		})
+		histories, since = append(histories, s.histories...), max(since, s.since)
+		if err := cmp.Or(failed, err); err != nil {
+			return histories, since, err
+		}
 	}
-	return s.histories, s.since, err
+	return histories, since, nil
 }
 
 type search struct {

@@ -74,12 +74,14 @@ func (f *ServerInfo) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 	}
 	account, err := js.AccountInfo(ctx)
 	switch {
+	case f.Cluster != "" && errors.Is(err, jetstream.ErrJetStreamNotEnabled): // the servers with JetStream may not have joined yet
+		return fmt.Errorf("%w: %w", f.missingFeature("JetStream", "start the cluster's servers with -js"), nats.ErrNoResponders)
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, nats.ErrNoResponders):
 		return f.missingFeature("JetStream", "start the server with -js or add a jetstream block to its configuration")
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return f.missingFeature("JetStream for this account", "enable JetStream for the account that these credentials belong to")
 	case err != nil:
-		return protocol.Errorf(protocol.CodeUnavailable, "JetStream at %s is not responding: %v (check that these credentials may use $JS.API.>)", f.URL, err)
+		return fmt.Errorf("%w: %w", protocol.Errorf(protocol.CodeUnavailable, "JetStream at %s is not responding (check that these credentials may use $JS.API.>)", f.URL), err)
 	case account.API.Level < minAPILevel:
 		return f.missingFeature("batched direct gets", "upgrade to NATS 2.11 or later")
 	case account.Limits.MaxStore == 0 && len(account.Tiers) == 0:

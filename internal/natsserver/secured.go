@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -68,13 +69,12 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	replicas := 1
-	if o.Cluster != nil {
-		replicas = MinClusterSize
+	if _, err := layout.Open(ctx, js, layout.Options{Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, Logger: o.Logger}); err != nil {
+		return err
 	}
-	store, err := users.Open(ctx, js, replicas)
+	store, err := users.Open(ctx, js, o.Logger)
 	if err != nil {
-		return protocol.Errorf(protocol.CodeUnavailable, "%v", err)
+		return err
 	}
 	// A secured cluster has never run without authentication (see identity), and the users that a new
 	// node finds are those of the other nodes.
@@ -89,7 +89,7 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	}
 	errSeed := store.Seed(ctx, o.Users, s.log.log) // may have applied some entries even if it fails
 	after, err := store.List(ctx)
-	if len(before) > 0 { // a new mesh has no audit log yet
+	if len(before) > 0 { // the initial users of a new mesh are not a change
 		for i := range after {
 			if op := seedOperation(before, &after[i]); op != nil {
 				auditlog.Record(ctx, s.conn, s.log.log, op)

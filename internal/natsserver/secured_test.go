@@ -35,7 +35,7 @@ func TestFirstSecuredStart_RevokesEarlierUsers(t *testing.T) {
 		}
 		defer nc.Close()
 		js, _ := jetstream.New(nc)
-		store, err := users.Open(ctx, js, 1)
+		store, err := users.Open(ctx, js, nil)
 		if err == nil {
 			_, err = store.Add(ctx, add)
 		}

@@ -64,6 +64,8 @@ type Options struct {
 	SyncInterval time.Duration
 	// MaxPayload is the message size limit in bytes. The default is DefaultMaxPayload.
 	MaxPayload int32
+	// Replicas is layout.Options.Replicas. It applies only with Users, whose bucket the server opens.
+	Replicas int
 	// AcceptLoss allows starting on a damaged store by removing the unreadable data. By default,
 	// Start fails. A cluster node only skips the check and leaves the recovery to JetStream.
 	AcceptLoss bool

@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,13 +21,14 @@ const maxSearches = 2
 // NewHistorySearcher.
 type HistorySearcher struct {
 	service string
+	streams []string
 	conn    *nats.Conn
 	slots   chan struct{}
 }
 
-// NewHistorySearcher returns a searcher for the log of service.
-func NewHistorySearcher(conn *nats.Conn, service string) *HistorySearcher {
-	return &HistorySearcher{service: service, conn: conn, slots: make(chan struct{}, maxSearches)}
+// NewHistorySearcher returns a searcher for the logs of a service that has the given number of shards.
+func NewHistorySearcher(conn *nats.Conn, service string, shards int) *HistorySearcher {
+	return &HistorySearcher{service: service, streams: shardmap.Streams(service, shards), conn: conn, slots: make(chan struct{}, maxSearches)}
 }
 
 // Find searches the log for a message. The reply is empty if the message ID is malformed.
@@ -42,7 +44,7 @@ func (t *HistorySearcher) Find(ctx context.Context, q protocol.HistoryRequest) (
 	case <-ctx.Done():
 		return reply, ctx.Err()
 	}
-	found, since, err := ledger.Search(ctx, t.conn, t.service, id)
+	found, since, err := ledger.Search(ctx, t.conn, t.streams, id)
 	reply.Since = timeOf(since)
 	for _, one := range found {
 		reply.Histories = append(reply.Histories, HistoryOf(one))

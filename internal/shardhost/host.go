@@ -14,11 +14,11 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -33,9 +33,8 @@ type HostOptions[O Owner[O]] struct {
 	Version  string
 	Logger   *slog.Logger // nil discards logs
 	// Ledgers is the number of shards created at the service's first start. The default is 4.
+	// Later starts must pass the same number or 0.
 	Ledgers int
-	// Replicas is the JetStream replication factor. The default is 1.
-	Replicas int
 	// BodyCacheSize limits the message bodies kept in memory, in bytes. The default is 64 MiB, or
 	// 1/16 of the memory limit if that is less.
 	BodyCacheSize int64
@@ -44,7 +43,7 @@ type HostOptions[O Owner[O]] struct {
 	// Slack is the number of bytes by which the log may exceed twice its live size before
 	// compaction. The default is ledger.DefaultSlack, or less on a small disk.
 	Slack int64
-	// InMemory creates the stream with memory storage at the service's first start. All messages
+	// InMemory creates the streams with memory storage at the service's first start. All messages
 	// are then lost when NATS stops.
 	InMemory bool
 
@@ -108,8 +107,11 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	if err := scope.CheckToken(o.Instance); err != nil {
 		return nil, err
 	}
-	if o.Ledgers < 0 || o.Replicas < 0 || o.BodyCacheSize < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "shard count, replicas and body cache size must not be negative (0 selects the default): got %d, %d, %d", o.Ledgers, o.Replicas, o.BodyCacheSize)
+	if err := layout.CheckShards(o.Ledgers); err != nil {
+		return nil, err
+	}
+	if o.BodyCacheSize < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid body cache size %d: must not be negative (0 selects the default)", o.BodyCacheSize)
 	}
 	o.BodyCacheSize = cmp.Or(o.BodyCacheSize, quota.CacheSize(quota.MemoryLimit()))
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+o.Service)
@@ -245,11 +247,11 @@ func ledgerConnOptions(o mesh.ConnectOptions) mesh.ConnectOptions {
 func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 	return lease.NewManager(lease.Options{
 		Conn: conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
-		Replicas: h.o.Replicas, AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Logger: h.o.Logger,
+		AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Logger: h.o.Logger,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
-				Conn: conn, Stream: shardmap.StreamName(h.o.Service), Name: name, Owner: h.o.Instance,
-				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
+				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err
@@ -295,7 +297,7 @@ func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
 		jslog.ServeStorage(h.Mesh),
 		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
-		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service).Find),
+		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service, h.leases.Total()).Find),
 		mesh.BroadcastEndpoint(h.Mesh, "executions", h.o.ExecutionsSubject, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
 			page, err := Executions(ctx, &h.Owned, q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.leases.Total()

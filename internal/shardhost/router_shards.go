@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -30,7 +30,7 @@ func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) err
 	ticker := time.NewTicker(discoverInterval)
 	defer ticker.Stop()
 	for {
-		n, err := jslog.ShardCount(ctx, js, "router")
+		n, err := layout.ShardCount(ctx, js, "router")
 		if err == nil && n > 0 {
 			l.total.Store(int64(n))
 			return nil

@@ -33,8 +33,34 @@ func Name(service string, i int) string {
 	return service + "-" + strconv.Itoa(i)
 }
 
-// StreamName returns the name of the stream that holds a service's ledgers, such as WAYBILL_ROUTER.
-func StreamName(service string) string { return "WAYBILL_" + strings.ToUpper(service) }
+// StreamCount returns the number of JetStream streams over which a service's shards are spread.
+// Each stream has its own leader, so several streams let a cluster's servers share the writes. The
+// result must never change, or shards would lose their logs.
+func StreamCount(shards int) int {
+	const minStreams, shardsPerStream = 3, 3
+	return min(shards, max(minStreams, (shards+shardsPerStream-1)/shardsPerStream))
+}
+
+// StreamName returns the name of a service's i-th stream, such as WAYBILL_ROUTER_0.
+func StreamName(service string, i int) string {
+	return "WAYBILL_" + strings.ToUpper(service) + "_" + strconv.Itoa(i)
+}
+
+// Streams returns the names of the streams of a service that has the given number of shards.
+func Streams(service string, shards int) []string {
+	names := make([]string, StreamCount(shards))
+	for i := range names {
+		names[i] = StreamName(service, i)
+	}
+	return names
+}
+
+// StreamOf returns the name of the stream that holds a ledger. ledger must be a result of Name, and
+// shards is the number of shards of its service.
+func StreamOf(ledger string, shards int) string {
+	index, _ := strconv.Atoi(ledger[strings.LastIndexByte(ledger, '-')+1:])
+	return StreamName(ServiceOf(ledger), index%StreamCount(shards))
+}
 
 // Subject returns the subject on which a ledger's commits are published.
 func Subject(service, ledger string) string {

@@ -26,8 +26,8 @@ func TestName_Format(t *testing.T) {
 	if got := shardmap.Name("router", 3); got != "router-03" {
 		t.Errorf("Name = %s, want router-03", got)
 	}
-	if got := shardmap.StreamName("router"); got != "WAYBILL_ROUTER" {
-		t.Errorf("StreamName = %s, want WAYBILL_ROUTER", got)
+	if got := shardmap.StreamName("router", 2); got != "WAYBILL_ROUTER_2" {
+		t.Errorf("StreamName = %s, want WAYBILL_ROUTER_2", got)
 	}
 }
 
@@ -44,6 +44,20 @@ func TestServiceOf_InvertsName(t *testing.T) {
 		name := shardmap.Name("my-dlq", i)
 		if got := shardmap.Subject(shardmap.ServiceOf(name), name); got != "wb.log.my-dlq."+want {
 			t.Errorf("got subject %s, want wb.log.my-dlq.%s", got, want)
+		}
+	}
+}
+
+// Stored logs depend on this mapping.
+func TestStreamOf_IsStable(t *testing.T) {
+	for shards, want := range map[int]int{1: 1, 2: 2, 3: 3, 4: 3, 9: 3, 10: 4, 16: 6, 256: 86} {
+		if got := shardmap.StreamCount(shards); got != want {
+			t.Errorf("StreamCount(%d) = %d, want %d", shards, got, want)
+		}
+	}
+	for shard, want := range map[string]string{"router-00": "WAYBILL_ROUTER_0", "router-08": "WAYBILL_ROUTER_2", "router-15": "WAYBILL_ROUTER_3"} {
+		if got := shardmap.StreamOf(shard, 16); got != want {
+			t.Errorf("StreamOf(%s, 16) = %s, want %s", shard, got, want)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func seedEntry(t *testing.T, role protocol.Role) protocol.UserAddRequest {
 func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 	ctx := meshtest.Context(t)
 	js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
-	store, err := users.Open(ctx, js, 1)
+	store, err := users.Open(ctx, js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

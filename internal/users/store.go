@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -18,12 +19,13 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Bucket is the name of the KV bucket that stores the users.
-const Bucket = "WAYBILL_users"
+const Bucket = layout.UsersBucket
 
 const (
 	userKey = "user." // followed by the name
@@ -62,9 +64,9 @@ type record struct {
 // UNAVAILABLE if JetStream fails.
 type Store struct{ kv jetstream.KeyValue }
 
-// Open opens the bucket, creating it with the given number of replicas if necessary.
-func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Store, error) {
-	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: Bucket, Description: "Waybill users", Replicas: replicas})
+// Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
+func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store, error) {
+	kv, err := layout.OpenBucket(ctx, js, Bucket, log)
 	if err != nil {
 		return nil, err
 	}

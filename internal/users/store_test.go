@@ -22,7 +22,7 @@ func newStore(t *testing.T) *users.Store {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := users.Open(meshtest.Context(t), js, 1)
+	s, err := users.Open(meshtest.Context(t), js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

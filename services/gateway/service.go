@@ -89,9 +89,6 @@ type Options struct {
 	// unless WebhookAllow lists them. So are loopback and private addresses if the gateway
 	// authenticates requests or listens on an address other than loopback.
 	WebhookAllow, WebhookDeny []string
-	// Replicas is the replication factor of the webhook and user buckets. It takes effect only
-	// when a bucket is created. The default is 1.
-	Replicas int
 }
 
 // Service is one instance of the gateway.
@@ -117,7 +114,6 @@ func New(o Options) (*Service, error) {
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
 	o.Reconcile = cmp.Or(o.Reconcile, DefaultReconcile)
 	o.Drain = cmp.Or(o.Drain, client.DefaultDrainTimeout)
-	o.Replicas = cmp.Or(o.Replicas, 1)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -177,7 +173,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Replicas: s.o.Replicas, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Logger: s.log})
 	if err != nil {
 		return err
 	}
@@ -234,7 +230,7 @@ func (s *Service) openUsers(ctx context.Context, nc *nats.Conn) (*users.Store, e
 	if err != nil {
 		return nil, err
 	}
-	return users.Open(ctx, js, s.o.Replicas)
+	return users.Open(ctx, js, s.log)
 }
 
 // addEndpoints subscribes to the NATS requests and events that the gateway handles.

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
@@ -675,10 +676,7 @@ func startFakeRouter(t *testing.T, s *natsserver.Server) *fakeRouter {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = js.CreateStream(meshtest.Context(t), jetstream.StreamConfig{
-		Name: "WAYBILL_ROUTER", Subjects: []string{"wb.log.router.*"},
-		Metadata: map[string]string{"waybill.shards": strconv.Itoa(shards), "waybill.hash": "xxh64"},
-	})
+	_, err = layout.Open(meshtest.Context(t), js, layout.Options{Service: "router", Shards: shards})
 	if err != nil {
 		t.Fatal(err)
 	}

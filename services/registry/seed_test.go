@@ -8,9 +8,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -45,7 +45,7 @@ func TestSeed_ReplaceableUntilRouterStarts(t *testing.T) {
 	startWith("corrected", "corrected")
 	js, err := jetstream.New(nc)
 	check(err)
-	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: shardmap.StreamName("router")})
+	_, err = layout.Open(ctx, js, layout.Options{Service: "router", Shards: 1})
 	check(err)
 	startWith("later", "corrected")
 	if got := log.String(); strings.Contains(got, "S3cret") || !strings.Contains(got, "u:xxxxx@later") {

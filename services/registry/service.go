@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -46,9 +45,6 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger // nil disables logging
-	// Replicas is the replication factor of the bucket and the audit log. It takes effect only when
-	// they are created. The default is 1.
-	Replicas int
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed. Workers send
 	// keepalives at a third of this interval. The default is protocol.KeepaliveTimeout.
 	KeepaliveTimeout time.Duration
@@ -101,7 +97,6 @@ type Service struct {
 // subject token, and an error if the configuration or AuditRetention is invalid.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
-	o.Replicas = cmp.Or(o.Replicas, 1)
 	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, protocol.KeepaliveTimeout)
 	o.Tombstone = cmp.Or(o.Tombstone, protocol.TombstoneTime)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
@@ -165,19 +160,16 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return err
 	}
-	bucket, err := kv.Open(ctx, js, s.o.Replicas)
+	bucket, err := kv.Open(ctx, js, s.log)
 	if err != nil {
 		return err
 	}
-	userStore, err := users.Open(ctx, js, s.o.Replicas)
+	userStore, err := users.Open(ctx, js, s.log)
 	if err != nil {
 		return err
 	}
-	s.auditLog, err = mesh.Ensure(ctx, func(ctx context.Context) (*auditlog.Log, error) {
-		return auditlog.Open(ctx, js, s.o.Replicas, s.o.AuditRetention)
-	})
-	if err != nil {
-		return fmt.Errorf("failed to open stream %s: %w", auditlog.StreamName, err)
+	if s.auditLog, err = auditlog.Open(ctx, js, s.o.AuditRetention, s.log); err != nil {
+		return err
 	}
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{

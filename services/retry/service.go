@@ -26,11 +26,9 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger // nil disables logging
-	// Ledgers is the number of shards. It takes effect only at the service's first start on a NATS
-	// deployment. The default is 4.
+	// Ledgers is the number of shards, which is fixed at the service's first start. The default is 4.
+	// Later starts must pass the same number or 0.
 	Ledgers int
-	// Replicas is the replication factor of the log. The default is 1.
-	Replicas int
 	// Bodies is the size of the payload cache in bytes. The default is 64 MiB, or 1/16 of the
 	// memory limit if that is less.
 	Bodies int64
@@ -57,7 +55,7 @@ func New(o Options) (*Service, error) {
 	s := &Service{tracer: tracing.New(otel.GetTracerProvider(), tracerName, o.Version)}
 	host, err := shardhost.NewHost(shardhost.HostOptions[*delayQueue]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
-		Ledgers: o.Ledgers, Replicas: o.Replicas, BodyCacheSize: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
+		Ledgers: o.Ledgers, BodyCacheSize: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
 		NewOwner:      func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
 		ShardSubject:  protocol.SubjectRetryShard,
 		Serve:         s.serve,

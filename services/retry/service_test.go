@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/message"
@@ -321,7 +322,7 @@ func TestService_StartAndStopInAnyOrder(t *testing.T) {
 }
 
 func TestService_RejectsInvalidOptions(t *testing.T) {
-	for _, o := range []retry.Options{{Instance: "a b"}, {Instance: "a.b"}, {Ledgers: -1}, {Bodies: -1}, {Replicas: -1}} {
+	for _, o := range []retry.Options{{Instance: "a b"}, {Instance: "a.b"}, {Ledgers: -1}, {Bodies: -1}, {Ledgers: layout.MaxShards + 1}} {
 		if _, err := retry.New(o); err == nil {
 			t.Errorf("New accepted invalid options %+v", o)
 		}

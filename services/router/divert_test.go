@@ -8,8 +8,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router"
 )
 
 const (
@@ -44,11 +46,13 @@ func (f *fixture) jetStream() jetstream.JetStream {
 	return js
 }
 
-// readLog returns the configuration of the router's stream and its frames (one stream message per
-// commit).
-func (f *fixture) readLog() (config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
+// withOneShard makes the router store all queues in one stream.
+func withOneShard(o *router.Options) { o.Shards = 1 }
+
+// readLog returns the frames (one stream message per commit) of a router that has one shard.
+func (f *fixture) readLog() (frames []*jetstream.RawStreamMsg) {
 	f.Helper()
-	stream, err := f.jetStream().Stream(f.timeoutContext(), shardmap.StreamName("router"))
+	stream, err := f.jetStream().Stream(f.timeoutContext(), shardmap.StreamName("router", 0))
 	f.must(err)
 	info := stream.CachedInfo()
 	for seq := uint64(1); seq <= info.State.LastSeq; seq++ {
@@ -56,14 +60,14 @@ func (f *fixture) readLog() (config jetstream.StreamConfig, frames []*jetstream.
 		f.must(err)
 		frames = append(frames, m)
 	}
-	return info.Config, frames
+	return frames
 }
 
 // restoreLog creates the router's stream with the given frames, as after a crash.
-func (f *fixture) restoreLog(config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
+func (f *fixture) restoreLog(frames []*jetstream.RawStreamMsg) {
 	f.Helper()
 	js := f.jetStream()
-	_, err := js.CreateStream(f.timeoutContext(), config)
+	_, err := layout.Open(f.timeoutContext(), js, layout.Options{Service: "router", Shards: 1})
 	f.must(err)
 	for _, m := range frames {
 		header := m.Header
@@ -82,19 +86,19 @@ func TestDivert_ResumesAfterCrash(t *testing.T) {
 	f := newFixtureWithMaxPayload(t, smallFrames)
 	f.startSink("retry")
 	f.startSink("dlq")
-	s := f.startRouter("a", nil)
+	s := f.startRouter("a", withOneShard)
 	f.publishInGroup("r", 1+successorCount)
-	_, published := f.readLog()
+	published := f.readLog()
 	p := f.startWorker(queueOf("r"), withDivertPolicy)
 	p.reply(p.next(), protocol.Rejected)
 	f.await("all messages to be dead-lettered", func() bool {
 		return f.queue("r").Counters[protocol.CountDeadLettered] == 1+successorCount
 	})
 	f.must(s.Stop(context.Background()))
-	config, frames := f.readLog()
+	frames := f.readLog()
 	cutInside := 0
 	for cut := len(published); cut <= len(frames); cut++ {
-		inside, whole := checkDiversionResumes(t, config, frames[:cut])
+		inside, whole := checkDiversionResumes(t, frames[:cut])
 		if inside {
 			cutInside++
 		}
@@ -109,11 +113,11 @@ func TestDivert_ResumesAfterCrash(t *testing.T) {
 
 // checkDiversionResumes starts a router on a truncated log and checks that the diversion completes.
 // It reports whether the log ended inside the diversion and whether it contained all of it.
-func checkDiversionResumes(t *testing.T, config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) (inside, whole bool) {
+func checkDiversionResumes(t *testing.T, frames []*jetstream.RawStreamMsg) (inside, whole bool) {
 	t.Helper()
 	f := newFixtureWithMaxPayload(t, smallFrames)
-	f.restoreLog(config, frames)
-	f.startRouter("b", nil)
+	f.restoreLog(frames)
+	f.startRouter("b", withOneShard)
 	before := f.queue("r") // no DLQ service has started, so no dead letter has left the router yet
 	decided := before.Counters[protocol.CountDeadLettered] > 0
 	p := f.startWorker(queueOf("r"), withDivertPolicy)

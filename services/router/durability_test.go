@@ -33,7 +33,6 @@ func TestReceipt_DescribesStorageInsteadOfOptions(t *testing.T) {
 		first, restart func(*router.Options)
 		want           string
 	}{
-		"replicas raised":        {nil, func(o *router.Options) { o.Replicas = 3 }, protocol.DurabilityInterval},
 		"fsync declared wrongly": {nil, func(o *router.Options) { o.ExternalSyncAlways = true }, protocol.DurabilityInterval},
 		"stream on disk":         {nil, inMemory, protocol.DurabilityInterval},
 		"stream in memory":       {inMemory, nil, protocol.DurabilityMemory},

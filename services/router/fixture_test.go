@@ -215,7 +215,7 @@ func (f *fixture) startSink(service string) {
 		Conn: conn, Service: service, Ledgers: 2, Instance: service + "-a", Logger: f.log,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			return ledger.Open[struct{}](ctx, ledger.Options{
-				Conn: conn, Stream: shardmap.StreamName(service), Name: name, Logger: f.log,
+				Conn: conn, Stream: shardmap.StreamOf(name, 2), Name: name, Logger: f.log,
 			}, &sink{f: f, service: service})
 		},
 	})

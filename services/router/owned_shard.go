@@ -30,7 +30,8 @@ func (o *ownedShard) open(ctx context.Context, index int) error {
 		return err
 	}
 	options := o.host.ledger
-	options.Name, options.Throttle = o.Name(), o.host.env.Leases.Throttle()
+	leases := o.host.env.Leases
+	options.Name, options.Stream, options.Throttle = o.Name(), leases.Stream(o.Name()), leases.Throttle(o.Name())
 	if err := o.Open(ctx, options); err != nil {
 		o.drainSubscriptions(ctx)
 		return err

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
@@ -47,11 +48,9 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger
-	// Shards is the number of shards that is created when the mesh first starts. The default is 16.
+	// Shards is the number of shards, which is fixed at the first start of a router. The default is
+	// 16. Later starts must pass the same number or 0.
 	Shards int
-	// Replicas is the number of replicas of the JetStream stream that holds the shards' logs. The
-	// default is 1.
-	Replicas int
 	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
 	// not report to clients. The sync mode that an embedded NATS reports takes precedence.
 	ExternalSyncAlways bool
@@ -119,10 +118,10 @@ func New(o Options) (*Service, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxPayload < 1 || o.Shards < 0 || o.DrainTimeout < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload, Shards and DrainTimeout must not be negative")
+	if o.MaxPayload < 1 || o.DrainTimeout < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload and DrainTimeout must not be negative")
 	}
-	if err := scope.CheckToken(o.Instance); err != nil {
+	if err := cmp.Or(layout.CheckShards(o.Shards), scope.CheckToken(o.Instance)); err != nil {
 		return nil, err
 	}
 	if o.newBroker == nil {

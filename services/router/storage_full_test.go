@@ -16,12 +16,12 @@ import (
 func TestPublish_RefusedWhileLogIsFull(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.startRouter("a", nil)
+	f.startRouter("a", withOneShard)
 	f.mustPublish("r")
 	js, err := jetstream.New(f.nc)
 	f.must(err)
 	setMaxBytes := func(bytes int64) {
-		stream, err := js.Stream(f.timeoutContext(), shardmap.StreamName("router"))
+		stream, err := js.Stream(f.timeoutContext(), shardmap.StreamName("router", 0))
 		f.must(err)
 		config := stream.CachedInfo().Config
 		config.MaxBytes, config.Discard = bytes, jetstream.DiscardNew

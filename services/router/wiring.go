@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -48,7 +47,7 @@ func (s *Service) wire(context.Context) error {
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
-		Replicas: o.Replicas, Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory,
+		Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory,
 		Logger: o.Logger, // the manager adds the service attribute itself
 	})
 	env.Brokers = brokerpool.New(brokerpool.Options{
@@ -70,7 +69,7 @@ func (s *Service) wire(context.Context) error {
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{
-		Conn: s.ledgerConn, Stream: shardmap.StreamName(serviceName), Owner: o.Instance,
+		Conn: s.ledgerConn, Owner: o.Instance,
 		BodyCache: ledger.NewBodyCache(o.BodyCacheBytes), Reporter: h.loads, AcceptLoss: o.AcceptLoss, Logger: s.log,
 	}
 	s.lifecycle.Add("brokers", env.Brokers.Close)
@@ -188,7 +187,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.BroadcastEndpoint(s.mesh, "brokers", protocol.SubjectBrokers, reports.ListBrokers),
 		mesh.BroadcastEndpoint(s.mesh, "queues", protocol.SubjectQueues, reports.ListQueues),
 		mesh.BroadcastEndpoint(s.mesh, "executions", protocol.SubjectRouterExecutions, reports.ListExecutions),
-		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName).Find),
+		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
 		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, reports.Stats),
 	)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The leader of the router stream in a three-server NATS cluster is stopped twice. Services and
+// The leader of a router stream in a three-server NATS cluster is stopped twice. Services and
 // clients must continue on the remaining servers without losing messages.
 func TestNATSCluster_SurvivesLossOfOneServer(t *testing.T) {
 	m := harness.StartCluster(t, map[string]int{"router": 2})
@@ -16,7 +16,7 @@ func TestNATSCluster_SurvivesLossOfOneServer(t *testing.T) {
 	l.start()
 	for range 2 {
 		l.progress(300)
-		victim := m.LeaderOf("WAYBILL_ROUTER")
+		victim := m.LeaderOf("WAYBILL_ROUTER_0")
 		m.StopServer(victim)
 		l.progress(300)
 		m.StartServer(victim)

@@ -40,7 +40,7 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	defer nc.Close()
 	for service, ledgers := range map[string]int{"router": 16, "retry": 4, "dlq": 4} {
 		for i := range ledgers {
-			inspect(t, nc, shardmap.StreamName(service), shardmap.Name(service, i))
+			inspect(t, nc, shardmap.StreamOf(shardmap.Name(service, i), ledgers), shardmap.Name(service, i))
 		}
 	}
 }

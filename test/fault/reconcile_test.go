@@ -8,14 +8,16 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 	t.Parallel()
-	name := shardmap.StreamName("router")
+	name := routerStream(scope.ScopedName("e", "r"))
 	purge := func(opts ...jetstream.StreamPurgeOpt) func(context.Context, jetstream.JetStream) error {
 		return func(ctx context.Context, js jetstream.JetStream) error {
 			stream, err := js.Stream(ctx, name)
@@ -60,4 +62,23 @@ func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 			m.Kill()
 		})
 	}
+}
+
+// routerStream returns the stream that holds a queue on a mesh with the default number of shards.
+func routerStream(queue string) string {
+	const shards = 16
+	return shardmap.StreamOf(shardmap.Name("router", shardmap.Index(queue, shards)), shards)
+}
+
+// streamsOf returns all streams of a service.
+func streamsOf(t *testing.T, js jetstream.JetStream, service string) (streams []jetstream.Stream) {
+	t.Helper()
+	shards, err := layout.ShardCount(t.Context(), js, service)
+	requireNoError(t, err)
+	for _, name := range shardmap.Streams(service, shards) {
+		stream, err := js.Stream(t.Context(), name)
+		requireNoError(t, err)
+		streams = append(streams, stream)
+	}
+	return streams
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -90,18 +89,19 @@ func TestReplySubject_ReservedIsNeverUsed(t *testing.T) {
 	}
 }
 
-// blockShards makes a service's stream refuse all commits until unblock is called.
+// blockShards makes a service's streams refuse all commits until unblock is called.
 func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service string) (unblock func()) {
 	t.Helper()
 	js, err := jetstream.New(nc)
 	requireNoError(t, err)
-	stream, err := js.Stream(ctx, shardmap.StreamName(service))
-	requireNoError(t, err)
+	streams := streamsOf(t, js, service)
 	limit := func(size int32) {
-		config := stream.CachedInfo().Config
-		config.MaxMsgSize = size
-		_, err := js.UpdateStream(ctx, config)
-		requireNoError(t, err)
+		for _, stream := range streams {
+			config := stream.CachedInfo().Config
+			config.MaxMsgSize = size
+			_, err := js.UpdateStream(ctx, config)
+			requireNoError(t, err)
+		}
 	}
 	limit(1)
 	return func() { limit(-1) }

@@ -61,7 +61,7 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 		i.End()
 	}
 	counted, settled := scope.ScopedName("e", "counted"), scope.ScopedName("e", "settled")
-	tamper(t, m.URL, "WAYBILL_ROUTER", func(records []rawRecord) (done bool) {
+	tamper(t, m.URL, "router", func(records []rawRecord) (done bool) {
 		for _, r := range records {
 			switch {
 			case r.kind == kindCounts && r.name == counted && r.count(counterAcknowledged) == 1:
@@ -74,7 +74,7 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 		}
 		return done
 	}, 2)
-	tamper(t, m.URL, "WAYBILL_DLQ", func(records []rawRecord) (done bool) {
+	tamper(t, m.URL, "dlq", func(records []rawRecord) (done bool) {
 		for _, r := range records {
 			if origin := r.bytes(recordOrigin); r.kind == kindAccept && len(origin) > 0 {
 				at, _ := find(origin, originNumber)
@@ -182,9 +182,9 @@ func recordsOf(frame []byte) (all []rawRecord) {
 	return all
 }
 
-// tamper recreates the stream with the same sequence numbers after applying change to each frame.
+// tamper recreates a service's streams with the same sequence numbers after applying change to each frame.
 // Exactly want frames must be changed.
-func tamper(t *testing.T, url, stream string, change func([]rawRecord) bool, want int) {
+func tamper(t *testing.T, url, service string, change func([]rawRecord) bool, want int) {
 	t.Helper()
 	nc, err := nats.Connect(url, nats.Timeout(harness.Timeout))
 	if err != nil {
@@ -195,13 +195,19 @@ func tamper(t *testing.T, url, stream string, change func([]rawRecord) bool, wan
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := js.Stream(t.Context(), stream)
-	if err != nil {
-		t.Fatal(err)
+	changed := 0
+	for _, stream := range streamsOf(t, js, service) {
+		changed += tamperStream(t, js, stream, change)
 	}
+	if changed != want {
+		t.Fatalf("modified %d frames of %s, want %d", changed, service, want)
+	}
+}
+
+func tamperStream(t *testing.T, js jetstream.JetStream, s jetstream.Stream, change func([]rawRecord) bool) (changed int) {
+	t.Helper()
 	info := s.CachedInfo()
 	var frames []*jetstream.RawStreamMsg
-	changed := 0
 	for seq := info.State.FirstSeq; seq <= info.State.LastSeq; seq++ {
 		frame, err := s.GetMsg(t.Context(), seq)
 		if err != nil {
@@ -213,10 +219,7 @@ func tamper(t *testing.T, url, stream string, change func([]rawRecord) bool, wan
 		}
 		frames = append(frames, frame)
 	}
-	if changed != want {
-		t.Fatalf("modified %d frames of %s, want %d", changed, stream, want)
-	}
-	if err := js.DeleteStream(t.Context(), stream); err != nil {
+	if err := js.DeleteStream(t.Context(), info.Config.Name); err != nil {
 		t.Fatal(err)
 	}
 	info.Config.FirstSeq = info.State.FirstSeq
@@ -229,4 +232,5 @@ func tamper(t *testing.T, url, stream string, change func([]rawRecord) bool, wan
 			t.Fatalf("republishing frame %d: got %+v, %v", frame.Sequence, ack, err)
 		}
 	}
+	return changed
 }

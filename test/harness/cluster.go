@@ -49,12 +49,8 @@ func StartCluster(t testing.TB, instances map[string]int) *Cluster {
 	c.URL = strings.Join(urls, ",")
 	c.connect()
 	for _, service := range Services {
-		var args []string
-		if service != "gateway" {
-			args = []string{"--replicas", strconv.Itoa(clusterSize)}
-		}
 		for i := range max(instances[service], 1) {
-			c.Add(service, fmt.Sprintf("%s-%d", service, i+1), args...)
+			c.Add(service, fmt.Sprintf("%s-%d", service, i+1))
 		}
 	}
 	c.HTTP = c.instances["gateway-1"].httpURL()

@@ -47,7 +47,7 @@ func startSecured(t *testing.T) *securedGateway {
 	js, err := jetstream.New(nc)
 	mustSucceed(t, err)
 	g := &securedGateway{t: t, url: "http://" + service.Address(), tokens: map[string]string{}}
-	g.users, err = users.Open(t.Context(), js, 1)
+	g.users, err = users.Open(t.Context(), js, nil)
 	mustSucceed(t, err)
 	g.sdk, err = client.Connect(t.Context(), m.URL())
 	mustSucceed(t, err)

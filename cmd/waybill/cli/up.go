@@ -24,6 +24,8 @@ type upCmd struct {
 	HTTP                  string        `name:"http" help:"HTTP listen address for the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
 	Config                string        `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
 	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
+	Replicas              int           `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
+	Shards                int           `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
 	DrainTimeout          time.Duration `help:"Maximum duration of a graceful shutdown. Default 10s." placeholder:"DURATION"`
 	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
@@ -129,6 +131,8 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	overrideList(&o.WebhookAllow, c.WebhookAllow)
 	overrideList(&o.WebhookDeny, c.WebhookDeny)
 	overrideList(&o.AllowedHosts, c.AllowedHosts)
+	override(&o.Replicas, c.Replicas)
+	override(&o.Shards, c.Shards)
 	override(&o.Drain, c.DrainTimeout)
 	if c.DrainTimeout < 0 {
 		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -81,6 +82,16 @@ func keys(o *Options, dir string) []config.Key {
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
 		path("broker_secrets", "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", &o.BrokerSecrets),
+		{
+			Name: "replicas", Kind: config.Number, Default: int64(0), Max: layout.MaxReplicas,
+			Doc: "Number of nodes that store a copy of the data, fixed when the mesh is created. 0 selects the stored value, initially 3 in a cluster and 1 otherwise.",
+			Set: typedSetter(func(value int64) error { o.Replicas = int(value); return nil }),
+		},
+		{
+			Name: "shards", Kind: config.Number, Default: int64(0), Max: layout.MaxShards,
+			Doc: "Number of router shards, fixed when the mesh is created. 0 selects the stored value, initially 16.",
+			Set: typedSetter(func(value int64) error { o.Shards = int(value); return nil }),
+		},
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",
 			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),

@@ -2,6 +2,7 @@
 package up
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,10 +15,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -95,6 +99,9 @@ func newMesh(o Options) *Mesh {
 }
 
 func (m *Mesh) start(ctx context.Context) error {
+	if err := cmp.Or(layout.CheckReplicas(m.o.Replicas), layout.CheckShards(m.o.Shards)); err != nil {
+		return err
+	}
 	// The gateway starts last, so its own check would fail only after the store has been recovered.
 	host, _, err := SplitAddress("http", m.o.HTTP)
 	if err != nil {
@@ -221,7 +228,19 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	}
 	m.stop.Add("NATS", m.nats.Stop)
 	m.watching.Go(m.watchStore)
-	return nil
+	return m.openLayout(ctx)
+}
+
+// openLayout creates the mesh's record and shared stores, or compares the options with them. In a
+// cluster, it waits for a majority of the nodes.
+func (m *Mesh) openLayout(ctx context.Context) error {
+	return m.withConn(ctx, func(nc *nats.Conn) error {
+		js, err := jetstream.New(nc)
+		if err == nil {
+			_, err = layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, Logger: m.o.Logger})
+		}
+		return err
+	})
 }
 
 // inProcessConn returns options for connecting to NATS without a socket, which has lower latency.
@@ -239,13 +258,6 @@ func (m *Mesh) dualConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{URL: m.nats.OwnURL(), InProcess: m.nats.InProcess(), Options: m.nats.OwnOptions()}
 }
 
-func (m *Mesh) replicas() int {
-	if m.nats.IsClustered() {
-		return natsserver.MinClusterSize
-	}
-	return 1
-}
-
 // Service instances use the NATS server's name, which is stable across restarts, so that a
 // restarted mesh reclaims its leases immediately.
 
@@ -253,23 +265,23 @@ func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
-		AuditRetention: m.o.AuditRetention, Replicas: m.replicas(),
+		AuditRetention: m.o.AuditRetention,
 	})
 }
 
 func (m *Mesh) retry() (service, error) {
-	return retry.New(retry.Options{Replicas: m.replicas(), Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return retry.New(retry.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) dlq() (service, error) {
-	return dlq.New(dlq.Options{Replicas: m.replicas(), Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return dlq.New(dlq.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Replicas: m.replicas(), Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
+		Shards: m.o.Shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
 		// the other services.
@@ -280,7 +292,7 @@ func (m *Mesh) router() (service, error) {
 func (m *Mesh) http() (service, error) {
 	o := gateway.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
-		Replicas: m.replicas(), Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
+		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
 	}
 	if m.tls != nil {

@@ -27,7 +27,7 @@ func (o Options) natsOptions() (natsserver.Options, error) {
 	host, port, err := SplitAddress("listen", o.Listen)
 	n := natsserver.Options{
 		Name: o.Name, DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
-		SyncInterval: time.Duration(o.Sync), AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
+		SyncInterval: time.Duration(o.Sync), Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
 	}
 	if err == nil && (o.CertFile != "" || o.KeyFile != "") {
 		n.TLS, err = certs.Load(o.CertFile, o.KeyFile, o.Logger)

@@ -77,7 +77,7 @@ func (m *Mesh) StartRouter(n int) {
 	leases := lease.NewManager(lease.Options{
 		Conn: conn, Service: "router", Ledgers: n, Instance: "test",
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
-			return m.shards.Open(ctx, ledger.Options{Conn: conn, Stream: shardmap.StreamName("router"), Name: name, Owner: "test"}, newShard(m, name))
+			return m.shards.Open(ctx, ledger.Options{Conn: conn, Stream: shardmap.StreamOf(name, n), Name: name, Owner: "test"}, newShard(m, name))
 		},
 	})
 	must(m.t, leases.Start(ctx))

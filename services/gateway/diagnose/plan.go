@@ -60,7 +60,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	}
 	found := finder{total: storage.Shards["router"], seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
 	if found.total == 0 {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "stream %s does not exist: the router service has never been started on this NATS server", shardmap.StreamName("router"))
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router service has never been started on this NATS server")
 	}
 	stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
 	if err != nil {

@@ -29,6 +29,6 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return dlq.New(dlq.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
+		Ledgers: f.Shards, AcceptLoss: f.AcceptLoss,
 	})
 }

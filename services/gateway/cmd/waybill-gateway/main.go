@@ -20,7 +20,6 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.StorageFlags
 	HTTP           string           `name:"http" default:"127.0.0.1:8000" help:"HTTP listen address. Port 0 selects a free port." placeholder:"HOST:PORT"`
 	Auth           bool             `help:"Require a user's bearer token on HTTP requests, except for health probes and the API documentation."`
 	HTTPCert       string           `name:"http-cert-file" and:"https" help:"PEM certificate chain for serving HTTPS. It is reloaded when it changes." placeholder:"FILE" type:"path"`
@@ -61,7 +60,7 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	}
 	return gateway.New(gateway.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Auth: f.Auth, TLS: https, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts, Replicas: f.Replicas,
+		Auth: f.Auth, TLS: https, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts,
 		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny,
 	})
 }

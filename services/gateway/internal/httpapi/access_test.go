@@ -84,7 +84,7 @@ func TestRefusals_PrecedeBodyAndFailClosed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	store, err := users.Open(t.Context(), js, 1)
+	store, err := users.Open(t.Context(), js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package webhook
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -11,13 +12,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
-
-// bucketName is the KV bucket that stores webhooks by name.
-const bucketName = "WAYBILL_WEBHOOKS"
 
 // maxWebhooks limits the number of webhooks, because each is a subscription on every gateway.
 const maxWebhooks = 1000
@@ -45,15 +43,13 @@ type signingKey struct {
 // bucket provides access to the webhook bucket.
 type bucket struct{ kv jetstream.KeyValue }
 
-// openBucket opens the webhook bucket, creating it if necessary.
-func openBucket(ctx context.Context, nc *nats.Conn, replicas int) (bucket, error) {
+// openBucket opens the webhook bucket, which stores webhooks by name.
+func openBucket(ctx context.Context, nc *nats.Conn, log *slog.Logger) (bucket, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
 		return bucket{}, err
 	}
-	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: bucketName, Description: "Waybill: webhooks", History: 1, Replicas: replicas,
-	})
+	kv, err := layout.OpenBucket(ctx, js, layout.WebhooksBucket, log)
 	return bucket{kv}, err
 }
 

@@ -29,7 +29,6 @@ type Options struct {
 	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
 	SecretsDir string
 	Targets    *egress.Policy // decides which hosts webhooks may call
-	Replicas   int            // replication factor of a newly created bucket
 	Logger     *slog.Logger
 }
 
@@ -45,7 +44,7 @@ type Store struct {
 
 // Open returns a Store on the webhook bucket, which it creates if necessary.
 func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
-	b, err := openBucket(ctx, nc, o.Replicas)
+	b, err := openBucket(ctx, nc, o.Logger)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,6 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.StorageFlags
 	Config                string           `help:"YAML file with the initial configuration. A stored configuration takes precedence; change it with waybill config apply." placeholder:"FILE" type:"path"`
 	ActivationTimeoutMs   *int64           `help:"Set the default time that an observer (a durable topic subscriber) has to handle a delivery, in milliseconds (initially 30000)." placeholder:"MS"`
 	ObserverGraceMs       *int64           `help:"Set how long the id of an observer (a durable topic subscriber) stays reserved for its disconnected worker, in milliseconds (initially 30000). During that time, only a worker with the same name and namespace can subscribe with that id." placeholder:"MS"`
@@ -47,6 +46,6 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	}
 	return registry.New(registry.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Replicas: f.Replicas, AuditRetention: f.AuditRetention, Config: registry.ConfigOptions{Seed: sources.Seed, Change: sources.Change},
+		AuditRetention: f.AuditRetention, Config: registry.ConfigOptions{Seed: sources.Seed, Change: sources.Change},
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -36,10 +36,10 @@ func New(js jetstream.JetStream) *Client {
 	return &Client{nc: js.Conn(), js: js, shardCounts: map[string]int{}}
 }
 
-// RouterStream returns the configuration of the routers' stream, or nil if no router has ever
+// RouterStream returns the configuration of the routers' first stream, or nil if no router has ever
 // started.
 func (c *Client) RouterStream(ctx context.Context) (*jetstream.StreamConfig, error) {
-	stream, err := c.js.Stream(ctx, shardmap.StreamName("router"))
+	stream, err := c.js.Stream(ctx, shardmap.StreamName("router", 0))
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, nil //nolint:nilnil // a missing stream is not an error
 	}
@@ -70,7 +70,7 @@ func (c *Client) shardCount(ctx context.Context, service string) (int, error) {
 	if n > 0 {
 		return n, nil
 	}
-	n, err := jslog.ShardCount(ctx, c.js, service)
+	n, err := layout.ShardCount(ctx, c.js, service)
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return 0, nil
 	}

@@ -5,20 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // BucketName is the KV bucket that stores workers, queue options, the id reservations of durable
 // topic subscribers, closed executions and the configuration.
-const BucketName = "WAYBILL_REGISTRY"
+const BucketName = layout.RegistryBucket
 
 // subjectPrefix is followed by a key in the subjects of the bucket's stream.
 const subjectPrefix = "$KV." + BucketName + "."
@@ -26,7 +29,7 @@ const subjectPrefix = "$KV." + BucketName + "."
 // MaxRevisions is the number of revisions that the bucket retains per key. NATS does not persist
 // the removal of revisions beyond this limit, so after a crash an old revision of a deleted record
 // can reappear. Purges are persisted, so Put purges old revisions before the limit is reached.
-const MaxRevisions = 64
+const MaxRevisions = layout.RegistryHistory
 
 // ErrConflict reports that another registry or request changed a record first.
 var ErrConflict = errors.New("the record was modified concurrently")
@@ -39,15 +42,13 @@ type Bucket struct {
 	stream jetstream.Stream // backs kv
 }
 
-// Open opens the bucket. If it does not exist, Open creates it with the given replication factor.
-func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Bucket, error) {
-	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: BucketName, Description: "Waybill: workers and policies", History: MaxRevisions, Replicas: replicas,
-	})
+// Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
+func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Bucket, error) {
+	kv, err := layout.OpenBucket(ctx, js, BucketName, log)
 	if err != nil {
 		return nil, err
 	}
-	stream, err := mesh.Ensure(ctx, func(ctx context.Context) (jetstream.Stream, error) { return js.Stream(ctx, "KV_"+BucketName) })
+	stream, err := jswait.Ensure(ctx, log, func(ctx context.Context) (jetstream.Stream, error) { return js.Stream(ctx, "KV_"+BucketName) })
 	if err != nil {
 		return nil, fmt.Errorf("failed to open bucket %s: %w", BucketName, err)
 	}

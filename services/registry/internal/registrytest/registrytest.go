@@ -5,7 +5,6 @@ package registrytest
 import (
 	"encoding/json"
 	"log/slog"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -14,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
@@ -37,21 +36,18 @@ func New(t *testing.T) *Env {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bucket, err := kv.Open(meshtest.Context(t), js, 1)
+	bucket, err := kv.Open(meshtest.Context(t), js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return &Env{Conn: nc, JetStream: js, Bucket: bucket, Logger: slog.New(slog.DiscardHandler)}
 }
 
-// AddShards creates a service's stream, as its first start does. The shards have no owner until the
+// AddShards creates a service's streams, as its first start does. The shards have no owner until the
 // test responds to their subjects.
 func (e *Env) AddShards(t *testing.T, service string, n int) {
 	t.Helper()
-	_, err := e.JetStream.CreateStream(meshtest.Context(t), jetstream.StreamConfig{
-		Name:     shardmap.StreamName(service),
-		Metadata: map[string]string{"waybill.shards": strconv.Itoa(n), "waybill.hash": "xxh64"},
-	})
+	_, err := layout.Open(meshtest.Context(t), e.JetStream, layout.Options{Service: service, Shards: n})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ func newUserDirectory(t *testing.T) (*Directory, *registrytest.Env) {
 	meshtest.Reply(t, env.Conn, protocol.SubjectRouterShard+"*."+protocol.VerbSyncWorker, protocol.Empty{})
 	d := newDirectory(env)
 	var err error
-	d.users, err = users.Open(t.Context(), env.JetStream, 1)
+	d.users, err = users.Open(t.Context(), env.JetStream, nil)
 	registrytest.NoError(t, err)
 	addUser(t, d, "alice", tenantA)
 	addUser(t, d, "bob", protocol.Restrictions{})

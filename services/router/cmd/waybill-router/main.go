@@ -34,7 +34,7 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return router.New(router.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss, BrokerSecrets: f.BrokerSecrets,
+		Shards: f.Shards, AcceptLoss: f.AcceptLoss, BrokerSecrets: f.BrokerSecrets,
 		DrainTimeout: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
 	})
 }

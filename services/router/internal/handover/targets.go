@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
@@ -34,7 +34,7 @@ func loadShardCount(ctx context.Context, js jetstream.JetStream, service string,
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	if found, err := jslog.ShardCount(ctx, js, service); err == nil {
+	if found, err := layout.ShardCount(ctx, js, service); err == nil {
 		n.Store(int64(found))
 	}
 }

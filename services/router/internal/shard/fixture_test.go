@@ -88,7 +88,7 @@ func (f *fixture) open() {
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: service, Ledgers: 1, Instance: env.Instance, Lease: longTimeout, Memory: true,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
-			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service), Name: name})
+			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service, 0), Name: name})
 		},
 	})
 	f.must(env.Leases.Start(meshtest.Context(f.t)))

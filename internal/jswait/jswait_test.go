@@ -1,4 +1,4 @@
-package mesh_test
+package jswait_test
 
 import (
 	"context"
@@ -7,13 +7,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/jswait"
 )
 
 func TestEnsure_RetriesOnlyTransientErrors(t *testing.T) {
 	attempts := 0
-	resource, err := mesh.Ensure(meshtest.Context(t), func(context.Context) (string, error) {
+	resource, err := jswait.Ensure(t.Context(), nil, func(context.Context) (string, error) {
 		attempts++
 		if attempts < 3 {
 			return "", nats.ErrNoResponders
@@ -25,12 +24,12 @@ func TestEnsure_RetriesOnlyTransientErrors(t *testing.T) {
 	}
 	broken := errors.New("broken")
 	attempts = 0
-	if _, err := mesh.Ensure(meshtest.Context(t), func(context.Context) (string, error) { attempts++; return "", broken }); !errors.Is(err, broken) || attempts != 1 {
+	if _, err := jswait.Ensure(t.Context(), nil, func(context.Context) (string, error) { attempts++; return "", broken }); !errors.Is(err, broken) || attempts != 1 {
 		t.Errorf("got %v after %d attempts, want the error after 1", err, attempts)
 	}
-	ended, cancel := context.WithCancel(meshtest.Context(t))
+	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := mesh.Ensure(ended, func(context.Context) (string, error) { return "", nats.ErrNoResponders }); !errors.Is(err, nats.ErrNoResponders) {
+	if _, err := jswait.Ensure(ended, nil, func(context.Context) (string, error) { return "", nats.ErrNoResponders }); !errors.Is(err, nats.ErrNoResponders) {
 		t.Errorf("canceled context: got %v, want ErrNoResponders", err)
 	}
 }

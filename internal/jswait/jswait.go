@@ -1,0 +1,92 @@
+// Package jswait waits for JetStream while it is starting, electing a leader or without quorum.
+package jswait
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	ensureAttemptTimeout = 2 * time.Second
+	ensureRetryDelay     = 100 * time.Millisecond
+	// A wait is first logged after ensureQuietPeriod, and then once per ensureLogInterval.
+	ensureQuietPeriod = time.Second
+	ensureLogInterval = 10 * time.Second
+)
+
+// Ensure calls open, which opens or creates a JetStream resource, until it succeeds or fails with
+// an error that is not transient. Each attempt has a 2 s timeout, because a cluster without a
+// leader may not reply. Ensure logs why it is waiting unless log is nil. When ctx ends, it returns
+// UNAVAILABLE joined with the last error.
+func Ensure[T any](ctx context.Context, log *slog.Logger, open func(ctx context.Context) (T, error)) (T, error) {
+	nextLog := time.Now().Add(ensureQuietPeriod)
+	for {
+		resource, err := ensureOnce(ctx, open)
+		if err == nil || !isTransient(err) {
+			return resource, err
+		}
+		if log != nil && ctx.Err() == nil && time.Now().After(nextLog) {
+			log.Warn("waiting for JetStream; a majority of the NATS servers must be running and connected", "error", err)
+			nextLog = time.Now().Add(ensureLogInterval)
+		}
+		select {
+		case <-time.After(ensureRetryDelay):
+		case <-ctx.Done():
+			return resource, fmt.Errorf("%w: %w", protocol.Errorf(protocol.CodeUnavailable, "stopped waiting for JetStream (check that a majority of the NATS servers is running)"), err)
+		}
+	}
+}
+
+func ensureOnce[T any](ctx context.Context, open func(ctx context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, ensureAttemptTimeout)
+	defer cancel()
+	return open(ctx)
+}
+
+var errNoLeader = errors.New("the stream has no leader")
+
+// isTransient reports whether a JetStream request may succeed later because NATS is starting,
+// electing a leader or short of servers. That includes a missing stream, because a new stream is not
+// immediately visible on every server.
+func isTransient(err error) bool {
+	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
+		switch refused.ErrorCode {
+		case 10004, // the cluster returned incomplete results
+			10005, // too few servers for the replicas
+			10008, // the cluster is temporarily unavailable
+			10009, // the server is not the leader
+			10118, // the stream is offline
+			10202: // a change of the cluster's members is in progress
+			return true
+		}
+	}
+	return slices.ContainsFunc([]error{
+		errNoLeader, context.DeadlineExceeded, nats.ErrTimeout, nats.ErrNoResponders,
+		nats.ErrConnectionReconnecting, nats.ErrReconnectBufExceeded, nats.ErrDisconnected,
+		jetstream.ErrNoStreamResponse, jetstream.ErrStreamNotFound, jetstream.ErrBucketNotFound,
+	}, func(transient error) bool { return errors.Is(err, transient) })
+}
+
+// LeaderInfo returns a stream's configuration and state according to its leader. While the stream
+// has no leader, its replicas reply with their own, possibly outdated state; LeaderInfo then returns
+// an error that Ensure retries.
+func LeaderInfo(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
+	stream, err := js.Stream(ctx, name)
+	if err == nil {
+		info := stream.CachedInfo()
+		if info.Config.Replicas <= 1 || info.Cluster != nil && info.Cluster.Leader != "" {
+			return info, nil
+		}
+		err = errNoLeader
+	}
+	return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
+}
