@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -64,7 +64,7 @@ func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, a
 	if err != nil {
 		return err
 	}
-	reply, err := mesh.RequestLeader(ctx, conn, verb, data)
+	reply, err := jswait.RequestLeader(ctx, conn, verb, data)
 	if err != nil {
 		return err
 	}

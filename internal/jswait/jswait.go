@@ -52,8 +52,6 @@ func ensureOnce[T any](ctx context.Context, open func(ctx context.Context) (T, e
 	return open(ctx)
 }
 
-var errNoLeader = errors.New("the stream has no leader")
-
 // isTransient reports whether a JetStream request may succeed later because NATS is starting,
 // electing a leader or short of servers. That includes a missing stream, because a new stream is not
 // immediately visible on every server.
@@ -70,7 +68,7 @@ func isTransient(err error) bool {
 		}
 	}
 	return slices.ContainsFunc([]error{
-		errNoLeader, context.DeadlineExceeded, nats.ErrTimeout, nats.ErrNoResponders,
+		context.DeadlineExceeded, nats.ErrTimeout, nats.ErrNoResponders,
 		nats.ErrConnectionReconnecting, nats.ErrReconnectBufExceeded, nats.ErrDisconnected,
 		jetstream.ErrNoStreamResponse, jetstream.ErrStreamNotFound, jetstream.ErrBucketNotFound,
 	}, func(transient error) bool { return errors.Is(err, transient) })

@@ -62,7 +62,11 @@ func OpenBucket(ctx context.Context, js jetstream.JetStream, name string, log *s
 	if _, err := Open(ctx, js, Options{Logger: log}); err != nil {
 		return nil, err
 	}
-	return jswait.Ensure(ctx, log, func(ctx context.Context) (jetstream.KeyValue, error) { return js.KeyValue(ctx, name) })
+	kv, err := jswait.Ensure(ctx, log, func(ctx context.Context) (jetstream.KeyValue, error) { return js.KeyValue(ctx, name) })
+	if err != nil {
+		return nil, err
+	}
+	return jswait.LeaderKV{KeyValue: kv, Conn: js.Conn()}, nil
 }
 
 type opener struct {

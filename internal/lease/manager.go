@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -157,9 +158,7 @@ func (m *Manager) prepare(ctx context.Context) error {
 	for i := range m.streams.shards {
 		m.all = append(m.all, shardmap.Name(m.o.Service, i))
 	}
-	m.kv, err = jswait.Ensure(ctx, m.o.Logger, func(ctx context.Context) (jetstream.KeyValue, error) {
-		return js.KeyValue(ctx, shardmap.LeaseBucket)
-	})
+	m.kv, err = layout.OpenBucket(ctx, js, shardmap.LeaseBucket, m.o.Logger)
 	return err
 }
 

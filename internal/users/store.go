@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -130,7 +131,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	ctx = mesh.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
+	ctx = jswait.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
 	entry, err := s.kv.Get(ctx, ownerKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Credential{}, ErrUnknown
