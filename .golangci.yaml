@@ -208,6 +208,7 @@ linters:
           files: ["${base-path}/internal/ledger/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/jslog$
+            - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/mesh$
             - github.com/waybill-mq/waybill/internal/message$
             - github.com/waybill-mq/waybill/internal/pbwire$

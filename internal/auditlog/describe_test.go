@@ -64,8 +64,9 @@ var samples = map[string]struct {
 		protocol.User{},
 		"user=u role=worker executions=a,b", "",
 	},
-	protocol.SubjectUserRotate: {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
-	protocol.SubjectUserRemove: {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
+	protocol.SubjectUserRotate:  {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
+	protocol.SubjectBackupBegin: {protocol.BackupRequest{}, protocol.Empty{}, "all=true", ""},
+	protocol.SubjectUserRemove:  {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
 }
 
 func function(id string) string { return protocol.FunctionSubject("*", id) }

@@ -120,7 +120,7 @@ func (o CreateOptions) write(ctx context.Context, nc *nats.Conn, out io.Writer) 
 	for i := range m.Streams { // the buckets come first, so they are read right after the ranges
 		s := &m.Streams[i]
 		if j := slices.IndexFunc(p.Ranges, func(r ledger.Range) bool { return r.Stream == s.Name }); j >= 0 {
-			err = cut.Scan(ctx, p.Ranges[j],
+			err = cut.Scan(p.Ranges[j],
 				func(from uint64) ([]jslog.Message, error) { return c.read(ctx, s.Name, from) },
 				func(batch []jslog.Message) error { return c.write(s.Name, batch) })
 		} else {

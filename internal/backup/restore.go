@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
@@ -79,11 +80,11 @@ func (r *restorer) claimTarget(ctx context.Context) (err error) {
 	}
 	if !r.record.Restoring {
 		// A secured NATS server creates the shared stores at its start, to hold its initial users.
-		registry, err := mesh.LeaderInfo(ctx, r.js, "KV_"+layout.RegistryBucket)
+		registry, err := jswait.LeaderInfo(ctx, r.js, "KV_"+layout.RegistryBucket)
 		if err != nil {
 			return err
 		}
-		if len(r.record.Services) > 0 || registry.State.Msgs > 0 {
+		if r.record.IsPopulated() || registry.State.Msgs > 0 {
 			return protocol.Errorf(protocol.CodeConflict, "the target already holds a mesh, and nothing was changed: "+
 				"restore into an empty data directory, or into NATS servers on which no Waybill service has run")
 		}
@@ -215,13 +216,13 @@ func (r *restorer) completeStore(ctx context.Context, s *layout.Store) error {
 	if err != nil {
 		return err
 	}
-	_, err = mesh.Ensure(ctx, r.Logger, func(ctx context.Context) (*jetstream.StreamInfo, error) {
+	_, err = jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (*jetstream.StreamInfo, error) {
 		if isReplaced(s) && !slices.Contains(r.uploaded, s.Name) {
 			if _, err := store.Create(ctx, r.js); err != nil {
 				return nil, err
 			}
 		}
-		info, err := mesh.LeaderInfo(ctx, r.js, s.Name)
+		info, err := jswait.LeaderInfo(ctx, r.js, s.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -237,20 +238,12 @@ func (r *restorer) completeStore(ctx context.Context, s *layout.Store) error {
 // awaitInterval is the time between the checks of Await.
 const awaitInterval = 250 * time.Millisecond
 
-// Await returns once the JetStream account of nc holds a mesh that can be served, or with ctx's error.
-// It calls onWait once if it has to wait.
-func Await(ctx context.Context, nc *nats.Conn, onWait func()) error {
-	js, err := jetstream.New(nc)
-	for first := true; err == nil; first = false {
-		if r, err := layout.Read(ctx, js); err == nil && !r.Restoring && len(r.Services) > 0 {
+// Await returns once a restore into the JetStream account has finished, or with ctx's error.
+func Await(ctx context.Context, js jetstream.JetStream) error {
+	for mesh.Sleep(ctx, awaitInterval) {
+		if r, err := layout.Read(ctx, js); err == nil && r.IsPopulated() {
 			return nil
 		}
-		if first {
-			onWait()
-		}
-		if !mesh.Sleep(ctx, awaitInterval) {
-			err = fmt.Errorf("waiting for waybill restore: %w", ctx.Err())
-		}
 	}
-	return err
+	return fmt.Errorf("waiting for waybill restore: %w", ctx.Err())
 }

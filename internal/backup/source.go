@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -124,17 +125,21 @@ func (s source) begin(ctx context.Context, _ protocol.BackupRequest) (plan, erro
 		}
 	}
 	p.Manifest.Mesh = record
+	var ledgers []string
 	for _, store := range record.Stores() {
 		if !isCopied(&store) {
 			continue
 		}
-		info, err := mesh.LeaderInfo(ctx, s.js, store.Name)
+		if store.Kind == layout.KindLedger {
+			ledgers = append(ledgers, store.Name)
+		}
+		info, err := jswait.LeaderInfo(ctx, s.js, store.Name)
 		if err != nil {
 			return p, err
 		}
 		p.Manifest.Streams = append(p.Manifest.Streams, Stream{Name: store.Name, Bytes: int64(info.State.Bytes), MaxAge: info.Config.MaxAge})
 	}
-	p.Ranges, err = ledger.ReadRanges(ctx, s.js.Conn(), record.LedgerStreams())
+	p.Ranges, err = ledger.ReadRanges(ctx, s.js, ledgers)
 	return p, err
 }
 

@@ -20,9 +20,22 @@ type Message struct {
 }
 
 // ReadFrames returns consecutive frames of all ledgers in a stream, without their headers, starting
-// at the sequence from. It stops after the frame that reaches maxBytes. Any replica may reply, so the
-// result can be empty although the stream's leader has such a frame.
+// at the sequence from. It stops after the frame that reaches maxBytes. It returns none only if the
+// stream's leader has none.
 func ReadFrames(ctx context.Context, conn *nats.Conn, stream string, from uint64, maxBytes int) ([]Message, error) {
+	frames, err := readFromAnyReplica(ctx, conn, stream, from, maxBytes)
+	if err != nil || len(frames) > 0 {
+		return frames, err
+	}
+	m, err := ReadNext(ctx, conn, stream, from)
+	if err != nil || m.Seq == 0 {
+		return nil, err
+	}
+	m.Header = nil
+	return []Message{m}, nil
+}
+
+func readFromAnyReplica(ctx context.Context, conn *nats.Conn, stream string, from uint64, maxBytes int) ([]Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	sub, err := conn.SubscribeSync(conn.NewInbox())
@@ -66,11 +79,4 @@ func ReadNext(ctx context.Context, conn *nats.Conn, stream string, from uint64) 
 		return Message{}, nil
 	}
 	return got.Message, err
-}
-
-// IsStreamNotFound reports whether a request of this package failed because its stream does not
-// exist.
-func IsStreamNotFound(err error) bool {
-	refused, ok := errors.AsType[*apiError](err)
-	return ok && refused.ErrCode == int(nats.JSErrCodeStreamNotFound)
 }

@@ -31,7 +31,10 @@ type Options struct {
 	Memory bool
 	// AcceptLoss recreates a store that has been lost, as an empty one.
 	AcceptLoss bool
-	Logger     *slog.Logger // nil discards logs
+	// DuringRestore returns the record of a mesh whose restore has not finished, instead of CONFLICT.
+	// Only MeshBucket and UsersBucket exist for certain then.
+	DuringRestore bool
+	Logger        *slog.Logger // nil discards logs
 }
 
 // Open returns the mesh's record once the shared stores and the streams of o.Service exist, have a
@@ -59,7 +62,7 @@ func Open(ctx context.Context, js jetstream.JetStream, o Options) (*Record, erro
 // OpenBucket returns one of the mesh's KV buckets. It creates a new mesh, waits and fails like Open.
 // log may be nil.
 func OpenBucket(ctx context.Context, js jetstream.JetStream, name string, log *slog.Logger) (jetstream.KeyValue, error) {
-	if _, err := Open(ctx, js, Options{Logger: log}); err != nil {
+	if _, err := Open(ctx, js, Options{DuringRestore: name == UsersBucket, Logger: log}); err != nil {
 		return nil, err
 	}
 	kv, err := jswait.Ensure(ctx, log, func(ctx context.Context) (jetstream.KeyValue, error) { return js.KeyValue(ctx, name) })
@@ -87,8 +90,15 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 	if err := r.checkDeployment(o.js.Conn(), o.Replicas); err != nil {
 		return nil, err
 	}
+	if r.Restoring && o.DuringRestore {
+		return r, nil
+	}
+	if r.Restoring {
+		return nil, protocol.Errorf(protocol.CodeConflict, "the restore of this mesh has not finished: wait for `waybill restore`, or run it again if it has failed "+
+			"(`waybill up --await-restore` keeps NATS running for it)")
+	}
 	// The streams are listed after the record is read, so a created stream that is not listed is lost.
-	existing, err := streamNames(ctx, o.js)
+	existing, err := StreamNames(ctx, o.js)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +126,7 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 
 // createRecord stores the record of a new mesh, or replaces a lost record if the loss is accepted.
 func (o *opener) createRecord(ctx context.Context) (*Record, error) {
-	existing, err := streamNames(ctx, o.js)
+	existing, err := StreamNames(ctx, o.js)
 	if err != nil {
 		return nil, err
 	}
@@ -238,9 +248,9 @@ func (o *opener) openStore(ctx context.Context, s *Store, exists bool) (*jetstre
 	return jswait.LeaderInfo(ctx, o.js, s.Name)
 }
 
-// streamNames lists the account's streams. Unlike a request for one stream, which a replica that is
+// StreamNames lists the account's streams. Unlike a request for one stream, which a replica that is
 // still recovering may answer with "not found", the list comes from the JetStream leader.
-func streamNames(ctx context.Context, js jetstream.JetStream) ([]string, error) {
+func StreamNames(ctx context.Context, js jetstream.JetStream) ([]string, error) {
 	var names []string
 	list := js.StreamNames(ctx)
 	for name := range list.Name() {

@@ -44,6 +44,8 @@ type Record struct {
 	Services map[string]Service `json:"services"`
 	// Created names the streams that are known to have existed. If one is missing, data was lost.
 	Created []string `json:"created"`
+	// Restoring is true from the start of a restore until it has succeeded. No service starts meanwhile.
+	Restoring bool `json:"restoring,omitempty"`
 	// Revision is the KV revision that was read or written last, or 0 if the record is not stored.
 	Revision uint64 `json:"-"`
 }

@@ -112,6 +112,9 @@ func (r *Record) HasStarted(service string) bool {
 	return r.Services[service].Shards > 0 && slices.Contains(r.Created, shardmap.StreamName(service, 0))
 }
 
+// IsPopulated reports whether the mesh has been restored, or a service with shards has started on it.
+func (r *Record) IsPopulated() bool { return !r.Restoring && len(r.Services) > 0 }
+
 // sharedStores returns the stores that exist regardless of which services have started.
 func (r *Record) sharedStores() []Store {
 	registry := r.bucket(KindKV, RegistryBucket, "workers and policies")
@@ -178,21 +181,30 @@ func (r *Record) ledgerStores(service string) []Store {
 // Create creates the store, or returns it if it exists with the same configuration. If the NATS
 // account requires max_bytes on every stream, the store reserves a fixed fraction of the account's
 // storage.
-func (s *Store) Create(ctx context.Context, js jetstream.JetStream) (jetstream.Stream, error) {
+func (s *Store) Create(ctx context.Context, js jetstream.JetStream) (stream jetstream.Stream, err error) {
+	err = s.CreateWith(ctx, js, func(config jetstream.StreamConfig) (err error) {
+		stream, err = js.CreateStream(ctx, config)
+		return err
+	})
+	return stream, err
+}
+
+// CreateWith is like Create, but calls create to send the request. It calls create a second time if
+// the account requires max_bytes.
+func (s *Store) CreateWith(ctx context.Context, js jetstream.JetStream, create func(jetstream.StreamConfig) error) error {
 	config := s.Config
-	stream, err := js.CreateStream(ctx, config)
-	if !hasCode(err, errCodeMaxBytesRequired) {
-		return stream, err
+	if err := create(config); !hasCode(err, errCodeMaxBytesRequired) {
+		return err
 	}
 	account, err := js.AccountInfo(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	config.MaxBytes = s.reservation(account)
-	if stream, err = js.CreateStream(ctx, config); err != nil {
-		return nil, fmt.Errorf("the NATS account requires max_bytes, and %d bytes could not be reserved (give the mesh its own account with a storage limit): %w", config.MaxBytes, err)
+	if err := create(config); err != nil {
+		return fmt.Errorf("the NATS account requires max_bytes, and %d bytes could not be reserved (give the mesh its own account with a storage limit): %w", config.MaxBytes, err)
 	}
-	return stream, nil
+	return nil
 }
 
 // reservation returns the store's max_bytes. An account's tiered limit applies per replica, and an

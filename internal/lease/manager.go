@@ -122,9 +122,14 @@ func (m *Manager) Start(ctx context.Context) error {
 	if err := m.prepare(ctx); err != nil {
 		return err
 	}
-	beacons, err := m.beacon.subscribe()
+	checked, err := checkConsistency(ctx, m.o)
 	if err != nil {
 		return err
+	}
+	m.subs = append(m.subs, checked)
+	beacons, err := m.beacon.subscribe()
+	if err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
 	m.subs = append(m.subs, beacons)
 	if err := m.firstRenewal(ctx); err != nil {

@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
-	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
@@ -27,20 +26,20 @@ type Range struct {
 }
 
 // ReadRanges returns the ranges of the named ledger streams. It reads the end of every stream, and
-// then reads them all again. A stream that does not exist has an empty range.
-func ReadRanges(ctx context.Context, conn *nats.Conn, streams []string) ([]Range, error) {
+// then reads them all again.
+func ReadRanges(ctx context.Context, js jetstream.JetStream, streams []string) ([]Range, error) {
 	ranges := make([]Range, len(streams))
 	for pass := range 2 {
 		for i, name := range streams {
-			s, err := jslog.StreamInfo(ctx, conn, name, "")
-			if err != nil && !jslog.IsStreamNotFound(err) {
-				return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
+			info, err := jswait.LeaderInfo(ctx, js, name)
+			if err != nil {
+				return nil, err
 			}
-			r := &ranges[i]
+			r, s := &ranges[i], &info.State
 			if pass == 0 {
-				*r = Range{Stream: name, First: max(s.First, 1), Start: s.Last, End: s.Last, Frames: uint64(s.Messages)}
-			} else if s.Last > r.Start {
-				r.End, r.Frames = s.Last, r.Frames+s.Last-r.Start
+				*r = Range{Stream: name, First: max(s.FirstSeq, 1), Start: s.LastSeq, End: s.LastSeq, Frames: s.Msgs}
+			} else if s.LastSeq > r.Start {
+				r.End, r.Frames = s.LastSeq, r.Frames+s.LastSeq-r.Start
 			}
 		}
 	}
@@ -70,7 +69,6 @@ type Cut struct {
 
 // logSummary is what a Cut tracks about one ledger.
 type logSummary struct {
-	stream     string
 	next       uint64           // ordinal that the next frame must start with
 	intactFrom uint64           // first ordinal of the latest unbroken run of records
 	needed     uint64           // low watermark as of Range.Start
@@ -109,27 +107,21 @@ type step struct {
 	number uint64
 }
 
-// emptyReadDelay is the pause before a read is repeated because a replica lacks the requested frame.
-const emptyReadDelay = 200 * time.Millisecond
-
 // Scan reads the frames of a range and passes them, in batches, to visit. read must return
-// consecutive frames from the given sequence on, and may return none. Scan returns ErrIncomplete if
+// consecutive frames from the given sequence on, or none at the end. Scan returns ErrIncomplete if
 // frames are missing, and otherwise the first error of read or visit.
-func (c *Cut) Scan(ctx context.Context, r Range, read func(from uint64) ([]jslog.Message, error), visit func([]jslog.Message) error) error {
+func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), visit func([]jslog.Message) error) error {
 	c.ranges = append(c.ranges, r)
 	seen := uint64(0)
-	for from, empty := r.First, 0; from <= r.End && seen < r.Frames && empty < maxReadAttempts; {
+	for from := r.First; from <= r.End && seen < r.Frames; {
 		frames, err := read(from)
 		if err != nil {
 			return err
 		}
 		if len(frames) == 0 {
-			if empty++; !mesh.Sleep(ctx, emptyReadDelay) {
-				return context.Cause(ctx)
-			}
-			continue
+			break
 		}
-		from, empty = frames[len(frames)-1].Seq+1, 0
+		from = frames[len(frames)-1].Seq + 1
 		frames = slices.DeleteFunc(frames, func(m jslog.Message) bool { return m.Seq > r.End })
 		for i := range frames {
 			c.addFrame(&r, frames[i].Seq, frames[i].Data)
@@ -157,7 +149,7 @@ func (c *Cut) addFrame(r *Range, seq uint64, data []byte) {
 	}
 	log := c.logs[h.ledger]
 	if log == nil {
-		log = &logSummary{stream: r.Stream, needed: h.lowWatermark, decided: map[Key]outgoing{}}
+		log = &logSummary{needed: h.lowWatermark, decided: map[Key]outgoing{}}
 		c.logs[h.ledger] = log
 	}
 	if h.first != log.next {

@@ -112,11 +112,11 @@ func (m *cutModel) largestConsistent(start, end map[string]uint64) (best map[str
 	return best
 }
 
-func (m *cutModel) cut(t *testing.T, start, end map[string]uint64) (map[string]uint64, error) {
+func (m *cutModel) cut(start, end map[string]uint64) (map[string]uint64, error) {
 	var c Cut
 	for _, name := range modelStreams {
 		r := Range{Stream: name, First: 1, Start: start[name], End: end[name], Frames: end[name]}
-		err := c.Scan(t.Context(), r, func(from uint64) ([]jslog.Message, error) {
+		err := c.Scan(r, func(from uint64) ([]jslog.Message, error) {
 			rest := slices.DeleteFunc(slices.Clone(m.streams[name]), func(f jslog.Message) bool { return f.Seq < from })
 			return rest[:min(len(rest), 1+m.random.IntN(20))], nil
 		}, func([]jslog.Message) error { return nil })
@@ -135,7 +135,7 @@ func TestCut_FindsLargestConsistentState(t *testing.T) {
 		start := m.readEnds()
 		end := m.readEnds()
 		m.advance(10)
-		got, err := m.cut(t, start, end)
+		got, err := m.cut(start, end)
 		if want := m.largestConsistent(start, end); err != nil || want == nil || !maps.Equal(got, want) {
 			t.Fatalf("seed %d, from %v to %v: got %v, %v; want %v", seed, start, end, got, err, want)
 		}
@@ -158,7 +158,7 @@ func TestCut_RefusesIndependentSnapshots(t *testing.T) {
 		reusesNumber := slices.ContainsFunc(m.handovers, func(h *modelHandover) bool {
 			return len(h.steps) > 1 && h.steps[1].seq <= ends[h.steps[1].stream] && h.steps[0].seq > ends[h.steps[0].stream]
 		})
-		_, err := m.cut(t, ends, ends)
+		_, err := m.cut(ends, ends)
 		if _, refused := errors.AsType[*CorruptionError](err); reusesNumber && !refused || m.isConsistent(ends) && err != nil {
 			t.Fatalf("seed %d: got %v for snapshots that are consistent: %t, reuse a number: %t", seed, err, m.isConsistent(ends), reusesNumber)
 		}
@@ -173,11 +173,11 @@ func TestCut_ReportsMissingFrames(t *testing.T) {
 	frames := m.streams["a"]
 
 	m.streams["a"] = frames[3:]
-	if _, err := m.cut(t, ends, ends); !errors.Is(err, ErrIncomplete) {
+	if _, err := m.cut(ends, ends); !errors.Is(err, ErrIncomplete) {
 		t.Errorf("purged frames: got %v, want ErrIncomplete", err)
 	}
 	m.streams["a"], frames[2].Data = frames, []byte("damaged")
-	if _, err := m.cut(t, ends, ends); !errors.As(err, new(*CorruptionError)) {
+	if _, err := m.cut(ends, ends); !errors.As(err, new(*CorruptionError)) {
 		t.Errorf("damaged frame: got %v, want a CorruptionError", err)
 	}
 }

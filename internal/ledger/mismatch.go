@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/jswait"
 )
 
 // mismatch is a contradiction between two ledgers about their handovers (numbered message
@@ -71,15 +72,14 @@ func (c *Cut) mismatches(ends prefixes) []mismatch {
 }
 
 // checkReadBytes is the size of one read of HandoverCheck.
-const checkReadBytes = 4 << 20
+const checkReadBytes = 1 << 20
 
 // HandoverCheck verifies that all ledgers of a mesh agree on the messages transferred between them.
 // Logs that were restored from snapshots taken at different times do not.
 type HandoverCheck struct {
 	Conn *nats.Conn
-	// Streams names all ledger streams of the mesh. StreamOf returns the stream of one ledger.
-	Streams  []string
-	StreamOf func(ledger string) string
+	// Streams maps each ledger of the mesh to its stream. It omits ledgers whose stream does not exist.
+	Streams map[string]string
 	// AcceptLoss makes the ledgers agree instead of returning an error. Messages that are in neither
 	// ledger stay lost, and those in both are delivered twice.
 	AcceptLoss bool
@@ -89,7 +89,12 @@ type HandoverCheck struct {
 // Run reads every stream once and returns a *CorruptionError if two ledgers disagree. The ledgers may
 // be in use. Run leaves damage within a single log to Open, which reports its exact location.
 func (h HandoverCheck) Run(ctx context.Context) error {
-	ranges, err := mesh.Ensure(ctx, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, h.Conn, h.Streams) })
+	js, err := jetstream.New(h.Conn)
+	if err != nil {
+		return err
+	}
+	streams := slices.Compact(slices.Sorted(maps.Values(h.Streams)))
+	ranges, err := jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, js, streams) })
 	if err != nil {
 		return err
 	}
@@ -98,8 +103,8 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 		damage error
 	)
 	for _, r := range ranges {
-		err := cut.Scan(ctx, r, func(from uint64) ([]jslog.Message, error) {
-			return mesh.Ensure(ctx, func(ctx context.Context) ([]jslog.Message, error) {
+		err := cut.Scan(r, func(from uint64) ([]jslog.Message, error) {
+			return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]jslog.Message, error) {
 				return jslog.ReadFrames(ctx, h.Conn, r.Stream, from, checkReadBytes)
 			})
 		}, func([]jslog.Message) error { return nil })
@@ -128,8 +133,11 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 // repair takes ownership of the older ledger and advances its handover numbers to those of the other.
 func (h HandoverCheck) repair(ctx context.Context, m mismatch) error {
 	name := m.olderLedger()
+	if h.Streams[name] == "" {
+		return nil // the ledger's service repeats the check after it has recreated the stream
+	}
 	t := &recovery{
-		store: newNatsStore(h.Conn, h.StreamOf(name), name, nil), ledger: name, owner: "repair",
+		store: newNatsStore(h.Conn, h.Streams[name], name, nil), ledger: name, owner: "repair",
 		now: time.Now, log: slog.New(slog.DiscardHandler), acceptLoss: true, // Open logs any corruption
 	}
 	if err := t.run(ctx); err != nil {

@@ -55,7 +55,7 @@ func TestHandoverCheck_RefusesAndRepairsOlderLedger(t *testing.T) {
 			}
 			check := func(acceptLoss bool) error {
 				return ledger.HandoverCheck{
-					Conn: nc, Streams: []string{jslogtest.StreamName, "WAYBILL_ABSENT"}, StreamOf: func(string) string { return jslogtest.StreamName },
+					Conn: nc, Streams: map[string]string{"test-00": jslogtest.StreamName, "test-01": jslogtest.StreamName},
 					AcceptLoss: acceptLoss, Logger: slog.New(slog.DiscardHandler),
 				}.Run(t.Context())
 			}

@@ -69,7 +69,7 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	if _, err := layout.Open(ctx, js, layout.Options{Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, Logger: o.Logger}); err != nil {
+	if _, err := layout.Open(ctx, js, layout.Options{Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, DuringRestore: true, Logger: o.Logger}); err != nil {
 		return err
 	}
 	store, err := users.Open(ctx, js, o.Logger)

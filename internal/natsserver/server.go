@@ -119,6 +119,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkRestoreFinished(o.DataDir); err != nil {
+		return nil, errors.Join(err, release())
+	}
 	s, err := start(ctx, o)
 	if err != nil {
 		return nil, errors.Join(err, release())

@@ -60,7 +60,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.fn.*.iii::queue::redrive", "wb.v1.fn.*.iii::queue::redrive_message", "wb.v1.fn.*.iii::queue::discard_message",
 	},
 	admins: {
-		"wb.v1.registry.config.change",
+		"wb.v1.registry.config.change", "wb.v1.registry.backup.begin", "wb.v1.registry.backup.read",
 		"wb.v1.registry.users", "wb.v1.registry.user.add", "wb.v1.registry.user.rotate", "wb.v1.registry.user.remove",
 	},
 	internal: {

@@ -114,12 +114,6 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := m.startNATS(ctx); err != nil {
 		return err
 	}
-	if m.o.AwaitRestore != nil {
-		onWait := func() { m.o.AwaitRestore(m.NATS()) }
-		if err := m.withConn(ctx, func(nc *nats.Conn) error { return backup.Await(ctx, nc, onWait) }); err != nil {
-			return err
-		}
-	}
 	for _, next := range []struct {
 		name string
 		make func() (service, error)
@@ -239,14 +233,20 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 }
 
 // openLayout creates the mesh's record and shared stores, or compares the options with them. In a
-// cluster, it waits for a majority of the nodes.
+// cluster, it waits for a majority of the nodes. With Options.AwaitRestore, it also waits for a restore.
 func (m *Mesh) openLayout(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		js, err := jetstream.New(nc)
-		if err == nil {
-			_, err = layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, Logger: m.o.Logger})
+		if err != nil {
+			return err
 		}
-		return err
+		awaitsRestore := m.o.AwaitRestore != nil
+		r, err := layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, DuringRestore: awaitsRestore, Logger: m.o.Logger})
+		if err != nil || !awaitsRestore || r.IsPopulated() {
+			return err
+		}
+		m.o.AwaitRestore(m.NATS())
+		return backup.Await(ctx, js)
 	})
 }
 
