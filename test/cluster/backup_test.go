@@ -1,0 +1,207 @@
+//go:build integration
+
+package cluster_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/cli"
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
+	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/secured"
+)
+
+func runOK(t *testing.T, m *harness.Mesh, args ...string) string {
+	t.Helper()
+	return runExpecting(t, m, cli.ExitOK, args...)
+}
+
+// runExpecting runs a command, checks its exit code and returns its output.
+func runExpecting(t *testing.T, m *harness.Mesh, want int, args ...string) string {
+	t.Helper()
+	r := m.For(t).Run(args...)
+	if r.Code != want {
+		t.Fatalf("waybill %v: got exit code %d, want %d:\n%s%s", args, r.Code, want, r.Stdout, r.Stderr)
+	}
+	return r.Stdout + r.Stderr
+}
+
+func wantOutput(t *testing.T, got, want string) {
+	t.Helper()
+	if !strings.Contains(got, want) {
+		t.Errorf("got output %q, want it to contain %q", got, want)
+	}
+}
+
+// restoreNode restores a backup into a new data directory, and starts a mesh on it.
+func restoreNode(t *testing.T, source *harness.Mesh, file string) *harness.Mesh {
+	t.Helper()
+	data := filepath.Join(t.TempDir(), "data")
+	runOK(t, source, "restore", file, "--data", data)
+	return harness.StartOn(t, data)
+}
+
+var awaitingRestore = regexp.MustCompile("waiting for a restore")
+
+// startAwaitingRestore starts three nodes that wait for a restore.
+func startAwaitingRestore(t *testing.T, o harness.NodeOptions) *harness.Nodes {
+	t.Helper()
+	o.Manual, o.Args = true, append(o.Args, "--await-restore")
+	c := harness.StartNodes(t, o)
+	for _, n := range c.All {
+		n.Start()
+	}
+	for _, n := range c.All {
+		n.AwaitOutput(awaitingRestore)
+	}
+	return c
+}
+
+func TestBackup_TwentyUnderLoadLoseNothing(t *testing.T) {
+	for range harness.Rounds(t, 1, 3) {
+		source, dir := harness.Start(t), t.TempDir()
+		load := startSourceLoad(t, source)
+		pending := make([][]string, 20)
+		for i := range pending {
+			pending[i] = load.backUp(filepath.Join(dir, fmt.Sprint(i)))
+		}
+		load.stop()
+		source.Kill()
+		for i := range pending {
+			t.Run(fmt.Sprint(i), func(t *testing.T) {
+				checkRestored(t, restoreNode(t, source, filepath.Join(dir, fmt.Sprint(i))), pending[i])
+			})
+		}
+	}
+}
+
+// The second backup begins right after a node has been killed, while streams and shards fail over.
+func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
+	source, file := harness.Start(t, "--shards", "3"), filepath.Join(t.TempDir(), "backup")
+	runOK(t, source, "webhook", "add", "kept", "http://127.0.0.1:9/", "--topic", "unused")
+	load := startSourceLoad(t, source)
+	pending := load.backUp(file)
+	load.stop()
+	source.Kill()
+
+	c := startAwaitingRestore(t, harness.NodeOptions{})
+	runOK(t, c.Mesh, "restore", file)
+	c.AwaitReady()
+	wantOutput(t, runExpecting(t, c.Mesh, cli.ExitRefused, "restore", file), "already holds a mesh")
+	wantThreeReplicas(t, c.Mesh)
+	checkRestored(t, c.Mesh, pending)
+
+	load = startSourceLoad(t, c.Mesh)
+	c.All[0].Kill()
+	pending = load.backUp(file + "2")
+	load.stop()
+	for _, n := range c.Running() {
+		n.Kill()
+	}
+	single := restoreNode(t, source, file+"2")
+	checkRestored(t, single, pending)
+	wantOutput(t, runOK(t, single, "webhook", "ls"), "kept")
+	wantOutput(t, runOK(t, single, "audit", "ls", "--action", "webhook"), "webhook=kept")
+}
+
+func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
+	t.Helper()
+	js, _ := jetstream.New(m.Connect().Conn())
+	record, err := layout.Read(meshtest.Context(t), js)
+	if err != nil || record.Replicas != 3 { // the services refuse a stream that differs from the record
+		t.Fatalf("got mesh record %+v, %v; want 3 replicas", record, err)
+	}
+}
+
+func TestRestore_RefusesDamagedFileAndUsedDirectory(t *testing.T) {
+	source, dir := harness.Start(t), t.TempDir()
+	file, data := filepath.Join(dir, "backup"), filepath.Join(dir, "data")
+	wantOutput(t, runOK(t, source, "backup", file), "external brokers")
+	wantOutput(t, runOK(t, source, "restore", file, "--verify"), "is intact")
+	wantOutput(t, runExpecting(t, source, cli.ExitRefused, "restore", file, "--data", source.Data), "is not empty")
+
+	if err := os.Truncate(file, 100); err != nil {
+		t.Fatal(err)
+	}
+	wantOutput(t, runExpecting(t, source, cli.ExitUsage, "restore", file, "--data", data), "truncated")
+	if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("data directory after a refused restore: got %v, want it not to exist", err)
+	}
+}
+
+func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
+	source, file := secured.Start(t), filepath.Join(t.TempDir(), "backup")
+	operator := source.AddUser(t, "ops", protocol.RoleOperator, protocol.Restrictions{})
+	config := filepath.Join(source.Dir, setup.ConfigFile)
+	c := startAwaitingRestore(t, harness.NodeOptions{Secured: true, Args: []string{"--config", config}})
+	as := func(u secured.User, url string, want int, args ...string) string {
+		return runExpecting(t, c.Mesh, want, slices.Concat(args, []string{"--nats", url, "--nkey", u.Auth.NKey, "--tlsca", u.Auth.CA})...)
+	}
+	as(operator, source.NATS(), cli.ExitRefused, "backup", file)
+	as(source.Admin, source.NATS(), cli.ExitOK, "backup", file)
+
+	url := c.All[0].URL
+	wantOutput(t, as(source.Admin, url, cli.ExitRefused, "restore", file), "role service")
+	as(source.Service, url, cli.ExitOK, "restore", file)
+	c.AwaitReady()
+	wantOutput(t, as(operator, url, cli.ExitOK, "audit", "ls", "--actor", setup.AdminUser), "backup.begin")
+
+	data := filepath.Join(t.TempDir(), "data")
+	runOK(t, c.Mesh, "restore", file, "--data", data)
+	open := harness.Up(t, data)
+	if code := open.Exit(harness.Timeout); code != cli.ExitRefused {
+		t.Errorf("start without authentication: got exit code %d, want %d", code, cli.ExitRefused)
+	}
+	url = harness.Up(t, data, "--config", config).AwaitOutput(regexp.MustCompile(`tls://[^ ,]+`))[0]
+	as(operator, url, cli.ExitOK, "queue", "ls")
+}
+
+// The test replaces the router's streams with older copies, as a restore of independent stream
+// snapshots does. It removes the records of each stream's end, which such a restore does not have.
+func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
+	m, older := harness.Start(t), t.TempDir()
+	streams := filepath.Join(m.Data, "jetstream", "$G", "streams")
+	runAndStop := func() {
+		t.Run("traffic", func(t *testing.T) { checkRestored(t, m.For(t), nil) })
+		m.Terminate()
+		m.Exit(harness.Timeout)
+	}
+	runAndStop()
+	err := os.CopyFS(older, os.DirFS(streams))
+	m.Restart()
+	runAndStop()
+	routers, _ := filepath.Glob(filepath.Join(streams, "WAYBILL_ROUTER_*"))
+	for _, dir := range routers {
+		err = errors.Join(err, os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(filepath.Join(older, filepath.Base(dir)))))
+	}
+	err = errors.Join(err, os.RemoveAll(filepath.Join(streams, "KV_WAYBILL_LEASES")), os.Remove(filepath.Join(m.Data, "jetstream", "high-water.json")))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for range 2 { // a refused start must not erase the evidence
+		refused := harness.Up(t, m.Data)
+		refused.AwaitOutput(regexp.MustCompile(`its log is older than that of (?s:.*)--accept-loss`))
+		refused.Exit(harness.Timeout)
+	}
+	m.RestartWith("--accept-loss")
+	m.Terminate()
+	m.RestartWith()
+	load := startBackupLoad(t, m, func(string) bool { return false })
+	for n := range 3 * backupRoutes {
+		load.mustPublish("after", n)
+	}
+	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedSoFar())) == 0 })
+}
