@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/cli"
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -101,7 +102,7 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 	c.AwaitReady()
 	wantOutput(t, runExpecting(t, c.Mesh, cli.ExitRefused, "restore", file), "already holds a mesh")
 	wantThreeReplicas(t, c.Mesh)
-	checkRestored(t, c.Mesh, pending)
+	t.Run("three nodes", func(t *testing.T) { checkRestored(t, c.For(t), pending) }) // its workers stop with it
 
 	load = startSourceLoad(t, c.Mesh)
 	c.All[0].Kill()
@@ -118,7 +119,7 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 
 func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
 	t.Helper()
-	js, _ := jetstream.New(m.Connect().Conn())
+	js, _ := jetstream.New(jslogtest.Connect(t, m.URL))
 	record, err := layout.Read(meshtest.Context(t), js)
 	if err != nil || record.Replicas != 3 { // the services refuse a stream that differs from the record
 		t.Fatalf("got mesh record %+v, %v; want 3 replicas", record, err)
