@@ -48,9 +48,9 @@ type SpaceProbe struct {
 	reconnects  uint64
 }
 
-// Measure returns the disk space of an embedded server, or the space left under the server and
-// account limits of an external one. A lease.Manager must have been started, because Measure
-// inspects the stream and bucket that it creates.
+// Measure returns the disk space of an embedded server, or the space left under the server,
+// account or stream limits of an external one. A lease.Manager must have been started, because Measure
+// inspects the streams and the bucket that it opens.
 func (p *SpaceProbe) Measure(ctx context.Context) (protocol.DiskSpace, error) {
 	if n := p.Conn.Stats().Reconnects; n != p.reconnects {
 		p.reconnects, p.embedded, p.expires = n, false, time.Time{} // the server may have changed
@@ -76,6 +76,10 @@ func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.DiskSp
 	if len(logs.Streams) == 0 || len(logs.Missing) > 0 {
 		return space, fmt.Errorf("listing the ledger streams: found %d, unavailable %q", len(logs.Streams), logs.Missing)
 	}
+	fullest, limited := fullestStream(logs.Streams)
+	if limited {
+		return fullest, nil
+	}
 	var account jetstream.AccountInfo
 	if err := jetStreamRequest(ctx, p.Conn, "INFO", struct{}{}, &account); err != nil {
 		return space, fmt.Errorf("reading the account limits: %w", err)
@@ -93,6 +97,23 @@ func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.DiskSp
 		space.Free -= max(0, int64(account.Store)-int64(account.ReservedStore)-space.Used)
 	}
 	return limitToAccount(space, &account, int64(replicas)), nil
+}
+
+// fullestStream returns the space of the stream that has the least left, and reports whether every
+// stream has a max_bytes, for which NATS has then reserved the storage. The whole backlog can end up
+// in one stream, and a full stream cannot record acknowledgments, so the other streams' space is not
+// added.
+func fullestStream(streams []jetstream.StreamInfo) (space protocol.DiskSpace, limited bool) {
+	space = protocol.DiskSpace{Total: unlimitedStorage, Free: unlimitedStorage}
+	for i := range streams {
+		limit, used := streams[i].Config.MaxBytes, int64(streams[i].State.Bytes)
+		if limit <= 0 {
+			return space, false
+		}
+		space.Total, space.Free = min(space.Total, limit), min(space.Free, limit-used)
+	}
+	space.Used = space.Total - space.Free
+	return space, true
 }
 
 // refreshServerLimit measures the server's storage limit again once the cached value has expired.

@@ -77,3 +77,22 @@ func checkMeasuredLimit(t *testing.T, nc *nats.Conn) {
 		t.Errorf("the probe changed the lease bucket: got %+v, want %+v", after, before)
 	}
 }
+
+func TestSpaceProbe_ReportsFullestLimitedStream(t *testing.T) {
+	t.Parallel()
+	const limit, stored = 4 << 20, 1 << 20
+	nc := connect(t)
+	js, err := jetstream.New(nc)
+	must(t, err)
+	for i := range 2 {
+		subject := shardmap.Subject("test", shardmap.Name("test", i))
+		_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: shardmap.StreamName("test", i), Subjects: []string{subject}, MaxBytes: limit})
+		must(t, err)
+		_, err = js.Publish(t.Context(), subject, make([]byte, (i+1)*stored))
+		must(t, err)
+	}
+	got, err := (&jslog.SpaceProbe{Conn: nc, Logger: slog.New(slog.DiscardHandler)}).Measure(t.Context())
+	if err != nil || got.Total != limit || got.Used/stored != 2 || got.Free != got.Total-got.Used {
+		t.Errorf("got %+v, %v, want a total of %d with %d used", got, err, limit, 2*stored)
+	}
+}

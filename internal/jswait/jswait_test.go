@@ -3,9 +3,15 @@ package jswait_test
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jswait"
 )
@@ -31,5 +37,28 @@ func TestEnsure_RetriesOnlyTransientErrors(t *testing.T) {
 	cancel()
 	if _, err := jswait.Ensure(ended, nil, func(context.Context) (string, error) { return "", nats.ErrNoResponders }); !errors.Is(err, nats.ErrNoResponders) {
 		t.Errorf("canceled context: got %v, want ErrNoResponders", err)
+	}
+}
+
+func TestEnsure_OutlastsLongOutageAndLogsWhy(t *testing.T) {
+	for name, failure := range map[string]error{
+		"no leader":       &jetstream.APIError{ErrorCode: 10008, Description: "temporarily unavailable"},
+		"too few servers": &jetstream.APIError{ErrorCode: 10005, Description: "no suitable peers"},
+		"no reply":        context.DeadlineExceeded,
+		"reconnecting":    nats.ErrReconnectBufExceeded,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var logged strings.Builder
+			recovers := time.Now().Add(10 * time.Minute)
+			_, err := jswait.Ensure(t.Context(), slog.New(slog.NewTextHandler(&logged, nil)), func(context.Context) (string, error) {
+				if time.Now().Before(recovers) {
+					return "", failure
+				}
+				return "", nil
+			})
+			if n := strings.Count(logged.String(), failure.Error()); err != nil || n != 60 {
+				t.Errorf("%s: got %v and %d log lines with the cause, want success and 60", name, err, n)
+			}
+		})
 	}
 }

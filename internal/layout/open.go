@@ -128,6 +128,11 @@ func (o *opener) createRecord(ctx context.Context) (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
+	if r.Cluster != "" && len(existing) == 0 {
+		if err := checkNoOrphans(ctx, o.js); err != nil {
+			return nil, err
+		}
+	}
 	if err := o.adoptStreams(ctx, r, existing); err != nil {
 		return nil, err
 	}
@@ -138,6 +143,21 @@ func (o *opener) createRecord(ctx context.Context) (*Record, error) {
 	}
 	r.Replicas = info.Config.Replicas // the instance that created the bucket has decided
 	return r, Write(ctx, o.js, r)
+}
+
+// checkNoOrphans returns CONFLICT if the account uses storage although the cluster knows none of its
+// streams. That happens when a single server is restarted as a cluster node. New streams of the same
+// names would then start with the old data on that server only.
+func checkNoOrphans(ctx context.Context, js jetstream.JetStream) error {
+	account, err := js.AccountInfo(ctx)
+	if err != nil {
+		return fmt.Errorf("failed to read the account's storage: %w", err)
+	}
+	if account.Streams > 0 || account.Store == 0 {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeConflict, "the NATS cluster has no streams but stores %d bytes, probably because a single server was turned into a cluster node, and NATS deletes such data after 30 s: "+
+		"restart that server on its own now, run `waybill backup`, then `waybill restore` into an empty cluster", account.Store)
 }
 
 // adoptStreams handles streams that exist without a record. It refuses them unless the loss of the

@@ -472,3 +472,22 @@ func TestManager_StopTransfersImmediately(t *testing.T) {
 	}
 	f.until("the second instance owns all ledgers", func() bool { return len(b.Owned()) == 8 })
 }
+
+// A deleted stream stands in for one without a leader: neither returns its state.
+func TestManager_RenewsWhileStreamIsUnavailable(t *testing.T) {
+	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
+	nc := connectLeaseServer(t, server)
+	a, b := f.mustStart(nc, "a"), f.mustStart(connectLeaseServer(t, server), "b")
+	f.until("each instance owns four ledgers", func() bool { return len(a.Owned()) == 4 && len(b.Owned()) == 4 })
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := js.DeleteStream(t.Context(), shardmap.StreamName("router", 1)); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Stop(testContext(t)); err != nil {
+		t.Fatal(err)
+	}
+	f.until("the first instance has renewed and owns all ledgers", func() bool { return len(a.Owned()) == 8 })
+}

@@ -12,12 +12,11 @@ import (
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 // streamSet maintains the JetStream streams that hold a service's ledgers. It compacts each stream
-// and detects one that has lost its newest commits. Each stream has its own goroutines, so a stream
+// and detects one that has lost its newest commits. Each stream has its own goroutine, so a stream
 // without a leader delays neither the other streams nor lease renewals.
 type streamSet struct {
 	o       Options
@@ -61,15 +60,6 @@ func (set *streamSet) of(name string) *stream {
 func (set *streamSet) run(ctx context.Context, openLedgers func(stream string) []ledger.Compactable) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	for _, s := range set.streams {
-		tasks.Go(func() {
-			for mesh.Sleep(ctx, set.o.heartbeatInterval()) {
-				bounded, cancel := context.WithTimeout(ctx, set.o.Lease)
-				_ = set.poll(bounded, s) // the ledgers report a stream that is unavailable
-				cancel()
-			}
-		})
-	}
 	slack := set.o.Slack
 	if slack == 0 {
 		slack = ledger.MeasureSlack(ctx, set.o.Conn, set.o.Logger)
@@ -78,6 +68,10 @@ func (set *streamSet) run(ctx context.Context, openLedgers func(stream string) [
 		compactor := ledger.Compactor{
 			Conn: set.o.Conn, Stream: s.name, LocalLedgers: func() []ledger.Compactable { return openLedgers(s.name) },
 			Slack: slack, Streams: len(set.streams), Throttle: &s.throttle, Logger: set.o.Logger,
+			Size: func(ctx context.Context) (frames, bytes int64, err error) {
+				state, err := set.poll(ctx, s)
+				return int64(state.Msgs), int64(state.Bytes), err
+			},
 		}
 		tasks.Go(func() { compactor.Run(ctx) })
 	}
@@ -97,7 +91,10 @@ func (set *streamSet) expect(tails map[string]uint64) {
 func (set *streamSet) pollAll(ctx context.Context) (err error) {
 	results := make(chan error, len(set.streams))
 	for _, s := range set.streams {
-		go func() { results <- set.poll(ctx, s) }()
+		go func() {
+			_, err := set.poll(ctx, s)
+			results <- err
+		}()
 	}
 	for range set.streams {
 		err = cmp.Or(err, <-results)
@@ -105,20 +102,20 @@ func (set *streamSet) pollAll(ctx context.Context) (err error) {
 	return err
 }
 
-// poll reads the tail and the storage settings of s from its leader.
-func (set *streamSet) poll(ctx context.Context, s *stream) error {
+// poll reads the state and the storage settings of s from its leader.
+func (set *streamSet) poll(ctx context.Context, s *stream) (jetstream.StreamState, error) {
 	s.mu.Lock()
 	expected := s.recorded
 	s.mu.Unlock()
 	info, err := jswait.LeaderInfo(ctx, set.js, s.name)
 	if err != nil {
-		return err
+		return jetstream.StreamState{}, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expected, s.tail = expected, info.State.LastSeq
 	s.storage = StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas}
-	return nil
+	return info.State, nil
 }
 
 // recordTails advances t.Tails to the results of the latest polls, without sending a request. It

@@ -42,6 +42,9 @@ type Compactor struct {
 	Stream string
 	// LocalLedgers returns the ledgers that are open in this process.
 	LocalLedgers func() []Compactable
+	// Size, if set, returns the stream's frame count and bytes at the start of each sweep. It lets the
+	// caller use the same JetStream request for its own checks.
+	Size func(ctx context.Context) (frames, bytes int64, err error)
 	// Slack is in bytes. The default is DefaultSlack.
 	Slack int64
 	// Streams is the number of streams that share Slack, and the allowance of small frames, in equal
@@ -93,9 +96,13 @@ func (j *Compactor) Run(ctx context.Context) {
 // Sweep checks the stream once, truncating it and triggering compaction as needed.
 func (j *Compactor) Sweep(ctx context.Context) error {
 	j.behind = false
+	if j.Size != nil {
+		if frames, bytes, err := j.Size(ctx); err != nil || !j.exceedsSlack(frames, bytes, 0) {
+			return err
+		}
+	}
 	s, err := jslog.StreamInfo(ctx, j.Conn, j.Stream, ">")
-	many := s.Messages > j.share(frameSlack)+s.Bytes/smallFrame
-	if err != nil || !many && s.Bytes <= j.share(j.slack()) {
+	if err != nil || !j.exceedsSlack(s.Messages, s.Bytes, 0) {
 		return err
 	}
 	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
@@ -105,9 +112,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 		return err
 	}
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
-	oversized := func() bool {
-		return s.Messages > j.share(frameSlack)+s.Bytes/smallFrame || s.Bytes > 2*live+j.share(j.slack())
-	}
+	oversized := func() bool { return j.exceedsSlack(s.Messages, s.Bytes, live) }
 	if watermark > s.First && (oversized() || s.First < j.target) {
 		if err := jslog.Purge(ctx, j.Conn, j.Stream, watermark); err != nil {
 			return err
@@ -147,6 +152,11 @@ func MeasureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
 		return DefaultSlack
 	}
 	return SlackForCapacity(jslog.Capacity(space))
+}
+
+// exceedsSlack reports whether a stream with the given live bytes needs compaction.
+func (j *Compactor) exceedsSlack(frames, bytes, live int64) bool {
+	return frames > j.share(frameSlack)+bytes/smallFrame || bytes > 2*live+j.share(j.slack())
 }
 
 // share returns this stream's part of an allowance for all of the service's streams.

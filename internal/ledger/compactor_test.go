@@ -144,3 +144,35 @@ func awaitSize(t *testing.T, size func() uint64, limit uint64) {
 		}
 	}
 }
+
+func TestCompactor_DividesSlackAmongStreams(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	l.do(func(l *ledger.Ledger) {
+		if err := l.Accept(newMessage(string(make([]byte, 400<<10))), []message.Meta{{Queue: "q"}}, nil, nil); err != nil {
+			t.Error(err)
+		}
+	})
+	l.until(t, "the publish", func() bool { return l.commits(ledger.KindAccept) == 1 })
+	l.do(func(l *ledger.Ledger) {
+		for e := range l.Entries() {
+			l.Settle(e, ledger.Acknowledged, "settled")
+		}
+	})
+	l.until(t, "the settlement", func() bool { return l.commits(ledger.KindSettle) == 1 })
+	l.publish(1, "next") // its commit reports the live size without the large message
+	for _, c := range []struct {
+		streams int
+		want    bool
+	}{{1, false}, {4, true}} {
+		compacted := false
+		j := &ledger.Compactor{Conn: nc, Stream: jslogtest.StreamName, Slack: 1 << 20, Streams: c.streams, LocalLedgers: func() []ledger.Compactable {
+			compacted = true
+			return nil
+		}}
+		if err := j.Sweep(t.Context()); err != nil || compacted != c.want {
+			t.Errorf("400 KiB of obsolete records, 1 MiB of slack, %d streams: got compaction %t, %v, want %t", c.streams, compacted, err, c.want)
+		}
+	}
+}

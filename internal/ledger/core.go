@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -67,11 +68,18 @@ func maxBatchSize(frame int) int { return frame/2 - headroom }
 // maxMessageInBatch returns the bytes of a batch that a single message may use.
 func maxMessageInBatch(batch int) int { return batch - batch/8 }
 
-// MaxMessageSize returns the maximum size in bytes of a message, including headers, on a NATS
-// server whose max_payload is natsPayload. Larger messages are rejected with PAYLOAD_TOO_LARGE.
-func MaxMessageSize(natsPayload int64) int {
-	return maxMessageInBatch(maxBatchSize(jslog.MaxFrameSize(natsPayload)))
+// payloadReserve is the part of a message's size limit that is kept for its headers, its delivery
+// state and the text of its last error.
+const payloadReserve = 2 * protocol.MaxErrorText
+
+// MaxPayloadSize returns the size in bytes of the largest payload that may be published to a ledger
+// on a NATS server whose max_payload is natsPayload.
+func MaxPayloadSize(natsPayload int64) int {
+	return maxMessageInBatch(maxBatchSize(jslog.MaxFrameSize(natsPayload))) - payloadReserve
 }
+
+// MaxPayload returns the MaxPayloadSize of the server on which the ledger was opened.
+func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) - payloadReserve }
 
 // newLedger returns a ledger for the recovered state s. The defaults of o must be filled in.
 func newLedger(o *Options, s *state, st store, e env, owner hooks) *Ledger {

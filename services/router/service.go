@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 )
 
@@ -98,7 +99,7 @@ type Service struct {
 
 	conn       *nats.Conn // publishes, deliveries, outcomes and endpoints
 	ledgerConn *nats.Conn // ledger writes and reads
-	maxPayload int
+	maxPayload ingress.PayloadLimit
 	mesh       *mesh.Service
 	host       *host
 
@@ -169,15 +170,16 @@ func (s *Service) connect(ctx context.Context) error {
 		return err
 	}
 	s.lifecycle.Add("ledger connection", func(context.Context) error { return closeConn(s.ledgerConn) })
-	s.maxPayload = min(s.opts.MaxPayload, int(s.conn.MaxPayload())-protocol.MaxHeaderBytes-2*protocol.MaxErrorText)
-	if s.maxPayload < 1 {
+	limit := min(s.opts.MaxPayload, int(s.conn.MaxPayload())-protocol.MaxHeaderBytes-2*protocol.MaxErrorText)
+	s.maxPayload = ingress.PayloadLimit{Any: limit, Builtin: ledger.MaxPayloadSize(s.conn.MaxPayload())}
+	if limit < 1 {
 		return protocol.Errorf(protocol.CodeUnsupported, "the NATS max_payload of %d bytes is too small: raise it, to 8 MiB if possible", s.conn.MaxPayload())
 	}
-	if s.maxPayload < s.opts.MaxPayload {
-		s.log.Warn("payload limit reduced to fit the NATS max_payload", "bytes", s.maxPayload, "configured", s.opts.MaxPayload)
+	if limit < s.opts.MaxPayload {
+		s.log.Warn("payload limit reduced to fit the NATS max_payload", "bytes", limit, "configured", s.opts.MaxPayload)
 	}
-	if limit := ledger.MaxMessageSize(s.conn.MaxPayload()); limit < s.maxPayload {
-		s.log.Warn("builtin queues have a lower payload limit than max_payload; route larger messages to a remote broker", "bytes", limit, "configured", s.maxPayload)
+	if s.maxPayload.Builtin < limit {
+		s.log.Warn("builtin queues have a lower payload limit than max_payload; route larger messages to a remote broker", "bytes", s.maxPayload.Builtin, "configured", limit)
 	}
 	return nil
 }

@@ -58,6 +58,19 @@ func TestStockNATS_RoundTripWithEachLogin(t *testing.T) {
 	}
 }
 
+func TestStockNATS_AccountRequiresMaxBytes(t *testing.T) {
+	t.Parallel()
+	url := startNATS(t, `accounts { MESH { jetstream { max_file: 256MB, max_bytes_required: true }, users: [{user: mesh, password: mesh}] } }
+no_auth_user: mesh`)
+	cli := (&harness.Mesh{URL: url}).For(t)
+	checkDiagnostic(t, startServices(t, []string{"--nats", url}))
+	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}, {"audit", ""}} {
+		if got := cli.Run(strings.Fields(c[0])...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
+			t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
+		}
+	}
+}
+
 // checkRefusal checks that a service and the CLI explain a refused login and do not retry it.
 func checkRefusal(t *testing.T, cli *harness.Mesh, l login) {
 	t.Helper()

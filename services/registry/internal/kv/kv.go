@@ -162,5 +162,15 @@ func unavailable(err error) error {
 	if err == nil {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "the registry's bucket is not responding (%v): check that NATS is running with JetStream, and try again", err)
+	return &unavailableError{
+		coded: protocol.Errorf(protocol.CodeUnavailable, "the registry's bucket is not responding (%v): check that NATS is running with JetStream, and try again", err),
+		cause: err,
+	}
 }
+
+// unavailableError is an UNAVAILABLE error that keeps its cause, from which jswait.Ensure decides
+// whether to wait.
+type unavailableError struct{ coded, cause error }
+
+func (e *unavailableError) Error() string   { return e.coded.Error() }
+func (e *unavailableError) Unwrap() []error { return []error{e.coded, e.cause} }

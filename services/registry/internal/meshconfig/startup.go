@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
@@ -22,13 +23,17 @@ type Startup struct {
 }
 
 // Init reads the stored configuration and applies the startup options: Startup.Seed if the mesh is
-// not configured yet, and Startup.Change at every start.
+// not configured yet, and Startup.Change at every start. It waits while the bucket has no leader.
 func (m *Manager) Init(ctx context.Context) error {
-	for {
-		if err := m.applyStartupConfig(ctx); !errors.Is(err, kv.ErrConflict) {
-			return err
+	// Startup.Verify may need longer than one attempt of Ensure, so the attempts use ctx.
+	_, err := jswait.Ensure(ctx, m.log, func(context.Context) (none struct{}, err error) {
+		for {
+			if err := m.applyStartupConfig(ctx); !errors.Is(err, kv.ErrConflict) {
+				return none, err
+			}
 		}
-	}
+	})
+	return err
 }
 
 // applyStartupConfig merges the startup options into the stored configuration and stores any

@@ -3,6 +3,7 @@ package builtin
 import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -18,6 +19,9 @@ type Store struct {
 
 // Publish stores a message at attempt 1, in a single record for all its queues.
 func (s *Store) Publish(p broker.Publish) error {
+	if size, limit := len(p.Message.Body), s.ledger.MaxPayload(); size > limit {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d on the builtin broker: store it elsewhere and publish a reference", size, limit)
+	}
 	s.metas = s.metas[:0]
 	if p.Topic == "" {
 		s.metas = append(s.metas, message.Meta{Queue: p.Queue, Attempt: 1, Due: p.Due, Spans: p.Spans})

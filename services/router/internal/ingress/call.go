@@ -14,7 +14,7 @@ import (
 // parsedCall is a decoded function call: its destination and a function that builds its message.
 type parsedCall struct {
 	name string // queue or topic name
-	fill func(p *request, maxPayload int) error
+	fill func(p *request, maxPayload PayloadLimit) error
 }
 
 // parsePublishCall decodes a call of the built-in function that publishes JSON data to a topic.
@@ -30,7 +30,7 @@ func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 	if err == nil {
 		name, err = scope.Topic(name)
 	}
-	return parsedCall{name, func(p *request, maxPayload int) error {
+	return parsedCall{name, func(p *request, maxPayload PayloadLimit) error {
 		return p.buildMessage(&nats.Msg{Reply: m.Reply, Header: messageHeadersOfCall(m.Header, true), Data: q.Data}, maxPayload)
 	}}, err
 }

@@ -40,8 +40,8 @@ type Options struct {
 	Replier *publish.Replier
 	Log     *slog.Logger
 	Tracer  *tracing.Tracer
-	// MaxPayload is the maximum payload size in bytes.
-	MaxPayload int
+	// MaxPayload limits the payload size.
+	MaxPayload PayloadLimit
 	// ProbeInbox, followed by a shard name, is the reply subject of a probe, which checks that the
 	// shard has an owner. The caller must pass the replies to HandleProbeReply.
 	ProbeInbox string

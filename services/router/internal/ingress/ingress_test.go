@@ -44,7 +44,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f, log := &fixture{t: t, lease: lease.Held}, slog.New(slog.DiscardHandler)
 	f.Ingress = New(Options{
-		Conn: f, Replier: publish.NewReplier(f, log), Log: log, MaxPayload: testMaxPayload, ProbeInbox: "probes.",
+		Conn: f, Replier: publish.NewReplier(f, log), Log: log, MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.",
 		LeaseState: func(string) lease.State { return f.lease },
 		Definition: func(name string) (*protocol.QueueDefinition, error) {
 			if name != "jobs" {

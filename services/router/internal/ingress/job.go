@@ -116,12 +116,12 @@ func parseEnqueueCall(m *nats.Msg) (parsedCall, error) {
 	if strings.TrimSpace(q.Queue) == "" || strings.TrimSpace(q.FunctionID) == "" {
 		return parsedCall{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue and function_id are required")
 	}
-	return parsedCall{q.Queue, func(p *request, maxPayload int) error { return p.fillFromEnqueue(&q, m, maxPayload) }}, nil
+	return parsedCall{q.Queue, func(p *request, maxPayload PayloadLimit) error { return p.fillFromEnqueue(&q, m, maxPayload) }}, nil
 }
 
 // fillFromEnqueue builds the message of an enqueue call. Trace context in the request body takes
 // precedence over the call's headers.
-func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload int) error {
+func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload PayloadLimit) error {
 	j := &jobHeaders{function: []string{q.FunctionID}}
 	if q.Namespace != "" {
 		j.namespace = []string{q.Namespace}

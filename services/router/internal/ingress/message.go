@@ -1,6 +1,8 @@
 package ingress
 
 import (
+	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,10 +21,28 @@ type request struct {
 	*jobHeaders // nil unless the publish is a job
 }
 
+// PayloadLimit holds the maximum payload sizes in bytes.
+type PayloadLimit struct {
+	// Any applies to every publish.
+	Any int
+	// Builtin also applies on the builtin broker, which enforces it.
+	Builtin int
+}
+
+// exceededBy returns the error for a payload above l.Any. The publish's broker is not known yet, so
+// the error names both limits if the builtin broker's is lower.
+func (l PayloadLimit) exceededBy(size int) error {
+	limit := strconv.Itoa(l.Any)
+	if l.Builtin < l.Any {
+		limit = fmt.Sprintf("%d on the builtin broker and of %d on remote brokers", l.Builtin, l.Any)
+	}
+	return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %s: store it elsewhere and publish a reference", size, limit)
+}
+
 // buildMessage validates m and builds p.Message from it.
-func (p *request) buildMessage(m *nats.Msg, maxPayload int) error {
-	if len(m.Data) > maxPayload {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d: store it elsewhere and publish a reference", len(m.Data), maxPayload)
+func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
+	if len(m.Data) > maxPayload.Any {
+		return maxPayload.exceededBy(len(m.Data))
 	}
 	now := time.Now()
 	if len(m.Header) > 0 {

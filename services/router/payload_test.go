@@ -1,0 +1,39 @@
+package router_test
+
+import (
+	"regexp"
+	"strconv"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// 1 MB is the default max_payload of NATS, with which a commit holds less than a NATS message.
+func TestPublish_TooLargeNamesTrueLimit(t *testing.T) {
+	t.Parallel()
+	f := newFixtureWithMaxPayload(t, 1<<20)
+	f.startRouter("a", withOneShard)
+	// namedLimit publishes a payload and returns the first limit in the refusal, or 0 if it is stored.
+	namedLimit := func(size int) int {
+		reply, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishQueueSubject("e1", "r"), make([]byte, size))
+		f.must(err)
+		refused := protocol.ParseErrorBody(reply.Data)
+		if refused == nil {
+			return 0
+		}
+		match := regexp.MustCompile(`limit of (\d+)`).FindStringSubmatch(refused.Message)
+		if refused.Code != protocol.CodePayloadTooLarge || match == nil {
+			t.Fatalf("%d bytes: got %v, want PAYLOAD_TOO_LARGE with a limit", size, refused)
+		}
+		limit, err := strconv.Atoi(match[1])
+		f.must(err)
+		return limit
+	}
+	limit := namedLimit(1_000_000)
+	t.Logf("limit: %d bytes", limit)
+	for size, want := range map[int]int{500_000: limit, limit + 1: limit, limit: 0} {
+		if got := namedLimit(size); got != want {
+			t.Errorf("%d bytes: got a limit of %d, want %d (0 if stored)", size, got, want)
+		}
+	}
+}
