@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -54,7 +55,10 @@ func (c *Client) producerID(publisher string) string {
 // order, once all have completed. Messages to one destination keep their order. The error is that
 // of the first message that failed.
 //
-// PublishMany does not retry. After a message fails with UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED,
+// On a cluster, PublishMany retries in order during a failover, for up to 25 s. It can retry a message
+// whose result is unknown only if the message has a DedupID. On a single server it does not retry.
+//
+// After a message fails with UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED,
 // later messages to that destination are not stored ahead of it, so publishing the failed messages
 // again keeps the order. Set DedupID to make that safe after TIMEOUT. Other errors affect only
 // their own message.
@@ -69,6 +73,20 @@ func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result,
 // client's Name, unless publisher is empty. It is for programs that publish on behalf of others. If
 // the client is authenticated as a user, the history always shows that user.
 func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages []Message) ([]Result, error) {
+	results := c.publishBatch(ctx, publisher, messages)
+	if c.clustered {
+		retryBatch(ctx, messages, results, func(failed []Message) []Result { return c.publishBatch(ctx, publisher, failed) })
+	}
+	var first error
+	for i := range results {
+		results[i].Err = c.withOutageCause(results[i].Err)
+		first = cmp.Or(first, results[i].Err)
+	}
+	return results, first
+}
+
+// publishBatch publishes each message once and waits for all results.
+func (c *Client) publishBatch(ctx context.Context, publisher string, messages []Message) []Result {
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
 	batch := &producer{id: c.producerID(publisher), ordered: len(messages) > 1, last: make(map[string]uint64)}
@@ -85,21 +103,17 @@ func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages [
 		}
 		down = unsendable(ctx, results[i].Err)
 	}
-	var first error
 	for i, f := range futures {
 		if results[i].Err == nil {
 			results[i].Receipt, results[i].Err = c.sender.waitOrAbandon(ctx, f)
 		}
-		if first == nil {
-			first = results[i].Err
-		}
 	}
-	return results, first
+	return results
 }
 
 // unsendable returns err if it would also prevent sending the next message, and nil otherwise.
 func unsendable(ctx context.Context, err error) error {
-	if code := protocol.CodeOf(err); ctx.Err() != nil || code == protocol.CodeUnavailable || code == protocol.CodeTimeout {
+	if ctx.Err() != nil || isTransient(err) {
 		return err
 	}
 	return nil

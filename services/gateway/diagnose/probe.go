@@ -100,7 +100,7 @@ func (p *probe) execute(ctx context.Context, c *client.Client) error {
 	ctx, cancel = context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	started := time.Now()
-	published, err := c.PublishMany(ctx, []client.Message{{To: to, Data: []byte(token)}}) // PublishMany does not retry
+	published, err := c.PublishMany(ctx, []client.Message{{To: to, Data: []byte(token)}}) // unlike Publish, it retries only on a cluster
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,81 @@
+//go:build integration
+
+package recovery_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// Targets for the longest publish or delivery stall.
+const (
+	plannedTarget = 2 * time.Second
+	serviceTarget = 7 * time.Second
+	nodeTarget    = 15 * time.Second
+)
+
+// BenchmarkStall measures the longest stall that SDK clients with default settings see when one part of
+// a three-node cluster fails. The victim leads the meta group and the lease and registry buckets, and
+// both clients are connected to it. With "embedded" it also owns a third of the shards. With "external",
+// two instances of each service run as separate processes.
+func BenchmarkStall(b *testing.B) {
+	type node = harness.Node
+	for _, c := range []struct {
+		name   string
+		target time.Duration
+		fail   func(*node)
+	}{
+		{"planned-restart", plannedTarget, (*node).Restart},
+		{"node-crash", nodeTarget, (*node).Kill},
+		{"node-hang", nodeTarget, (*node).Freeze},
+		{"partition", nodeTarget, (*node).Isolate},
+		{"partition-outbound", nodeTarget, func(n *node) { n.Block(n.Others()...) }},
+		{"partition-inbound", nodeTarget, func(n *node) {
+			for _, peer := range n.Others() {
+				peer.Block(n)
+			}
+		}},
+	} {
+		for _, deployment := range []string{"embedded", "external"} {
+			b.Run(deployment+"/"+c.name, func(b *testing.B) {
+				measureStall(b, c.target, func(t testing.TB) (string, func()) {
+					nodes := harness.StartNodes(t, harness.NodeOptions{Proxied: true, NATSOnly: deployment == "external"})
+					if deployment == "external" {
+						harness.StartExternal(t, nodes.URL, map[string]int{"router": 2, "retry": 2, "dlq": 2, "registry": 2})
+					}
+					victim := nodes.ConcentrateLeaders()
+					return victim.URL, func() { c.fail(victim) }
+				})
+			})
+		}
+	}
+	b.Run("external/service-crash", func(b *testing.B) {
+		measureStall(b, serviceTarget, func(t testing.TB) (string, func()) {
+			nodes := harness.StartNodes(t, harness.NodeOptions{NATSOnly: true})
+			return nodes.URL, harness.StartExternal(t, nodes.URL, map[string]int{"router": 2}).Instance("router-1").Kill
+		})
+	})
+}
+
+// measureStall injects one fault into a new cluster. Use -count to repeat it. start returns the URL for
+// the clients and the function that injects the fault.
+func measureStall(b *testing.B, target time.Duration, start func(testing.TB) (url string, fail func())) {
+	url, fail := start(b)
+	meter := harness.StartStallMeter(b, url, 0)
+	fail()
+	harness.Wait(b, lease.DefaultTTL+time.Second) // shards keep working until their leases run out
+	stalls := meter.Take()
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(stalls.Publish.Seconds(), "s-publish")
+	b.ReportMetric(stalls.Delivery.Seconds(), "s-delivery")
+	b.ReportMetric(target.Seconds(), "s-target")
+	if worst := max(stalls.Publish, stalls.Delivery); worst > target {
+		b.Logf("target missed: the longest stall was %v, want at most %v", worst.Round(time.Millisecond), target)
+	}
+	if len(stalls.Problems) > 0 || stalls.Repeats > 0 {
+		b.Logf("the clients noticed the fault: %d repeated deliveries, problems: %q", stalls.Repeats, stalls.Problems)
+	}
+}

@@ -1,0 +1,130 @@
+//go:build integration
+
+package cluster_test
+
+import (
+	"context"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// The victim leads the meta group and the buckets, and every client knows only its address.
+func TestFailover_SDKHidesNodeFailure(t *testing.T) {
+	t.Run("embedded node is partitioned", func(t *testing.T) {
+		t.Parallel()
+		checkFailureIsHidden(t, harness.StartNodes(t, harness.NodeOptions{Proxied: true}), (*harness.Node).Isolate)
+	})
+	t.Run("external NATS node hangs", func(t *testing.T) {
+		t.Parallel()
+		nodes := harness.StartNodes(t, harness.NodeOptions{NATSOnly: true})
+		harness.StartExternal(t, nodes.URL, nil)
+		checkFailureIsHidden(t, nodes, (*harness.Node).Freeze)
+	})
+}
+
+func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness.Node)) {
+	t.Helper()
+	victim := nodes.ConcentrateLeaders()
+	meter, c := harness.StartStallMeter(t, victim.URL, harness.Timeout), harness.Connect(t, victim.URL)
+	fail(victim)
+
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	received := make(chan struct{}, 1)
+	_, err := c.Observe(ctx, "news", func(context.Context, *client.Delivery) error {
+		select {
+		case received <- struct{}{}:
+		default:
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatalf("Observe during the failover: %v", err)
+	}
+	if _, err := c.Publish(ctx, client.Topic("news"), nil); err != nil {
+		t.Fatalf("Publish during the failover: %v", err)
+	}
+	harness.Receive(t, "the new observer's delivery", received)
+	if got := meter.Take().Problems; len(got) > 0 {
+		t.Errorf("got problems %q, want none", got)
+	}
+}
+
+func TestFailover_WithoutQuorumPublishNamesCauseAndMeshRecovers(t *testing.T) {
+	nodes := harness.StartNodes(t, harness.NodeOptions{})
+	survivor := nodes.All[0]
+	c := harness.Connect(t, survivor.URL)
+	publish := func(c *client.Client) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		_, err := c.Publish(ctx, client.Queue("run", "quorum"), nil)
+		return err
+	}
+	for _, n := range survivor.Others() {
+		n.Kill()
+	}
+	// A new client never saw the other nodes, so it must learn the cause from the router.
+	for _, c := range []*client.Client{c, harness.Connect(t, survivor.URL)} {
+		harness.Await(t, "a publish error that names the missing quorum", func() bool {
+			err := publish(c)
+			if code := protocol.CodeOf(err); code != protocol.CodeTimeout && code != protocol.CodeUnavailable {
+				t.Fatalf("got %v without a quorum, want TIMEOUT or UNAVAILABLE", err)
+			}
+			return strings.Contains(err.Error(), "no quorum") && strings.Contains(err.Error(), " stored")
+		})
+	}
+	survivor.Others()[0].Start()
+	harness.Await(t, "a confirmed publish", func() bool { return publish(c) == nil })
+	if survivor.Ended() {
+		t.Error("the surviving node exited")
+	}
+}
+
+// Soak runs keep all cores busy for ten minutes. Whether a failover occurs depends on timing, so an
+// ordinary run only checks that the traffic starts.
+func TestFailover_NoneUnderCPUSaturation(t *testing.T) {
+	nodes := harness.StartNodes(t, harness.NodeOptions{})
+	meter := harness.StartStallMeter(t, nodes.URL, harness.Timeout)
+	if harness.Soak(t) == 0 {
+		return
+	}
+	var before []int
+	for _, n := range nodes.All {
+		before = append(before, len(n.Output()))
+	}
+	saturateCPU(t.Context(), 10*time.Minute)
+	stalls := meter.Take()
+	t.Logf("longest stalls: publish %v, delivery %v", stalls.Publish, stalls.Delivery)
+	if len(stalls.Problems) > 0 || stalls.Repeats > 0 {
+		t.Errorf("got %d repeated deliveries and problems %q, want none", stalls.Repeats, stalls.Problems)
+	}
+	for i, n := range nodes.All {
+		for _, event := range []string{"lease expired", "NATS connection lost", "Stale Connection"} {
+			if strings.Contains(n.Output()[before[i]:], event) {
+				t.Errorf("%s logged %q, want no failover", n.Name, event)
+			}
+		}
+	}
+}
+
+// saturateCPU keeps every core busy for d.
+func saturateCPU(ctx context.Context, d time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	var spinners sync.WaitGroup
+	for range runtime.NumCPU() {
+		spinners.Go(func() {
+			for ctx.Err() == nil {
+				continue
+			}
+		})
+	}
+	spinners.Wait()
+}

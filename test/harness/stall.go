@@ -1,0 +1,189 @@
+package harness
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const (
+	meterShards   = 16
+	meterInterval = 80 * time.Millisecond // between publishes to one shard: 200 messages per second in total
+	meterHandling = 20 * time.Millisecond // duration of a handler, so that a fault finds deliveries in flight
+)
+
+// Stalls is what the clients of a StallMeter observed.
+type Stalls struct {
+	Publish  time.Duration // the longest call of Publish
+	Delivery time.Duration // the longest time between two deliveries from one queue
+	// Problems lists failed publishes, consumed attempts, and messages stored twice or handled out of order.
+	Problems []string
+	// Repeats is the number of times that a handler ran again for the message it had just handled.
+	Repeats int
+}
+
+// StallMeter runs a producer and a worker on one FIFO queue per router shard.
+type StallMeter struct {
+	t       testing.TB
+	timeout time.Duration
+
+	mu     sync.Mutex
+	stalls Stalls
+	queues map[string]*meteredQueue // by route
+}
+
+type meteredQueue struct {
+	published, handled int // numbers of the latest messages
+	delivered          time.Time
+	id                 string // of the message handled last
+}
+
+// StartStallMeter connects a producer and a worker to url, and runs them until the test ends. timeout
+// limits each publish; 0 selects the SDK's default.
+func StartStallMeter(t testing.TB, url string, timeout time.Duration) *StallMeter {
+	t.Helper()
+	m := &StallMeter{t: t, timeout: timeout, queues: make(map[string]*meteredQueue)}
+	producer, worker := Connect(t, url), Connect(t, url)
+	routes := make(map[int]string)
+	for i := 0; len(routes) < meterShards; i++ {
+		route := "r" + strconv.Itoa(i)
+		routes[protocol.ShardOf(scope.ScopedName("stall", route), meterShards)] = route
+	}
+	var producers sync.WaitGroup
+	t.Cleanup(producers.Wait)
+	for _, route := range routes {
+		q := &meteredQueue{}
+		m.queues[route] = q
+		Work(t, worker, "stall", route, func(ctx context.Context, d *client.Delivery) error { return m.handle(ctx, route, q, d) }, client.FIFO())
+		producers.Go(func() { m.produce(t.Context(), producer, route, q) })
+	}
+	m.Take()
+	return m
+}
+
+func (m *StallMeter) produce(ctx context.Context, c *client.Client, route string, q *meteredQueue) {
+	for n := 1; mesh.Sleep(ctx, meterInterval); n++ {
+		began := time.Now()
+		err := m.publish(ctx, c, route, n)
+		m.mu.Lock()
+		q.published, m.stalls.Publish = n, max(m.stalls.Publish, time.Since(began))
+		if err != nil {
+			m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("publish %d to %s: %v", n, route, err))
+		}
+		m.mu.Unlock()
+	}
+}
+
+func (m *StallMeter) publish(ctx context.Context, c *client.Client, route string, n int) error {
+	if m.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, m.timeout)
+		defer cancel()
+	}
+	_, err := c.Publish(ctx, client.Queue("stall", route), []byte(strconv.Itoa(n)))
+	return err
+}
+
+func (m *StallMeter) handle(ctx context.Context, route string, q *meteredQueue, d *client.Delivery) error {
+	n, err := strconv.Atoi(string(d.Data))
+	m.mu.Lock()
+	if !q.delivered.IsZero() {
+		m.stalls.Delivery = max(m.stalls.Delivery, time.Since(q.delivered))
+	}
+	switch {
+	case d.Attempt > 1 || n != q.handled && n != q.handled+1:
+		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: got attempt %d of message %d after message %d", route, d.Attempt, n, q.handled))
+	case n == q.handled && d.ID != q.id:
+		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: message %d was stored twice", route, n))
+	case n == q.handled:
+		m.stalls.Repeats++
+	}
+	q.handled, q.id, q.delivered = n, d.ID, time.Now()
+	m.mu.Unlock()
+	mesh.Sleep(ctx, meterHandling)
+	return err
+}
+
+// Take waits until every queue has delivered a message that was published after the call. It returns
+// the observations since the previous call.
+func (m *StallMeter) Take() Stalls {
+	m.t.Helper()
+	pending := make(map[*meteredQueue]int)
+	m.mu.Lock()
+	for _, q := range m.queues {
+		pending[q] = q.published + 1 // this one may have been sent already
+	}
+	m.mu.Unlock()
+	Await(m.t, "every shard delivers a new message", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		for q, n := range pending {
+			if q.handled <= n {
+				return false
+			}
+		}
+		return true
+	})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	stalls := m.stalls
+	m.stalls = Stalls{}
+	return stalls
+}
+
+// ConcentrateLeaders makes the leader of JetStream's meta group lead the lease and registry buckets
+// too, and returns that node. Its failure is the worst case for a failover.
+func (c *Nodes) ConcentrateLeaders() *Node {
+	c.t.Helper()
+	var leader string
+	Await(c.t, "one node leads the meta group and the buckets", func() bool {
+		leader = c.metaLeader()
+		return leader != "" && c.moveLeader("KV_WAYBILL_LEASES", leader) && c.moveLeader("KV_WAYBILL_REGISTRY", leader)
+	})
+	return c.Node(leader)
+}
+
+// metaLeader returns the name of the meta group's leader, or "". Only that node replies to the deletion
+// of a stream that does not exist, and the audit advisory of the request names it.
+func (c *Nodes) metaLeader() string {
+	const subject = "$JS.API.STREAM.DELETE.NO_SUCH_STREAM"
+	advisories, err := c.nc.SubscribeSync("$JS.EVENT.ADVISORY.API")
+	if err != nil {
+		return ""
+	}
+	defer advisories.Unsubscribe()
+	if c.nc.PublishRequest(subject, nats.NewInbox(), nil) != nil {
+		return ""
+	}
+	for deadline := time.Now().Add(2 * time.Second); time.Now().Before(deadline); {
+		var advisory struct{ Server, Subject string }
+		if m, err := advisories.NextMsg(time.Until(deadline)); err == nil && json.Unmarshal(m.Data, &advisory) == nil && advisory.Subject == subject {
+			return advisory.Server
+		}
+	}
+	return ""
+}
+
+// moveLeader reports whether node leads a stream, and requests that otherwise.
+func (c *Nodes) moveLeader(stream, node string) bool {
+	var info struct{ Cluster struct{ Leader string } }
+	reply, err := c.nc.Request("$JS.API.STREAM.INFO."+stream, nil, 2*time.Second)
+	if err != nil || json.Unmarshal(reply.Data, &info) != nil {
+		return false
+	}
+	if info.Cluster.Leader != node {
+		c.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN."+stream, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, node), 2*time.Second)
+	}
+	return info.Cluster.Leader == node
+}
