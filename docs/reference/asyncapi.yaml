@@ -606,6 +606,7 @@ components:
       properties:
         shards: {type: integer, description: "The number of router shards."}
         time_ms: {type: integer, description: "The router's clock, in Unix milliseconds."}
+        outage: {type: string, description: "Why the router cannot store messages. Absent while it can."}
 
     RevalidateRequest:
       type: object

@@ -118,7 +118,7 @@ func (c *Client) open(ctx context.Context, address string, o *options) (err erro
 	}
 	c.node.Attach(c.nc)
 	c.clustered = c.nc.ConnectedClusterName() != ""
-	c.secured = c.user != protocol.LocalUser || c.nc.AuthRequired()
+	c.secured = c.user != protocol.LocalUser || natsauth.Required(c.nc)
 	c.online.open()
 	if err = c.checkInbox(ctx); err == nil {
 		c.sender, err = c.NewPublisher(MaxPending(senderMaxPending))

@@ -33,6 +33,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -213,7 +214,7 @@ func (s *Service) start(ctx context.Context) error {
 // own credentials have on NATS. With Insecure it logs a warning instead.
 func (o *Options) checkAuth(nc *nats.Conn, log *slog.Logger) error {
 	switch {
-	case o.Auth, !nc.AuthRequired() && o.Mesh.Auth.Cert == "":
+	case o.Auth, !natsauth.Required(nc) && o.Mesh.Auth.Cert == "":
 		return nil
 	case o.Insecure:
 		log.Warn("insecure gateway: NATS requires credentials, but every HTTP client can use the mesh without any")

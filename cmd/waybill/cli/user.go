@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -73,7 +74,7 @@ func (c *userAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if !nc.AuthRequired() {
+	if !natsauth.Required(nc) {
 		a.hintf("this mesh does not authenticate clients: the credentials have no effect, and the embedded NATS server removes the user once the mesh is secured (see `waybill help init`)")
 	}
 	return a.showCredentials("added", &u, files)

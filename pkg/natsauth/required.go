@@ -1,0 +1,17 @@
+package natsauth
+
+import (
+	"slices"
+
+	"github.com/nats-io/nats.go"
+)
+
+// Required reports whether the server of nc requires credentials. nats.Conn.AuthRequired alone is
+// unreliable on a cluster in which only the system account has a password: the servers accept anonymous
+// clients, but claim to require credentials whenever they announce a change of the cluster.
+func Required(nc *nats.Conn) bool {
+	o := &nc.Opts
+	hasCertificate := o.TLSCertCB != nil || o.TLSConfig != nil && (len(o.TLSConfig.Certificates) > 0 || o.TLSConfig.GetClientCertificate != nil)
+	hasLogin := o.Nkey+o.User+o.Token != "" || o.UserJWT != nil || o.UserInfo != nil || o.TokenHandler != nil
+	return nc.AuthRequired() && (hasCertificate || hasLogin || slices.ContainsFunc(o.Servers, hasCredentials))
+}
