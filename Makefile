@@ -36,7 +36,8 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
-suite-cluster   = $(1) ./test/cluster
+suite-cluster   = $(1) ./test/cluster -skip CPUSaturation
+suite-saturation = $(1) ./test/cluster -run CPUSaturation
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
 suite-artemis   = $(1) ./test/artemis
@@ -51,7 +52,7 @@ suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
 EXTENDED    := test-race $(INTEGRATION) lint
-SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
+SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster saturation rabbitmq artemis pulsar contracts scale)
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \

@@ -87,14 +87,13 @@ func TestFailover_WithoutQuorumPublishNamesCauseAndMeshRecovers(t *testing.T) {
 	}
 }
 
-// Soak runs keep all cores busy for ten minutes. Whether a failover occurs depends on timing, so an
-// ordinary run only checks that the traffic starts.
+// This test keeps all cores busy for ten minutes, so only `make soak-saturation` runs it.
 func TestFailover_NoneUnderCPUSaturation(t *testing.T) {
-	nodes := harness.StartNodes(t, harness.NodeOptions{})
-	meter := harness.StartStallMeter(t, nodes.URL, harness.Timeout)
 	if harness.Soak(t) == 0 {
 		return
 	}
+	nodes := harness.StartNodes(t, harness.NodeOptions{})
+	meter := harness.StartStallMeter(t, nodes.URL, harness.Timeout)
 	var before []int
 	for _, n := range nodes.All {
 		before = append(before, len(n.Output()))
