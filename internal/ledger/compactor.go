@@ -25,6 +25,9 @@ const (
 	smallFrame = 64 << 10 // bytes
 	// DefaultSweepInterval is the default interval between checks of a stream's size.
 	DefaultSweepInterval = 2 * time.Second
+	// idleSkips is the number of sweeps that are skipped after one has found the stream unchanged and
+	// small enough. It limits the requests of an idle mesh, and applies only with ample storage.
+	idleSkips = 2
 	// minSlack and minSweepInterval are the lower bounds that apply when NATS has very little
 	// storage.
 	minSlack         = 256 << 10
@@ -58,6 +61,8 @@ type Compactor struct {
 	// DefaultSlack, the Compactor refills the throttle's byte allowance after each sweep.
 	Throttle *Throttle
 
+	bytes  int64  // the result of Size at the last sweep
+	idle   bool   // the last sweep found the stream unchanged and within its slack
 	behind bool   // the last sweep left the stream oversized
 	target uint64 // the sequence up to which the current compaction rewrites
 }
@@ -78,12 +83,17 @@ func (j *Compactor) Run(ctx context.Context) {
 	}
 	t := time.NewTicker(every)
 	defer t.Stop()
-	for {
+	for skipped := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.C:
 		}
+		if j.idle && j.slack() >= DefaultSlack && skipped < idleSkips {
+			skipped++
+			continue
+		}
+		skipped = 0
 		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
 		}
@@ -95,9 +105,13 @@ func (j *Compactor) Run(ctx context.Context) {
 
 // Sweep checks the stream once, truncating it and triggering compaction as needed.
 func (j *Compactor) Sweep(ctx context.Context) error {
-	j.behind = false
+	j.idle, j.behind = false, false
 	if j.Size != nil {
-		if frames, bytes, err := j.Size(ctx); err != nil || !j.exceedsSlack(frames, bytes, 0) {
+		frames, bytes, err := j.Size(ctx)
+		unchanged := bytes == j.bytes
+		j.bytes = bytes
+		if err != nil || !j.exceedsSlack(frames, bytes, 0) {
+			j.idle = unchanged && err == nil
 			return err
 		}
 	}
