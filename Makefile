@@ -51,15 +51,18 @@ suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
 EXTENDED    := test-race $(INTEGRATION) lint
-SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
+SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts scale)
+# Each of these parts applies at least 50 random faults to a new cluster.
+SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
-	$(EXTENDED) $(SOAK_PARTS) soak-race
+	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
-	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_PARTS) soak-race'
+	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_ALL)'
 
 build: ## Build every binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ $(MAINS)
@@ -93,10 +96,18 @@ $(INTEGRATION): test-%:
 	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration $(RACE))
 
 soak: ## Run the long fault tests, in parts of at most 30 minutes
-	@$(call run-parts,$(SOAK_PARTS) soak-race,1)
+	@$(call run-parts,$(SOAK_ALL),1)
+
+SOAKTEST = WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v
 
 $(SOAK_PARTS): soak-%:
-	$(call suite-$*,WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v)
+	$(call suite-$*,$(SOAKTEST))
+
+soak-cluster:
+	$(SOAKTEST) ./test/cluster -skip TestRandomFaults
+
+$(SOAK_FAULTS):
+	$(SOAKTEST) ./test/cluster -run TestRandomFaults
 
 soak-race:
 	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger

@@ -160,9 +160,15 @@ func (m *Mesh) RestartWith(args ...string) {
 // connect opens the admin connection, which reconnects across restarts.
 func (m *Mesh) connect() {
 	m.t.Helper()
+	options := []nats.Option{
+		nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond),
+		nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1),
+	}
+	if strings.Contains(m.URL, ",") { // in a cluster, the connection must leave a server that hangs
+		options = append(options, nats.Timeout(requestTimeout), nats.PingInterval(time.Second), nats.MaxPingsOutstanding(5))
+	}
 	var err error
-	if m.nc, err = nats.Connect(m.URL, nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
-		nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1)); err != nil {
+	if m.nc, err = nats.Connect(m.URL, options...); err != nil {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(m.nc.Close)

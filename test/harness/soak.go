@@ -2,7 +2,9 @@ package harness
 
 import (
 	"iter"
+	"math/rand/v2"
 	"os"
+	"strconv"
 	"testing"
 	"time"
 )
@@ -37,4 +39,19 @@ func Rounds(t testing.TB, few, many int) iter.Seq[int] {
 			}
 		}
 	}
+}
+
+// Random returns a source of random choices and logs its seed. The seed is WAYBILL_SEED, or random
+// if that is not set.
+func Random(t testing.TB) *rand.Rand {
+	t.Helper()
+	seed := rand.Uint64()
+	if text := os.Getenv("WAYBILL_SEED"); text != "" {
+		var err error
+		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
+			t.Fatalf("WAYBILL_SEED: %v", err)
+		}
+	}
+	t.Logf("to repeat the random choices, set WAYBILL_SEED=%d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
 }
