@@ -103,20 +103,20 @@ func (h *history) check(v *AuditResult) (violations []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, payload := range h.strays {
-		violations = append(violations, fmt.Sprintf("%q was delivered but never published", payload))
+		violations = append(violations, fmt.Sprintf("%s was delivered but never published", payload))
 	}
 	all := slices.SortedFunc(maps.Values(h.publishes), func(a, b *publish) int { return a.began - b.began })
 	for _, p := range all {
 		switch {
 		case len(p.ids) > 1:
-			violations = append(violations, fmt.Sprintf("%q was stored twice, as %v", p.payload, p.ids))
+			violations = append(violations, fmt.Sprintf("%s was stored twice, as %v", p.payload, p.ids))
 		case len(p.ids) == 1 && protocol.CodeOf(p.err) == protocol.CodeUnavailable:
-			violations = append(violations, fmt.Sprintf("%q was stored although its publish was refused: %v", p.payload, p.err))
+			violations = append(violations, fmt.Sprintf("%s was stored although its publish was refused: %v", p.payload, p.err))
 		}
 		for _, id := range p.ids {
 			m := h.audit.messages[id] // h.mu guards all access to the audit
 			if fault := m.settle(v, nil); fault != "" {
-				violations = append(violations, fmt.Sprintf("%q (message %s, runs %v): %s", p.payload, id, m.runs, fault))
+				violations = append(violations, fmt.Sprintf("%s (message %s, runs %v): %s", p.payload, id, m.runs, fault))
 			}
 		}
 	}
@@ -135,7 +135,7 @@ func reordered(publishes []*publish) (violations []string) {
 			continue
 		}
 		if earlier := latest[p.group]; earlier != nil && earlier.completed > p.completed {
-			violations = append(violations, fmt.Sprintf("%q overtook %q in group %s", p.payload, earlier.payload, p.group))
+			violations = append(violations, fmt.Sprintf("%s overtook %s in group %s", p.payload, earlier.payload, p.group))
 		} else if p.confirmed != 0 {
 			latest[p.group] = p
 		}

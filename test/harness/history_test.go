@@ -58,9 +58,9 @@ func TestHistory_DetectsViolations(t *testing.T) {
 		"timeout, stored twice":  {"timeout a, ack a 1, ack a 2", "stored twice"},
 		"refused but stored":     {"refuse a, ack a 1", "was refused"},
 		"never published":        {"ack a 1", "never published"},
-		"reordered":              {"confirm a 1, confirm b 2, ack b 2, ack a 1", `"b" overtook "a"`},
-		"retry overtaken":        {"confirm a 1, confirm b 2, fail a 1, ack b 2, ack-retry a 1", `"b" overtook "a"`},
-		"overtaken by a timeout": {"confirm a 1, timeout b, ack b 2, ack a 1", `"b" overtook "a"`},
+		"reordered":              {"confirm a 1, confirm b 2, ack b 2, ack a 1", "b overtook a"},
+		"retry overtaken":        {"confirm a 1, confirm b 2, fail a 1, ack b 2, ack-retry a 1", "b overtook a"},
+		"overtaken by a timeout": {"confirm a 1, timeout b, ack b 2, ack a 1", "b overtook a"},
 		"attempt skipped":        {"confirm a 1, ack-retry a 1", "delivery 1 is"},
 	} {
 		got := replay(c.events).check(&AuditResult{})

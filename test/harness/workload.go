@@ -142,7 +142,7 @@ func (w *Workload) publish(stop context.Context, s *publishStream, every time.Du
 		opts = append(opts, client.MessageGroup(s.group))
 	}
 	for stop.Err() == nil {
-		payload, began := s.name+" "+strconv.FormatInt(s.sent.Add(1), 10), time.Now()
+		payload, began := fmt.Sprintf(`"%s %d"`, s.name, s.sent.Add(1)), time.Now() // a job's input must be JSON
 		for _, h := range s.histories {
 			h.begin(payload, s.group)
 		}
@@ -166,7 +166,7 @@ var errScripted = errors.New("scripted failure")
 func (w *Workload) handler(subscription string) client.Handler {
 	h := w.histories[subscription]
 	return func(ctx context.Context, d *client.Delivery) error {
-		name, number, _ := strings.Cut(string(d.Data), " ")
+		name, number, _ := strings.Cut(strings.Trim(string(d.Data), `"`), " ")
 		n, _ := strconv.ParseInt(number, 10, 64) // the history reports a foreign payload
 		switch {
 		case n%10 == 2 && d.Attempt == 1, n%40 == 4 && d.Generation == 0:
@@ -218,6 +218,7 @@ func (w *Workload) Progress() {
 		}
 		return stalled == nil
 	}) {
+		w.report("publish failed", w.unexpectedFailures())
 		w.t.Fatalf("no progress for %v: %s", Timeout, strings.Join(stalled, ", "))
 	}
 }
@@ -281,6 +282,8 @@ func (w *Workload) isDrained() bool {
 }
 
 func (w *Workload) unexpectedFailures() (all []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for _, f := range w.failures {
 		overlaps := func(i interval) bool { return !i.end.Before(f.begin) && !i.begin.After(f.end) }
 		if !isUnavailable(f.err) || !slices.ContainsFunc(w.tolerated, overlaps) {
