@@ -83,13 +83,19 @@ func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, a
 // NewestOf requests a subject's newest frame from the stream's leader. The sequence is 0 if there
 // is no frame.
 func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Frame, error) {
+	return getFrame(ctx, conn, stream, map[string]any{"last_by_subj": subject})
+}
+
+// getFrame requests the frame that selector describes from the stream's leader. The sequence is 0 if
+// there is no such frame.
+func getFrame(ctx context.Context, conn *nats.Conn, stream string, selector map[string]any) (Frame, error) {
 	var got struct {
 		Message struct {
 			Seq  uint64 `json:"seq"`
 			Data []byte `json:"data"`
 		} `json:"message"`
 	}
-	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, map[string]any{"last_by_subj": subject}, &got)
+	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, selector, &got)
 	refused, ok := errors.AsType[*apiError](err)
 	switch {
 	case ok && refused.ErrCode == errCodeNotFound:

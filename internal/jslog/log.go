@@ -229,12 +229,15 @@ func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
 }
 
 // Read calls f with up to n of the ledger's frames in order, starting at sequence from, until f
-// returns false. It may return nil early, because a replica may not have the newest frames yet. It
-// retries failed requests until ctx ends.
+// returns false or the log ends. It retries failed requests until ctx ends.
 func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) error {
 	wait := s.NewBackoff()
 	for n > 0 {
 		took, last, err := s.readSome(ctx, from, min(n, readFrames), f)
+		if err == nil && took == 0 {
+			// Any replica may reply, even one that lags far behind. Only the leader knows where the log ends.
+			took, last, err = s.readFromLeader(ctx, from, f)
+		}
 		if err == nil && (took == 0 || last == 0) {
 			return nil
 		}
@@ -249,6 +252,19 @@ func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) 
 		}
 	}
 	return nil
+}
+
+// readFromLeader is like readSome but requests a single frame from the stream's leader.
+func (s *Log) readFromLeader(ctx context.Context, from uint64, f func(Frame) bool) (took int, last uint64, err error) {
+	frame, err := getFrame(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+	switch {
+	case err != nil || frame.Seq == 0:
+		return 0, 0, err
+	case !f(frame):
+		return 1, 0, nil
+	default:
+		return 1, frame.Seq, nil
+	}
 }
 
 // readSome sends one read request. It returns the number of frames received and the sequence of the

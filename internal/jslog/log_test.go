@@ -83,6 +83,30 @@ func TestRead_ReturnsOwnFramesInRange(t *testing.T) {
 	}
 }
 
+// A replica that was frozen or cut off replies "not found" for the frames that it has missed.
+func TestRead_ReturnsFramesThatReplicaLacks(t *testing.T) {
+	t.Parallel()
+	nc, log, _ := twoLogs(t)
+	js, err := jetstream.New(nc)
+	must(t, err)
+	stream, err := js.Stream(t.Context(), jslogtest.StreamName)
+	must(t, err)
+	config := stream.CachedInfo().Config
+	config.AllowDirect = false
+	_, err = js.UpdateStream(t.Context(), config)
+	must(t, err)
+	_, err = nc.Subscribe("$JS.API.DIRECT.GET."+jslogtest.StreamName, func(m *nats.Msg) {
+		_ = m.RespondMsg(&nats.Msg{Header: nats.Header{"Status": {"404"}}})
+	})
+	must(t, err)
+
+	var got []byte
+	must(t, log.Read(t.Context(), 2, 10, func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
+	if want := []byte{3, 5}; !bytes.Equal(got, want) {
+		t.Errorf("got frames %v, want %v", got, want)
+	}
+}
+
 func TestPurge_IsNotReportedAsLoss(t *testing.T) {
 	t.Parallel()
 	nc, _, even := twoLogs(t)
