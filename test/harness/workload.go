@@ -258,6 +258,9 @@ func (w *Workload) Finish() {
 		w.t.Error("got no redriven message, want at least one")
 	}
 	w.mesh.Balanced()
+	for _, c := range w.clients {
+		c.Close(w.t.Context()) // at cleanup, the nodes may have been killed, and Close would wait for them
+	}
 }
 
 func (w *Workload) isComplete() bool {
