@@ -27,6 +27,7 @@ const (
 	headerStatus   = "Status"
 
 	errCodeFenced   = 10071 // wrong last sequence; the description includes the actual one
+	errCodeBusy     = 10164 // an earlier write to the subject is still in progress
 	errCodeNotFound = 10037 // message not found
 
 	errCodeNoResources = 10023 // the server has reached a resource limit
@@ -160,6 +161,9 @@ func parseAck(m *nats.Msg) (uint64, error) {
 	if ack.Error != nil {
 		if ack.Error.ErrCode == errCodeFenced {
 			return 0, parseFencedError(ack.Error)
+		}
+		if ack.Error.ErrCode == errCodeBusy {
+			return 0, ErrBusy
 		}
 		return 0, ack.Error
 	}
@@ -344,6 +348,11 @@ type Frame struct {
 
 // ErrUnreadable indicates that the newest frame exists but JetStream does not return it.
 var ErrUnreadable = errors.New("the newest commit in the log cannot be read")
+
+// ErrBusy rejects a frame because the stream is still replicating an earlier frame of the log. This
+// also happens without a failure, because JetStream acknowledges a frame just before it clears that
+// state.
+var ErrBusy = errors.New("log write rejected because an earlier write is still in progress")
 
 // FencedError rejects a frame whose expected sequence is out of date. Last is the actual newest
 // sequence, or 0 if unknown.

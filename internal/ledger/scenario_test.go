@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
@@ -280,6 +281,25 @@ func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 		t.Error("late frame was written after its barrier, want it fenced")
 	}
 	w.checkLog(a)
+}
+
+// A replicated stream occasionally rejects a frame that closely follows the previous one. That must
+// not make the ledger report a failed commit, which would mark its service as not ready.
+func TestCommit_ResendsFrameWhenStreamIsBusy(t *testing.T) {
+	w, a, _ := stageWorld(t)
+	m := &message.Message{Body: []byte("body")}
+	w.oracle.copies[copyOf{m.ID, "q"}], w.oracle.bodies[m.ID] = &copyState{}, "body"
+	if err := a.l.Accept(m, []message.Meta{{Queue: "q", Attempt: 1}}, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	w.until(t, "the frame is sent", func() bool { return len(w.wire) > 0 })
+	rejected, frames := w.wire[0], len(w.all)
+	w.wire = nil
+	rejected.answer(0, jslog.ErrBusy)
+	w.finish(t)
+	if stored, _ := a.live(); stored != 1 || len(w.all) != frames+1 {
+		t.Errorf("got %d messages in %d frames, want 1 message in 1 frame and no barrier", stored, len(w.all)-frames)
+	}
 }
 
 // TestAdopt_IsIdempotent checks that a message imported from outside the ledgers with Adopt counts

@@ -112,7 +112,7 @@ func (w *world) arrive(i int) {
 	case w.faults && w.chance(0.05):
 		w.tracef("the acknowledgment for a frame of %s is lost: %d %v", p.ledger, seq, err)
 	case w.faults && w.chance(0.02):
-		p.answer(0, errors.New("wrong last sequence (10164)"))
+		p.answer(0, jslog.ErrBusy)
 	default:
 		p.answer(seq, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -17,6 +18,7 @@ type pendingCommit struct {
 	header    header
 	frame     []byte
 	began     time.Time
+	resent    bool // the frame was sent a second time
 	resolving bool // the outcome is unknown and is being resolved
 	expected  uint64
 }
@@ -192,11 +194,15 @@ func (l *Ledger) onCommitAck(f *pendingCommit, seq uint64, err error) {
 	if l.pending != f || f.resolving || l.closed {
 		return
 	}
-	if err != nil {
+	switch {
+	case err == nil:
+		l.applyCommit(seq)
+	case errors.Is(err, jslog.ErrBusy) && !f.resent: // the fence admits at most one copy of the frame
+		f.resent = true
+		l.store.Publish(f.expected, f.frame, func(seq uint64, err error) { l.onCommitAck(f, seq, err) })
+	default:
 		l.resolve(err)
-		return
 	}
-	l.applyCommit(seq)
 }
 
 // applyCommit applies the pending commit, which was written at seq.
