@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
@@ -160,15 +161,14 @@ func (m *Mesh) RestartWith(args ...string) {
 // connect opens the admin connection, which reconnects across restarts.
 func (m *Mesh) connect() {
 	m.t.Helper()
-	options := []nats.Option{
-		nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond),
-		nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1),
-	}
-	if strings.Contains(m.URL, ",") { // in a cluster, the connection must leave a server that hangs
-		options = append(options, nats.Timeout(requestTimeout), nats.PingInterval(time.Second), nats.MaxPingsOutstanding(5))
-	}
 	var err error
-	if m.nc, err = nats.Connect(m.URL, options...); err != nil {
+	if strings.Contains(m.URL, ",") { // on a cluster, the connection must leave a hung or isolated node
+		m.nc, err = mesh.Connect(m.t.Context(), mesh.ConnectOptions{URL: m.URL, Name: "operator", NoBuffer: true, Timeout: Timeout})
+	} else {
+		m.nc, err = nats.Connect(m.URL, nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
+			nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1))
+	}
+	if err != nil {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(m.nc.Close)
