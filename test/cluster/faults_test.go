@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -217,7 +218,7 @@ func TestQuorumLoss_FailsPublishesAndRecovers(t *testing.T) {
 	workload.TolerateErrors(func() {
 		nodes.All[1].Kill()
 		nodes.All[2].Kill()
-		harness.Await(t, "publishes are refused as UNAVAILABLE", probe.wantFailure)
+		harness.Await(t, "every publish error names the missing quorum", probe.wantFailure)
 		nodes.All[1].Start() // the third node stays down
 	})
 	probe.purge(nodes.Mesh)
@@ -277,21 +278,18 @@ func (p *publishProbe) publish(timeout time.Duration) []error {
 }
 
 // wantFailure fails the test unless all publishes fail with UNAVAILABLE or TIMEOUT. It reports
-// whether all failed with UNAVAILABLE, which tells the caller that nothing was stored.
-func (p *publishProbe) wantFailure() (refused bool) {
+// whether all errors name the missing quorum as the cause.
+func (p *publishProbe) wantFailure() (explained bool) {
 	p.t.Helper()
-	seen := make(map[string]int)
-	refused = true
+	explained = true
 	for _, err := range p.publish(2 * time.Second) {
 		code := protocol.CodeOf(err)
 		if code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
 			p.t.Fatalf("publish without a quorum: got error %v, want UNAVAILABLE or TIMEOUT", err)
 		}
-		refused = refused && code == protocol.CodeUnavailable
-		seen[err.Error()]++
+		explained = explained && strings.Contains(err.Error(), "no quorum")
 	}
-	p.t.Logf("publish errors: %v", seen)
-	return refused
+	return explained
 }
 
 // purge deletes the probe's messages, which no worker handles.
