@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -110,6 +111,14 @@ func (r *restorer) run(ctx context.Context, f *File) error {
 	for _, store := range r.record.Stores() {
 		if err := r.completeStore(ctx, &store); err != nil {
 			return fmt.Errorf("failed to restore stream %s: %w", store.Name, err)
+		}
+		for _, shard := range store.Shards {
+			_, err := jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (none struct{}, err error) {
+				return none, ledger.RenewSecret(ctx, r.js.Conn(), store.Name, shard)
+			})
+			if err != nil {
+				return fmt.Errorf("failed to renew the secret of shard %s: %w", shard, err)
+			}
 		}
 		r.record.Created = append(r.record.Created, store.Name)
 	}

@@ -75,3 +75,25 @@ func TestHandoverCheck_RefusesAndRepairsOlderLedger(t *testing.T) {
 		})
 	}
 }
+
+func TestRenewSecret_KeepsMessages(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	publishOne := func() (secret ledger.Secret, messages int64) {
+		l := openLedger(t, nc, "test-00")
+		defer l.stop()
+		l.publish(1, "q")
+		l.do(func(l *ledger.Ledger) {
+			secret = l.Secret()
+			messages, _ = l.Live()
+		})
+		return secret, messages
+	}
+	old, _ := publishOne()
+	if err := ledger.RenewSecret(t.Context(), nc, jslogtest.StreamName, "test-00"); err != nil {
+		t.Fatal(err)
+	}
+	if secret, messages := publishOne(); secret == old || messages != 2 {
+		t.Errorf("got %d messages and the same secret: %t; want 2 messages and a new secret", messages, secret == old)
+	}
+}

@@ -13,6 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -125,6 +129,7 @@ func (l *backupLoad) backUp(file string) (pending []string) {
 // its way through the retry and dlq services, and has balanced counters.
 func checkRestored(t *testing.T, m *harness.Mesh, pending []string) {
 	t.Helper()
+	deregisterWorkers(t, m)
 	l := startBackupLoad(t, m, func(string) bool { return false })
 	for n := range 3 * backupRoutes {
 		l.mustPublish("new", n)
@@ -141,4 +146,20 @@ func checkRestored(t *testing.T, m *harness.Mesh, pending []string) {
 	})
 	l.stop()
 	m.Balanced()
+}
+
+// deregisterWorkers removes the workers of the original mesh. The routers would otherwise hold the
+// restored messages back for 15 s, in case those workers are still handling them.
+func deregisterWorkers(t *testing.T, m *harness.Mesh) {
+	t.Helper()
+	nc := jslogtest.Connect(t, m.URL)
+	workers, err := admin.New(nc).AllWorkers(meshtest.Context(t), protocol.WorkersRequest{})
+	for _, w := range workers {
+		if err == nil && len(w.Subscriptions) > 0 {
+			_, err = mesh.Request[protocol.Empty](meshtest.Context(t), nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.ID})
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }

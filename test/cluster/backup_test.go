@@ -3,6 +3,7 @@
 package cluster_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -205,4 +207,34 @@ func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
 		load.mustPublish("after", n)
 	}
 	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedSoFar())) == 0 })
+}
+
+// A restored shard assigns the keys of the messages that came after the backup again. A worker that
+// remembers those messages must still run the new ones.
+func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
+	m, file := harness.Start(t), filepath.Join(t.TempDir(), "backup")
+	c, handled := m.Connect(), make(chan string, 1000)
+	harness.Work(t, c, "run", "route", func(_ context.Context, d *client.Delivery) error {
+		handled <- string(d.Data)
+		return nil
+	})
+	exchange := func(prefix string) {
+		for n := range 20 {
+			body := fmt.Sprint(prefix, n)
+			if _, err := c.Publish(t.Context(), client.Queue("run", "route"), []byte(body)); err != nil {
+				t.Fatal(err)
+			}
+			for harness.Receive(t, body, handled) != body {
+			}
+		}
+	}
+	runOK(t, m, "backup", file)
+	exchange("before")
+	m.Kill()
+	if err := os.RemoveAll(m.Data); err != nil {
+		t.Fatal(err)
+	}
+	runOK(t, m, "restore", file, "--data", m.Data)
+	m.Restart()
+	exchange("after")
 }
