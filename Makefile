@@ -47,7 +47,7 @@ suite-brokers   = $(1) ./test/brokers
 suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
 suite-stocknats = $(1) ./test/stocknats
-suite-security  = $(1) ./test/conformance -run Secured
+suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)

@@ -129,6 +129,7 @@ var rules = []Rule{
 	{Subject: protocol.SubjectUsers, Role: admin},
 	{Subject: protocol.SubjectUserAdd, Role: admin, Action: "user.add"},
 	{Subject: protocol.SubjectUserRotate, Role: admin, Action: "user.rotate"},
+	{Subject: protocol.SubjectUserLimits, Role: admin, Action: "user.limits"},
 	{Subject: protocol.SubjectUserRemove, Role: admin, Action: "user.remove"},
 }
 

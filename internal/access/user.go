@@ -101,7 +101,8 @@ func ValidateName(name string) error {
 	return nil
 }
 
-// Validate returns INVALID_NAME or INVALID_ARGS if the user's name, role or restrictions are invalid.
+// Validate returns INVALID_NAME or INVALID_ARGS if the user's name, role, restrictions or limits
+// are invalid.
 func Validate(u *protocol.User) error {
 	if err := ValidateName(u.Name); err != nil {
 		return err
@@ -117,6 +118,7 @@ func Validate(u *protocol.User) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a job addresses a function in a namespace, so a user with named queues also needs a namespace, such as %q", protocol.DefaultNamespace)
 	}
 	return cmp.Or(
+		validateLimits(u),
 		validateList(Execution, r.Executions, scope.CheckExecution),
 		validateList(Namespace, r.Namespaces, scope.CheckNamespace),
 		validateList(Topic, r.Topics, withWildcards(scope.CheckTopic)),

@@ -44,6 +44,12 @@ func (c *Client) AllQueues(ctx context.Context, execution string) (QueuePage, er
 	return allPages(ctx, c, protocol.QueuesRequest{Execution: execution}, nil)
 }
 
+// SubscriberQueues returns the queues of all topic subscribers. It returns UNAVAILABLE if any shard is
+// missing.
+func (c *Client) SubscriberQueues(ctx context.Context) ([]protocol.QueueInfo, error) {
+	return completeQueues(ctx, c, protocol.QueuesRequest{Subscribers: true}, nil)
+}
+
 // allPages returns all queues that match q. If wanted is not nil, it stops at the first queue for
 // which wanted returns false.
 func allPages(ctx context.Context, c *Client, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) (QueuePage, error) {

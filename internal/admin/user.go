@@ -22,6 +22,11 @@ func (c *Client) RotateUser(ctx context.Context, q protocol.UserRotateRequest) (
 	return mesh.Request[protocol.User](ctx, c.nc, protocol.SubjectUserRotate, q)
 }
 
+// SetUserLimits changes some of a user's limits. It returns NOT_FOUND for an unknown user.
+func (c *Client) SetUserLimits(ctx context.Context, q protocol.UserLimitsRequest) (protocol.User, error) {
+	return mesh.Request[protocol.User](ctx, c.nc, protocol.SubjectUserLimits, q)
+}
+
 // RemoveUser deletes a user and deregisters its workers. It returns NOT_FOUND for an unknown user
 // and CONFLICT for the last admin.
 func (c *Client) RemoveUser(ctx context.Context, q protocol.UserRemoveRequest) (protocol.Empty, error) {

@@ -2,7 +2,9 @@ package auditlog
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -56,7 +58,9 @@ func targetOf(request any) string {
 	case protocol.UserAddRequest:
 		r := q.Restrictions
 		return pairs("user", q.Name, "role", q.Role, "executions", strings.Join(r.Executions, ","), "topics", strings.Join(r.Topics, ","),
-			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","))
+			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","), "limits", describeLimits(q.Limits))
+	case protocol.UserLimitsRequest:
+		return pairs("user", q.Name, "limits", describeLimits(q.Limits))
 	case protocol.UserRotateRequest:
 		return pairs("user", q.Name, "grace_ms", q.GraceMs)
 	case protocol.UserRemoveRequest:
@@ -64,6 +68,15 @@ func targetOf(request any) string {
 	default:
 		return unknownTarget
 	}
+}
+
+// describeLimits returns a sorted list such as "queues:5,workers:10".
+func describeLimits(limits protocol.Limits) string {
+	all := make([]string, 0, len(limits))
+	for _, limit := range slices.Sorted(maps.Keys(limits)) {
+		all = append(all, fmt.Sprintf("%s:%d", limit, limits[limit]))
+	}
+	return strings.Join(all, ",")
 }
 
 // outcomeOf summarizes a successful reply. It returns "" if the reply adds nothing to the target.

@@ -35,6 +35,7 @@ type Entry struct {
 	Decided      bool   // The entry is being transferred to another ledger and must not be delivered.
 	flags        flags
 	nth          uint16 // This is the entry's index among the queues of the record that stores its message.
+	publisher    uint32 // see message.PublisherHash
 	OwnerState   any    // for use by the ledger's Owner
 
 	at        *frame // frame with the record that stores the entry's message
@@ -74,6 +75,9 @@ type Queue struct {
 	Counters   [NumCounters]uint64
 	OwnerState any // for use by the ledger's Owner
 
+	// creator is the publisher that is charged for the queue's memory: that of its first message since
+	// the ledger was opened.
+	creator    uint32
 	countersAt *frame // oldest frame needed to restore Counters
 	deltaBatch uint64 // This is the serial number of the last commit batch that increments the queue's counters.
 	deltaIndex int    // This is the index of the queue's increments in that batch.

@@ -28,6 +28,7 @@ type state struct {
 	histories    map[Key][]byte     // Meta.History of undecided entries
 	traced       map[Key]traceState // entries that have Meta.Spans
 	queues       map[string]*Queue
+	publishers   publishers
 	metadata     map[string]*metadataEntry
 	senders      map[string]*sender
 	receivers    map[string]*receiver
@@ -62,15 +63,16 @@ const (
 
 func newState() *state {
 	return &state{
-		entries:   map[Key]*Entry{},
-		extras:    map[Key][]byte{},
-		histories: map[Key][]byte{},
-		traced:    map[Key]traceState{},
-		queues:    map[string]*Queue{},
-		metadata:  map[string]*metadataEntry{},
-		senders:   map[string]*sender{},
-		receivers: map[string]*receiver{},
-		tables:    map[*frame][]table{},
+		entries:    map[Key]*Entry{},
+		extras:     map[Key][]byte{},
+		histories:  map[Key][]byte{},
+		traced:     map[Key]traceState{},
+		queues:     map[string]*Queue{},
+		publishers: publishers{},
+		metadata:   map[string]*metadataEntry{},
+		senders:    map[string]*sender{},
+		receivers:  map[string]*receiver{},
+		tables:     map[*frame][]table{},
 	}
 }
 
@@ -169,7 +171,7 @@ func (s *state) accept(r *record) {
 }
 
 func newEntry(k Key, m *message.Summary) *Entry {
-	return &Entry{Key: k, ID: m.ID, Size: m.Size, Group: m.Group, Priority: m.Priority}
+	return &Entry{Key: k, ID: m.ID, Size: m.Size, Group: m.Group, Priority: m.Priority, publisher: m.Publisher}
 }
 
 // add inserts a new entry from a record with the given number of recipients.
@@ -178,6 +180,7 @@ func (s *state) add(e *Entry, meta *message.Meta, recipients int) {
 	s.messages++
 	s.weight += weightEntry
 	s.setMeta(e, meta)
+	s.publishers.addEntry(e)
 	s.pinEntry(e)
 	s.addSize(e, recipients)
 	s.touched = append(s.touched, e)
@@ -308,6 +311,7 @@ func (s *state) remove(e *Entry) {
 	e.metaAt.unpin()
 	e.at, e.metaAt = nil, nil
 	e.flags |= flagRemoved
+	s.publishers.removeEntry(e)
 	e.Queue.Live--
 	e.Queue.Bytes -= int64(e.Size)
 	delete(s.entries, e.Key)
@@ -365,6 +369,7 @@ func (s *state) applyDeleteQueue(r *record) {
 		q.countersAt = nil
 		s.weight -= weightQueue + int64(len(q.Name))
 	}
+	s.publishers.removeQueue(q)
 	delete(s.queues, r.name)
 }
 

@@ -29,8 +29,8 @@ const maxConcurrent = 256
 // body is a zero Q. If the subject's access.Rule has an Action, each request is recorded in the
 // audit log before the reply is sent.
 //
-// Each request runs in its own goroutine, at most 256 at a time. Stop waits for these goroutines
-// and cancels their context when its own context ends.
+// Each request runs in its own goroutine, at most 256 at a time and 32 for one user. Stop waits for
+// these goroutines and cancels their context when its own context ends.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
 	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, handler[Q, R]{decodeRequest, h})
 	return err
@@ -59,22 +59,44 @@ func FunctionEndpoint[Q, R any](s *Service, name, namespace, id string, h func(c
 func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscription, error) {
 	rule, _ := access.RuleFor(e.subject)
 	slots := make(chan struct{}, maxConcurrent)
-	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
-		slots <- struct{}{}
+	serve := func(ctx context.Context, m *nats.Msg) { // the caller has taken a slot
+		defer func() { <-slots }()
+		start := time.Now()
+		reply, err := handleAndRecord(ctx, s, rule.Action, m, h)
+		e.counts.requests.Add(1)
+		e.counts.processingTime.Add(int64(time.Since(start)))
+		if err != nil {
+			e.counts.recordError(err)
+			s.respondError(m, err)
+			return
+		}
+		s.respondJSON(m, reply)
+	}
+	spawn := func(f func()) {
 		e.running.Add(1)
 		s.requests.Go(func() {
 			defer e.running.Done()
-			defer func() { <-slots }()
-			start := time.Now()
-			reply, err := handleAndRecord(withSender(extractTrace(s.ctx, m), m), s, rule.Action, m, h)
-			e.counts.requests.Add(1)
-			e.counts.processingTime.Add(int64(time.Since(start)))
-			if err != nil {
-				e.counts.recordError(err)
-				s.respondError(m, err)
-				return
-			}
-			s.respondJSON(m, reply)
+			f()
+		})
+	}
+	users := &userSlots{queues: map[string]*userQueue{}}
+	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
+		ctx := withSender(extractTrace(s.ctx, m), m)
+		if UserOf(ctx) == "" {
+			slots <- struct{}{}
+			spawn(func() { serve(ctx, m) })
+			return
+		}
+		run, err := users.enqueue(UserOf(ctx), m.Size())
+		if err != nil {
+			s.respondError(m, err)
+			return
+		}
+		spawn(func() {
+			run(func() {
+				slots <- struct{}{}
+				serve(ctx, m)
+			})
 		})
 	})
 	if err != nil {

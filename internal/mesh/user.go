@@ -3,14 +3,13 @@ package mesh
 import (
 	"context"
 	"log/slog"
-	"math/bits"
 	"reflect"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -54,7 +53,7 @@ func withSender(ctx context.Context, m *nats.Msg) context.Context {
 //
 // NATS does not check reply subjects, so a message with any other reply subject is dropped.
 func fromUser(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
-	var dropped atomic.Uint64
+	log = logthrottle.New(log)
 	return func(m *nats.Msg) {
 		user, rest, _ := strings.Cut(m.Subject[len(protocol.SubjectUser):], ".")
 		if m.Reply == "" {
@@ -63,9 +62,9 @@ func fromUser(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
 		if protocol.UserOfInbox(m.Reply) == user {
 			m.Subject = protocol.Prefix + rest
 			next(m)
-		} else if n := dropped.Add(1); bits.OnesCount64(n) == 1 { // the sender cannot flood the log
+		} else {
 			log.Warn("dropped a request whose reply subject is outside the user's inbox; the client must set its inbox prefix",
-				"subject", m.Subject, "reply", m.Reply, "inbox_prefix", protocol.InboxPrefix+user, "dropped", n)
+				"subject", m.Subject, "reply", m.Reply, "inbox_prefix", protocol.InboxPrefix+user)
 		}
 	}
 }

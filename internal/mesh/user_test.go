@@ -65,3 +65,28 @@ func TestRaw_DropsForeignReplySubjectAndDrainsBothForms(t *testing.T) {
 		t.Errorf("got %q, want %q", replies, want)
 	}
 }
+
+func TestEndpoint_FloodOfOneUserDoesNotDelayOthers(t *testing.T) {
+	nc, ctx := meshtest.Connect(t, meshtest.Server(t)), meshtest.Context(t)
+	s := mustService(t, nc, "registry")
+	release := make(chan struct{})
+	defer close(release)
+	handle := func(ctx context.Context, _ protocol.Empty) (protocol.Empty, error) {
+		if mesh.UserOf(ctx) == "alice" {
+			<-release
+		}
+		return protocol.Empty{}, nil
+	}
+	err := errors.Join(mesh.Endpoint(s, "register", protocol.SubjectRegister, handle), s.Flush(ctx))
+	for range 4096 { // fills her queue
+		err = errors.Join(err, nc.PublishMsg(&nats.Msg{Subject: protocol.SubjectRegister, Header: nats.Header{protocol.HeaderUser: {"alice"}}}))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for user, want := range map[string]protocol.Code{"alice": protocol.CodeUnavailable, "bob": "", "": ""} {
+		if _, err := mesh.Request[protocol.Empty](mesh.WithUser(ctx, user), nc, protocol.SubjectRegister, nil); protocol.CodeOf(err) != want {
+			t.Errorf("user %q: got %v, want the code %q", user, err, want)
+		}
+	}
+}

@@ -108,6 +108,8 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 			}
 		case 6:
 			m.Size += uint32(len(f.Slice()))
+		case 8:
+			m.Publisher = PublisherHash(f.Slice())
 		}
 	}
 	return m, f.Err

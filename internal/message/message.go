@@ -19,7 +19,7 @@ type Message struct {
 	Group       string
 	Headers     map[string][]string
 	Body        []byte
-	Publisher   string // self-reported publisher name; may be empty
+	Publisher   string // the authenticated user, or else a self-reported name; may be empty
 	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
 	Extra       []byte // encoded unknown fields, preserved for newer versions
 }
@@ -70,15 +70,30 @@ func GroupHash(group string) uint64 {
 
 // Summary holds the message fields that a ledger keeps in memory for every queued message.
 type Summary struct {
-	ID       protocol.MessageID
-	Size     uint32
-	Group    uint64
-	Priority uint8
+	ID        protocol.MessageID
+	Size      uint32
+	Group     uint64
+	Priority  uint8
+	Publisher uint32 // see PublisherHash
 }
 
 // Summarize returns the summary of m.
 func (m *Message) Summarize() Summary {
-	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority}
+	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher)}
+}
+
+// PublisherHash returns the 32-bit FNV-1a hash by which quotas identify a publisher. It returns 0 only
+// for the empty name.
+func PublisherHash[Name string | []byte](name Name) uint32 {
+	const offset, prime = 2166136261, 16777619
+	if len(name) == 0 {
+		return 0
+	}
+	hash := uint32(offset)
+	for i := range len(name) {
+		hash = (hash ^ uint32(name[i])) * prime
+	}
+	return max(hash, 1)
 }
 
 // fieldOverhead is an upper bound on the encoded size of the tags, lengths and numeric fields of a

@@ -16,8 +16,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/logthrottle"
 	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -65,6 +65,8 @@ type Authenticator struct {
 	admitting sync.RWMutex
 	sessions  sync.Map // connection id (uint64) to *session
 
+	connections connectionCounts
+
 	running context.Context //nolint:containedctx // the server calls Check without a context
 	stop    context.CancelFunc
 	workers sync.WaitGroup
@@ -82,14 +84,17 @@ func New(log *slog.Logger) (*Authenticator, error) {
 		return nil, err
 	}
 	a := &Authenticator{log: log, refusals: logthrottle.New(log), ownKey: key, ownPublic: public, started: make(chan struct{})}
+	a.connections.byUser = map[string]map[uint64]struct{}{}
+	a.connections.isOpen = func(id uint64) bool { return a.server.GetClient(id) != nil }
 	a.RealAddress = func(seen net.Addr) net.Addr { return seen }
 	a.running, a.stop = context.WithCancel(context.Background())
 	return a, nil
 }
 
-// Configure makes a server with the options o authenticate its clients with a.
+// Configure makes a server with the options o authenticate its clients with a, and limits each
+// connection to MaxSubscriptions.
 func (a *Authenticator) Configure(o *server.Options) {
-	o.CustomClientAuthentication, o.AlwaysEnableNonce = a, true
+	o.CustomClientAuthentication, o.AlwaysEnableNonce, o.MaxSubs = a, true, MaxSubscriptions
 }
 
 // Attach sets the server whose clients a may disconnect. Call it before the server starts.
@@ -148,6 +153,8 @@ func (a *Authenticator) Check(c server.ClientAuthentication) bool {
 		return a.reportStatus(c, users.ErrRevoked)
 	case options.Token == natsauth.StatusExpired:
 		return a.reportStatus(c, users.ErrExpired)
+	case options.Token == natsauth.StatusConnectionLimit:
+		return a.reportStatus(c, errConnectionLimit)
 	default:
 		return a.admit(c)
 	}
@@ -174,6 +181,9 @@ func (a *Authenticator) admit(c server.ClientAuthentication) bool {
 	defer a.admitting.RUnlock()
 	key := c.GetOpts().Nkey
 	user, credential, err := a.lookUp(key)
+	if err == nil && !a.connections.add(user, c.GetID()) {
+		err = errConnectionLimit
+	}
 	if err != nil {
 		return a.refuse(c, key, err)
 	}
@@ -189,11 +199,15 @@ func (a *Authenticator) admit(c server.ClientAuthentication) bool {
 	return true
 }
 
-// reportStatus accepts the login only if the lookup of its key fails with state. NATS gives no
+// reportStatus accepts the login only if an ordinary login would fail with state. NATS gives no
 // reason for a refused login, so this is how the holder of a key learns why it does not work. The
 // connection can use no subject and is closed shortly.
 func (a *Authenticator) reportStatus(c server.ClientAuthentication, state error) bool {
-	if _, _, err := a.lookUp(c.GetOpts().Nkey); !errors.Is(err, state) {
+	user, _, err := a.lookUp(c.GetOpts().Nkey)
+	if err == nil && a.connections.isFull(user) {
+		err = errConnectionLimit
+	}
+	if !errors.Is(err, state) {
 		return false // not logged, because it follows a refused login that was
 	}
 	nothing := &server.SubjectPermission{Deny: []string{">"}}
@@ -207,7 +221,7 @@ func (a *Authenticator) reportStatus(c server.ClientAuthentication, state error)
 // holds the key: an unverified value could be a secret that was sent by mistake.
 func (a *Authenticator) refuse(c server.ClientAuthentication, key string, cause error) bool {
 	a.refusals.Warn("refused a NATS login", "remote", a.RealAddress(c.RemoteAddress()), "key", key, "error", cause)
-	if key != "" && !isInvalid(cause) {
+	if key != "" && !isInvalid(cause) && !errors.Is(cause, errConnectionLimit) {
 		// The key may be valid. Client libraries stop reconnecting after repeated authorization
 		// errors, so close the connection before the server sends one.
 		_ = a.server.DisconnectClientByID(c.GetID()) // fails only if it is already closed

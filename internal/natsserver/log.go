@@ -10,7 +10,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/waybill-mq/waybill/internal/logthrottle"
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 )
 
 // logger adapts the NATS server's log to slog. Notices are logged at debug level, because the

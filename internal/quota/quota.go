@@ -3,6 +3,7 @@
 package quota
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -25,10 +26,11 @@ const (
 // budget is the usage and the limit of one resource, in bytes. Limit 0 is unknown.
 type budget struct{ used, limit atomic.Int64 }
 
-// fits reports whether a queue that holds held bytes may add cost bytes.
-func (b *budget) fits(held, cost int64) bool {
+// fits reports whether a queue that holds held bytes may add cost bytes for a user that then holds
+// user bytes.
+func (b *budget) fits(held, cost, user int64) bool {
 	limit := b.limit.Load()
-	return limit == 0 || held+cost == 0 || b.used.Load()+cost+held/queueFactor <= limit
+	return limit == 0 || held+cost == 0 || b.used.Load()+cost+held/queueFactor+user/userFactor <= limit
 }
 
 // fitsOverdraft reports whether a nearly empty queue may exceed the budget, by at most half. A
@@ -54,7 +56,8 @@ type Tracker struct {
 	memory, storage budget
 	// reported is the usage of the delayed messages and dead letters of the largest queues, as
 	// reported by other instances.
-	reported atomic.Pointer[map[string]protocol.Usage]
+	reported   atomic.Pointer[map[string]protocol.Usage]
+	publishers atomic.Pointer[publisherReports]
 
 	mu          sync.Mutex
 	memoryLimit int64
@@ -89,7 +92,7 @@ func (t *Tracker) Report(load protocol.Load) {
 	for name, reported := range load.Shards {
 		s := t.shard(name)
 		s.Set(reported.Usage)
-		s.memoryLimit, s.queues = load.MemoryLimit, reported.Queues
+		s.memoryLimit, s.queues, s.publishers = load.MemoryLimit, reported.Queues, reported.Publishers
 	}
 	t.summarize()
 }
@@ -113,6 +116,7 @@ func (t *Tracker) summarize() {
 	}
 	t.memory.limit.Store(limit / memoryDivisor)
 	t.reported.Store(&queues)
+	t.summarizePublishers()
 }
 
 // Reported returns the usage of a queue's delayed messages and dead letters, as reported by other
@@ -133,6 +137,7 @@ type Shard struct {
 	// Guarded by tracker.mu.
 	memoryLimit int64
 	queues      map[string]protocol.Usage
+	publishers  map[uint32]protocol.Usage // replaced, never modified
 }
 
 // Usage returns the shard's usage.
@@ -149,13 +154,14 @@ func (s *Shard) Set(u protocol.Usage) {
 // Admit charges the cost of a publish to destination, a queue or topic. held is the usage of the
 // destination's current backlog. Admit returns QUOTA_EXCEEDED, and charges nothing, if the publish
 // does not fit.
-func (s *Shard) Admit(destination string, held, cost protocol.Usage) error {
-	t := s.tracker
-	if !t.memory.fits(held.Memory, cost.Memory) {
-		return t.memory.exceeded("memory", destination, held.Memory, "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
+func (s *Shard) Admit(destination string, held, cost protocol.Usage, share Share) error {
+	t, user := s.tracker, share.Usage
+	if !t.memory.fits(held.Memory, cost.Memory, user.Memory) {
+		return t.memory.exceeded("memory", destination, held.Memory, share.User, user.Memory, "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
 	}
-	if !t.storage.fits(held.Storage, cost.Storage) && !t.storage.fitsOverdraft(held.Storage, cost.Storage) {
-		return t.storage.exceeded("storage", destination, held.Storage, "give NATS more storage")
+	fits := t.storage.fits(held.Storage, cost.Storage, user.Storage) || t.storage.fitsOverdraft(held.Storage, cost.Storage)
+	if !fits || t.storage.exceedsShare(user.Storage) {
+		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, "give NATS more storage")
 	}
 	s.memory.Add(cost.Memory)
 	s.storage.Add(cost.Storage)
@@ -164,12 +170,16 @@ func (s *Shard) Admit(destination string, held, cost protocol.Usage) error {
 	return nil
 }
 
-func (b *budget) exceeded(resource, destination string, held int64, remedy string) error {
+func (b *budget) exceeded(resource, destination string, held int64, user string, userHeld int64, remedy string) error {
 	const mib = 1 << 20
+	var share string
+	if user != "" {
+		share = fmt.Sprintf(", the messages of user %s %.1f MiB", user, float64(userHeld)/mib)
+	}
 	return protocol.Errorf(protocol.CodeQuotaExceeded,
-		"%s quota reached for %q: its backlog uses %.1f MiB and the mesh %.1f of %.1f MiB; the message was not stored "+
+		"%s quota reached for %q: its backlog uses %.1f MiB%s and the mesh %.1f of %.1f MiB; the message was not stored "+
 			"(start workers, discard dead letters, purge unused executions, or %s)",
-		resource, destination, float64(held)/mib, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
+		resource, destination, float64(held)/mib, share, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
 }
 
 // lowest returns the lowest positive limit, or 0 if there is none.

@@ -12,7 +12,7 @@ func fill(t *testing.T, s *Shard, queue string, cost protocol.Usage) int {
 	t.Helper()
 	held := s.tracker.Reported(queue)
 	for n := range 10_000 {
-		if err := s.Admit(queue, held, cost); err != nil {
+		if err := s.Admit(queue, held, cost, Share{}); err != nil {
 			if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
 				t.Fatalf("got %v, want QUOTA_EXCEEDED", err)
 			}
@@ -77,7 +77,7 @@ func TestTracker_AdmitsRemotePublishWhenFull(t *testing.T) {
 	t.Parallel()
 	shard := NewTracker(100).Own("router-00")
 	shard.Set(protocol.Usage{Memory: 1000})
-	if err := shard.Admit("remote", protocol.Usage{}, protocol.Usage{}); err != nil {
+	if err := shard.Admit("remote", protocol.Usage{}, protocol.Usage{}, Share{}); err != nil {
 		t.Errorf("got %v, want nil", err)
 	}
 }

@@ -174,7 +174,7 @@ func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load 
 	shards, err := queryAll(ctx, b, func(owner O) shard {
 		l := owner.Ledger()
 		messages, bytes := l.Live()
-		return shard{l.Name(), messages, bytes, protocol.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues()}}
+		return shard{l.Name(), messages, bytes, protocol.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues(), Publishers: l.LargestPublishers()}}
 	})
 	if err != nil {
 		return err

@@ -44,7 +44,7 @@ func (f *File) validate() error {
 	seen := map[string]bool{}
 	for i := range f.Users {
 		u := &f.Users[i]
-		if err := access.Validate(&protocol.User{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions}); err != nil {
+		if err := access.Validate(&protocol.User{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions, Limits: u.Limits}); err != nil {
 			return err
 		}
 		c := u.Credential
@@ -113,6 +113,9 @@ func (s *Store) seed(ctx context.Context, q *protocol.UserAddRequest, log *slog.
 	log.Warn("replacing a user's credentials with the new ones in the users file", "user", q.Name)
 	if existing.Role == q.Role && reflect.DeepEqual(existing.Restrictions, q.Restrictions) {
 		_, err = s.Rotate(ctx, protocol.UserRotateRequest{Name: q.Name, Credential: q.Credential})
+		if err == nil && len(q.Limits) > 0 {
+			_, err = s.SetLimits(ctx, protocol.UserLimitsRequest{Name: q.Name, Limits: q.Limits})
+		}
 		return err
 	}
 	if err := s.Remove(ctx, q.Name); err != nil { // a user's role and restrictions cannot be changed

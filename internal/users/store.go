@@ -10,6 +10,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -160,7 +161,8 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 // before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
 func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
 	r := &record{User: protocol.User{
-		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
+		Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
 	}}
 	if err := access.Validate(&r.User); err != nil {
 		return nil, err
@@ -211,13 +213,35 @@ func (s *Store) Rotate(ctx context.Context, q protocol.UserRotateRequest) (*prot
 	}
 	kept = append(kept, q.Credential)
 	r.Credentials = kept
+	return s.update(ctx, r, revision)
+}
+
+// SetLimits changes some of a user's limits. It returns NOT_FOUND for an unknown user, INVALID_ARGS
+// for an invalid limit, and CONFLICT if the user was changed concurrently.
+func (s *Store) SetLimits(ctx context.Context, q protocol.UserLimitsRequest) (*protocol.User, error) {
+	r, revision, err := s.read(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if r.Limits == nil {
+		r.Limits = protocol.Limits{}
+	}
+	maps.Copy(r.Limits, q.Limits)
+	if err := access.Validate(&r.User); err != nil {
+		return nil, err
+	}
+	return s.update(ctx, r, revision)
+}
+
+// update stores a changed record if the stored one is still at the given revision.
+func (s *Store) update(ctx context.Context, r *record, revision uint64) (*protocol.User, error) {
 	data, err := kvdoc.Marshal(r)
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.kv.Update(ctx, userKey+q.Name, data, revision)
+	_, err = s.kv.Update(ctx, userKey+r.Name, data, revision)
 	if errors.Is(err, jetstream.ErrKeyExists) {
-		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and the credentials were not rotated: try again", q.Name)
+		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and this change was not applied: try again", r.Name)
 	}
 	return &r.User, unavailable(err)
 }

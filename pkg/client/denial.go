@@ -110,21 +110,22 @@ func (c *Client) forbidden(action string) error {
 	if c.user == protocol.LocalUser {
 		who = "this NATS login"
 	}
-	return protocol.Errorf(protocol.CodeForbidden, "%s may not %s; nothing was stored (an administrator can list roles and restrictions with `waybill user ls`)", who, action)
+	return protocol.Errorf(protocol.CodeForbidden, "%s may not %s (an administrator can list roles and restrictions with `waybill user ls`)", who, action)
 }
 
 // publishForbidden returns the error for a denied publish. destination is the end of its subject,
 // such as queue.<execution>.<route>.
 func (c *Client) publishForbidden(destination string) error {
+	const result = "; nothing was stored"
 	kind, name, _ := strings.Cut(destination, ".")
 	first, rest, _ := strings.Cut(name, ".")
 	switch kind {
 	case "topic":
-		return c.forbidden("publish to " + scope.TopicPrefix + name)
+		return c.forbidden("publish to " + scope.TopicPrefix + name + result)
 	case "job":
-		return c.forbidden(fmt.Sprintf("enqueue jobs for namespace %s in %s", first, scope.JobsQueue(rest)))
+		return c.forbidden(fmt.Sprintf("enqueue jobs for namespace %s in %s", first, scope.JobsQueue(rest)) + result)
 	default:
-		return c.forbidden("publish to " + scope.ScopedName(first, rest))
+		return c.forbidden("publish to " + scope.ScopedName(first, rest) + result)
 	}
 }
 

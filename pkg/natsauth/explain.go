@@ -30,8 +30,8 @@ const (
 // to url with o, is a login or TLS failure. Otherwise it returns nil, and a retry may succeed.
 //
 // The code is FORBIDDEN if one side does not accept the other's credentials or certificate, and
-// INVALID_ARGS if the options do not fit the server. To find the cause, Explain may open up to two
-// short connections, which end with ctx.
+// INVALID_ARGS if the options do not fit the server. It is LIMIT_EXCEEDED if the user has too many
+// connections. To find the cause, Explain may open up to three short connections, which end with ctx.
 func (o Options) Explain(ctx context.Context, url string, connectErr error) error {
 	if connectErr == nil || protocol.CodeOf(connectErr) == protocol.CodeInvalidArgs {
 		return connectErr
@@ -88,6 +88,10 @@ func (f *failure) explainLogin(ctx context.Context) error {
 		return f.revoked()
 	case f.hasKeyStatus(ctx, StatusExpired), f.hasExpiredJWT():
 		return f.expired()
+	case f.hasKeyStatus(ctx, StatusConnectionLimit):
+		user, _ := f.MeshUser() // hasKeyStatus has checked the error
+		return protocol.Errorf(protocol.CodeLimitExceeded,
+			"%s refused the login because user %s has reached its limit of connections: close some, or have an admin run `waybill user limits %[2]s connections=N`", f.server, user)
 	}
 	return forbiddenf("%s rejected %s: check that they are correct and were issued for this server", f.server, f.credentials())
 }

@@ -18,6 +18,8 @@ import (
 const (
 	StatusRevoked = "waybill-status:revoked"
 	StatusExpired = "waybill-status:expired"
+	// StatusConnectionLimit is the state of a valid key whose user may open no further connection.
+	StatusConnectionLimit = "waybill-status:connection-limit"
 )
 
 // userComment starts the first line of a key file that Waybill issued. The user's name follows.

@@ -163,6 +163,8 @@ type ShardLoad struct {
 	Usage Usage `json:"usage"`
 	// Queues holds the largest queues of a retry or DLQ shard, by name.
 	Queues map[string]Usage `json:"queues,omitempty"`
+	// Publishers holds the backlogs of the shard's largest publishers, by a hash of their names.
+	Publishers map[uint32]Usage `json:"publishers,omitempty"`
 }
 
 // Load gives the live messages and bytes in the shards that an instance owns.

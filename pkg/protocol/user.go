@@ -83,6 +83,7 @@ const (
 	SubjectUsers      = Prefix + "registry.users"       // Empty → UserList
 	SubjectUserAdd    = Prefix + "registry.user.add"    // UserAddRequest → User
 	SubjectUserRotate = Prefix + "registry.user.rotate" // UserRotateRequest → User
+	SubjectUserLimits = Prefix + "registry.user.limits" // UserLimitsRequest → User
 	SubjectUserRemove = Prefix + "registry.user.remove" // UserRemoveRequest → Empty
 )
 
@@ -121,12 +122,38 @@ func (r Restrictions) IsZero() bool {
 	return len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) == 0
 }
 
+// Limit names a resource of which each user may use only a certain amount.
+type Limit string
+
+// Limits of a user.
+const (
+	// LimitConnections counts the connections to each embedded NATS server and, separately, the
+	// function calls in progress on each gateway.
+	LimitConnections   Limit = "connections"
+	LimitWorkers       Limit = "workers"       // registered at a time
+	LimitSubscriptions Limit = "subscriptions" // of all the user's workers together
+	LimitFunctions     Limit = "functions"     // of all the user's workers together
+	// LimitObservers counts the queues of observers and consumer groups that the user has subscribed
+	// to, for as long as they receive their topic or hold messages.
+	LimitObservers Limit = "observers"
+	LimitQueues    Limit = "queues" // named queues that the user has created
+	// LimitInFlightMiB is the size, in MiB, of the unfinished deliveries from one router shard to the
+	// user's workers. At this limit, further deliveries wait.
+	LimitInFlightMiB Limit = "in_flight_mib"
+)
+
+// Limits holds the values of limits. A limit that is absent or 0 has its default value.
+type Limits map[Limit]int
+
 // User describes a user. It contains no secret.
 type User struct {
 	Name         string       `json:"name"`
 	Role         Role         `json:"role"`
 	Restrictions Restrictions `json:"restrictions,omitzero"`
-	Created      time.Time    `json:"created,omitzero"`
+	// Limits holds the limits that an admin has set. Replies also include the default values of the
+	// others. The roles admin and service have no limits.
+	Limits  Limits    `json:"limits,omitempty"`
+	Created time.Time `json:"created,omitzero"`
 	// Credentials are ordered from oldest to newest. There are several during the grace period of a
 	// rotation.
 	Credentials []Credential `json:"credentials,omitempty"`
@@ -154,7 +181,15 @@ type UserAddRequest struct {
 	Name         string       `json:"name"`
 	Role         Role         `json:"role"`
 	Restrictions Restrictions `json:"restrictions,omitzero"`
+	Limits       Limits       `json:"limits,omitempty"`
 	Credential   Credential   `json:"credential"`
+}
+
+// UserLimitsRequest changes the listed limits of a user and keeps the others. The value 0 restores a
+// limit's default.
+type UserLimitsRequest struct {
+	Name   string `json:"name"`
+	Limits Limits `json:"limits"`
 }
 
 // UserRotateRequest replaces a user's credentials. The previous ones keep working for GraceMs

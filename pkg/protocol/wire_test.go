@@ -57,7 +57,7 @@ var documents = []any{
 	protocol.DLQTopicsRequest{}, protocol.DLQTopic{}, protocol.DLQMessagesRequest{}, protocol.DLQMessage{}, protocol.FunctionInfoRequest{}, protocol.FunctionDetail{},
 	protocol.WorkersListRequest{}, protocol.WorkersList{}, protocol.ListedWorker{}, protocol.WorkerName{}, protocol.WorkersEvent{}, protocol.FunctionsEvent{},
 	protocol.Config{}, protocol.Adapter{}, protocol.ConfigRequest{}, protocol.StoredConfig{}, protocol.ConfigRevision{}, protocol.ConfigDifference{}, protocol.ConfigEdit{}, protocol.ConfigEditReply{},
-	protocol.User{}, protocol.Restrictions{}, protocol.Credential{}, protocol.UserList{}, protocol.UserAddRequest{}, protocol.UserRotateRequest{}, protocol.UserRemoveRequest{},
+	protocol.User{}, protocol.Restrictions{}, protocol.Credential{}, protocol.UserList{}, protocol.UserAddRequest{}, protocol.UserRotateRequest{}, protocol.UserLimitsRequest{}, protocol.UserRemoveRequest{},
 	protocol.ConfigHistoryRequest{}, protocol.ConfigHistory{},
 	protocol.AuditLogRequest{}, protocol.AuditLogPage{}, protocol.AuditLogEntry{},
 	protocol.Broker{}, protocol.Route{}, protocol.Placement{}, protocol.PlacedBroker{}, protocol.PrepareReply{}, protocol.DuplicateBroker{}, protocol.ShardCoverage{}, protocol.BrokersRequest{}, protocol.BrokersPage{}, protocol.BrokerInfo{}, protocol.BrokerStats{},
@@ -323,7 +323,9 @@ func fill(value reflect.Value, name string) {
 		value.Set(reflect.MakeMap(value.Type()))
 		inner := reflect.New(value.Type().Elem()).Elem()
 		fill(inner, "value")
-		value.SetMapIndex(reflect.ValueOf(sample), inner)
+		key := reflect.New(value.Type().Key()).Elem()
+		fill(key, name)
+		value.SetMapIndex(key, inner)
 	case value.Kind() == reflect.String:
 		value.SetString(sample)
 	case value.Kind() == reflect.Bool:

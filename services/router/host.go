@@ -213,7 +213,15 @@ func (h *host) loadReport() protocol.Load {
 
 // publishLoad publishes this router's load report.
 func (h *host) publishLoad() {
-	body, err := json.Marshal(h.loadReport())
+	load := h.loadReport()
+	for sh := range h.owned {
+		if reported, ok := load.Shards[sh.Name()]; ok {
+			reported.Publishers = sh.LargestPublishers()
+			load.Shards[sh.Name()] = reported
+		}
+	}
+	h.env.Limits.Tracker.ReportPublishers(load)
+	body, err := json.Marshal(load)
 	if err == nil {
 		err = h.env.Conn.Publish(protocol.SubjectLoad, body)
 	}

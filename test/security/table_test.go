@@ -62,6 +62,7 @@ var endpoints = map[audience][]string{
 	admins: {
 		"wb.v1.registry.config.change", "wb.v1.registry.backup.begin", "wb.v1.registry.backup.read",
 		"wb.v1.registry.users", "wb.v1.registry.user.add", "wb.v1.registry.user.rotate", "wb.v1.registry.user.remove",
+		"wb.v1.registry.user.limits",
 	},
 	internal: {
 		"wb.v1.router.prepare", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",

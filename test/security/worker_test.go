@@ -79,7 +79,12 @@ func (w *rawWorker) report(m *nats.Msg) {
 // next waits for a delivery and holds it.
 func (w *rawWorker) next(t *testing.T) delivery {
 	t.Helper()
-	d := delivery{Msg: receive(t, w.deliveries)}
+	return w.keep(receive(t, w.deliveries))
+}
+
+// keep holds a delivery.
+func (w *rawWorker) keep(m *nats.Msg) delivery {
+	d := delivery{Msg: m}
 	d.shard, d.token, _ = protocol.SplitOutcome(d.Reply)
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -145,9 +145,24 @@ func deniedError(user, subject string) error {
 
 // command returns a waybill command line that the user can paste to reach the same mesh with the
 // same login. It repeats the connection settings that the environment does not already supply.
-func (a *app) command(rest string) string {
+func (a *app) command(rest string) string { return a.commandAs(&a.flags.Login, rest) }
+
+// workerCommand is like command for a command that needs the role worker. The current user may be
+// only a producer, so its key and name are replaced by placeholders.
+func (a *app) workerCommand(rest string) string {
+	login := a.flags.Login
+	if login.NKey != "" {
+		login.NKey = "WORKER.nk"
+	}
+	if login.MeshUser != "" && login.MeshUser != protocol.LocalUser {
+		login.MeshUser = "WORKER"
+	}
+	return a.commandAs(&login, rest)
+}
+
+func (a *app) commandAs(as *loginFlags, rest string) string {
 	var unset, flags []string
-	login := reflect.ValueOf(a.flags.Login)
+	login := reflect.ValueOf(*as)
 	for _, field := range reflect.VisibleFields(login.Type()) {
 		name, variable, value := cmp.Or(field.Tag.Get("name"), "mesh-user"), field.Tag.Get("env"), login.FieldByIndex(field.Index)
 		switch inherited := os.Getenv(variable); {

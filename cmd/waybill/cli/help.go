@@ -95,6 +95,7 @@ var examples = map[string]string{
 
 	"user add":         "waybill user add ops --role operator\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
 	"user ls":          "waybill user ls",
+	"user limits":      "waybill user limits parser\nwaybill user limits parser workers=5000 connections=5000",
 	"user rotate":      "waybill user rotate parser --grace 1h",
 	"user rm":          "waybill user rm parser",
 	"user permissions": "waybill user permissions parser\nwaybill user permissions parser --role worker --execution run-1",
@@ -172,6 +173,7 @@ var details = map[string]string{
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
 	"user add":            "Writes the user's NATS key to NAME.nk and its HTTP token to NAME.token; the mesh stores neither secret. A producer or worker with any restriction flag may use only the listed names. The name * permits all names of its kind.",
+	"user limits":         "Limits keep one user from using up resources that all users share. They apply to every role except admin and service. Lowering a limit removes nothing that the user already has.",
 	"user permissions":    "Prints a permissions block for the user's entry in a nats-server configuration. Do not add allow_responses to it. With --role, the command does not need a running mesh.",
 	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed. The user's observer queues remain, and a new user with the same name inherits them.",
 	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old. If the current credentials have an expiry time, pass --expires or --no-expiry.",

@@ -145,7 +145,7 @@ func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt)
 		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls "+execution+"/"+route))
 	}
 	if r.Listeners == 0 {
-		a.hintf("no worker consumes this queue yet; start one with %s", a.command("work "+execution+"/"+route))
+		a.hintf("no worker consumes this queue yet; start one with %s", a.workerCommand("work "+execution+"/"+route))
 	}
 }
 

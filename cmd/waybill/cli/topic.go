@@ -33,7 +33,7 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 		a.printf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
 	case r.Listeners == 0:
 		a.printf("%s has no subscribers; nothing was stored", scope.TopicPrefix+topic)
-		a.hintf("subscribe with %s or %s", a.command("observe "+topic+" --id ID"), a.command("listen "+topic))
+		a.hintf("subscribe with %s or %s", a.workerCommand("observe "+topic+" --id ID"), a.workerCommand("listen "+topic))
 	case r.Durability == protocol.DurabilityNone:
 		a.printf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:

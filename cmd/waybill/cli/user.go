@@ -17,6 +17,7 @@ import (
 type userCmd struct {
 	Add         userAddCmd         `cmd:"" help:"Create a user and its credential files."`
 	Ls          userLsCmd          `cmd:"" help:"List users with their roles and restrictions."`
+	Limits      userLimitsCmd      `cmd:"" help:"Show or change a user's limits."`
 	Rotate      userRotateCmd      `cmd:"" help:"Replace a user's credentials."`
 	Rm          userRmCmd          `cmd:"" help:"Remove a user and disconnect it."`
 	Permissions userPermissionsCmd `cmd:"" help:"Print a user's permissions for an external NATS server."`
@@ -50,12 +51,17 @@ type userAddCmd struct {
 	restrictionFlags
 	credentialFlags
 
-	External bool `help:"Create no NATS key, because an external NATS server authenticates the user."`
+	Limit    []string `sep:"none" help:"Set a limit to a value other than its default, such as workers=5000; see 'waybill user limits --help'. Repeatable." placeholder:"LIMIT=N"`
+	External bool     `help:"Create no NATS key, because an external NATS server authenticates the user."`
 }
 
 func (c *userAddCmd) Run(a *app) error {
-	q := protocol.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions()}
-	if err := access.Validate(&protocol.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions}); err != nil {
+	limits, err := parseLimits(c.Limit)
+	if err != nil {
+		return err
+	}
+	q := protocol.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions(), Limits: limits}
+	if err := access.Validate(&protocol.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: limits}); err != nil {
 		return err
 	}
 	nc, err := a.connect()

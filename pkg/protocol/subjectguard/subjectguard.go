@@ -7,12 +7,11 @@ package subjectguard
 
 import (
 	"log/slog"
-	"math/bits"
 	"strings"
-	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -34,8 +33,7 @@ func ValidDelivery(subject string) bool {
 }
 
 // Requests returns a handler that passes messages with a valid reply subject to next and
-// drops the others. To keep a sender from flooding log, it logs only the 1st, 2nd, 4th,
-// 8th... dropped message.
+// drops the others. To keep a sender from flooding log, it logs them at a limited rate.
 func Requests(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
 	return guard(log, ValidReply, "an inbox that is neither reserved nor oversized", next)
 }
@@ -52,14 +50,12 @@ func validCallReply(subject string) bool {
 }
 
 func guard(log *slog.Logger, valid func(reply string) bool, want string, next nats.MsgHandler) nats.MsgHandler {
-	var dropped atomic.Uint64
+	log = logthrottle.New(log)
 	return func(m *nats.Msg) {
 		if valid(m.Reply) {
 			next(m)
 			return
 		}
-		if n := dropped.Add(1); bits.OnesCount64(n) == 1 {
-			log.Warn("dropped a request with an invalid reply subject", "subject", m.Subject, "reply", m.Reply, "want", want, "dropped", n)
-		}
+		log.Warn("dropped a request with an invalid reply subject", "subject", m.Subject, "reply", m.Reply, "want", want)
 	}
 }

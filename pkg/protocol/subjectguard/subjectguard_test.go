@@ -4,9 +4,11 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
@@ -45,10 +47,12 @@ func TestRequests_LimitsLogging(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	handle := subjectguard.Requests(slog.New(slog.NewTextHandler(&log, nil)), nil)
-	for range 1000 {
-		handle(&nats.Msg{Reply: "$SRV.PING"})
-	}
-	if got := strings.Count(log.String(), "\n"); got != 10 {
-		t.Errorf("got %d log lines, want 10", got)
+	synctest.Test(t, func(*testing.T) { // the clock does not advance
+		for range 1000 {
+			handle(&nats.Msg{Reply: "$SRV.PING"})
+		}
+	})
+	if got := strings.Count(log.String(), "\n"); got != logthrottle.Burst {
+		t.Errorf("got %d log lines, want %d", got, logthrottle.Burst)
 	}
 }

@@ -40,6 +40,7 @@ type publishAPI struct {
 	client     *client.Client
 	maxPayload int64
 	tracing    bool
+	calls      callCounts
 }
 
 // queueAPI handles the operations on queues, executions and stored messages.

@@ -60,7 +60,15 @@ func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*func
 // call calls a function that checkCall has permitted. Built-in functions run as the request's user.
 func (s *publishAPI) call(ctx context.Context, f protocol.FunctionSpec, input []byte) ([]byte, error) {
 	user := callerOf(ctx)
-	if user == nil || !f.IsReserved() {
+	if user == nil {
+		return s.client.Call(ctx, f.Namespace, f.ID, input)
+	}
+	if !f.IsReserved() {
+		end, err := s.calls.begin(user)
+		if err != nil {
+			return nil, err
+		}
+		defer end()
 		return s.client.Call(ctx, f.Namespace, f.ID, input)
 	}
 	if f.ID == protocol.FunctionDefine {

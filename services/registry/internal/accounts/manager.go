@@ -1,4 +1,4 @@
-// Package accounts serves the requests that list, add, rotate and remove users.
+// Package accounts serves the requests that list, add, change and remove users.
 package accounts
 
 import (
@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -31,6 +32,7 @@ func (m *Manager) Serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "users", protocol.SubjectUsers, m.list),
 		mesh.Endpoint(service, "user-add", protocol.SubjectUserAdd, m.add),
 		mesh.Endpoint(service, "user-rotate", protocol.SubjectUserRotate, m.rotate),
+		mesh.Endpoint(service, "user-limits", protocol.SubjectUserLimits, m.setLimits),
 		mesh.Endpoint(service, "user-remove", protocol.SubjectUserRemove, m.remove),
 	)
 }
@@ -40,7 +42,7 @@ func (m *Manager) list(ctx context.Context, _ protocol.Empty) (protocol.UserList
 	defer cancel()
 	all, err := m.Store.List(ctx)
 	for i := range all {
-		all[i] = withoutHashes(&all[i])
+		all[i] = publicForm(&all[i])
 	}
 	return protocol.UserList{Users: all}, err
 }
@@ -55,7 +57,7 @@ func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (protocol.
 	if err != nil {
 		return protocol.User{}, err
 	}
-	return withoutHashes(u), nil
+	return publicForm(u), nil
 }
 
 func (m *Manager) rotate(ctx context.Context, q protocol.UserRotateRequest) (protocol.User, error) {
@@ -65,7 +67,17 @@ func (m *Manager) rotate(ctx context.Context, q protocol.UserRotateRequest) (pro
 	if err != nil {
 		return protocol.User{}, err
 	}
-	return withoutHashes(u), nil
+	return publicForm(u), nil
+}
+
+func (m *Manager) setLimits(ctx context.Context, q protocol.UserLimitsRequest) (protocol.User, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	u, err := m.Store.SetLimits(ctx, q)
+	if err != nil {
+		return protocol.User{}, err
+	}
+	return publicForm(u), nil
 }
 
 func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (protocol.Empty, error) {
@@ -99,8 +111,10 @@ func isActiveAdmin(u *protocol.User) bool {
 	})
 }
 
-func withoutHashes(u *protocol.User) protocol.User {
+// publicForm returns u as replies show it: with all its limits and without its token hashes.
+func publicForm(u *protocol.User) protocol.User {
 	public := *u
+	public.Limits = access.LimitsOf(u)
 	public.Credentials = slices.Clone(u.Credentials)
 	for i := range public.Credentials {
 		public.Credentials[i].TokenHash = ""

@@ -17,7 +17,8 @@ import (
 
 // Define creates or updates a named queue. It returns once the definition is stored and the queue's
 // router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT. It
-// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue.
+// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue, and
+// LIMIT_EXCEEDED if that user has created too many queues.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()
@@ -31,7 +32,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	if err := access.CheckName(user, access.Queue, q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), change: func(now *State) (config.Document, error) {
+	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, change: func(now *State) (config.Document, error) {
 		return patchDefinition(now, q)
 	}})
 	if err != nil {
@@ -44,6 +45,30 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
 	}, err
+}
+
+// recordCreators sets the creators of the queues that exist after the edit. Added queues belong to
+// creator, unless it is nil or has no limits. It returns LIMIT_EXCEEDED if creator has too many.
+func (e *editResult) recordCreators(creator *protocol.User) error {
+	isLimited := creator != nil && access.LimitOf(creator, protocol.LimitQueues) > 0
+	creators, existing := map[string]string{}, e.before.Config().QueueConfigs
+	e.after.doc.Creators = creators
+	var owned, added int
+	for queue := range e.after.Config().QueueConfigs {
+		if user := e.before.doc.Creators[queue]; user != "" {
+			creators[queue] = user
+			if isLimited && user == creator.Name {
+				owned++
+			}
+		} else if _, exists := existing[queue]; !exists && isLimited {
+			creators[queue] = creator.Name
+			added++
+		}
+	}
+	if !isLimited {
+		return nil
+	}
+	return access.CheckLimit(creator, protocol.LimitQueues, owned, owned+added)
 }
 
 // patchDefinition returns the configuration with the request's fields applied to the queue's definition. An

@@ -23,6 +23,8 @@ type configEdit struct {
 	purge    bool     // discard the jobs of removed queues
 	abandon  []string // names of brokers that may be retired although they hold messages
 	retire   []string // ids of empty brokers to retire
+	// creator, if set, is the user toward whose limit the added queues count.
+	creator *protocol.User
 	// change returns the new document. It must not modify the document in now.
 	change func(now *State) (config.Document, error)
 }
@@ -99,6 +101,9 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 		return edit, nil
 	}
 	if err := edit.after.result.Err(edit.before.result.Unknown()...); err != nil {
+		return edit, err
+	}
+	if err := edit.recordCreators(e.creator); err != nil {
 		return edit, err
 	}
 	if err := m.checkStore(ctx, edit.before, edit.after); err != nil {

@@ -32,6 +32,8 @@ type configDoc struct {
 	// configured. PlacementRevision counts the changes to the mapping of queues to brokers.
 	Brokers           []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
 	PlacementRevision uint64                  `json:"placement_revision,omitempty"`
+	// Creators maps each named queue that counts toward a user's protocol.LimitQueues to that user.
+	Creators map[string]string `json:"queue_creators,omitempty"`
 
 	set      config.Document
 	revision uint64 // KV revision; 0 if the record does not exist

@@ -157,6 +157,19 @@ func (c *workerCache) isServed(id string, r protocol.Restrictions) bool {
 	return false
 }
 
+// footprints returns what each of a user's workers counts toward the user's limits, by worker id.
+func (c *workerCache) footprints(user string) map[string]footprint {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	byWorker := map[string]footprint{}
+	for id, doc := range c.workers {
+		if doc.User == user {
+			byWorker[id] = footprint{1, len(doc.Subscriptions) + len(doc.Suspended), len(doc.Functions)}
+		}
+	}
+	return byWorker
+}
+
 func (c *workerCache) size() (workers, subscriptions, functions int) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

@@ -56,6 +56,8 @@ type Directory struct {
 	presence  *presence
 	confirmed confirmedRevisions
 	ids       *observerIDs
+	limits    *registrationLimits
+	claims    *observerClaims
 	feed      *feed
 	watching  atomic.Bool // true while the cache is in sync with the bucket
 
@@ -71,6 +73,8 @@ func New(o Options) *Directory {
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
 	}
+	d.limits = &registrationLimits{cache: d.cache, pending: map[*protocol.RegisterRequest]struct{}{}}
+	d.claims = &observerClaims{bucket: o.Bucket, inUse: d.subscriberQueuesInUse}
 	d.ids = &observerIDs{
 		nc: d.nc, store: d.store, presence: d.presence, config: d.config, log: d.log,
 		evict: func(ctx context.Context, doc *workerDoc) error {

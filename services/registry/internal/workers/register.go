@@ -19,7 +19,8 @@ import (
 // Register stores a worker's complete set of subscriptions and functions. It returns once the
 // record is stored and the routers have applied its topic subscriptions. A registration that is
 // older than the stored one returns CONFLICT. One that exceeds its user's restrictions, or whose user
-// does not exist, returns FORBIDDEN and changes nothing.
+// does not exist, returns FORBIDDEN, and one that exceeds its user's limits returns LIMIT_EXCEEDED.
+// Neither changes anything.
 func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (protocol.RegisterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
@@ -33,6 +34,11 @@ func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (p
 	if err := spec.CheckSources(&h, func(id string) bool { return d.cache.isServed(id, user.Restrictions) }); err != nil {
 		return protocol.RegisterReply{}, err
 	}
+	done, err := d.limits.admit(user, &h)
+	if err != nil {
+		return protocol.RegisterReply{}, err
+	}
+	defer done()
 	doc := d.cache.worker(h.WorkerID)
 	for {
 		if d.cache.isDeregistered(h.WorkerID, h.Revision) {
@@ -110,13 +116,16 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
-	next.KVRevision = revision
+	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, protocol.LimitInFlightMiB)
 	for i := range next.Subscriptions {
 		if sub := &next.Subscriptions[i]; sub.TimeoutDefault {
 			sub.TimeoutMs = settings.Observers.ActivationTimeoutMs
 		}
 	}
 	if next.brokerWarnings, err = d.validateWorker(ctx, &next.Worker, now); err != nil {
+		return nil, nil, err
+	}
+	if err := d.claims.claim(ctx, user, worker, &next.Worker); err != nil {
 		return nil, nil, err
 	}
 	refused, err := d.ids.reserveIDs(ctx, before, &next.Worker)

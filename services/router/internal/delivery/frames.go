@@ -72,6 +72,7 @@ func (sn *Sender) frameFor(subject string, size int) *openFrame {
 
 // Flush sends all open frames.
 func (sn *Sender) Flush() {
+	sn.unflushed = 0
 	for _, fr := range sn.frames.pending {
 		sn.sendFrame(fr)
 		clear(fr.deliveries)

@@ -42,6 +42,7 @@ type Sender struct {
 	epoch        string
 	buffer       deliveryBuffer
 	frames       frameBatcher
+	unflushed    int   // bytes of the messages delivered since the last Flush
 	stalledUntil int64 // nothing is dispatched before this time
 	nextStallLog int64 // earliest time to log another failed send
 }
@@ -58,6 +59,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 		return
 	}
 	d := sn.Tracker.start(e, c.Source, c)
+	sn.unflushed += int(e.Size)
 	if d.Consumer.FrameSubject != "" {
 		sn.addToFrame(d, m)
 		return
@@ -113,6 +115,9 @@ func (sn *Sender) rejectUnsendable(d *Delivery, err error) {
 	sn.Tracker.releaseCapacity(d)
 	sn.Tracker.fail(d, protocol.Rejected, "failed to send the message to a worker: "+err.Error())
 }
+
+// Unflushed returns the size, in bytes, of the messages delivered since the last Flush.
+func (sn *Sender) Unflushed() int { return sn.unflushed }
 
 // Stall suspends dispatching briefly.
 func (sn *Sender) Stall() { sn.stalledUntil = sn.Clock.Now + int64(dispatchStallDelay) }

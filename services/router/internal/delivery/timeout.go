@@ -19,6 +19,7 @@ func (tr *Tracker) Expire() {
 	}
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
+			d.Consumer.Waste(d.Entry)
 			if d.Queue.IsFIFO() {
 				tr.markOverdue(d)
 				continue
@@ -56,7 +57,7 @@ func (tr *Tracker) markOverdue(d *Delivery) {
 	d.errorText = timeoutErrorText(d.deadlines.timeout)
 	d.stage = stageOverdue
 	tr.cancelDeadline(d)
-	d.Consumer.InFlight--
+	d.Consumer.Release(d.Entry)
 	tr.overdue = append(tr.overdue, d)
 	tr.nextOverduePoll = tr.Clock.Now
 	tr.Queues.MarkDispatchable(d.Queue)

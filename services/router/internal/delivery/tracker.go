@@ -60,7 +60,7 @@ func (tr *Tracker) Open(secret [16]byte) {
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started = c, tr.Clock.Now
-	c.InFlight++
+	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
 	q.InFlight++
 	tr.inFlight.Add(1)
@@ -110,7 +110,7 @@ func (tr *Tracker) redeliveryOf(e *broker.Entry) uint16 {
 // releaseCapacity removes d from the in-flight counts and schedules its queue for dispatch.
 func (tr *Tracker) releaseCapacity(d *Delivery) {
 	tr.cancelDeadline(d)
-	d.Consumer.InFlight--
+	d.Consumer.Release(d.Entry)
 	d.Consumer.Worker.InFlight.Add(-1)
 	d.Queue.InFlight--
 	tr.inFlight.Add(-1)
@@ -130,6 +130,7 @@ func (tr *Tracker) cancelDeadline(d *Delivery) {
 // not consume an attempt.
 func (tr *Tracker) requeue(d *Delivery) {
 	e, q := d.Entry, d.Queue
+	d.Consumer.Waste(e)
 	tr.releaseCapacity(d)
 	tr.Free(e)
 	q.Add(e)

@@ -35,6 +35,9 @@ type Enforcer struct {
 	Limits Limits
 	// Tracker holds the quotas that are derived from memory and storage.
 	Tracker *quota.Tracker
+	// PerUser is set on a mesh with authentication, where the publisher of a message is a user. Each
+	// user may then fill only a part of the quotas.
+	PerUser bool
 
 	memoryLimit int64
 	ownLoad     func() (messages, bytes int64)

@@ -16,7 +16,10 @@ const (
 	maxPrefetchEntries    = 256     // bodies in one load for a queue
 	maxPrefetchBatchBytes = 1 << 20 // bytes in one load for a queue
 	maxPrefetchScan       = 4096    // entries scanned for one load
-	maxPrefetchedBytes    = 8 << 20 // per shard; the next entry is always loaded
+	maxPrefetchedBytes    = 8 << 20 // per shard; the next entry of a queue is loaded regardless
+	// maxLoadingBytes limits the loads in progress per shard. Each subscriber of a topic loads its own
+	// copy of a body.
+	maxLoadingBytes = 32 << 20
 )
 
 // Backlog manages the entries (stored messages) that are not in flight. It loads the bodies of
@@ -31,6 +34,8 @@ type Backlog struct {
 
 	paused          ready.Heap // entries that are not due, by due time
 	prefetchedBytes int        // size of the bodies loaded ahead of delivery
+	loadingBytes    int        // size of the bodies that are being loaded
+	waiting         []*Queue   // queues that need a load while loadingBytes is at its limit
 }
 
 // Open prepares the backlog for use.
@@ -69,6 +74,13 @@ func (bl *Backlog) cachedMessage(q *Queue, e *broker.Entry) *broker.Message {
 // prefetchBodies starts loading the bodies of upcoming entries, skipping those that are already in
 // memory.
 func (bl *Backlog) prefetchBodies(q *Queue) {
+	if bl.loadingBytes >= maxLoadingBytes {
+		if !q.awaitsLoad {
+			q.awaitsLoad = true
+			bl.waiting = append(bl.waiting, q)
+		}
+		return
+	}
 	var batch []*broker.Entry
 	limit, budget := q.prefetchLimit(), min(maxPrefetchBatchBytes, maxPrefetchedBytes-bl.prefetchedBytes)
 	scanned := 0
@@ -83,6 +95,7 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 		}
 		SetState(e, StateLoading)
 		bl.prefetchedBytes += int(e.Size)
+		bl.loadingBytes += int(e.Size)
 		batch = append(batch, e)
 		return len(batch) < limit
 	})
@@ -98,6 +111,8 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 	q := bl.Queues.Of(e)
 	q.loading--
+	bl.loadingBytes -= int(e.Size)
+	defer bl.wakeWaiting()
 	defer bl.Queues.MarkDispatchable(q)
 	if StateOf(e) != StateLoading {
 		return // the entry was settled or received an outcome meanwhile
@@ -119,6 +134,15 @@ func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 		q.prefetched++
 		markPrefetched(e, m)
 	}
+}
+
+// wakeWaiting schedules the queues that could not start a load.
+func (bl *Backlog) wakeWaiting() {
+	for _, q := range bl.waiting {
+		q.awaitsLoad = false
+		bl.Queues.MarkDispatchable(q)
+	}
+	bl.waiting = nil
 }
 
 // releasePrefetched subtracts e from the prefetch counts.

@@ -18,6 +18,9 @@ type Consumer struct {
 	InFlight int
 	Removed  bool // unsubscribed; its in-flight deliveries may still complete
 
+	window       *window // of the worker's user
+	awaitsWindow bool    // listed in window.waiting
+
 	filter        *filter.Filter
 	filterIndex   int  // index into filterState.filters
 	invalidFilter bool // the filter failed to compile
@@ -47,7 +50,7 @@ const (
 )
 
 func newConsumer(q *Queue, w *workers.Worker, s protocol.Subscription) *Consumer {
-	c := &Consumer{Source: q, Worker: w}
+	c := &Consumer{Source: q, Worker: w, window: q.table.windowOf(w)}
 	c.update(s)
 	return c
 }
@@ -97,7 +100,7 @@ func (c *Consumer) hasCapacity(now int64) bool {
 	if c.Draining || c.invalidFilter || c.InFlight >= c.Concurrency || now < c.backoffUntil {
 		return false
 	}
-	return now >= c.probationUntil || c.InFlight == 0
+	return (now >= c.probationUntil || c.InFlight == 0) && c.window.admits(c)
 }
 
 // backOff pauses deliveries to a consumer that was unreachable or requeued a delivery.

@@ -111,8 +111,10 @@ func (cs *Consumers) BackOff(c *Consumer) {
 }
 
 // Tick retries delivery on the queues of consumers that are backing off, and stops tracking the
-// consumers whose backoff and probation have ended.
+// consumers whose backoff and probation have ended. It also frees the parts of users' windows that
+// Consumer.Waste has occupied.
 func (cs *Consumers) Tick() {
+	cs.Queues.releaseWaste()
 	kept := cs.backingOff[:0]
 	for _, c := range cs.backingOff {
 		cs.Queues.MarkDispatchable(c.Source)
@@ -124,10 +126,14 @@ func (cs *Consumers) Tick() {
 	cs.backingOff = kept
 }
 
-// NextDeadline returns when the next backoff or probation ends. Probation is a short period after a
-// backoff in which a consumer is limited to one delivery.
+// NextDeadline returns when Tick must run next: when a backoff or probation ends, or a part of a
+// window becomes free. Probation is a short period after a backoff in which a consumer is limited to
+// one delivery.
 func (cs *Consumers) NextDeadline() int64 {
 	next := clock.Never
+	if len(cs.Queues.wasting) > 0 {
+		next = cs.Queues.wasting[0].wastedUntil
+	}
 	for _, c := range cs.backingOff {
 		next = min(next, cs.nextBackoffChange(c))
 	}

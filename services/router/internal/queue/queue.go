@@ -60,6 +60,7 @@ type Queue struct {
 	// InheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
 	// default, and that broker still has some of its messages.
 	InheritsFIFO bool
+	awaitsLoad   bool // listed in Backlog.waiting
 	inRound      bool // listed among the queues that the shard will dispatch next
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
@@ -109,6 +110,7 @@ func (q *Queue) attach(c *Consumer) {
 // detach removes c from the queue. Its in-flight deliveries continue.
 func (q *Queue) detach(c *Consumer) {
 	c.Removed = true
+	c.window.forget(c)
 	kept := q.Consumers[:0]
 	for _, other := range q.Consumers {
 		if other != c {

@@ -192,3 +192,20 @@ func TestJobRouter_RestrictedWorkerGetsOnlyPermittedQueues(t *testing.T) {
 	enqueue("a")
 	shardtest.Equal(t, "deliveries after the restrictions changed", f.Deliveries(), "b>w")
 }
+
+func TestBacklog_LimitsBytesBeingLoaded(t *testing.T) {
+	f := shardtest.New(t)
+	var entries []*broker.Entry
+	for _, name := range []string{"a", "b"} {
+		f.Subscribe(name, protocol.Subscription{Queue: name})
+		e := f.Enqueue(name, 0, name)
+		e.Size = 32 << 20
+		entries = append(entries, e)
+	}
+	body := f.Builtin.Messages[entries[0]]
+	clear(f.Builtin.Messages)
+	shardtest.Equal(t, "at the limit", f.Deliveries()+f.Builtin.Ops(), "load 1")
+	f.Backlog.OnLoaded(entries[0], body, nil)
+	shardtest.Equal(t, "deliveries after the first load", f.Deliveries(), "a>a")
+	shardtest.Equal(t, "state of the second entry", queue.StateOf(entries[1]), queue.StateLoading)
+}

@@ -63,6 +63,8 @@ type Table struct {
 	byName        map[string]*Queue
 	namedQueues   map[string]*Queue          // the subset of byName that holds jobs
 	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that has no other such message
+	windows       map[string]*window         // by user
+	wasting       []*window                  // windows with wasted bytes, in the order of their release
 	roundFirst    *Queue                     // first queue of the dispatch round
 	roundLast     *Queue
 	dirtyCounters []*Queue
@@ -73,7 +75,7 @@ type Table struct {
 // Open prepares the table for use.
 func (tb *Table) Open() {
 	tb.byName, tb.namedQueues = make(map[string]*Queue), make(map[string]*Queue)
-	tb.suspects = make(map[*Queue][]*broker.Entry)
+	tb.suspects, tb.windows = make(map[*Queue][]*broker.Entry), make(map[string]*window)
 }
 
 func (tb *Table) newQueue(name string) *Queue {

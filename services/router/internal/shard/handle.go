@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -22,6 +23,9 @@ import (
 
 // maxBacklogBytes is the number of uncommitted bytes at which a shard refuses publishes.
 const maxBacklogBytes = 64 << 20
+
+// publishersTimeout limits how long a load report waits for one shard.
+const publishersTimeout = 20 * time.Millisecond
 
 const (
 	maxReplyBytes = 16 << 20 // limit of the workers' replies that wait in a shard's event queue
@@ -42,9 +46,10 @@ type Handle struct {
 	env           *Env
 	shard         *shard
 	running       *ledger.Running[event]
-	started       atomic.Bool   // running is set
-	opened        chan struct{} // closed once running is set or opening has failed
-	replyBytes    atomic.Int64  // see throttleReplies
+	started       atomic.Bool                               // running is set
+	opened        chan struct{}                             // closed once running is set or opening has failed
+	replyBytes    atomic.Int64                              // see throttleReplies
+	publishers    atomic.Pointer[map[uint32]protocol.Usage] // see LargestPublishers
 }
 
 // NewHandle returns the handle of a shard that is not open yet. If draining is set, the shard
@@ -173,6 +178,21 @@ func (o *Handle) Load() (messages, bytes int64) {
 
 // Usage returns the memory and storage that the shard uses.
 func (o *Handle) Usage() protocol.Usage { return o.shard.admission.Usage.Usage() }
+
+// LargestPublishers returns the usage of the shard's largest publishers, or nil on a mesh without
+// authentication. If the shard is busy, it returns the previous result instead of delaying a load report.
+func (o *Handle) LargestPublishers() map[uint32]protocol.Usage {
+	if !o.env.Limits.PerUser {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), publishersTimeout)
+	defer cancel()
+	_ = o.exec(ctx, func() { o.publishers.Store(new(o.shard.ledger.LargestPublishers())) }) // on failure, the previous result applies
+	if latest := o.publishers.Load(); latest != nil {
+		return *latest
+	}
+	return nil
+}
 
 // Unsettled returns the number of in-flight deliveries plus the failed ones whose retry action is not
 // committed.

@@ -181,8 +181,11 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	}
 }
 
-// maxDeliveriesPerTick limits one dispatch, so that events are not starved.
-const maxDeliveriesPerTick = 2048
+// Limits of one dispatch, so that events are not starved.
+const (
+	maxDeliveriesPerTick    = 2048
+	maxDeliveryBytesPerTick = 4 << 20
+)
 
 // dispatch (step 4) delivers messages round robin, one per queue, so that a backlog does not delay
 // other queues. The selector picks each entry and its consumer and passes them to the sender.
@@ -206,6 +209,9 @@ func (sh *shard) dispatch() bool {
 		}
 		if sh.sender.IsStalled() {
 			return false
+		}
+		if sh.sender.Unflushed() >= maxDeliveryBytesPerTick {
+			break
 		}
 	}
 	return sh.queues.HasRound()

@@ -145,6 +145,9 @@ func (l *Ledger) IsDuplicate(key ledger.DedupKey) bool { return l.dedup[key] }
 // Audit returns an empty audit.
 func (*Ledger) Audit() ledger.Audit { return ledger.Audit{} }
 
+// PublisherUsage returns no usage.
+func (*Ledger) PublisherUsage(uint32) protocol.Usage { return protocol.Usage{} }
+
 // Usage returns no usage.
 func (*Ledger) Usage(int64) protocol.Usage { return protocol.Usage{} }
 

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -30,6 +31,7 @@ type Admission struct {
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
 	stagedBytes   int64
+	stagedByUser  map[string]protocol.Usage
 	queuedBytes   atomic.Int64 // size of the publishes submitted but not staged yet
 	liveEntries   atomic.Int64
 	liveBytes     atomic.Int64
@@ -70,10 +72,39 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost); err != nil {
+	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost, ad.shareOf(p, copies)); err != nil {
 		return err
 	}
 	return ad.Limits.CheckMesh(int64(len(to)), p.Size)
+}
+
+// shareOf returns the backlog that p's user would have with the given number of copies of p in the
+// ledger. It returns the zero Share if p has no user or stores nothing in the ledger.
+func (ad *Admission) shareOf(p *Publication, copies int64) quota.Share {
+	user := p.Message.Publisher
+	if !ad.Limits.PerUser || user == "" || copies == 0 {
+		return quota.Share{}
+	}
+	hash := message.PublisherHash(user)
+	held := ad.Usage.UsageElsewhere(hash).Add(ad.Ledger.PublisherUsage(hash)).Add(ad.stagedByUser[user])
+	return quota.Share{User: user, Usage: held.Add(ledger.EstimateUsage(copies, copies*p.Size))}
+}
+
+// addStagedForUser adds copies of p, or removes them if the number is negative, in the uncommitted
+// publishes of p's user.
+func (ad *Admission) addStagedForUser(p *Publication, copies int64) {
+	if !ad.Limits.PerUser {
+		return
+	}
+	if ad.stagedByUser == nil {
+		ad.stagedByUser = make(map[string]protocol.Usage)
+	}
+	user := p.Message.Publisher
+	if usage := ad.stagedByUser[user].Add(ledger.EstimateUsage(copies, copies*p.Size)); usage != (protocol.Usage{}) {
+		ad.stagedByUser[user] = usage
+	} else {
+		delete(ad.stagedByUser, user)
+	}
 }
 
 func (ad *Admission) checkQueueLimits(q *queue.Queue, size int64) error {
@@ -112,8 +143,11 @@ func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 // Forget drops the depth estimate of a deleted queue.
 func (ad *Admission) Forget(q *queue.Queue) { delete(ad.depths, q) }
 
-// addStaged adjusts the counts of uncommitted publishes, which count toward the limits.
-func (ad *Admission) addStaged(q *queue.Queue, messages, bytes int64) {
+// addStaged adds (sign 1) or removes (sign -1) a publish to q in the counts of uncommitted publishes,
+// which count toward the limits.
+func (ad *Admission) addStaged(q *queue.Queue, p *Publication, sign int64) {
+	messages, bytes := sign, sign*p.Size
+	ad.addStagedForUser(p, messages)
 	q.Staged += messages
 	q.StagedBytes += bytes
 	ad.liveEntries.Add(messages)
@@ -130,6 +164,7 @@ func (ad *Admission) addStagedTopic(p *Publication, sign int64) {
 		q.StagedBytes += sign * p.Size
 	}
 	n := sign * int64(len(p.targets))
+	ad.addStagedForUser(p, n)
 	ad.liveEntries.Add(n)
 	ad.liveBytes.Add(sign * p.Size)
 	ad.stagedEntries += n

@@ -37,6 +37,7 @@ type Publication struct {
 type Ledger interface {
 	Count(queueName string, c ledger.Counter, n uint64)
 	Live() (messages, bytes int64)
+	PublisherUsage(publisher uint32) protocol.Usage
 	Usage(now int64) protocol.Usage
 }
 
@@ -143,7 +144,7 @@ func (st *Stager) stage(p *Publication) error {
 	if err := p.receiptStore.Publish(out); err != nil {
 		return err
 	}
-	st.Admission.addStaged(q, 1, p.Size)
+	st.Admission.addStaged(q, p, 1)
 	st.Stores.AddPendingPublishes(p.currentStore, 1)
 	return nil
 }
@@ -228,7 +229,7 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 		return
 	}
 	q := st.queueForRoute(p.Route)
-	st.Admission.addStaged(q, -1, -p.Size)
+	st.Admission.addStaged(q, p, -1)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
 	if r.Duplicate {
 		st.Queues.Count(q, ledger.Deduplicated)
@@ -247,7 +248,7 @@ func (st *Stager) OnRejected(tag any, err error) {
 		st.finishTopicPublish(p)
 	} else {
 		q := st.queueForRoute(p.Route)
-		st.Admission.addStaged(q, -1, -p.Size)
+		st.Admission.addStaged(q, p, -1)
 		st.Segments.OnPublishFinished(q, p.stagedAt)
 	}
 	st.producers.fail(p.Stamp, p.Route, err)

@@ -184,6 +184,7 @@ func (c *Cache) applyLocked(w protocol.Worker) {
 		r.worker.LastSeen.Store(c.opts.Clock.Now())
 		c.workers[w.ID] = r
 	}
+	r.worker.WindowBytes.Store(int64(w.InFlightMiB) << 20)
 	previous, previousJobs := r.byShard, r.jobWorker()
 	r.record, r.byShard, r.jobs, r.changeSeq = w, c.groupByShard(w), jobFunctions(&w), c.changeSeq
 	if w.Removed {

@@ -20,8 +20,10 @@ type Worker struct {
 	ID, Name  string
 	LedgerRef ledger.Worker // id and name, as the ledger records them
 	InFlight  atomic.Int64  // deliveries in flight, across all shards
-	LastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
-	Suspect   SuspectSlot
+	// WindowBytes is the protocol.LimitInFlightMiB of the worker's user in bytes, or 0 if it has none.
+	WindowBytes atomic.Int64
+	LastSeen    atomic.Int64 // time of the last keepalive, outcome or reply
+	Suspect     SuspectSlot
 }
 
 // JobWorker is the part of a worker's registration that concerns jobs.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/logthrottle"
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 )
 
 func TestNew_DropsAndCountsExcessRecords(t *testing.T) {

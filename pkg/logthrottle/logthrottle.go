@@ -4,9 +4,8 @@ package logthrottle
 import (
 	"context"
 	"log/slog"
-	"sync/atomic"
-
-	"golang.org/x/time/rate"
+	"sync"
+	"time"
 )
 
 // Burst is the number of records that may be logged at once.
@@ -15,22 +14,44 @@ const Burst = 20
 // New returns a logger that passes Burst records to log and then one per second. The first record
 // after a gap has the attribute "suppressed", which is the number of dropped records.
 func New(log *slog.Logger) *slog.Logger {
-	return slog.New(handler{Handler: log.Handler(), limiter: rate.NewLimiter(1, Burst), suppressed: new(atomic.Int64)})
+	return slog.New(handler{Handler: log.Handler(), limiter: new(limiter)})
+}
+
+// limiter is a token bucket that gains one token per second and holds at most Burst.
+type limiter struct {
+	mu         sync.Mutex
+	full       time.Time // when the bucket will be full again
+	suppressed int64
+}
+
+// take reports whether a record may be logged, and if so, how many were dropped before it.
+func (l *limiter) take() (suppressed int64, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	if l.full.Before(now) {
+		l.full = now
+	}
+	if l.full.Sub(now) > (Burst-1)*time.Second {
+		l.suppressed++
+		return 0, false
+	}
+	suppressed, l.suppressed, l.full = l.suppressed, 0, l.full.Add(time.Second)
+	return suppressed, true
 }
 
 type handler struct {
 	slog.Handler
 
-	limiter    *rate.Limiter
-	suppressed *atomic.Int64
+	limiter *limiter
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	if !h.limiter.Allow() {
-		h.suppressed.Add(1)
+	n, ok := h.limiter.take()
+	if !ok {
 		return nil
 	}
-	if n := h.suppressed.Swap(0); n > 0 {
+	if n > 0 {
 		r = r.Clone()
 		r.AddAttrs(slog.Int64("suppressed", n))
 	}

@@ -1,0 +1,221 @@
+package security_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/natslogin"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness/secured"
+)
+
+// tenant adds a worker that may use only the names that equal its own, and the named queues below it.
+func tenant(t *testing.T, m *secured.Mesh, name string, limits protocol.Limits) secured.User {
+	t.Helper()
+	u, credential := m.NewCredential(t, name)
+	r := only(name)
+	r.Queues = []string{name + ".>"}
+	m.AsAdmin(t, protocol.SubjectUserAdd, protocol.UserAddRequest{Name: name, Role: protocol.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
+	return u
+}
+
+func setLimit(t *testing.T, m *secured.Mesh, user string, limit protocol.Limit, value int) {
+	t.Helper()
+	m.AsAdmin(t, protocol.SubjectUserLimits, protocol.UserLimitsRequest{Name: user, Limits: protocol.Limits{limit: value}})
+}
+
+// wantLimit fails the test unless err names the limit and the command that raises it.
+func wantLimit(t *testing.T, err error, user string, limit protocol.Limit) {
+	t.Helper()
+	remedy := fmt.Sprintf("waybill user limits %s %s=N", user, limit)
+	if protocol.CodeOf(err) != protocol.CodeLimitExceeded || !strings.Contains(err.Error(), remedy) {
+		t.Fatalf("got %v, want LIMIT_EXCEEDED with %q", err, remedy)
+	}
+}
+
+func register(t *testing.T, c conn, q protocol.RegisterRequest) error {
+	t.Helper()
+	q.Name, q.Revision = q.WorkerID, 1
+	_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), c.Conn, protocol.SubjectRegister, q)
+	return err
+}
+
+// observers returns n observers of a topic, whose ids start with prefix.
+func observers(topic, prefix string, n int) []protocol.SubscriptionSpec {
+	all := make([]protocol.SubscriptionSpec, n)
+	for i := range all {
+		id := fmt.Sprint(prefix, i)
+		all[i] = protocol.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, TimeoutMs: protocol.MaxObserverTimeoutMs}
+	}
+	return all
+}
+
+func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	// Each function uses one more unit of its limit in the name of c's user.
+	for limit, use := range map[protocol.Limit]func(t *testing.T, c conn, id string) error{
+		protocol.LimitWorkers: func(t *testing.T, c conn, id string) error {
+			t.Helper()
+			return register(t, c, protocol.RegisterRequest{WorkerID: id})
+		},
+		protocol.LimitSubscriptions: func(t *testing.T, c conn, id string) error {
+			t.Helper()
+			return register(t, c, protocol.RegisterRequest{WorkerID: id, Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Execution: c.user, Route: id}}})
+		},
+		protocol.LimitFunctions: func(t *testing.T, c conn, id string) error {
+			t.Helper()
+			return register(t, c, protocol.RegisterRequest{WorkerID: id, Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: c.user, ID: id}}}})
+		},
+		protocol.LimitObservers: func(t *testing.T, c conn, id string) error { // the queue outlives its worker
+			t.Helper()
+			worker := fmt.Sprint(id, "-", c.Stats().OutMsgs)
+			err := register(t, c, protocol.RegisterRequest{WorkerID: worker, Subscriptions: []protocol.SubscriptionSpec{
+				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, Retention: protocol.RetentionForever},
+			}})
+			request[protocol.Empty](t, c, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: worker})
+			return err
+		},
+		protocol.LimitQueues: func(t *testing.T, c conn, id string) error {
+			t.Helper()
+			_, err := mesh.Request[protocol.DefineReply](meshtest.Context(t), c.Conn, protocol.SubjectDefine, protocol.DefineRequest{Queue: c.user + "." + id})
+			return err
+		},
+	} {
+		t.Run(string(limit), func(t *testing.T) {
+			a := connect(t, m, tenant(t, m, "a-"+string(limit), protocol.Limits{limit: 2}))
+			b := connect(t, m, tenant(t, m, "b-"+string(limit), protocol.Limits{limit: 1}))
+			check(t, errors.Join(use(t, a, "one"), use(t, a, "two")))
+			wantLimit(t, use(t, a, "three"), a.user, limit)
+			check(t, use(t, b, "one"))
+			setLimit(t, m, a.user, limit, 1)
+			check(t, use(t, a, "two")) // a lowered limit does not take away what the user has
+			setLimit(t, m, a.user, limit, 3)
+			check(t, use(t, a, "three"))
+		})
+	}
+}
+
+func TestLimits_HoldForConcurrentRegistrations(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	a := connect(t, m, tenant(t, m, "a", protocol.Limits{protocol.LimitWorkers: 3}))
+	var accepted atomic.Int64
+	var requests sync.WaitGroup
+	for i := range 40 {
+		requests.Go(func() {
+			if register(t, a, protocol.RegisterRequest{WorkerID: fmt.Sprint("w", i)}) == nil {
+				accepted.Add(1)
+			}
+		})
+	}
+	requests.Wait()
+	if got := accepted.Load(); got != 3 {
+		t.Errorf("got %d registered workers, want 3", got)
+	}
+}
+
+func TestLimits_Connections(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	a, b := tenant(t, m, "a", protocol.Limits{protocol.LimitConnections: 1}), tenant(t, m, "b", nil)
+	first := connect(t, m, a)
+	_, err := client.Connect(meshtest.Context(t), m.NATS(), client.Auth(a.Auth))
+	wantLimit(t, err, "a", protocol.LimitConnections)
+	connect(t, m, b)
+
+	t.Run("HTTPCalls", func(t *testing.T) {
+		calls, web := first.tap(t, protocol.FunctionSubject("a", "f")), m.HTTPClient(t)
+		call := func() int {
+			q, err := http.NewRequestWithContext(meshtest.Context(t), http.MethodPost, m.HTTP()+"/api/v1/functions/a/f", http.NoBody)
+			if err != nil {
+				return 0
+			}
+			q.Header.Set("Authorization", "Bearer "+a.Token)
+			response, err := web.Do(q)
+			if err != nil {
+				return 0
+			}
+			defer response.Body.Close()
+			return response.StatusCode
+		}
+		for range 2 { // a finished call no longer counts
+			status := make(chan int, 1)
+			go func() { status <- call() }()
+			held := receive(t, calls)
+			refused := call()
+			check(t, held.Respond([]byte("{}")))
+			if answered := receive(t, status); answered != http.StatusOK || refused != http.StatusTooManyRequests {
+				t.Fatalf("got the statuses %d and %d for two concurrent calls, want 200 and 429", answered, refused)
+			}
+		}
+	})
+
+	first.Close()
+	meshtest.Eventually(t, "a closed connection no longer counts", func() bool {
+		c, err := client.Connect(meshtest.Context(t), m.NATS(), client.Auth(a.Auth))
+		return err == nil && c.Close(t.Context()) == nil
+	})
+}
+
+func TestLimits_NATSSubscriptions(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	a := connect(t, m, tenant(t, m, "a", nil))
+	for i := range natslogin.MaxSubscriptions + 1 {
+		_, err := a.ChanSubscribe(fmt.Sprint("_INBOX_a.", i), make(chan *nats.Msg))
+		check(t, err)
+	}
+	a.flush(t)
+	if err := a.LastError(); !errors.Is(err, nats.ErrMaxSubscriptionsExceeded) {
+		t.Errorf("got %v, want %v", err, nats.ErrMaxSubscriptionsExceeded)
+	}
+}
+
+// inFlight returns the number of unfinished deliveries to a topic's subscribers.
+func inFlight(t *testing.T, viewer conn, topic string) (n int64) {
+	t.Helper()
+	for q := (protocol.QueuesRequest{Topic: topic}); ; {
+		page := request[protocol.QueuesPage](t, viewer, protocol.SubjectQueues, q)
+		for i := range page.Queues {
+			n += page.Queues[i].InFlight
+			q.After = page.Queues[i].Queue
+		}
+		if !page.More {
+			return n
+		}
+	}
+}
+
+func TestLimits_DeliveriesWaitAtInFlightLimit(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	a := connect(t, m, tenant(t, m, "a", protocol.Limits{protocol.LimitInFlightMiB: 1}))
+	const subscribers, window = 6, 2
+	w := startWorker(t, a, "w", protocol.SubscriptionSpec{Execution: "a", Route: "idle"})
+	deliveries := a.tap(t, protocol.DeliverSubject("a", ">"))
+	w.registration.Subscriptions = observers("a", "o", subscribers)
+	request[protocol.RegisterReply](t, a, protocol.SubjectRegister, w.registration)
+	request[protocol.PublishAck](t, a, protocol.PublishTopicSubject("a"), strings.Repeat("x", 600<<10))
+
+	admin := connect(t, m, m.Admin)
+	for range subscribers / window {
+		held := []*nats.Msg{w.keep(receive(t, deliveries)).Msg, w.keep(receive(t, deliveries)).Msg}
+		if got := inFlight(t, admin, "a"); got != window {
+			t.Fatalf("got %d deliveries of 600 KiB in flight, want %d", got, window)
+		}
+		for _, d := range held {
+			check(t, d.Respond(nil))
+		}
+	}
+}

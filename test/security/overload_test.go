@@ -1,0 +1,101 @@
+//go:build integration
+
+package security_test
+
+import (
+	"fmt"
+	"net"
+	"runtime/debug"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/test/harness/secured"
+)
+
+// freezer dials one connection, which stops reading once frozen is set.
+type freezer struct {
+	net.Conn
+
+	frozen atomic.Bool
+	thawed <-chan struct{}
+}
+
+func (f *freezer) Dial(network, address string) (_ net.Conn, err error) {
+	f.Conn, err = net.Dial(network, address) //nolint:noctx // nats.CustomDialer has no context
+	return f, err
+}
+
+func (f *freezer) Read(p []byte) (int, error) {
+	if f.frozen.Load() {
+		<-f.thawed
+	}
+	return f.Conn.Read(p)
+}
+
+// routeOnShardOf returns a route of the execution whose queue is on the same router shard as the topic.
+func routeOnShardOf(t *testing.T, c conn, execution, topic string) string {
+	t.Helper()
+	shards := request[protocol.ShardInfo](t, c, protocol.SubjectShardInfo, protocol.Empty{}).Shards
+	for i := 0; ; i++ {
+		if route := fmt.Sprint("r", i); protocol.ShardOf(scope.ScopedName(execution, route), shards) == protocol.ShardOf(topic, shards) {
+			return route
+		}
+	}
+}
+
+func TestOverload_FanOutToFrozenWorkerLeavesOthersWorking(t *testing.T) {
+	const limit, size, window = 1000, 256 << 10, 128 // the default limits are 1,000 observers and 32 MiB
+	m := secured.Start(t)
+	attacker := tenant(t, m, "a", nil)
+	a, b, admin := connect(t, m, attacker), connect(t, m, tenant(t, m, "b", nil)), connect(t, m, m.Admin)
+	victim := startWorker(t, b, "w", protocol.SubscriptionSpec{Execution: "b", Route: routeOnShardOf(t, b, "b", "a")})
+
+	wantLimit(t, register(t, a, protocol.RegisterRequest{WorkerID: "all", Subscriptions: observers("a", "o", 3*limit)}), "a", protocol.LimitObservers)
+	for first := 0; first < limit; first += 100 {
+		w := startWorker(t, a, fmt.Sprint("w", first), protocol.SubscriptionSpec{Execution: "a", Route: "idle"})
+		w.registration.Subscriptions = observers("a", fmt.Sprint(first, "-"), 100)
+		request[protocol.RegisterReply](t, a, protocol.SubjectRegister, w.registration)
+	}
+	socket := &freezer{thawed: t.Context().Done()}
+	deaf := conn{m.Connect(t, attacker, nats.NoReconnect(), nats.SetCustomDialer(socket)), "a"}
+	deaf.tap(t, protocol.DeliverSubject("a", ">"))
+	socket.frozen.Store(true)
+
+	request[protocol.PublishAck](t, a, protocol.PublishTopicSubject("a"), strings.Repeat("x", size))
+	for range 20 {
+		victim.acknowledge(t, b, victim.hold(t))
+		if got := inFlight(t, admin, "a"); got > window {
+			t.Fatalf("got %d deliveries in flight to the frozen worker, want at most %d", got, window)
+		}
+	}
+}
+
+// The test changes the memory limit of the process, so it must not run in parallel with others.
+func TestOverload_ManyQueuesLeaveQuotaForOthers(t *testing.T) {
+	m := func() *secured.Mesh {
+		defer debug.SetMemoryLimit(debug.SetMemoryLimit(8 << 20)) // the services read it at startup
+		return secured.Start(t)
+	}()
+	a, b := connect(t, m, tenant(t, m, "a", nil)), connect(t, m, tenant(t, m, "b", nil))
+	const enough = 4096 // queues of 1 KiB fill the budget of 4 MiB
+	var refusal error
+	for i := range enough {
+		_, err := mesh.Request[protocol.PublishAck](meshtest.Context(t), a.Conn, protocol.PublishQueueSubject("a", fmt.Sprint("r", i)), "x")
+		if refusal = err; protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
+			check(t, err)
+		}
+	}
+	for range 20 {
+		request[protocol.PublishAck](t, b, protocol.PublishQueueSubject("b", "r"), "x")
+	}
+	if protocol.CodeOf(refusal) != protocol.CodeQuotaExceeded || !strings.Contains(refusal.Error(), "messages of user a") {
+		t.Errorf("got %v, want QUOTA_EXCEEDED with the backlog of user a", refusal)
+	}
+}
