@@ -25,7 +25,7 @@ const (
 	clockSkew = time.Hour
 )
 
-var hostName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(\.[A-Za-z0-9_][A-Za-z0-9_-]{0,62})*$`)
+var hostName = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(\.[A-Za-z0-9_][A-Za-z0-9_-]{0,62})*$`)
 
 // NewCA returns a self-signed certificate authority that is valid for ten years.
 func NewCA() (Pair, error) {
@@ -38,7 +38,7 @@ func NewCA() (Pair, error) {
 }
 
 // Issue returns a server certificate for DNS names and IP addresses, signed by ca and valid for two
-// years. It returns INVALID_ARGS if a host is invalid, or if ca is invalid or has expired.
+// years. A name may start with the wildcard label "*". It returns INVALID_ARGS if a host is invalid, or if ca is invalid or has expired.
 func Issue(ca Pair, hosts []string) (Pair, error) {
 	issuer, err := tls.X509KeyPair(ca.Cert, ca.Key)
 	if err != nil {

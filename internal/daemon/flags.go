@@ -5,6 +5,8 @@ package daemon
 import (
 	"io"
 	"log/slog"
+	"os"
+	"regexp"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -16,7 +18,7 @@ import (
 type Flags struct {
 	NATS     string        `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS,NATS_URL" help:"Comma-separated NATS URLs." placeholder:"URL"`
 	Wait     time.Duration `default:"5s" help:"How long to wait for NATS at startup. A connection lost later is retried indefinitely." placeholder:"DURATION"`
-	Name     string        `env:"WAYBILL_NAME" help:"Instance name. It must be unique among running instances and stable across restarts. Default: random." placeholder:"NAME"`
+	Name     string        `env:"WAYBILL_NAME" help:"Instance name. It must be unique among running instances and stable across restarts. {env:VARIABLE} stands for the value of that variable, such as HOSTNAME in a container. Default: random." placeholder:"NAME"`
 	Drain    time.Duration `name:"drain-timeout" default:"10s" help:"How long a shutdown waits for in-flight work." placeholder:"DURATION"`
 	Check    bool          `help:"Check the readiness of the running instance with this --name (or of any instance) instead of starting. Exit 0 if it is ready; otherwise print the reason and exit 1."`
 	Log      string        `name:"log-format" default:"text" enum:"text,json" help:"Format of the log on stderr: text or json."`
@@ -49,6 +51,21 @@ func (f *Flags) logger(w io.Writer) *slog.Logger {
 	}
 	return slog.New(slog.NewTextHandler(w, o))
 }
+
+// expandName replaces a name of the form {env:VARIABLE} with the value of that variable. Containers
+// that share one definition have no other way to differ in their names.
+func (f *Flags) expandName() error {
+	match := nameFromEnv.FindStringSubmatch(f.Name)
+	if match == nil {
+		return nil
+	}
+	if f.Name = os.Getenv(match[1]); f.Name == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--name is %s, but that variable is empty: set it, or pass the name itself", match[0])
+	}
+	return nil
+}
+
+var nameFromEnv = regexp.MustCompile(`^\{env:(\w+)\}$`)
 
 func (f *Flags) validate() error {
 	if f.Wait <= 0 || f.Drain <= 0 {

@@ -33,10 +33,10 @@ func Run(service, version string, f *Flags, stderr io.Writer, construct func(*sl
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // restore the default handling for a second signal
-	var err error
-	if f.Check {
+	err := f.expandName()
+	if err == nil && f.Check {
 		err = checkReady(ctx, service, f)
-	} else {
+	} else if err == nil {
 		err = run(ctx, service, version, f, f.logger(stderr), construct)
 	}
 	if err != nil {

@@ -129,6 +129,7 @@ var examples = map[string]string{
 	"config schema":   "waybill config schema > waybill.schema.json",
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
+	"ready":               "waybill ready\nwaybill ready --name n1 --wait 2m",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"audit ls":            "waybill audit ls\nwaybill audit ls --actor alice --action dlq --since 24h\nwaybill audit ls --limit 0 --json",

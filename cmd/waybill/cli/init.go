@@ -15,9 +15,10 @@ import (
 
 type initCmd struct {
 	Dir              string   `required:"" help:"Directory for the configuration, certificates, credentials and data." placeholder:"DIR" type:"path"`
-	Host             []string `help:"DNS name or IP address that clients connect to; repeat the flag for several. localhost and 127.0.0.1 are always included." placeholder:"NAME"`
+	Host             []string `help:"DNS name or IP address that clients connect to; repeat the flag for several. A name may start with *. to match any one label. localhost and 127.0.0.1 are always included." placeholder:"NAME"`
 	Listen           string   `help:"NATS listen address. Default 0.0.0.0:4222." placeholder:"HOST:PORT"`
 	HTTP             string   `name:"http" help:"HTTP listen address. Default 0.0.0.0:8000." placeholder:"HOST:PORT"`
+	IfMissing        bool     `xor:"mode" help:"Succeed without changes if the directory is already set up for these hosts and addresses."`
 	ResetAdmin       bool     `xor:"mode" help:"Issue new credentials for the user admin in an existing directory. They replace the old ones at the next start."`
 	RenewCertificate bool     `xor:"mode" help:"Issue a new server certificate from the CA in an existing directory, for the same hosts unless --host is set."`
 }
@@ -46,9 +47,12 @@ func (c *initCmd) Run(a *app) error {
 
 // write changes the directory as the flags request, and returns a function that prints the outcome.
 func (c *initCmd) write(a *app) (report func(initResult), err error) {
+	o := setup.Options{Hosts: c.Host, Listen: c.Listen, HTTP: c.HTTP}
 	switch {
+	case c.IfMissing && setup.Exists(c.Dir):
+		return func(initResult) { a.printf("%s is already set up; nothing was changed", c.Dir) }, setup.Verify(c.Dir, o)
 	case !c.ResetAdmin && !c.RenewCertificate:
-		return func(r initResult) { printFirstSteps(a, r) }, setup.Init(c.Dir, setup.Options{Hosts: c.Host, Listen: c.Listen, HTTP: c.HTTP})
+		return func(r initResult) { printFirstSteps(a, r) }, setup.Init(c.Dir, o)
 	case c.Listen != "" || c.HTTP != "":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--listen and --http apply only to a new directory: edit %s instead", filepath.Join(c.Dir, setup.ConfigFile))
 	case c.RenewCertificate:

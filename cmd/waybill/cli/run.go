@@ -73,6 +73,7 @@ type commands struct {
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
+	Ready     readyCmd     `cmd:"" group:"monitor" help:"Check whether the mesh or one node is ready."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
 	Audit     auditCmd     `cmd:"" group:"monitor" help:"Inspect the audit log of administrative changes."`
 	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Detect loss by comparing counters with stored messages."`

@@ -105,6 +105,35 @@ func Init(dir string, o Options) error {
 	))
 }
 
+// Exists reports whether dir contains the configuration file, which Init writes last.
+func Exists(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, ConfigFile))
+	return err == nil
+}
+
+// Verify returns CONFLICT if the mesh in dir does not match o: its certificate lacks one of the
+// hosts, or it has another listen address than one that o sets.
+func Verify(dir string, o Options) error {
+	current, err := Read(dir)
+	if err != nil {
+		return err
+	}
+	if cmp.Or(o.Listen, current.Listen) != current.Listen || cmp.Or(o.HTTP, current.HTTP) != current.HTTP {
+		return protocol.Errorf(protocol.CodeConflict, "%s has other listen addresses: edit the file, or omit --listen and --http", filepath.Join(dir, ConfigFile))
+	}
+	cert, err := certs.Load(current.CertFile, current.KeyFile, nil)
+	if err != nil {
+		return err
+	}
+	for _, host := range o.Hosts {
+		if cert.Leaf().VerifyHostname(host) != nil {
+			return protocol.Errorf(protocol.CodeConflict, "%s is not valid for the host %.100q: run waybill init --dir %s --renew-certificate --host %s",
+				current.CertFile, host, dir, strings.Join(union(certs.Hosts(cert.Leaf()), o.Hosts), ","))
+		}
+	}
+	return nil
+}
+
 // ResetAdmin writes new credentials for the user admin to dir. They replace the previous ones at
 // the next start of the mesh, even if that user has been removed.
 func ResetAdmin(dir string) error {

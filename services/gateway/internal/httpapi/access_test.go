@@ -28,6 +28,7 @@ func TestHosts_FollowListAndMode(t *testing.T) {
 		{insecure: true, allowed: "localhost 10.0.0.1:80 [fd00::1]:80", refused: "waybill:8000 10.0.0.1.example"},
 		{auth: true, allowed: "waybill:8000 10.0.0.1"},
 		{list: []string{"*"}, allowed: "waybill:8000"},
+		{list: []string{"*.example"}, allowed: "a.example:8000", refused: "example a.b.example a.example.org"},
 		{list: []string{"Waybill", "fd00:0::1"}, auth: true, insecure: true, allowed: "waybill:8000 WAYBILL. [fd00::1]:80 localhost", refused: "waybill.example 10.0.0.1"},
 	} {
 		hosts, err := NewHosts(c.list, c.auth, c.insecure)
@@ -45,7 +46,7 @@ func TestHosts_FollowListAndMode(t *testing.T) {
 			}
 		}
 	}
-	for _, entry := range []string{"", "waybill:8000", "https://waybill", "*.example"} {
+	for _, entry := range []string{"", "waybill:8000", "https://waybill", "a.*.example"} {
 		if _, err := NewHosts([]string{entry}, false, false); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%q: got %v, want INVALID_ARGS", entry, err)
 		}

@@ -20,8 +20,9 @@ type Hosts struct {
 
 var hostName = regexp.MustCompile(`^[a-z0-9_-]+(\.[a-z0-9_-]+)*$`)
 
-// NewHosts returns the set of the listed names and IP addresses, where "*" stands for every host. If
-// the list is empty, the set contains every host if auth is set, because a web page has no token,
+// NewHosts returns the set of the listed names and IP addresses, where "*" stands for every host and
+// "*.example" for any one label before ".example", as in a certificate.
+// If the list is empty, the set contains every host if auth is set, because a web page has no token,
 // and otherwise every IP address if insecure is set. It returns INVALID_ARGS for a malformed entry.
 func NewHosts(allowed []string, auth, insecure bool) (Hosts, error) {
 	if len(allowed) == 0 {
@@ -30,7 +31,7 @@ func NewHosts(allowed []string, auth, insecure bool) (Hosts, error) {
 	h := Hosts{names: map[string]bool{}}
 	for _, entry := range allowed {
 		host, isIP := canonicalHost(entry)
-		if !isIP && host != "*" && !hostName.MatchString(host) {
+		if !isIP && host != "*" && !hostName.MatchString(strings.TrimPrefix(host, "*.")) {
 			return Hosts{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid allowed host %.200q: use a host name or IP address without scheme and port, or * for every host", entry)
 		}
 		h.names[host] = true
@@ -48,7 +49,8 @@ func (h Hosts) check(header string) error {
 		host = header
 	}
 	host, isIP := canonicalHost(host)
-	if h.names[host] || isIP && h.anyIP || bind.IsLoopback(host) {
+	_, parent, _ := strings.Cut(host, ".")
+	if h.names[host] || !isIP && h.names["*."+parent] || isIP && h.anyIP || bind.IsLoopback(host) {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeForbidden,

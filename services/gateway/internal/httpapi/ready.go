@@ -7,11 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// requiredServices lists the services that must be running for the mesh to be ready.
-var requiredServices = []string{"router", "retry", "dlq", "registry"}
 
 // gatherTimeout limits the wait for replies from the services.
 const gatherTimeout = 3 * time.Second
@@ -83,7 +81,7 @@ func (s *meshAPI) checkReadiness(ctx context.Context) Readiness {
 		r.NotReady = append(r.NotReady, err.Error())
 	}
 	r.Services = append(r.Services, replies...)
-	r.NotReady = append(r.NotReady, notReadyReasons(replies)...)
+	r.NotReady = append(r.NotReady, admin.NotReadyReasons(replies)...)
 	for _, a := range replies {
 		for _, warning := range a.Warnings {
 			r.Warnings = append(r.Warnings, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, warning))
@@ -91,26 +89,4 @@ func (s *meshAPI) checkReadiness(ctx context.Context) Readiness {
 	}
 	r.Ready = len(r.NotReady) == 0
 	return r
-}
-
-// notReadyReasons returns the reasons reported by instances that are not ready, followed by the
-// required services that did not respond.
-func notReadyReasons(replies []protocol.Ready) []string {
-	var lines []string
-	responded := map[string]bool{}
-	for _, a := range replies {
-		responded[a.Service] = true
-		if !a.Ready && len(a.NotReady) == 0 {
-			lines = append(lines, fmt.Sprintf("%s %s is not ready", a.Service, a.Instance))
-		}
-		for _, detail := range a.NotReady {
-			lines = append(lines, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, detail))
-		}
-	}
-	for _, service := range requiredServices {
-		if !responded[service] {
-			lines = append(lines, service+": no instance responded; start one or check its log")
-		}
-	}
-	return lines
 }

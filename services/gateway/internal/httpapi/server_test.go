@@ -150,16 +150,6 @@ func TestEnvelope_ConvertsToMessage(t *testing.T) {
 	}
 }
 
-func TestNotReadyReasons_ListInstancesThenAbsentServices(t *testing.T) {
-	got := notReadyReasons([]protocol.Ready{
-		{Service: "router", Instance: "a", NotReady: []string{"opening"}}, {Service: "retry", Instance: "b"}, {Service: "dlq", Ready: true},
-	})
-	want := []string{"router a: opening", "retry b is not ready", "registry: no instance responded; start one or check its log"}
-	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
 func TestErrors_DoNotRepeatRequestBody(t *testing.T) {
 	a := newTestAPI(t)
 	for _, body := range []string{

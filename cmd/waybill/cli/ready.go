@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	readyTimeout      = 5 * time.Second // of one check, after connecting
+	readyPollInterval = 250 * time.Millisecond
+)
+
+type readyCmd struct {
+	Name     string        `xor:"scope" help:"Check only the services of the node that waybill up runs with this --name. Default: all instances." placeholder:"NAME"`
+	NATSOnly bool          `xor:"scope" name:"nats-only" help:"Check only that NATS accepts the login and that JetStream, its storage, responds. Requires the role service."`
+	Wait     time.Duration `help:"Repeat the check for up to this time, such as 2m, until it succeeds. Default: check once." placeholder:"DURATION"`
+}
+
+func (c *readyCmd) Run(a *app) error {
+	deadline := time.Now().Add(c.Wait)
+	for {
+		err := c.check(a)
+		if err == nil {
+			return a.show(protocol.Empty{}, func() { a.printf("ready") })
+		}
+		// Only an invalid flag is final: a starting server may also refuse logins or lack JetStream.
+		if protocol.CodeOf(err) == protocol.CodeInvalidArgs || time.Now().After(deadline) || !mesh.Sleep(a.ctx, readyPollInterval) {
+			return err
+		}
+	}
+}
+
+// check returns nil if the mesh is ready, or an error with the reasons.
+func (c *readyCmd) check(a *app) error {
+	nc, err := a.connect()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(a.ctx, readyTimeout)
+	defer cancel()
+	if c.NATSOnly {
+		_, err := mesh.Probe(ctx, nc)
+		return err
+	}
+	replies, err := admin.New(nc).Ready(ctx, 0)
+	if err != nil {
+		return err
+	}
+	replies = slices.DeleteFunc(replies, func(r protocol.Ready) bool { return c.Name != "" && r.Instance != c.Name })
+	if reasons := admin.NotReadyReasons(replies); len(reasons) > 0 {
+		return protocol.Errorf(protocol.CodeUnavailable, "not ready:\n  %s", strings.Join(reasons, "\n  "))
+	}
+	return nil
+}
