@@ -1,95 +1,55 @@
-# Runs each Waybill service in its own container, with one shared NATS server.
+# A secured mesh with one NATS server and a container per service. See docs/how-to/deploy-with-compose.md.
 #
-#   docker compose -f deploy/compose/services.yaml up --build --wait
-#   docker compose -f deploy/compose/services.yaml up --wait --scale router=2
-#   waybill queue ls
-#
-# This mesh has no authentication, so it listens on loopback and all containers use the host network. To accept other
-# hosts, see docs/how-to/secure-separate-services.md.
+#   docker compose -f services.yaml up --build --wait --scale router=3
+#   docker compose -f services.yaml run --rm cli stats
 name: waybill-services
+include: [setup.yaml, brokers.yaml, monitoring.yaml]
 
 x-service: &service
-  network_mode: host
+  extends: {file: base.yaml, service: server}
   environment:
-    WAYBILL_NATS: nats://127.0.0.1:4222
+    WAYBILL_NAME: "{env:HOSTNAME}" # the container id, which differs between the replicas of a service
   healthcheck:
     test: [CMD, /program, --check]
-    interval: 5s
-    timeout: 6s
-    retries: 5
-    start_period: 30s
   depends_on:
-    nats:
-      condition: service_healthy
-  read_only: true
-  stop_grace_period: 30s
-  restart: unless-stopped
+    nats: {condition: service_healthy}
 
 services:
   nats:
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: waybill
-    command: [nats, --data, /data]
-    network_mode: host
-    volumes:
-      - nats:/data
+    extends: {file: base.yaml, service: server}
+    command: [nats, --config, /etc/waybill/waybill.yaml, --data, /data, --listen, "0.0.0.0:4222"]
     healthcheck:
-      test: [CMD, nc, -z, 127.0.0.1, "4222"]
-      interval: 5s
-      timeout: 3s
-      retries: 5
-      start_period: 30s
-    stop_grace_period: 40s
-    restart: unless-stopped
+      test: [CMD, waybill, ready, --nats-only]
+    ports: ["${BIND:-127.0.0.1}:${NATS_PORT:-4222}:4222"]
+    volumes: ["data:/data"]
 
   registry:
     <<: *service
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: service
-      args:
-        PROGRAM: ./services/registry/cmd/waybill-registry
+    build: {target: service, args: {PROGRAM: ./services/registry/cmd/waybill-registry}}
 
   retry:
     <<: *service
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: service
-      args:
-        PROGRAM: ./services/retry/cmd/waybill-retry
+    build: {target: service, args: {PROGRAM: ./services/retry/cmd/waybill-retry}}
 
   dlq:
     <<: *service
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: service
-      args:
-        PROGRAM: ./services/dlq/cmd/waybill-dlq
+    build: {target: service, args: {PROGRAM: ./services/dlq/cmd/waybill-dlq}}
 
-  # `waybill nats` syncs each write to disk before acknowledging it, so the router can report fsync durability.
   router:
     <<: *service
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: service
-      args:
-        PROGRAM: ./services/router/cmd/waybill-router
+    build: {target: service, args: {PROGRAM: ./services/router/cmd/waybill-router}}
+    command: [--broker-secrets, /etc/waybill-broker]
 
-  # http://127.0.0.1:8000
   gateway:
     <<: *service
-    build:
-      context: ../..
-      dockerfile: deploy/compose/Dockerfile
-      target: service
-      args:
-        PROGRAM: ./services/gateway/cmd/waybill-gateway
+    build: {target: service, args: {PROGRAM: ./services/gateway/cmd/waybill-gateway}}
+    command:
+      - --http=0.0.0.0:8000
+      - --auth
+      - --http-cert-file=/etc/waybill/server.pem
+      - --http-key-file=/etc/waybill/server-key.pem
+    # To scale the gateway, set HTTP_PORT to a range such as 8000-8002.
+    ports: ["${BIND:-127.0.0.1}:${HTTP_PORT:-8000}:8000"]
 
 volumes:
-  nats:
+  data:

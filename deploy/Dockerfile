@@ -1,6 +1,6 @@
 # Builds static, non-root Waybill images. Run from the repository root:
-#   docker build -f deploy/compose/Dockerfile --build-arg VERSION=$(git describe --tags --always) -t waybill .
-#   docker build -f deploy/compose/Dockerfile --target service --build-arg PROGRAM=./services/router/cmd/waybill-router -t waybill-router .
+#   docker build -f deploy/Dockerfile --build-arg VERSION=$(git describe --tags --always) -t waybill .
+#   docker build -f deploy/Dockerfile --target service --build-arg PROGRAM=./services/router/cmd/waybill-router -t waybill-router .
 FROM golang:1.26.0-alpine3.22 AS build
 ARG VERSION=dev
 ARG PROGRAM=./cmd/waybill
@@ -18,9 +18,9 @@ ENTRYPOINT ["/program"]
 
 # All-in-one image, which also provides the CLI.
 FROM alpine:3.22.1 AS waybill
-RUN adduser -D -u 10001 waybill && install -d -o waybill /data
+# A new named volume takes the owner of the directory that it is mounted on.
+RUN adduser -D -u 10001 waybill && install -d -o waybill -g waybill /data /etc/waybill /etc/waybill-broker /credentials
 COPY --from=build /program /usr/local/bin/waybill
-USER waybill
-VOLUME /data
+USER 10001:10001
 ENTRYPOINT ["waybill"]
 CMD ["up", "--data", "/data"]

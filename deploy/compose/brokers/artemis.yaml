@@ -1,0 +1,4 @@
+adapter:
+  name: artemis
+  config:
+    url: "stomp://waybill:{file:password}@artemis:61613"
