@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -20,14 +19,17 @@ import (
 // renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
 // then opens and closes ledgers (the shards' logs) to match.
 func (m *Manager) renew(ctx context.Context) error {
-	began := time.Now()
 	closed, kept := m.closedLedgers(), m.activeLedgers()
 	var (
 		now     table
 		surplus []string
+		failed  map[string]bool
+		began   time.Time
 	)
 	err := m.updateLeases(ctx, func(t *table) {
-		t.renew(m.o.Instance, m.peers.expired(time.Now(), m.o.Lease, t.Instances))
+		began = time.Now() // precedes the announcement and the write, from which the peers count the lease
+		failed = m.peers.expired(began, t.Instances)
+		m.beacon.send(t.renew(m.o.Instance, failed))
 		for _, name := range closed {
 			if t.Holders[name] == m.o.Instance {
 				delete(t.Holders, name)
@@ -50,10 +52,13 @@ func (m *Manager) renew(ctx context.Context) error {
 	for _, name := range closed {
 		delete(m.leaving, name)
 	}
-	if len(closed) > 0 {
+	for instance := range failed {
+		m.o.Logger.Warn("lease expired; failing over", "instance", instance)
+	}
+	if len(closed)+len(failed) > 0 {
 		m.notifyPeers()
 	}
-	m.others = m.peers.countAlive(m.o.Instance)
+	m.others = m.peers.countAlive()
 	m.applyAssignments(&now, surplus)
 	return nil
 }
@@ -112,7 +117,7 @@ func (m *Manager) applyAssignments(t *table, surplus []string) {
 		switch holder, ok := t.Holders[name]; {
 		case !ok:
 			m.orphans = append(m.orphans, name+" has no owner yet")
-		case holder != m.o.Instance && !m.peers[holder].alive:
+		case holder != m.o.Instance && !m.peers.isAlive(holder):
 			m.orphans = append(m.orphans, fmt.Sprintf("%s is assigned to %s, which has not sent a heartbeat yet", name, holder))
 		}
 	}
@@ -143,7 +148,7 @@ func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 		if err != nil {
 			return fmt.Errorf("failed to read the leases of %s: %w", m.o.Service, err)
 		}
-		if err := m.checkTail(ctx, &t); err != nil {
+		if err := m.streams.recordTails(&t); err != nil {
 			return err
 		}
 		change(&t)
@@ -185,82 +190,4 @@ func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
 	}
 	_, err = m.kv.Update(ctx, m.o.Service, data, revision)
 	return err
-}
-
-// checkTail verifies that the stream has not shrunk below t.Tail, the highest sequence seen so far,
-// and then updates t.Tail. The table was read before the stream info, so an intact stream can only
-// have grown.
-func (m *Manager) checkTail(ctx context.Context, t *table) error {
-	info, err := m.stream.Info(ctx)
-	if err != nil {
-		return fmt.Errorf("failed to read the stream of %s: %w", m.o.Service, err)
-	}
-	m.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
-	if info.Config.Storage == jetstream.MemoryStorage { // a memory stream is reset when NATS restarts
-		t.Tail = 0
-		return nil
-	}
-	last := info.State.LastSeq
-	if last < t.Tail && !m.o.AcceptLoss {
-		return lostTail(info.Config.Name, last, t.Tail)
-	}
-	if last < t.Tail {
-		m.o.Logger.Warn("stream has lost its newest commits; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
-	}
-	t.Tail = last
-	return nil
-}
-
-func lostTail(stream string, last, seen uint64) *ledger.CorruptionError {
-	return &ledger.CorruptionError{
-		Ledger: stream,
-		Detail: fmt.Sprintf("the stream ends at sequence %d but previously reached %d: commits after %d are lost", last, seen, last),
-	}
-}
-
-// peerView holds the heartbeats that this instance has observed, timed by its own monotonic clock.
-type peerView map[string]peerStatus
-
-type peerStatus struct {
-	heartbeat   uint64
-	at          time.Time // when the heartbeat last changed
-	lastChecked time.Time // when the heartbeat was last read
-	alive       bool      // the heartbeat has changed at least once
-}
-
-// countAlive returns the number of instances other than self that are known to be alive.
-func (v peerView) countAlive(self string) (n int) {
-	for id, s := range v {
-		if id != self && s.alive {
-			n++
-		}
-	}
-	return n
-}
-
-// expired updates v and reports for each instance whether its heartbeat has been unchanged for
-// lease. If this instance itself did not check for more than half a lease, the timers restart, so
-// that its own outage does not expire its peers.
-func (v peerView) expired(now time.Time, lease time.Duration, instances map[string]holder) map[string]bool {
-	silent := map[string]bool{}
-	for id, l := range instances {
-		s, known := v[id]
-		switch {
-		case !known:
-			s = peerStatus{heartbeat: l.Heartbeat, at: now}
-		case s.heartbeat != l.Heartbeat:
-			s = peerStatus{heartbeat: l.Heartbeat, at: now, alive: true}
-		case now.Sub(s.lastChecked) > lease/2:
-			s.at = now
-		}
-		s.lastChecked = now
-		v[id] = s
-		silent[id] = now.Sub(s.at) >= lease
-	}
-	for id := range v {
-		if _, ok := instances[id]; !ok {
-			delete(v, id)
-		}
-	}
-	return silent
 }

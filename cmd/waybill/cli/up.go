@@ -24,6 +24,8 @@ type upCmd struct {
 	HTTP                  string        `name:"http" help:"HTTP listen address for the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
 	Config                string        `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
 	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
+	Replicas              int           `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
+	Shards                int           `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
 	DrainTimeout          time.Duration `help:"Maximum duration of a graceful shutdown. Default 10s." placeholder:"DURATION"`
 	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
@@ -37,6 +39,8 @@ type upCmd struct {
 	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
+
+	Node nodeFlags `embed:""`
 }
 
 func (c *upCmd) Run(a *app) error {
@@ -95,9 +99,9 @@ func startupError(a *app, command string, err error) error {
 	if a.ctx.Err() != nil {
 		return errInterrupted
 	}
-	_, store := errors.AsType[*natsserver.StoreError](err)
+	damage, store := errors.AsType[*natsserver.StoreError](err)
 	_, log := errors.AsType[*ledger.CorruptionError](err)
-	if store || log {
+	if store && !damage.Replica || log {
 		return fmt.Errorf("%w\n  next: restore the data directory from a backup, or drop the unreadable data with waybill %s --accept-loss", err, command)
 	}
 	return err
@@ -118,6 +122,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	for _, text := range warnings {
 		a.hintf("%s", text)
 	}
+	c.Node.apply(&o)
 	override(&o.Data, c.Data)
 	override(&o.Listen, c.Listen)
 	override(&o.HTTP, c.HTTP)
@@ -126,6 +131,8 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	overrideList(&o.WebhookAllow, c.WebhookAllow)
 	overrideList(&o.WebhookDeny, c.WebhookDeny)
 	overrideList(&o.AllowedHosts, c.AllowedHosts)
+	override(&o.Replicas, c.Replicas)
+	override(&o.Shards, c.Shards)
 	override(&o.Drain, c.DrainTimeout)
 	if c.DrainTimeout < 0 {
 		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)

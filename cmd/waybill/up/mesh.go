@@ -2,10 +2,12 @@
 package up
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,10 +15,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -74,6 +79,8 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 func StartConfiguration(ctx context.Context, o Options) (*Mesh, error) {
 	m := newMesh(o)
 	m.registryOnly = true
+	// Without cluster settings, the server refuses a cluster node's data and never contacts a peer.
+	m.o.ClusterListen, m.o.Peers, m.o.ClusterAdvertise, m.o.Advertise = "", nil, "", ""
 	err := m.checkStoreExists()
 	if err == nil {
 		err = m.startNATS(ctx)
@@ -92,6 +99,9 @@ func newMesh(o Options) *Mesh {
 }
 
 func (m *Mesh) start(ctx context.Context) error {
+	if err := cmp.Or(layout.CheckReplicas(m.o.Replicas), layout.CheckShards(m.o.Shards)); err != nil {
+		return err
+	}
 	// The gateway starts last, so its own check would fail only after the store has been recovered.
 	host, _, err := SplitAddress("http", m.o.HTTP)
 	if err != nil {
@@ -166,7 +176,7 @@ const (
 	readyPollInterval = 20 * time.Millisecond
 )
 
-// awaitReady polls until every service is ready. The services depend on each other, so a service
+// awaitReady polls until every service of this process is ready. The services depend on each other, so a service
 // may not be ready when its Start returns.
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
@@ -175,7 +185,7 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			reason := notReadyReason(replies)
+			reason := notReadyReason(slices.DeleteFunc(replies, func(r protocol.Ready) bool { return r.Instance != m.nats.Name() }))
 			if reason == "" {
 				return nil
 			}
@@ -218,7 +228,19 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	}
 	m.stop.Add("NATS", m.nats.Stop)
 	m.watching.Go(m.watchStore)
-	return nil
+	return m.openLayout(ctx)
+}
+
+// openLayout creates the mesh's record and shared stores, or compares the options with them. In a
+// cluster, it waits for a majority of the nodes.
+func (m *Mesh) openLayout(ctx context.Context) error {
+	return m.withConn(ctx, func(nc *nats.Conn) error {
+		js, err := jetstream.New(nc)
+		if err == nil {
+			_, err = layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, Logger: m.o.Logger})
+		}
+		return err
+	})
 }
 
 // inProcessConn returns options for connecting to NATS without a socket, which has lower latency.
@@ -259,7 +281,7 @@ func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
+		Shards: m.o.Shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
 		// the other services.

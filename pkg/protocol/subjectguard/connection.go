@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol/tlsbatch"
 )
 
 // Connection is a nats.Option that neutralizes carriage returns in the subjects and reply subjects
@@ -24,7 +26,8 @@ import (
 // permissions, or break that connection with a parse error.
 //
 // The option performs the TLS handshake in place of nats.go, because it must see the decrypted
-// input. nats.Conn.TLSConnectionState therefore fails on such a connection.
+// input. nats.Conn.TLSConnectionState therefore fails on such a connection. If the connections of an
+// earlier dialer have a method ObserveInfo(body []byte), it receives the JSON of each INFO message.
 func Connection(o *nats.Options) error {
 	d := &dialer{options: o, custom: o.CustomDialer, inProcess: o.InProcessServer}
 	o.CustomDialer, o.SkipHostLookup = d, true // TLS needs the host name
@@ -70,6 +73,9 @@ func (d *dialer) filter(conn net.Conn, err error) (net.Conn, error) {
 		return nil, err
 	}
 	d.current = &filteredConn{Conn: conn}
+	if observer, ok := conn.(interface{ ObserveInfo(body []byte) }); ok {
+		d.current.lines.onInfo = observer.ObserveInfo
+	}
 	return d.current, nil
 }
 
@@ -85,7 +91,7 @@ func (d *dialer) SkipTLSHandshake() bool {
 		c.failure = err
 		return true
 	}
-	secure := tls.Client(c.Conn, config)
+	secure := tlsbatch.Client(c.Conn, config)
 	c.Conn, c.unconfirmed = secure, true
 	if err := secure.Handshake(); err != nil { //nolint:noctx // nats.go has set a deadline
 		c.failure = fmt.Errorf("%w: %w", nats.ErrTLS, err)
