@@ -47,9 +47,10 @@ suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured
+suite-deploy    = $(1) ./test/deploy
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
+INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
 

@@ -161,3 +161,19 @@ func Promtool(t testing.TB) string {
 	})
 	return filepath.Join(dir, "usr", "bin", "promtool")
 }
+
+// CondaProgram returns the path of a command. If it is not in PATH, micromamba installs the
+// conda-forge package (NAME=VERSION) once, into the user's cache directory.
+func CondaProgram(t testing.TB, command, condaPackage string) string {
+	t.Helper()
+	if path, err := exec.LookPath(command); err == nil {
+		return path
+	}
+	dir := installed(t, command, []string{condaPackage}, func(dir string) error {
+		if _, err := exec.LookPath("micromamba"); err != nil {
+			return fmt.Errorf("put %s in PATH, or micromamba to install it: %w", command, err)
+		}
+		return runAll(exec.Command("micromamba", "create", "--yes", "--quiet", "--prefix", dir, "--channel", "conda-forge", condaPackage))
+	})
+	return filepath.Join(dir, "bin", command)
+}
