@@ -36,7 +36,8 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
-suite-cluster   = $(1) ./test/cluster
+suite-cluster   = $(1) ./test/cluster -skip CPUSaturation
+suite-saturation = $(1) ./test/cluster -run CPUSaturation
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
 suite-artemis   = $(1) ./test/artemis
@@ -52,15 +53,18 @@ suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
 EXTENDED    := test-race $(INTEGRATION) lint
-SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
+SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
+# Each of these parts applies at least 50 random faults to a new cluster.
+SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
-	$(EXTENDED) $(SOAK_PARTS) soak-race
+	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
-	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_PARTS) soak-race'
+	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_ALL)'
 
 build: ## Build every binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ $(MAINS)
@@ -94,10 +98,18 @@ $(INTEGRATION): test-%:
 	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration $(RACE))
 
 soak: ## Run the long fault tests, in parts of at most 30 minutes
-	@$(call run-parts,$(SOAK_PARTS) soak-race,1)
+	@$(call run-parts,$(SOAK_ALL),1)
+
+SOAKTEST = WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v
 
 $(SOAK_PARTS): soak-%:
-	$(call suite-$*,WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v)
+	$(call suite-$*,$(SOAKTEST))
+
+soak-cluster:
+	$(SOAKTEST) ./test/cluster -skip TestRandomFaults
+
+$(SOAK_FAULTS):
+	$(SOAKTEST) ./test/cluster -run TestRandomFaults
 
 soak-race:
 	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger
@@ -116,8 +128,9 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
 	@$(if $(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-recovery >&2)
 
-bench-recovery: ## Measure only the recovery times
+bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
+	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)
