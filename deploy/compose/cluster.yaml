@@ -5,8 +5,8 @@
 name: waybill-cluster
 include: [setup.yaml, brokers.yaml, monitoring.yaml]
 
-# The nodes announce no address to clients, because none is valid both on the host and in the network.
-# Clients list all three nodes instead.
+# The nodes announce their names in the network to clients. A client on the host cannot resolve those names, so it
+# needs all three published ports in its URL.
 x-cluster: &cluster
   WAYBILL_CLUSTER_LISTEN: 0.0.0.0:6222
   WAYBILL_PEERS: node1:6222,node2:6222,node3:6222
@@ -17,6 +17,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node1
+      WAYBILL_ADVERTISE: node1:4222
       WAYBILL_CLUSTER_ADVERTISE: node1:6222
     ports: ["${BIND:-127.0.0.1}:4222:4222", "${BIND:-127.0.0.1}:8000:8000"]
     volumes: ["node1:/data"]
@@ -26,6 +27,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node2
+      WAYBILL_ADVERTISE: node2:4222
       WAYBILL_CLUSTER_ADVERTISE: node2:6222
     ports: ["${BIND:-127.0.0.1}:4223:4222", "${BIND:-127.0.0.1}:8001:8000"]
     volumes: ["node2:/data"]
@@ -35,6 +37,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node3
+      WAYBILL_ADVERTISE: node3:4222
       WAYBILL_CLUSTER_ADVERTISE: node3:6222
     ports: ["${BIND:-127.0.0.1}:4224:4222", "${BIND:-127.0.0.1}:8002:8000"]
     volumes: ["node3:/data"]

@@ -54,7 +54,12 @@ func (c *readyCmd) check(a *app) error {
 		return err
 	}
 	replies = slices.DeleteFunc(replies, func(r protocol.Ready) bool { return c.Name != "" && r.Instance != c.Name })
-	if reasons := admin.NotReadyReasons(replies); len(reasons) > 0 {
+	reasons := admin.NotReadyReasons(replies)
+	// A mesh is ready without a gateway, but a node starts one as its last step.
+	if c.Name != "" && !slices.ContainsFunc(replies, func(r protocol.Ready) bool { return r.Service == "gateway" }) {
+		reasons = append(reasons, "gateway: no instance responded")
+	}
+	if len(reasons) > 0 {
 		return protocol.Errorf(protocol.CodeUnavailable, "not ready:\n  %s", strings.Join(reasons, "\n  "))
 	}
 	return nil
