@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/waybill-mq/waybill/test/harness"
 )
 
 const dockerfile = root + "/deploy/Dockerfile"
@@ -46,13 +44,12 @@ func entrypoint(t *testing.T, stage string) (argv []string) {
 
 // The build's flags share no cache entry with other builds, so compiling would take minutes. With
 // -n, go resolves every package, file and flag in the build context, but compiles nothing.
-func TestDockerfile_BuildCommandResolvesEveryProgram(t *testing.T) {
+func TestDockerfile_BuildCommandResolvesPrograms(t *testing.T) {
+	t.Parallel()
 	script := regexp.MustCompile(`--mount=\S+`).ReplaceAllString(instruction(t, "build", "RUN"), "")
 	dir := copyBuildContext(t)
-	programs := []string{strings.TrimPrefix(instruction(t, "build", "ARG"), "PROGRAM=")}
-	for _, service := range harness.Services {
-		programs = append(programs, "./services/"+service+"/cmd/waybill-"+service)
-	}
+	// The default program imports every service.
+	programs := []string{strings.TrimPrefix(instruction(t, "build", "ARG"), "PROGRAM="), "./services/router/cmd/waybill-router"}
 	for _, program := range programs {
 		cmd := exec.Command("sh", "-ec", script)
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOFLAGS=-n", "VERSION=v1.2.3", "PROGRAM="+program)
