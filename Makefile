@@ -54,7 +54,7 @@ EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_PARTS) soak-race
 
 help: ## List the targets
@@ -67,6 +67,10 @@ build: ## Build every binary into bin/
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
 	@bin/waybill demo $(ARGS)
+
+run-cluster: ## Run the demo on three local nodes and kill one of them halfway
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
+	@bin/waybill demo --cluster $(ARGS)
 
 # These tests mostly wait for timers, so more packages run at once than two cores would suggest.
 test: ## Run the tests that need only Go (under 5 minutes once compiled)

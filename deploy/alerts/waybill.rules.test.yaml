@@ -483,3 +483,46 @@ tests:
       - eval_time: 75m
         alertname: WaybillReconcileStale
         exp_alerts: []
+  - name: WaybillReplicaUnhealthy fires once per offline or lagging node, but not for a restart
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_node_online{node="n1"}', values: '1 0 0 1x10'}
+      - {series: 'waybill_cluster_replica_current{node="n1",store="A"}', values: '1 0 0 0 1x10'}
+      - {series: 'waybill_cluster_node_online{node="n2"}', values: '1x12'}
+      - {series: 'waybill_cluster_replica_current{node="n2",store="A"}', values: '0x12'}
+      - {series: 'waybill_cluster_replica_current{node="n2",store="B"}', values: '0x12'}
+      - {series: 'waybill_cluster_node_online{node="n3"}', values: '0x12'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: WaybillReplicaUnhealthy
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: WaybillReplicaUnhealthy
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n2}
+            exp_annotations:
+              summary: 'Node n2 is offline or has a lagging replica.'
+              description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
+              runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+          - exp_labels: {severity: warning, node: n3}
+            exp_annotations:
+              summary: 'Node n3 is offline or has a lagging replica.'
+              description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
+              runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+  - name: WaybillStoreUnavailable fires until the stores have leaders
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_store_has_leader{store="A"}', values: '0x5 1x5'}
+      - {series: 'waybill_cluster_store_has_leader{store="B"}', values: '0x5 1x5'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: WaybillStoreUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: '2 stores have no leader.'
+              description: 'The cluster has probably lost its quorum, so publishes fail. `waybill cluster status` shows the offline nodes. Start them with their data directories.'
+              runbook: docs/how-to/runbooks.md#waybillstoreunavailable
+      - eval_time: 9m
+        alertname: WaybillStoreUnavailable
+        exp_alerts: []

@@ -26,6 +26,22 @@ groups:
           summary: 'At least one {{ $labels.service }} instance is not ready.'
           description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
           runbook: docs/how-to/runbooks.md#waybillservicenotready
+      - alert: WaybillReplicaUnhealthy
+        expr: 'min by (node) (waybill_cluster_replica_current or waybill_cluster_node_online) == 0'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} is offline or has a lagging replica.'
+          description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
+          runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+      - alert: WaybillStoreUnavailable
+        expr: 'count by (instance) (waybill_cluster_store_has_leader == 0) > 0'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} stores have no leader.'
+          description: 'The cluster has probably lost its quorum, so publishes fail. `waybill cluster status` shows the offline nodes. Start them with their data directories.'
+          runbook: docs/how-to/runbooks.md#waybillstoreunavailable
       - alert: WaybillBrokerDown
         expr: 'waybill_broker_up == 0'
         for: 1m

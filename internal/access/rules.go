@@ -70,6 +70,7 @@ var rules = []Rule{
 	{Subject: protocol.SubjectStats, Role: viewer},
 	{Subject: protocol.SubjectReady, Role: viewer},
 	{Subject: protocol.SubjectStorage, Role: viewer},
+	{Subject: protocol.SubjectClusterStatus, Role: viewer},
 	{Subject: protocol.SubjectWorkers, Role: viewer},
 	{Subject: protocol.SubjectSubscription, Role: viewer},
 	{Subject: protocol.SubjectFunctions, Role: viewer},
@@ -124,6 +125,7 @@ var rules = []Rule{
 	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator, Action: "dlq.discard"},
 
 	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: ActionConfigChange},
+	{Subject: protocol.SubjectClusterRemove, Role: admin, Action: "cluster.remove"},
 	{Subject: protocol.SubjectUsers, Role: admin},
 	{Subject: protocol.SubjectUserAdd, Role: admin, Action: "user.add"},
 	{Subject: protocol.SubjectUserRotate, Role: admin, Action: "user.rotate"},

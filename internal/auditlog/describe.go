@@ -57,6 +57,8 @@ func targetOf(request any) string {
 			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","))
 	case protocol.UserRotateRequest:
 		return pairs("user", q.Name, "grace_ms", q.GraceMs)
+	case protocol.NodeRemoveRequest:
+		return pairs("node", q.Node)
 	case protocol.UserRemoveRequest:
 		return pairs("user", q.Name)
 	default:

@@ -316,6 +316,7 @@ func (h *Host[O]) ready() protocol.Ready {
 	}
 	return protocol.Ready{
 		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,
+		Version: h.o.Version, Shards: h.leases.Owned(),
 	}
 }
 

@@ -135,6 +135,8 @@ type Ready struct {
 	Ready    bool     `json:"ready"`
 	NotReady []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
 	Warnings []string `json:"warnings,omitempty"`  // problems that do not affect readiness
+	Version  string   `json:"version,omitempty"`
+	Shards   []string `json:"shards,omitempty"` // the shards that the instance owns
 }
 
 // DiskSpace describes the storage of NATS. Sizes are in bytes.

@@ -345,5 +345,5 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 }
 
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	return protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: true}, nil
+	return protocol.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: true}, nil
 }

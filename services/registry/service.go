@@ -277,7 +277,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 // ready reports whether the watch of the worker records is in sync with the bucket. It need not
 // check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.workers.InSync()}
+	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}

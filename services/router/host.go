@@ -255,5 +255,8 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	if !h.env.HandoverTargets.Known() {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
-	return protocol.Ready{Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil
+	return protocol.Ready{
+		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings,
+		Version: h.env.Version, Shards: h.env.Leases.Owned(),
+	}, nil
 }

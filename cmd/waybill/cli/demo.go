@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,8 @@ const demoTimeout = 2 * time.Minute
 type demoCmd struct {
 	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go source files. The sample pipeline runs once for each. Default: two directories of the Go toolchain."`
 	Once bool     `help:"Exit after the report instead of running until Ctrl-C."`
+
+	Cluster bool `help:"Run on a cluster of three local nodes, kill one of them halfway, and exit after the report."`
 }
 
 // Run starts a mesh in a temporary directory on free ports and runs the demo pipeline on it.
@@ -36,6 +39,9 @@ func (c *demoCmd) Run(a *app) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	if c.Cluster {
+		return c.runOnCluster(a, trees, dir)
+	}
 	m, err := up.Start(a.ctx, up.Options{
 		Data: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0",
 		Version: a.version, Logger: a.log(slog.LevelWarn),
@@ -46,15 +52,22 @@ func (c *demoCmd) Run(a *app) (err error) {
 	defer func() { err = errors.Join(err, m.Stop(context.Background())) }()
 	a.useOwnMesh(m.NATS())
 	announce(a, m)
-	return c.send(a, m, trees, filepath.Join(dir, "store"))
+	return c.send(a, trees, filepath.Join(dir, "store"), nil, func() error {
+		if c.Once {
+			return nil
+		}
+		return serve(a, m)
+	})
 }
 
-func (c *demoCmd) send(a *app, m *up.Mesh, trees []string, store string) (err error) {
+// send runs the pipeline and prints its report. It calls halfway, unless it is nil, when half of the
+// files have been parsed. After a successful report, it calls then while the workers are still running.
+func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), then func() error) (err error) {
 	run, err := demo.Start(a.ctx, demo.Options{
-		NATS: m.NATS(), Trees: trees, Store: store, Logger: a.log(slog.LevelWarn),
+		NATS: a.flags.NATS, Trees: trees, Store: store, Logger: a.log(slog.LevelWarn), Halfway: halfway,
 		Queues: func(execution string) ([]protocol.QueueInfo, error) {
 			page, err := queues(a, execution)
-			return page.Queues, err
+			return page.Queues, cmp.Or(err, page.Missing.Err())
 		},
 	})
 	if err != nil {
@@ -70,10 +83,10 @@ func (c *demoCmd) send(a *app, m *up.Mesh, trees []string, store string) (err er
 		return err
 	}
 	a.printf("done in %v\n", time.Since(began).Round(10*time.Millisecond))
-	if err := c.report(a, executions); err != nil || c.Once {
+	if err := c.report(a, executions); err != nil {
 		return err
 	}
-	return serve(a, m)
+	return then()
 }
 
 // report prints the results. It returns errDiffers if they differ from the totals computed without
@@ -87,7 +100,9 @@ func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 		err = a.show(executions, nil)
 	} else {
 		printTotals(a, executions)
-		printDeadLetters(a, letters)
+		if !c.Cluster { // the printed commands would outlive the cluster
+			printDeadLetters(a, letters)
+		}
 	}
 	for _, e := range executions {
 		if !e.Agrees() {

@@ -49,6 +49,7 @@ Exit codes:
   6  not found
   7  the demo's totals differ
   8  reconcile is inconclusive
+  9  the cluster is not healthy
 `
 
 // printHelp prints the help of the selected command, or the top-level help.
@@ -70,7 +71,7 @@ var examples = map[string]string{
 	"init": "waybill init --dir /etc/waybill --host mq.example.com --host 10.0.0.5\nwaybill init --dir /etc/waybill --renew-certificate\nwaybill init --dir /etc/waybill --reset-admin",
 	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m\nwaybill up --config /etc/waybill/waybill.yaml",
 	"nats": "waybill nats --data /var/lib/waybill\nwaybill nats --config /etc/waybill/waybill.yaml",
-	"demo": "waybill demo\nwaybill demo ./src ./docs",
+	"demo": "waybill demo\nwaybill demo ./src ./docs\nwaybill demo --cluster",
 
 	"pub queue": "waybill pub queue run-1/parse hello\necho hello | waybill pub queue run-1/parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
 	"pub topic": "waybill pub topic orders.created '{\"order\": 7}'",
@@ -128,6 +129,9 @@ var examples = map[string]string{
 	"config rollback": "waybill config rollback 57",
 	"config schema":   "waybill config schema > waybill.schema.json",
 
+	"cluster status": "waybill cluster status\nwaybill cluster status --json",
+	"cluster remove": "waybill cluster remove n3",
+
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
@@ -148,6 +152,8 @@ var details = map[string]string{
 	"audit ls":            "Lists failed requests too. The actor is the authenticated user, or local for a client that did not log in as a user. The log keeps the newest 5,000 entries of each actor and 50,000 in total.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
+	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, start it with an empty data directory instead.",
+	"cluster status":      "The last line is the verdict: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":        "Does not need a running mesh.",
 	"config diff":         "Exits with 1 if there are differences.",

@@ -31,6 +31,7 @@ const (
 	ExitDiffers     = 7 // waybill demo: the demo pipeline's totals differ from the expected ones
 
 	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
+	ExitUnhealthy    = 9 // waybill cluster status: the cluster is degraded or unavailable
 )
 
 type globals struct {
@@ -71,6 +72,7 @@ type commands struct {
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
+	Cluster      clusterCmd      `cmd:"" group:"manage" help:"Inspect the cluster and remove nodes."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
@@ -117,7 +119,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 		err = cmp.Or(a.denial(), err)
 	}
-	if err != nil && !errors.Is(err, errNoMatch) {
+	if err != nil && !errors.Is(err, errNoMatch) && !errors.Is(err, errUnhealthy) {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %s\n", printable(err.Error()))
 		if next := a.nextStep(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
 			_, _ = fmt.Fprintf(stderr, "  next: %s\n", next)
@@ -182,6 +184,9 @@ func exitCode(err error) int {
 	}
 	if errors.Is(err, admin.ErrInconclusive) {
 		return ExitInconclusive
+	}
+	if errors.Is(err, errUnhealthy) {
+		return ExitUnhealthy
 	}
 	switch protocol.CodeOf(err) {
 	case "", protocol.CodeInternal:

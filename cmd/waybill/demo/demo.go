@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -26,7 +27,9 @@ type Options struct {
 	// Store is the output directory.
 	Store  string
 	Logger *slog.Logger
-	// Queues returns the queues of an execution.
+	// Halfway, if not nil, is called once, by the handler that is about to parse the middle file.
+	Halfway func()
+	// Queues returns all queues of an execution. It is called again after UNAVAILABLE or TIMEOUT.
 	Queues func(execution string) ([]protocol.QueueInfo, error)
 }
 
@@ -34,6 +37,8 @@ type Options struct {
 type Run struct {
 	o          Options
 	executions []*Execution
+	// untilHalfway counts down the files to parse until Options.Halfway is called.
+	untilHalfway atomic.Int64
 }
 
 // Execution is one run of the pipeline over a tree.
@@ -59,6 +64,9 @@ func Start(ctx context.Context, o Options) (*Run, error) {
 		if err := r.start(ctx, i, tree); err != nil {
 			return nil, errors.Join(err, r.Close(ctx))
 		}
+	}
+	if o.Halfway != nil {
+		r.untilHalfway.Store(countGoFiles(o.Trees)/2 + 1)
 	}
 	for _, e := range r.executions {
 		if err := e.pipeline.begin(ctx, e.Tree); err != nil {
@@ -89,9 +97,15 @@ func (r *Run) start(ctx context.Context, i int, tree string) error {
 	if err != nil {
 		return errors.Join(err, c.Close(ctx))
 	}
-	e := &Execution{ID: id, Tree: tree, client: c, pipeline: &pipeline{queue: queue, store: store}}
+	e := &Execution{ID: id, Tree: tree, client: c, pipeline: &pipeline{queue: queue, store: store, onParse: r.countParse}}
 	r.executions = append(r.executions, e)
 	return e.pipeline.work(ctx)
+}
+
+func (r *Run) countParse() {
+	if r.untilHalfway.Add(-1) == 0 {
+		r.o.Halfway()
+	}
 }
 
 // executionID derives a valid, unique execution id from the tree's name and index.
@@ -118,18 +132,21 @@ func (r *Run) Wait(ctx context.Context) ([]*Execution, error) {
 	return r.executions, errors.Join(errs...)
 }
 
-// await polls until the execution has no unsettled messages.
+// await polls until the execution has no unsettled messages. It keeps polling during a failover.
 func (r *Run) await(ctx context.Context, e *Execution) (Totals, error) {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	for {
 		t, idle, err := r.poll(e)
-		if err != nil || idle {
+		if code := protocol.CodeOf(err); idle || err != nil && code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
 			return t, err
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
+			if err != nil {
+				return t, err
+			}
 			return t, protocol.Errorf(protocol.CodeTimeout, "execution %s did not finish: %d of %d messages are neither acknowledged nor dead", e.ID, t.Published-t.Acknowledged-t.DeadLettered, t.Published)
 		}
 	}

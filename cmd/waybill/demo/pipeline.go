@@ -28,8 +28,9 @@ const (
 // pipeline finds Go files, parses them and stores their summaries, with one handler per route. Each
 // execution has its own pipeline.
 type pipeline struct {
-	queue *client.Scoped
-	store string // output directory
+	queue   *client.Scoped
+	store   string // output directory
+	onParse func() // called before each file is parsed
 }
 
 // work registers the three handlers.
@@ -78,6 +79,7 @@ func (p *pipeline) find(ctx context.Context, d *client.Delivery) error {
 
 // parse summarizes one file. It rejects a file with a syntax error, because a retry cannot succeed.
 func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
+	p.onParse()
 	path := string(d.Data)
 	s, err := parse(path)
 	if _, syntax := errors.AsType[scanner.ErrorList](err); syntax {

@@ -35,6 +35,14 @@ func goFiles(dir string, visit func(path string) error) error {
 	})
 }
 
+// countGoFiles returns the number of Go source files below the directories.
+func countGoFiles(dirs []string) (n int64) {
+	for _, dir := range dirs {
+		_ = goFiles(dir, func(string) error { n++; return nil }) // the pipeline reports an unreadable directory
+	}
+	return n
+}
+
 // summary is the stored result for one source file.
 type summary struct {
 	Path         string `json:"path"`

@@ -110,6 +110,9 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(connectedDesc, prometheus.GaugeValue, connected)
 	c.reconciler.collect(out)
 	c.webhookCalls.Collect(out)
+	var cluster sync.WaitGroup
+	cluster.Go(func() { c.collectCluster(out) })
+	defer cluster.Wait()
 	all, ready := c.gather()
 	instances, counters, gauges := sum(all)
 	for service, n := range instances {

@@ -32,11 +32,31 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 		meshtest.Reply(t, nc, protocol.SubjectStats, s)
 		meshtest.Reply(t, nc, protocol.SubjectReady, protocol.Ready{Service: s.Service, Ready: s.Instance == "ready"})
 	}
+	meshtest.Reply(t, nc, protocol.SubjectClusterStatus, protocol.ClusterStatus{
+		Health: protocol.HealthDegraded,
+		Nodes:  []protocol.ClusterNode{{Name: "n1", State: protocol.NodeOnline}, {Name: "n2", State: protocol.NodeOffline}},
+		Stores: []protocol.ClusterStore{{Name: "S", Shards: 3, Leader: "n1", Replicas: []protocol.Replica{
+			{Node: "n1", State: protocol.ReplicaCurrent}, {Node: "n2", State: protocol.ReplicaOffline, Lag: 7},
+		}}},
+	})
 	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
 	if _, err := reconciler.Reconcile(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return NewCollector(nc, reconciler, discard)
+}
+
+func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
+	scrape := httptest.NewRecorder()
+	newTestCollector(t, admin.Reconciliation{}).Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
+	for _, want := range []string{
+		`healthy 0`, `node_online{node="n1"} 1`, `node_online{node="n2"} 0`, `node_leader_shards{node="n1"} 3`, `store_has_leader{store="S"} 1`,
+		`replica_current{node="n1",store="S"} 1`, `replica_current{node="n2",store="S"} 0`, `replica_lag{node="n2",store="S"} 7`,
+	} {
+		if got := scrape.Body.String(); !strings.Contains(got, "\nwaybill_cluster_"+want+"\n") {
+			t.Errorf("got metrics\n%s\nwant waybill_cluster_%s", got, want)
+		}
+	}
 }
 
 func TestHandler_AggregatesInstances(t *testing.T) {

@@ -30,6 +30,7 @@ number of webhook calls, which is local to each gateway.
 - Values are summed over the instances of a service. Service gauges in seconds and ratios use the maximum.
 - The first %d routes that a gateway sees get their own series. All others are summed under the route "%s".
 - Broker message counts are omitted while the broker is unavailable.
+- Cluster metrics are omitted while no registry responds. A store without a leader may report no replicas.
 - Reconciliation metrics appear after the gateway's first reconciliation. It runs every five minutes.
 
 | Name | Type | Labels | Description |

@@ -1,0 +1,20 @@
+package admin
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// ClusterStatus returns the nodes, stores and shard owners. It takes up to about 2 s if a node is hung
+// or there is no quorum.
+func (c *Client) ClusterStatus(ctx context.Context) (protocol.ClusterStatus, error) {
+	return mesh.Request[protocol.ClusterStatus](ctx, c.nc, protocol.SubjectClusterStatus, protocol.Empty{})
+}
+
+// RemoveNode permanently removes a stopped node from the cluster. It returns NOT_FOUND for an unknown
+// node, CONFLICT if the node is running or still needed, and UNSUPPORTED on an external cluster.
+func (c *Client) RemoveNode(ctx context.Context, q protocol.NodeRemoveRequest) (protocol.Empty, error) {
+	return mesh.Request[protocol.Empty](ctx, c.nc, protocol.SubjectClusterRemove, q)
+}

@@ -1,0 +1,155 @@
+// Package cluster operates the NATS cluster of a mesh. It reports the cluster's status, spreads
+// stream leaders and replicas over the nodes, stops a node gracefully and removes a node.
+//
+// Status and leader balancing need only the JetStream API of the mesh's account, so they also work
+// on an external cluster. A node that Waybill runs has an Agent, which adds what only the server
+// knows.
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// replyTimeout is how long a node, stream leader or service instance may take to respond before
+	// it counts as absent.
+	replyTimeout = 2 * time.Second
+	// idleTimeout is how long to wait for further service instances once all shards have an owner.
+	idleTimeout = 100 * time.Millisecond
+)
+
+// Inspector determines the status of a cluster. It is safe for concurrent use.
+type Inspector struct {
+	nc *nats.Conn
+	// stores has the fields that the mesh's layout determines.
+	stores []protocol.ClusterStore
+}
+
+// observation holds the replies from which a status is derived.
+type observation struct {
+	// connected is the server that the Inspector uses.
+	connected protocol.ClusterNode
+	agents    []report
+	// streams has one element per store. It is nil if the stream did not respond.
+	streams   []*streamInfo
+	instances []protocol.Ready
+	// hasMetaLeader is true if JetStream served a request that only the meta leader handles.
+	hasMetaLeader bool
+}
+
+// streamInfo is the part of JetStream's stream info that describes replication. The client library's
+// type lacks some of these fields.
+type streamInfo struct {
+	Config struct {
+		Metadata map[string]string `json:"metadata"`
+	} `json:"config"`
+	Cluster struct {
+		Leader   string     `json:"leader"`
+		Replicas []peerInfo `json:"replicas"` // without the server that responded, if there is a leader
+		// Desired is set while the set of replicas changes.
+		Desired *struct{} `json:"desired"`
+	} `json:"cluster"`
+}
+
+type peerInfo struct {
+	Name    string        `json:"name"`
+	ID      string        `json:"peer"`
+	Current bool          `json:"current"`
+	Offline bool          `json:"offline"`
+	Silence time.Duration `json:"active"`
+	Lag     uint64        `json:"lag"`
+}
+
+// NodeName returns the name under which a JetStream peer is listed. After a restart, a server knows
+// only the id of a peer that has been offline since, and reports a sentence as its name.
+func NodeName(name, id string) string {
+	if name == "" || strings.Contains(name, " ") {
+		return id
+	}
+	return name
+}
+
+// Status returns the status within about 2 s, even if nodes are hung or there is no quorum. Whatever
+// does not respond in that time is reported as a problem. It fails only if ctx ends.
+func (i *Inspector) Status(ctx context.Context, _ protocol.Empty) (protocol.ClusterStatus, error) {
+	o := i.observe(ctx, true)
+	return o.status(i.stores), ctx.Err()
+}
+
+// observe sends all requests concurrently. Unless complete is set, it omits those that only the
+// health verdict needs.
+func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
+	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
+	defer cancel()
+	o := &observation{
+		streams: make([]*streamInfo, len(i.stores)),
+		connected: protocol.ClusterNode{
+			Name: i.nc.ConnectedServerName(), State: protocol.NodeOnline,
+			Address: i.nc.ConnectedUrlRedacted(), NATSVersion: i.nc.ConnectedServerVersion(),
+		},
+	}
+	var requests sync.WaitGroup
+	requests.Go(func() { o.agents = gatherReports(ctx, i.nc) })
+	for n, store := range i.stores {
+		requests.Go(func() {
+			if info := new(streamInfo); callJetStream(ctx, i.nc, "STREAM.INFO."+store.Name, nil, info) == nil {
+				o.streams[n] = info
+			}
+		})
+	}
+	if complete {
+		requests.Go(func() { o.hasMetaLeader = callJetStream(ctx, i.nc, "INFO", nil, new(struct{})) == nil })
+		requests.Go(func() { o.instances = i.gatherInstances(ctx) })
+	}
+	requests.Wait()
+	return o
+}
+
+// gatherInstances returns the service instances that respond. An instance that fails is omitted,
+// which shows as shards without an owner.
+func (i *Inspector) gatherInstances(ctx context.Context) []protocol.Ready {
+	replies, _ := mesh.GatherWhile(ctx, i.nc, protocol.SubjectReady, protocol.Empty{}, func(replies []protocol.Ready) time.Duration {
+		if len(unownedShards(i.stores, replies)) > 0 {
+			return replyTimeout
+		}
+		return idleTimeout
+	})
+	return replies
+}
+
+// callJetStream sends a request to the JetStream API and decodes the response into reply. A nil
+// request has no body.
+func callJetStream(ctx context.Context, nc *nats.Conn, operation string, request, reply any) (err error) {
+	var body []byte
+	if request != nil {
+		if body, err = json.Marshal(request); err != nil {
+			return err
+		}
+	}
+	msg, err := nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+operation, body)
+	if err != nil {
+		return fmt.Errorf("JetStream request %s: %w", operation, err)
+	}
+	var result struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := cmp.Or(json.Unmarshal(msg.Data, &result), json.Unmarshal(msg.Data, reply)); err != nil {
+		return fmt.Errorf("malformed response to JetStream request %s: %w", operation, err)
+	}
+	if result.Error != nil {
+		return fmt.Errorf("JetStream request %s: %w", operation, result.Error)
+	}
+	return nil
+}

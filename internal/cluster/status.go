@@ -1,0 +1,251 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// maxSilence is how long a replica may not respond to its leader, which sends a heartbeat every
+	// second. JetStream itself reports a hung server as online for minutes.
+	maxSilence = 3 * time.Second
+	// maxLag is the number of writes that a current replica may lack. Under load, the slowest replica
+	// always lacks a few, because a write needs only a majority.
+	maxLag = 64
+	// versionKey is the stream metadata in which the responding server reports its version.
+	versionKey = "_nats.ver"
+)
+
+// quorum returns the majority of n.
+func quorum(n int) int { return n/2 + 1 }
+
+// status derives the status of a mesh with the given stores.
+func (o *observation) status(stores []protocol.ClusterStore) protocol.ClusterStatus {
+	s := protocol.ClusterStatus{External: len(o.agents) == 0, Instances: []protocol.ClusterInstance{}}
+	var nodes map[string]protocol.ClusterNode
+	if s.External {
+		nodes = o.nodesFromStreams()
+	} else {
+		nodes, s.MetaLeader = o.nodesFromAgents()
+	}
+	s.Nodes = slices.SortedFunc(maps.Values(nodes), func(a, b protocol.ClusterNode) int { return cmp.Compare(a.Name, b.Name) })
+	for n, store := range stores {
+		if info := o.streams[n]; info != nil {
+			store.Leader, store.Moving = o.leaderOf(info), info.Cluster.Desired != nil
+			store.Replicas = replicasOf(info, store.Leader, nodes)
+		} else {
+			store.Replicas = []protocol.Replica{}
+		}
+		s.Stores = append(s.Stores, store)
+	}
+	for _, r := range o.instances {
+		s.Instances = append(s.Instances, protocol.ClusterInstance{Service: r.Service, Instance: r.Instance, Version: r.Version, Ready: r.Ready, Shards: r.Shards})
+	}
+	slices.SortFunc(s.Instances, func(a, b protocol.ClusterInstance) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	})
+	o.judge(&s)
+	return s
+}
+
+// leaderOf returns the leader of a stream, or "" if it has none. A server without a cluster may name
+// no leader.
+func (o *observation) leaderOf(info *streamInfo) string {
+	if info.Cluster.Leader == "" && len(info.Cluster.Replicas) == 0 {
+		return o.connected.Name
+	}
+	return info.Cluster.Leader
+}
+
+// nodesFromAgents returns the nodes of a cluster that Waybill runs, and its meta leader.
+func (o *observation) nodesFromAgents() (nodes map[string]protocol.ClusterNode, metaLeader string) {
+	var members []string
+	for _, r := range o.agents {
+		if r.IsMetaLeader { // other nodes may not know about the latest change
+			members, metaLeader = r.Members, r.Node.Name
+			break
+		}
+		members = append(members, r.Members...)
+	}
+	nodes = map[string]protocol.ClusterNode{}
+	for _, name := range members {
+		nodes[name] = protocol.ClusterNode{Name: name, State: protocol.NodeOffline}
+	}
+	for _, r := range o.agents {
+		if !slices.Contains(members, r.Node.Name) && r.Node.State == protocol.NodeOnline {
+			r.Node.State = protocol.NodeStarting
+		}
+		nodes[r.Node.Name] = r.Node
+	}
+	return nodes, metaLeader
+}
+
+// nodesFromStreams returns the servers of an external cluster that hold a replica. A server is online
+// if it leads a stream or has recently responded to a leader.
+func (o *observation) nodesFromStreams() map[string]protocol.ClusterNode {
+	nodes := map[string]protocol.ClusterNode{}
+	see := func(name, version string, isOnline bool) {
+		n := nodes[name]
+		n.Name, n.NATSVersion, n.State = name, cmp.Or(n.NATSVersion, version), cmp.Or(n.State, protocol.NodeOffline)
+		if isOnline {
+			n.State = protocol.NodeOnline
+		}
+		nodes[name] = n
+	}
+	for _, info := range o.streams {
+		if info == nil {
+			continue
+		}
+		if leader := o.leaderOf(info); leader != "" {
+			see(leader, info.Config.Metadata[versionKey], true)
+		}
+		for _, p := range info.Cluster.Replicas {
+			see(NodeName(p.Name, p.ID), "", p.isResponsive() && p.Silence > 0) // 0 means never seen
+		}
+	}
+	if o.connected.Name != "" {
+		nodes[o.connected.Name] = o.connected
+	}
+	return nodes
+}
+
+func (p *peerInfo) isResponsive() bool { return !p.Offline && p.Silence < maxSilence }
+
+func replicasOf(info *streamInfo, leader string, nodes map[string]protocol.ClusterNode) []protocol.Replica {
+	var replicas []protocol.Replica
+	if leader != "" {
+		replicas = append(replicas, protocol.Replica{Node: leader, State: protocol.ReplicaCurrent})
+	}
+	for _, p := range info.Cluster.Replicas {
+		r := protocol.Replica{Node: NodeName(p.Name, p.ID), State: protocol.ReplicaLagging, Lag: p.Lag}
+		switch node, isKnown := nodes[r.Node]; {
+		case r.Node == leader: // a follower responded
+			continue
+		case !isKnown, node.State == protocol.NodeOffline:
+			r.State = protocol.ReplicaOffline
+		case leader != "" && p.isResponsive() && (p.Current || p.Lag > 0 && p.Lag <= maxLag):
+			r.State = protocol.ReplicaCurrent
+		}
+		replicas = append(replicas, r)
+	}
+	slices.SortFunc(replicas, func(a, b protocol.Replica) int { return cmp.Compare(a.Node, b.Node) })
+	return replicas
+}
+
+// judge sets the health and the problems of s.
+func (o *observation) judge(s *protocol.ClusterStatus) {
+	var outages []string
+	// A leader needs up to 20 s to notice that it has lost its quorum, so count the nodes as well.
+	if running := countRunning(s.Nodes); !s.External && running < quorum(len(s.Nodes)) {
+		s.MetaLeader = ""
+		outages = append(outages, fmt.Sprintf("no quorum: %d of %d nodes are running and %d are needed", running, len(s.Nodes), quorum(len(s.Nodes))))
+	} else if !o.hasMetaLeader {
+		outages = append(outages, "JetStream has no meta leader (an election is in progress, or most nodes are offline)")
+	}
+	unwritable, impaired := storeProblems(s.Stores)
+	outages = append(outages, unwritable...)
+	s.Problems = slices.Concat(outages, nodeProblems(s.Nodes), impaired, unownedShards(s.Stores, o.instances))
+	for _, i := range s.Instances {
+		if !i.Ready {
+			s.Problems = append(s.Problems, fmt.Sprintf("%s instance %s is not ready", i.Service, i.Instance))
+		}
+	}
+	switch {
+	case len(outages) > 0:
+		s.Health = protocol.HealthUnavailable
+	case len(s.Problems) > 0:
+		s.Health = protocol.HealthDegraded
+	default:
+		s.Health = protocol.HealthOK
+	}
+}
+
+func countRunning(nodes []protocol.ClusterNode) (n int) {
+	for _, node := range nodes {
+		if node.State != protocol.NodeOffline {
+			n++
+		}
+	}
+	return n
+}
+
+func nodeProblems(nodes []protocol.ClusterNode) (problems []string) {
+	for _, n := range nodes {
+		if n.State != protocol.NodeOnline {
+			problems = append(problems, fmt.Sprintf("node %s is %s", n.Name, n.State))
+		}
+	}
+	return problems
+}
+
+// storeProblems describes the stores that accept no writes, and those that lack a current replica
+// for another reason than an offline node.
+func storeProblems(stores []protocol.ClusterStore) (unwritable, impaired []string) {
+	var leaderless, incomplete int
+	lagging := map[string]int{}
+	for i := range stores {
+		s := &stores[i]
+		if s.Leader == "" || len(s.Replicas)-countReplicas(s, protocol.ReplicaOffline) < quorum(len(s.Replicas)) {
+			leaderless++
+			continue
+		}
+		if s.Moving || len(s.Replicas) != s.WantReplicas {
+			incomplete++
+		}
+		for _, r := range s.Replicas {
+			if r.State == protocol.ReplicaLagging {
+				lagging[r.Node]++
+			}
+		}
+	}
+	if leaderless > 0 {
+		unwritable = append(unwritable, fmt.Sprintf("no leader or no quorum for %d of %d stores", leaderless, len(stores)))
+	}
+	for _, node := range slices.Sorted(maps.Keys(lagging)) {
+		impaired = append(impaired, fmt.Sprintf("node %s is lagging in %d of %d stores", node, lagging[node], len(stores)))
+	}
+	if incomplete > 0 {
+		impaired = append(impaired, fmt.Sprintf("replicas are missing or being moved in %d of %d stores", incomplete, len(stores)))
+	}
+	return unwritable, impaired
+}
+
+func countReplicas(s *protocol.ClusterStore, state protocol.ReplicaState) (n int) {
+	for _, r := range s.Replicas {
+		if r.State == state {
+			n++
+		}
+	}
+	return n
+}
+
+// unownedShards describes, for each service, the shards that none of the instances owns.
+func unownedShards(stores []protocol.ClusterStore, instances []protocol.Ready) (problems []string) {
+	totals, owned := map[string]int{}, map[string]bool{}
+	for i := range stores {
+		totals[stores[i].Service] += stores[i].Shards
+	}
+	for _, r := range instances {
+		for _, shard := range r.Shards {
+			owned[shard] = true
+		}
+	}
+	for _, service := range slices.Sorted(maps.Keys(totals)) {
+		missing := totals[service]
+		for shard := range owned {
+			if strings.HasPrefix(shard, service+"-") {
+				missing--
+			}
+		}
+		if missing > 0 {
+			problems = append(problems, fmt.Sprintf("no owner for %d of %d %s shards", missing, totals[service], service))
+		}
+	}
+	return problems
+}

@@ -1,0 +1,110 @@
+package protocol
+
+const (
+	// SubjectClusterStatus reports the nodes, stores and shard owners: Empty → ClusterStatus. Every
+	// registry replies, so that a hung instance cannot delay the result. Use the first reply.
+	SubjectClusterStatus = Prefix + "cluster.status"
+	// SubjectClusterRemove permanently removes a stopped node from the cluster:
+	// NodeRemoveRequest → Empty. The registry serves it.
+	SubjectClusterRemove = Prefix + "cluster.remove"
+)
+
+// NodeRemoveRequest names the node to remove, as ClusterStatus lists it.
+type NodeRemoveRequest struct {
+	Node string `json:"node"`
+}
+
+// Health is the overall condition of a cluster.
+type Health string
+
+// The values of Health.
+const (
+	// HealthOK means that all nodes are online, all replicas are current and all shards are served.
+	HealthOK Health = "healthy"
+	// HealthDegraded means that stopping a node now could interrupt the mesh.
+	HealthDegraded Health = "degraded"
+	// HealthUnavailable means that the cluster or one of its stores has no leader or no quorum.
+	HealthUnavailable Health = "unavailable"
+)
+
+// ClusterStatus describes the NATS servers (nodes) of a mesh and the data on them. A mesh on a single
+// server is a cluster of one node.
+type ClusterStatus struct {
+	Health Health `json:"health"`
+	// Problems lists the reasons why Health is not HealthOK, most serious first.
+	Problems []string `json:"problems,omitempty"`
+	// External is true if Waybill does not run the NATS servers. Nodes then lists only the servers
+	// that hold a replica, and MetaLeader is unknown.
+	External bool `json:"external,omitempty"`
+	// MetaLeader is the node that manages JetStream's membership and stream placement. It is empty if
+	// there is none, if it is unknown, and on a single server.
+	MetaLeader string            `json:"meta_leader,omitempty"`
+	Nodes      []ClusterNode     `json:"nodes"`
+	Stores     []ClusterStore    `json:"stores"`
+	Instances  []ClusterInstance `json:"instances"`
+}
+
+// NodeState is the stage of a node's lifecycle.
+type NodeState string
+
+// The values of NodeState.
+const (
+	NodeStarting NodeState = "starting" // it has not joined the cluster or is not ready yet
+	NodeOnline   NodeState = "online"
+	NodeStopping NodeState = "stopping" // it is passing its work to other nodes
+	NodeOffline  NodeState = "offline"  // it is stopped, hung or unreachable
+)
+
+// ClusterNode is one NATS server. The address and versions are empty if they are unknown.
+type ClusterNode struct {
+	// Name is the server's name, or its JetStream peer id if no running server knows the name.
+	Name        string    `json:"name"`
+	State       NodeState `json:"state"`
+	Address     string    `json:"address,omitempty"` // the URL for clients
+	NATSVersion string    `json:"nats_version,omitempty"`
+	Version     string    `json:"version,omitempty"` // of Waybill
+}
+
+// ClusterStore is one JetStream stream of the mesh. A KV bucket is a stream too.
+type ClusterStore struct {
+	Name string `json:"name"`
+	// Service and Shards describe a stream that holds the messages of that many shards of a service.
+	// They are empty for other stores.
+	Service string `json:"service,omitempty"`
+	Shards  int    `json:"shards,omitempty"`
+	// Leader is the node that accepts the store's writes. It is empty if no leader responded.
+	Leader string `json:"leader,omitempty"`
+	// Replicas lists the copies of the store, including the leader's, ordered by node.
+	Replicas []Replica `json:"replicas"`
+	// WantReplicas is the configured number of copies.
+	WantReplicas int `json:"want_replicas"`
+	// Moving is true while a copy is being moved to another node.
+	Moving bool `json:"moving,omitempty"`
+}
+
+// ReplicaState is the condition of one copy of a store.
+type ReplicaState string
+
+// The values of ReplicaState.
+const (
+	ReplicaCurrent ReplicaState = "current"
+	ReplicaLagging ReplicaState = "lagging" // its node is running, but the copy is not known to be current
+	ReplicaOffline ReplicaState = "offline"
+)
+
+// Replica is one copy of a store.
+type Replica struct {
+	Node  string       `json:"node"`
+	State ReplicaState `json:"state"`
+	// Lag is the number of writes that the copy lacks. A current copy under load lacks a few.
+	Lag uint64 `json:"lag"`
+}
+
+// ClusterInstance is a service instance that responded.
+type ClusterInstance struct {
+	Service  string   `json:"service"`
+	Instance string   `json:"instance"`
+	Version  string   `json:"version"`
+	Ready    bool     `json:"ready"`
+	Shards   []string `json:"shards,omitempty"` // the shards that it owns, such as router-03
+}

@@ -1,0 +1,55 @@
+package metrics
+
+import (
+	"context"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+var (
+	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are current and all shards have an owner.")
+	nodeOnline     = clusterDesc("node_online", "Whether the NATS server is running and is neither starting nor stopping.", "node")
+	nodeShards     = clusterDesc("node_leader_shards", "Shards whose stream the node leads, and whose writes it therefore receives.", "node")
+	storeHasLeader = clusterDesc("store_has_leader", "Whether the JetStream stream has a leader that responds.", "store")
+	replicaCurrent = clusterDesc("replica_current", "Whether the node's copy of the stream is online and up to date.", "node", "store")
+	replicaLag     = clusterDesc("replica_lag", "Writes that the node's copy of the stream lacks.", "node", "store")
+)
+
+func clusterDesc(name, text string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc("waybill_cluster_"+name, text, labels, nil)
+}
+
+// collectCluster sends the cluster's metrics to out. It omits them if no registry responds.
+func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
+	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
+	defer cancel()
+	s, err := c.admin.ClusterStatus(ctx)
+	if err != nil {
+		c.log.Warn("failed to collect the cluster status", "error", err)
+		return
+	}
+	emitBool := func(desc *prometheus.Desc, isTrue bool, labels ...string) {
+		value := 0.0
+		if isTrue {
+			value = 1
+		}
+		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+	}
+	emitBool(clusterHealthy, s.Health == protocol.HealthOK)
+	shards := map[string]int{}
+	for i := range s.Stores {
+		store := &s.Stores[i]
+		shards[store.Leader] += store.Shards
+		emitBool(storeHasLeader, store.Leader != "", store.Name)
+		for _, r := range store.Replicas {
+			emitBool(replicaCurrent, r.State == protocol.ReplicaCurrent, r.Node, store.Name)
+			out <- prometheus.MustNewConstMetric(replicaLag, prometheus.GaugeValue, float64(r.Lag), r.Node, store.Name)
+		}
+	}
+	for _, n := range s.Nodes {
+		emitBool(nodeOnline, n.State == protocol.NodeOnline, n.Name)
+		out <- prometheus.MustNewConstMetric(nodeShards, prometheus.GaugeValue, float64(shards[n.Name]), n.Name)
+	}
+}
