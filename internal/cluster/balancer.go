@@ -36,7 +36,7 @@ func (i *Inspector) Balance(ctx context.Context, isActive func() bool, log *slog
 			p = pacer{}
 			continue
 		}
-		s := i.observe(ctx, false).status(i.stores)
+		s := i.observe(ctx, false).status()
 		if isMoving(&s) {
 			wait = moveInterval
 		}

@@ -11,13 +11,16 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -28,17 +31,50 @@ const (
 	replyTimeout = 2 * time.Second
 	// idleTimeout is how long to wait for further service instances once all shards have an owner.
 	idleTimeout = 100 * time.Millisecond
+	// layoutInterval limits a read of the layout, and is the time between such reads.
+	layoutInterval = time.Second
 )
 
 // Inspector determines the status of a cluster. It is safe for concurrent use.
 type Inspector struct {
+	js jetstream.JetStream
 	nc *nats.Conn
-	// stores has the fields that the mesh's layout determines.
-	stores []protocol.ClusterStore
+	// record is the mesh's layout, or nil. It is cached because it cannot be read without a quorum.
+	record atomic.Pointer[layout.Record]
+}
+
+// NewInspector returns an Inspector for the mesh in the account of js.
+func NewInspector(js jetstream.JetStream) *Inspector { return &Inspector{js: js, nc: js.Conn()} }
+
+// Prepare reads the mesh's layout, so that Status can list all stores after a loss of quorum. It
+// returns when every service has created its stores or ctx ends.
+func (i *Inspector) Prepare(ctx context.Context) {
+	for len(unstartedServices(i.layout(ctx))) > 0 && mesh.Sleep(ctx, layoutInterval) { //nolint:revive // the condition does the work
+	}
+}
+
+// layout returns the mesh's layout as far as it is known. It is final once all services have started.
+func (i *Inspector) layout(ctx context.Context) *layout.Record {
+	if r := i.record.Load(); r != nil && len(unstartedServices(r)) == 0 {
+		return r
+	}
+	ctx, cancel := context.WithTimeout(ctx, layoutInterval)
+	defer cancel()
+	if r, err := layout.Read(ctx, i.js); err == nil {
+		i.record.Store(r)
+	}
+	return cmp.Or(i.record.Load(), new(layout.Record))
+}
+
+func unstartedServices(r *layout.Record) []string {
+	return slices.DeleteFunc([]string{routerService, "retry", "dlq"}, r.HasStarted)
 }
 
 // observation holds the replies from which a status is derived.
 type observation struct {
+	// stores has the fields that the mesh's layout determines.
+	stores    []protocol.ClusterStore
+	unstarted []string // services that have no stores yet
 	// connected is the server that the Inspector uses.
 	connected protocol.ClusterNode
 	agents    []report
@@ -84,25 +120,31 @@ func NodeName(name, id string) string {
 // Status returns the status within about 2 s, even if nodes are hung or there is no quorum. Whatever
 // does not respond in that time is reported as a problem. It fails only if ctx ends.
 func (i *Inspector) Status(ctx context.Context, _ protocol.Empty) (protocol.ClusterStatus, error) {
-	o := i.observe(ctx, true)
-	return o.status(i.stores), ctx.Err()
+	return i.observe(ctx, true).status(), ctx.Err()
 }
 
 // observe sends all requests concurrently. Unless complete is set, it omits those that only the
 // health verdict needs.
 func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
+	record := i.layout(ctx)
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	o := &observation{
-		streams: make([]*streamInfo, len(i.stores)),
+		unstarted: unstartedServices(record),
 		connected: protocol.ClusterNode{
 			Name: i.nc.ConnectedServerName(), State: protocol.NodeOnline,
 			Address: i.nc.ConnectedUrlRedacted(), NATSVersion: i.nc.ConnectedServerVersion(),
 		},
 	}
+	stores := record.Stores()
+	for n := range stores {
+		s := &stores[n]
+		o.stores = append(o.stores, protocol.ClusterStore{Name: s.Name, Service: s.Service, Shards: len(s.Shards), WantReplicas: record.Replicas})
+	}
+	o.streams = make([]*streamInfo, len(o.stores))
 	var requests sync.WaitGroup
 	requests.Go(func() { o.agents = gatherReports(ctx, i.nc) })
-	for n, store := range i.stores {
+	for n, store := range o.stores {
 		requests.Go(func() {
 			if info := new(streamInfo); callJetStream(ctx, i.nc, "STREAM.INFO."+store.Name, nil, info) == nil {
 				o.streams[n] = info
@@ -111,7 +153,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	}
 	if complete {
 		requests.Go(func() { o.hasMetaLeader = callJetStream(ctx, i.nc, "INFO", nil, new(struct{})) == nil })
-		requests.Go(func() { o.instances = i.gatherInstances(ctx) })
+		requests.Go(func() { o.instances = i.gatherInstances(ctx, o.stores) })
 	}
 	requests.Wait()
 	return o
@@ -119,9 +161,9 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 
 // gatherInstances returns the service instances that respond. An instance that fails is omitted,
 // which shows as shards without an owner.
-func (i *Inspector) gatherInstances(ctx context.Context) []protocol.Ready {
+func (i *Inspector) gatherInstances(ctx context.Context, stores []protocol.ClusterStore) []protocol.Ready {
 	replies, _ := mesh.GatherWhile(ctx, i.nc, protocol.SubjectReady, protocol.Empty{}, func(replies []protocol.Ready) time.Duration {
-		if len(unownedShards(i.stores, replies)) > 0 {
+		if len(unownedShards(stores, replies)) > 0 {
 			return replyTimeout
 		}
 		return idleTimeout

@@ -19,7 +19,7 @@ const removeTimeout = 10 * time.Second
 // It returns NOT_FOUND for an unknown node, UNSUPPORTED on an external cluster, UNAVAILABLE without
 // a quorum, and CONFLICT if the node is running or too few nodes would remain.
 func (i *Inspector) Remove(ctx context.Context, q protocol.NodeRemoveRequest) (protocol.Empty, error) {
-	s := i.observe(ctx, false).status(i.stores)
+	s := i.observe(ctx, false).status()
 	if err := checkRemoval(&s, q.Node); err != nil {
 		return protocol.Empty{}, err
 	}

@@ -25,8 +25,8 @@ const (
 // quorum returns the majority of n.
 func quorum(n int) int { return n/2 + 1 }
 
-// status derives the status of a mesh with the given stores.
-func (o *observation) status(stores []protocol.ClusterStore) protocol.ClusterStatus {
+// status derives the status from the replies.
+func (o *observation) status() protocol.ClusterStatus {
 	s := protocol.ClusterStatus{External: len(o.agents) == 0, Instances: []protocol.ClusterInstance{}}
 	var nodes map[string]protocol.ClusterNode
 	if s.External {
@@ -35,7 +35,7 @@ func (o *observation) status(stores []protocol.ClusterStore) protocol.ClusterSta
 		nodes, s.MetaLeader = o.nodesFromAgents()
 	}
 	s.Nodes = slices.SortedFunc(maps.Values(nodes), func(a, b protocol.ClusterNode) int { return cmp.Compare(a.Name, b.Name) })
-	for n, store := range stores {
+	for n, store := range o.stores {
 		if info := o.streams[n]; info != nil {
 			store.Leader, store.Moving = o.leaderOf(info), info.Cluster.Desired != nil
 			store.Replicas = replicasOf(info, store.Leader, nodes)
@@ -151,6 +151,9 @@ func (o *observation) judge(s *protocol.ClusterStatus) {
 	unwritable, impaired := storeProblems(s.Stores)
 	outages = append(outages, unwritable...)
 	s.Problems = slices.Concat(outages, nodeProblems(s.Nodes), impaired, unownedShards(s.Stores, o.instances))
+	for _, service := range o.unstarted {
+		s.Problems = append(s.Problems, "the "+service+" service has not started yet")
+	}
 	for _, i := range s.Instances {
 		if !i.Ready {
 			s.Problems = append(s.Problems, fmt.Sprintf("%s instance %s is not ready", i.Service, i.Instance))

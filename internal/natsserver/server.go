@@ -20,6 +20,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/natslogin"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -39,6 +40,8 @@ type Options struct {
 	// Name is the server's name. A cluster node requires it. The default is generated at the first
 	// start and stored in DataDir.
 	Name string
+	// Version is the Waybill version that `waybill cluster status` shows for this node.
+	Version string
 	// Cluster, if not nil, makes the server a cluster node.
 	Cluster *Cluster
 	// OnWait, if not nil, is called repeatedly with the reason while Start waits for the cluster.
@@ -91,6 +94,7 @@ type Server struct {
 	secure      *tlsListener    // nil without TLS or without a listener
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
+	agent       *cluster.Agent
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -122,13 +126,16 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		return nil, errors.Join(err, release())
 	}
 	s.release = release
-	err = s.serveSpace()
+	if err = s.serveSpace(); err == nil && o.Cluster != nil {
+		s.system, err = s.connect(s.systemLogin)
+	}
+	if err == nil {
+		err = s.startAgent(o)
+	}
 	switch {
 	case err != nil:
 	case o.Cluster != nil:
-		if s.system, err = s.connect(s.systemLogin); err == nil {
-			err = s.join(ctx, o)
-		}
+		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
 	}

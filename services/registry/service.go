@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -90,6 +91,7 @@ type Service struct {
 	functions  *functions.Provider
 	auditLog   *auditlog.Log
 	accounts   *accounts.Manager
+	cluster    *cluster.Inspector
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -179,6 +181,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return fmt.Errorf("failed to open stream %s: %w", auditlog.StreamName, err)
 	}
+	s.cluster = cluster.NewInspector(js)
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
@@ -210,6 +213,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	wg.Go(func() { s.executions.Watch(background) })
 	wg.Go(func() { s.executions.RunFinalizer(background) })
 	wg.Go(func() { s.config.Watch(background) })
+	wg.Go(func() { s.cluster.Prepare(background) })
 	wg.Go(func() { s.config.RetireReplaced(background) })
 	select {
 	case <-read:
@@ -241,6 +245,8 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-close", protocol.SubjectExecutionClose, s.executions.Close),
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
+		mesh.Endpoint(service, "cluster-remove", protocol.SubjectClusterRemove, s.cluster.Remove),
+		mesh.BroadcastEndpoint(service, "cluster-status", protocol.SubjectClusterStatus, s.cluster.Status),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
 		jslog.ServeStorage(service),

@@ -30,6 +30,7 @@ const replyKindOwner = protocol.VerbOwner
 // host runs the shards that this router owns and connects them to incoming publishes and worker
 // updates.
 type host struct {
+	version     string
 	env         *shard.Env
 	mesh        *mesh.Service
 	view        *workers.View
@@ -257,6 +258,6 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	}
 	return protocol.Ready{
 		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings,
-		Version: h.env.Version, Shards: h.env.Leases.Owned(),
+		Version: h.version, Shards: h.env.Leases.Owned(),
 	}, nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"go.opentelemetry.io/otel"
 
+	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -42,7 +43,7 @@ func (s *Service) wire(context.Context) error {
 		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
 	}
-	h := &host{env: env, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
+	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
@@ -159,6 +160,9 @@ func (s *Service) startBackground(ctx context.Context) error {
 	for _, run := range []func(context.Context){h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks} {
 		tasks.Go(func() { run(ctx) })
 	}
+	tasks.Go(func() { // the lease on the first shard selects one router to balance the cluster
+		cluster.NewInspector(js).Balance(ctx, func() bool { return h.env.Leases.Holds(shardmap.Name(serviceName, 0)) }, s.log)
+	})
 	tasks.Go(func() { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
 	tasks.Go(func() {
 		if h.env.HandoverTargets.Discover(ctx, js) {

@@ -27,7 +27,7 @@ type natsCmd struct {
 	Node nodeFlags `embed:""`
 }
 
-// natsStopTimeout limits how long NATS may take to close its store.
+// natsStopTimeout limits how long NATS may take to hand over to other nodes and close its store.
 const natsStopTimeout = 30 * time.Second
 
 func (c *natsCmd) Run(a *app) error {
@@ -64,7 +64,7 @@ func (c *natsCmd) Run(a *app) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *natsCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
 	o.Data, _ = filepath.Abs(up.DefaultData) // on failure it is empty, which selects the same default
 	if err := c.readFile(a, &o); err != nil {
 		return o, err
@@ -103,5 +103,5 @@ func (c *natsCmd) readFile(a *app, o *up.Options) error {
 func stopNATS(s *natsserver.Server) error {
 	ctx, cancel := context.WithTimeout(context.Background(), natsStopTimeout)
 	defer cancel()
-	return s.Stop(ctx)
+	return errors.Join(s.Leave(ctx, func(context.Context) error { return nil }), s.Stop(ctx))
 }

@@ -38,6 +38,7 @@ type Mesh struct {
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
 	stop         mesh.Lifecycle
+	services     mesh.Lifecycle // stopped by stop, before NATS
 	// hasRemote reports whether the configuration has a broker other than builtin.
 	hasRemote bool
 
@@ -66,6 +67,7 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 	if err := m.start(ctx); err != nil {
 		return nil, errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
+	m.nats.SetOnline()
 	return m, nil
 }
 
@@ -132,7 +134,7 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 	if err := s.Start(ctx); err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
-	m.stop.Add(name, s.Stop)
+	m.services.Add(name, s.Stop)
 	m.watching.Go(func() { m.watch(name, s) })
 	return nil
 }
@@ -220,6 +222,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 		return err
 	}
 	m.stop.Add("NATS", m.nats.Stop)
+	m.stop.Add("services", func(ctx context.Context) error { return m.nats.Leave(ctx, m.services.Stop) })
 	m.watching.Go(m.watchStore)
 	return nil
 }
@@ -324,8 +327,8 @@ func (m *Mesh) Err() error {
 }
 
 // Stop shuts the mesh down gracefully within Options.Drain and the deadline of ctx. New publishes
-// are rejected, in-flight deliveries may finish, and all other messages remain stored. Later calls
-// wait for the first and return its result.
+// are rejected, in-flight deliveries may finish, and all other messages remain stored. A cluster
+// node passes its shards, leaders and clients to other nodes. Later calls wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain)

@@ -11,14 +11,18 @@ import (
 )
 
 // StartNATS starts only the NATS server of a mesh whose services run in other processes. It uses
-// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss and Logger,
+// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss, Version and Logger,
 // and those of a cluster node.
 func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
 	options, err := o.withDefaults().natsOptions()
 	if err != nil {
 		return nil, err
 	}
-	return natsserver.Start(ctx, options)
+	s, err := natsserver.Start(ctx, options)
+	if err == nil {
+		s.SetOnline()
+	}
+	return s, err
 }
 
 // natsOptions returns the options of the embedded server. It reads the certificate and the users
@@ -26,7 +30,7 @@ func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
 func (o Options) natsOptions() (natsserver.Options, error) {
 	host, port, err := SplitAddress("listen", o.Listen)
 	n := natsserver.Options{
-		Name: o.Name, DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
+		Name: o.Name, Version: o.Version, DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
 		SyncInterval: time.Duration(o.Sync), AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
 	}
 	if err == nil && (o.CertFile != "" || o.KeyFile != "") {
