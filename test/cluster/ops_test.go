@@ -192,7 +192,7 @@ func TestPlannedStop_IsInvisibleToClientsAndLeadersReturn(t *testing.T) {
 	flow := startStrictFlow(t, first.URL)
 	flow.progress("before the stop", 50)
 	nodes := []*harness.Node{first}
-	if os.Getenv("WAYBILL_SOAK") != "" {
+	if harness.Soak(t) > 0 {
 		nodes = append(nodes, first.Others()...)
 	}
 	for _, n := range nodes {
