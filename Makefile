@@ -36,7 +36,8 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
-suite-cluster   = $(1) ./test/cluster
+suite-cluster   = $(1) ./test/cluster -skip CPUSaturation
+suite-saturation = $(1) ./test/cluster -run CPUSaturation
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
 suite-artemis   = $(1) ./test/artemis
@@ -51,7 +52,7 @@ suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
 EXTENDED    := test-race $(INTEGRATION) lint
-SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster rabbitmq artemis pulsar contracts scale)
+SOAK_PARTS  := $(addprefix soak-,builtin chaos cluster saturation rabbitmq artemis pulsar contracts scale)
 
 .DEFAULT_GOAL := help
 .PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
@@ -119,8 +120,9 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
 	@$(if $(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-recovery >&2)
 
-bench-recovery: ## Measure only the recovery times
+bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
+	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)
