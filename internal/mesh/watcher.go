@@ -48,11 +48,14 @@ func (f *Watcher) watchOnce(ctx context.Context) error {
 	if f.OnStart != nil {
 		f.OnStart()
 	}
-	w, err := f.KV.Watch(ctx, f.Keys)
+	// Canceling ends the watch in the background. Its Stop method would wait 5 s for the deletion of
+	// the consumer if that consumer's node is offline.
+	watching, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w, err := f.KV.Watch(watching, f.Keys)
 	if err != nil {
 		return err
 	}
-	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
 	end := time.NewTimer(resyncInterval)
 	defer end.Stop()
 	for first := true; ; {
