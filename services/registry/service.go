@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jslog"
@@ -241,6 +242,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.BroadcastEndpoint(service, "cluster-status", protocol.SubjectClusterStatus, s.cluster.Status),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		backup.Serve(service, s.o.Version),
 		jslog.ServeStorage(service),
 	)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
@@ -235,14 +236,20 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 }
 
 // openLayout creates the mesh's record and shared stores, or compares the options with them. In a
-// cluster, it waits for a majority of the nodes.
+// cluster, it waits for a majority of the nodes. With Options.AwaitRestore, it also waits for a restore.
 func (m *Mesh) openLayout(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		js, err := jetstream.New(nc)
-		if err == nil {
-			_, err = layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, Logger: m.o.Logger})
+		if err != nil {
+			return err
 		}
-		return err
+		awaitsRestore := m.o.AwaitRestore != nil
+		r, err := layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, DuringRestore: awaitsRestore, Logger: m.o.Logger})
+		if err != nil || !awaitsRestore || r.IsPopulated() {
+			return err
+		}
+		m.o.AwaitRestore(m.NATS())
+		return backup.Await(ctx, js)
 	})
 }
 
