@@ -20,21 +20,22 @@ type move struct {
 // plan returns the next move toward an even spread, or false if there is none. It omits the moves
 // for which skip reports true, and plans nothing while a store has no leader or is being moved.
 //
-// Each move reduces the sum of the squared loads of the nodes, so the moves always come to an end.
+// Each move reduces the sum of the squared loads of the nodes, counted in replicas or in led shards. A
+// transfer of a leader moves no replica, so the moves always come to an end.
 func plan(s *protocol.ClusterStatus, skip func(move) bool) (move, bool) {
 	if slices.ContainsFunc(s.Stores, func(store protocol.ClusterStore) bool { return store.Leader == "" || store.Moving }) {
 		return move{}, false
 	}
 	nodes := eligibleNodes(s)
+	if m, ok := planLeader(s.Stores, nodes, true, skip); ok {
+		return m, true
+	}
 	// JetStream selects the destination of a replica by its load from all accounts, which is known only
 	// if Waybill runs the servers. Copying a store also waits until the cluster is complete.
 	if !s.External && len(nodes) == len(s.Nodes) {
 		if m, ok := planReplica(s.Stores, nodes, skip); ok {
 			return m, true
 		}
-	}
-	if m, ok := planLeader(s.Stores, nodes, true, skip); ok {
-		return m, true
 	}
 	return planLeader(s.Stores, nodes, false, skip)
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -250,15 +252,50 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 	flow.finish(c.Mesh)
 }
 
+// documentedServer returns the options of the i-th external NATS server, from the configuration in the
+// guide. routes lists the cluster addresses of all three servers.
+func documentedServer(t *testing.T, i int, routes []string) *server.Options {
+	t.Helper()
+	guide, err := os.ReadFile("../../docs/how-to/run-a-cluster.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := strings.NewReplacer(
+		"server_name: n1", "server_name: n"+strconv.Itoa(i+1), "/var/lib/nats", strconv.Quote(t.TempDir()),
+		"10.0.0.1:4222", harness.ReserveAddress(t), "listen: 10.0.0.1:6222", "listen: "+routes[i],
+		"10.0.0.1:6222", routes[0], "10.0.0.2:6222", routes[1], "10.0.0.3:6222", routes[2],
+	).Replace(regexp.MustCompile("server_name: [^`]+").FindString(string(guide)))
+	o := &server.Options{NoSigs: true, NoLog: true}
+	if err := o.ProcessConfigString(config); err != nil {
+		t.Fatalf("configuration\n%s\ngot %v, want no error", config, err)
+	}
+	return o
+}
+
 func TestExternalCluster_HasStatusAndBalancedLeaders(t *testing.T) {
 	t.Parallel()
-	c := harness.StartCluster(t, map[string]int{"router": 2})
-	awaitCommand(t, c.Mesh, 0, `(?s)n3 +online.*external NATS.*router +router-2 .*\nhealthy`, "cluster", "status")
-	awaitCommand(t, c.Mesh, 3, "nats server cluster peer-remove", "cluster", "remove", "n3")
-	c.StopServer(2)
-	awaitCommand(t, c.Mesh, 9, `(?m)^degraded: node n3 is offline$`, "cluster", "status")
-	c.StartServer(2)
-	awaitClusterStatus(t, c.URL, "leaders to return to n3", isBalanced)
+	start := func(o *server.Options) (stop func()) {
+		s, err := server.NewServer(o.Clone())
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.Start()
+		stop = func() { s.Shutdown(); s.WaitForShutdown() }
+		t.Cleanup(stop)
+		return stop
+	}
+	routes := []string{harness.ReserveAddress(t), harness.ReserveAddress(t), harness.ReserveAddress(t)}
+	n1, n3 := documentedServer(t, 0, routes), documentedServer(t, 2, routes)
+	start(n1)
+	start(documentedServer(t, 1, routes))
+	stop := start(n3)
+	m := harness.StartExternal(t, fmt.Sprintf("nats://%s:%d", n1.Host, n1.Port), map[string]int{"router": 2})
+	awaitCommand(t, m.Mesh, 0, `(?s)n3 +online.*external NATS.*router +router-2 .*\nhealthy`, "cluster", "status")
+	awaitCommand(t, m.Mesh, 3, "nats server cluster peer-remove", "cluster", "remove", "n3")
+	stop()
+	awaitCommand(t, m.Mesh, 9, `(?m)^degraded: node n3 is offline$`, "cluster", "status")
+	start(n3)
+	awaitClusterStatus(t, m.URL, "leaders to return to n3", isBalanced)
 }
 
 func TestPlannedStop_OfNATSNodeIsInvisibleToClients(t *testing.T) {
@@ -282,7 +319,7 @@ func TestClusterDemo_CompletesAfterNodeIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	demo := harness.Command(t, "demo", "--cluster", tree)
+	demo := harness.Program(t, "demo", exec.Command(harness.Binary(t), "demo", "--cluster", tree))
 	code := demo.Exit(harness.Timeout)
 	want := regexp.MustCompile(`(?s)data in (\S+) .*\nhealthy: .*killed node n\d.*totals match.*\ndegraded: node n\d is offline`)
 	match := want.FindStringSubmatch(demo.Output())

@@ -156,9 +156,3 @@ func (o *output) String() string {
 
 // environment returns the current environment with extra variables.
 func environment(add ...string) []string { return append(os.Environ(), add...) }
-
-// Command starts a CLI command that needs no mesh.
-func Command(t testing.TB, args ...string) *Process {
-	t.Helper()
-	return spawn(t, "waybill "+args[0], exec.Command(Binary(t), args...), nil)
-}
