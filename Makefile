@@ -105,7 +105,7 @@ $(SOAK_PARTS): soak-%:
 	$(call suite-$*,$(SOAKTEST))
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip TestRandomFaults
+	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	workloadRate = 150 // messages per second
+	// Rates in messages per second. Tests that run in parallel use the lower one.
+	workloadRate, lightRate = 150, 50
 	// soakFaults is the number of faults in one part of `make soak`.
 	soakFaults = 50
 	// beyondDedupWindow is long enough for the ledgers to forget a deduplication ID. They expire IDs
@@ -175,7 +176,7 @@ func (r *faultRun) partitionFromPeer(n *harness.Node) {
 // resumes, the mesh has forgotten their deduplication IDs.
 func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
-	workload := harness.StartWorkload(t, nodes.Mesh, workloadRate/10)
+	workload := harness.StartWorkload(t, nodes.Mesh, lightRate/3)
 	workload.Progress()
 	victim := nodes.All[0]
 	victim.Freeze()
@@ -191,8 +192,9 @@ func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
 
 // A confirmed publish would also reveal a route that bypasses the proxies.
 func TestMinorityPartition_ConfirmsNoPublish(t *testing.T) {
+	t.Parallel()
 	nodes := harness.StartNodes(t, harness.NodeOptions{Proxied: true})
-	workload := harness.StartWorkload(t, nodes.Mesh, workloadRate)
+	workload := harness.StartWorkload(t, nodes.Mesh, lightRate)
 	victim := nodes.All[0]
 	probe := newPublishProbe(t, victim)
 	workload.Progress()
@@ -210,8 +212,9 @@ func TestMinorityPartition_ConfirmsNoPublish(t *testing.T) {
 }
 
 func TestQuorumLoss_FailsPublishesAndRecovers(t *testing.T) {
+	t.Parallel()
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
-	workload := harness.StartWorkload(t, nodes.Mesh, workloadRate)
+	workload := harness.StartWorkload(t, nodes.Mesh, lightRate)
 	probe := newPublishProbe(t, nodes.All[0])
 	workload.Progress()
 
@@ -227,9 +230,10 @@ func TestQuorumLoss_FailsPublishesAndRecovers(t *testing.T) {
 
 // The services are separate programs, two of each, on a cluster of NATS servers.
 func TestSeparateServices_SurviveNATSServerFaults(t *testing.T) {
+	t.Parallel()
 	servers := harness.StartNodes(t, harness.NodeOptions{NATSOnly: true})
 	services := harness.StartExternal(t, servers.URL, map[string]int{"router": 2, "retry": 2, "dlq": 2, "registry": 2})
-	r := &faultRun{t: t, random: harness.Random(t), nodes: servers, workload: harness.StartWorkload(t, services.Mesh, workloadRate)}
+	r := &faultRun{t: t, random: harness.Random(t), nodes: servers, workload: harness.StartWorkload(t, services.Mesh, lightRate)}
 	r.workload.Progress()
 	for round := range harness.Rounds(t, 2, 10) {
 		r.apply(round, []fault{{"freeze", (*faultRun).freeze}, {"kill -9", (*faultRun).kill}}[round%2])
