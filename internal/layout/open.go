@@ -31,7 +31,10 @@ type Options struct {
 	Memory bool
 	// AcceptLoss recreates a store that has been lost, as an empty one.
 	AcceptLoss bool
-	Logger     *slog.Logger // nil discards logs
+	// DuringRestore returns the record of a mesh whose restore has not finished, instead of CONFLICT.
+	// Only MeshBucket and UsersBucket exist for certain then.
+	DuringRestore bool
+	Logger        *slog.Logger // nil discards logs
 }
 
 // Open returns the mesh's record once the shared stores and the streams of o.Service exist, have a
@@ -59,7 +62,7 @@ func Open(ctx context.Context, js jetstream.JetStream, o Options) (*Record, erro
 // OpenBucket returns one of the mesh's KV buckets. It creates a new mesh, waits and fails like Open.
 // log may be nil.
 func OpenBucket(ctx context.Context, js jetstream.JetStream, name string, log *slog.Logger) (jetstream.KeyValue, error) {
-	if _, err := Open(ctx, js, Options{Logger: log}); err != nil {
+	if _, err := Open(ctx, js, Options{DuringRestore: name == UsersBucket, Logger: log}); err != nil {
 		return nil, err
 	}
 	kv, err := jswait.Ensure(ctx, log, func(ctx context.Context) (jetstream.KeyValue, error) { return js.KeyValue(ctx, name) })
@@ -87,8 +90,15 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 	if err := r.checkDeployment(o.js.Conn(), o.Replicas); err != nil {
 		return nil, err
 	}
+	if r.Restoring && o.DuringRestore {
+		return r, nil
+	}
+	if r.Restoring {
+		return nil, protocol.Errorf(protocol.CodeConflict, "the restore of this mesh has not finished: wait for `waybill restore`, or run it again if it has failed "+
+			"(`waybill up --await-restore` keeps NATS running for it)")
+	}
 	// The streams are listed after the record is read, so a created stream that is not listed is lost.
-	existing, err := streamNames(ctx, o.js)
+	existing, err := StreamNames(ctx, o.js)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +126,7 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 
 // createRecord stores the record of a new mesh, or replaces a lost record if the loss is accepted.
 func (o *opener) createRecord(ctx context.Context) (*Record, error) {
-	existing, err := streamNames(ctx, o.js)
+	existing, err := StreamNames(ctx, o.js)
 	if err != nil {
 		return nil, err
 	}
@@ -128,6 +138,11 @@ func (o *opener) createRecord(ctx context.Context) (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
+	if r.Cluster != "" && len(existing) == 0 {
+		if err := checkNoOrphans(ctx, o.js); err != nil {
+			return nil, err
+		}
+	}
 	if err := o.adoptStreams(ctx, r, existing); err != nil {
 		return nil, err
 	}
@@ -138,6 +153,21 @@ func (o *opener) createRecord(ctx context.Context) (*Record, error) {
 	}
 	r.Replicas = info.Config.Replicas // the instance that created the bucket has decided
 	return r, Write(ctx, o.js, r)
+}
+
+// checkNoOrphans returns CONFLICT if the account uses storage although the cluster knows none of its
+// streams. That happens when a single server is restarted as a cluster node. New streams of the same
+// names would then start with the old data on that server only.
+func checkNoOrphans(ctx context.Context, js jetstream.JetStream) error {
+	account, err := js.AccountInfo(ctx)
+	if err != nil {
+		return fmt.Errorf("failed to read the account's storage: %w", err)
+	}
+	if account.Streams > 0 || account.Store == 0 {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeConflict, "the NATS cluster has no streams but stores %d bytes, probably because a single server was turned into a cluster node, and NATS deletes such data after 30 s: "+
+		"restart that server on its own now, run `waybill backup`, then `waybill restore` into an empty cluster", account.Store)
 }
 
 // adoptStreams handles streams that exist without a record. It refuses them unless the loss of the
@@ -238,9 +268,9 @@ func (o *opener) openStore(ctx context.Context, s *Store, exists bool) (*jetstre
 	return jswait.LeaderInfo(ctx, o.js, s.Name)
 }
 
-// streamNames lists the account's streams. Unlike a request for one stream, which a replica that is
+// StreamNames lists the account's streams. Unlike a request for one stream, which a replica that is
 // still recovering may answer with "not found", the list comes from the JetStream leader.
-func streamNames(ctx context.Context, js jetstream.JetStream) ([]string, error) {
+func StreamNames(ctx context.Context, js jetstream.JetStream) ([]string, error) {
 	var names []string
 	list := js.StreamNames(ctx)
 	for name := range list.Name() {

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
@@ -25,6 +27,9 @@ const (
 	smallFrame = 64 << 10 // bytes
 	// DefaultSweepInterval is the default interval between checks of a stream's size.
 	DefaultSweepInterval = 2 * time.Second
+	// idleSkips is the number of sweeps that are skipped after one has found the stream unchanged and
+	// small enough. It limits the requests of an idle mesh, and applies only with ample storage.
+	idleSkips = 2
 	// minSlack and minSweepInterval are the lower bounds that apply when NATS has very little
 	// storage.
 	minSlack         = 256 << 10
@@ -42,6 +47,9 @@ type Compactor struct {
 	Stream string
 	// LocalLedgers returns the ledgers that are open in this process.
 	LocalLedgers func() []Compactable
+	// Size, if set, returns the stream's frame count and bytes at the start of each sweep. It lets the
+	// caller use the same JetStream request for its own checks.
+	Size func(ctx context.Context) (frames, bytes int64, err error)
 	// Slack is in bytes. The default is DefaultSlack.
 	Slack int64
 	// Streams is the number of streams that share Slack, and the allowance of small frames, in equal
@@ -55,8 +63,32 @@ type Compactor struct {
 	// DefaultSlack, the Compactor refills the throttle's byte allowance after each sweep.
 	Throttle *Throttle
 
+	bytes  int64  // the result of Size at the last sweep
+	idle   bool   // the last sweep found the stream unchanged and within its slack
 	behind bool   // the last sweep left the stream oversized
 	target uint64 // the sequence up to which the current compaction rewrites
+
+	heldUntil atomic.Pointer[time.Time] // nil if HoldCompaction was never called
+}
+
+const (
+	subjectHold = protocol.SubjectEvent + "ledger.hold"
+	holdTime    = 15 * time.Second
+)
+
+// HoldCompaction suspends every running Compactor of the mesh for 15 s, so that a reader can copy the
+// streams. The reader must repeat the call until it has finished. The hold is best effort: it does not
+// stop a sweep that is in progress, so the reader must still detect purged frames, as Cut does.
+func HoldCompaction(conn *nats.Conn) error { return conn.Publish(subjectHold, nil) }
+
+func (j *Compactor) hold(now time.Time) {
+	until := now.Add(holdTime)
+	j.heldUntil.Store(&until)
+}
+
+func (j *Compactor) isHeld(now time.Time) bool {
+	until := j.heldUntil.Load()
+	return until != nil && now.Before(*until)
 }
 
 // Compactable is an open ledger that can be compacted. *Running implements it.
@@ -73,14 +105,22 @@ func (j *Compactor) Run(ctx context.Context) {
 	if every == 0 {
 		every = max(minSweepInterval, DefaultSweepInterval*time.Duration(min(j.slack(), DefaultSlack))/DefaultSlack)
 	}
+	if sub, err := j.Conn.Subscribe(subjectHold, func(*nats.Msg) { j.hold(time.Now()) }); err == nil {
+		defer sub.Unsubscribe() //nolint:errcheck // like Subscribe, it fails only if the connection is closed
+	}
 	t := time.NewTicker(every)
 	defer t.Stop()
-	for {
+	for skipped := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.C:
 		}
+		if j.idle && j.slack() >= DefaultSlack && skipped < idleSkips {
+			skipped++
+			continue
+		}
+		skipped = 0
 		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
 		}
@@ -92,10 +132,22 @@ func (j *Compactor) Run(ctx context.Context) {
 
 // Sweep checks the stream once, truncating it and triggering compaction as needed.
 func (j *Compactor) Sweep(ctx context.Context) error {
-	j.behind = false
+	if j.isHeld(time.Now()) {
+		j.behind = false // transfers must not be throttled while the stream cannot shrink
+		return nil
+	}
+	j.idle, j.behind = false, false
+	if j.Size != nil {
+		frames, bytes, err := j.Size(ctx)
+		unchanged := bytes == j.bytes
+		j.bytes = bytes
+		if err != nil || !j.exceedsSlack(frames, bytes, 0) {
+			j.idle = unchanged && err == nil
+			return err
+		}
+	}
 	s, err := jslog.StreamInfo(ctx, j.Conn, j.Stream, ">")
-	many := s.Messages > j.share(frameSlack)+s.Bytes/smallFrame
-	if err != nil || !many && s.Bytes <= j.share(j.slack()) {
+	if err != nil || !j.exceedsSlack(s.Messages, s.Bytes, 0) {
 		return err
 	}
 	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
@@ -105,9 +157,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 		return err
 	}
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
-	oversized := func() bool {
-		return s.Messages > j.share(frameSlack)+s.Bytes/smallFrame || s.Bytes > 2*live+j.share(j.slack())
-	}
+	oversized := func() bool { return j.exceedsSlack(s.Messages, s.Bytes, live) }
 	if watermark > s.First && (oversized() || s.First < j.target) {
 		if err := jslog.Purge(ctx, j.Conn, j.Stream, watermark); err != nil {
 			return err
@@ -147,6 +197,11 @@ func MeasureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
 		return DefaultSlack
 	}
 	return SlackForCapacity(jslog.Capacity(space))
+}
+
+// exceedsSlack reports whether a stream with the given live bytes needs compaction.
+func (j *Compactor) exceedsSlack(frames, bytes, live int64) bool {
+	return frames > j.share(frameSlack)+bytes/smallFrame || bytes > 2*live+j.share(j.slack())
 }
 
 // share returns this stream's part of an allowance for all of the service's streams.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -363,11 +362,7 @@ func (t *recovery) appendEpoch(ctx context.Context, newest jslog.Frame) (uint64,
 	h, expected := t.header(newest)
 	records := []record{{kind: kindEpoch, name: t.owner, value: t.mark}}
 	if expected == 0 || t.acceptLoss && t.state.secret.at == nil {
-		var s Secret
-		if _, err := rand.Read(s[:]); err != nil {
-			return 0, err
-		}
-		records = append(records, record{kind: kindSecret, value: s[:]})
+		records = append(records, *newSecretRecord())
 	}
 	h.count = uint64(len(records))
 	frame := appendFrameHeader(nil, &h)
