@@ -49,6 +49,8 @@ func targetOf(request any) string {
 		return pairs("webhook", q.Name)
 	case protocol.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
+	case protocol.BackupRequest:
+		return pairs("all", true)
 	case StartupEdit:
 		return pairs("config", "mesh", "startup", true)
 	case protocol.UserAddRequest:
@@ -57,6 +59,8 @@ func targetOf(request any) string {
 			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","))
 	case protocol.UserRotateRequest:
 		return pairs("user", q.Name, "grace_ms", q.GraceMs)
+	case protocol.NodeRemoveRequest:
+		return pairs("node", q.Node)
 	case protocol.UserRemoveRequest:
 		return pairs("user", q.Name)
 	default:

@@ -64,8 +64,9 @@ var samples = map[string]struct {
 		protocol.User{},
 		"user=u role=worker executions=a,b", "",
 	},
-	protocol.SubjectUserRotate: {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
-	protocol.SubjectUserRemove: {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
+	protocol.SubjectUserRotate:  {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
+	protocol.SubjectBackupBegin: {protocol.BackupRequest{}, protocol.Empty{}, "all=true", ""},
+	protocol.SubjectUserRemove:  {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
 }
 
 func function(id string) string { return protocol.FunctionSubject("*", id) }
@@ -89,7 +90,7 @@ func TestEntry_DescribesEveryActionWithoutSecrets(t *testing.T) {
 }
 
 func TestRules_OperatorChangesHaveAction(t *testing.T) {
-	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers}
+	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers, protocol.SubjectBackupRead}
 	for _, rule := range access.Rules() {
 		if access.Includes(rule.Role, protocol.RoleOperator) && rule.Action == "" && !slices.Contains(readOnly, rule.Subject) {
 			t.Errorf("the %s rule for %s has no Action: add one, or list the subject as read-only in this test", rule.Role, rule.Subject)

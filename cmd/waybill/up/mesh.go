@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
@@ -42,6 +43,7 @@ type Mesh struct {
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
 	stop         mesh.Lifecycle
+	services     mesh.Lifecycle // stopped by stop, before NATS
 	// hasRemote reports whether the configuration has a broker other than builtin.
 	hasRemote bool
 
@@ -70,6 +72,7 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 	if err := m.start(ctx); err != nil {
 		return nil, errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
+	m.nats.SetOnline()
 	return m, nil
 }
 
@@ -139,7 +142,7 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 	if err := s.Start(ctx); err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
-	m.stop.Add(name, s.Stop)
+	m.services.Add(name, s.Stop)
 	m.watching.Go(func() { m.watch(name, s) })
 	return nil
 }
@@ -227,19 +230,26 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 		return err
 	}
 	m.stop.Add("NATS", m.nats.Stop)
+	m.stop.Add("services", func(ctx context.Context) error { return m.nats.Leave(ctx, m.services.Stop) })
 	m.watching.Go(m.watchStore)
 	return m.openLayout(ctx)
 }
 
 // openLayout creates the mesh's record and shared stores, or compares the options with them. In a
-// cluster, it waits for a majority of the nodes.
+// cluster, it waits for a majority of the nodes. With Options.AwaitRestore, it also waits for a restore.
 func (m *Mesh) openLayout(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		js, err := jetstream.New(nc)
-		if err == nil {
-			_, err = layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, Logger: m.o.Logger})
+		if err != nil {
+			return err
 		}
-		return err
+		awaitsRestore := m.o.AwaitRestore != nil
+		r, err := layout.Open(ctx, js, layout.Options{Replicas: m.o.Replicas, AcceptLoss: m.o.AcceptLoss, DuringRestore: awaitsRestore, Logger: m.o.Logger})
+		if err != nil || !awaitsRestore || r.IsPopulated() {
+			return err
+		}
+		m.o.AwaitRestore(m.NATS())
+		return backup.Await(ctx, js)
 	})
 }
 
@@ -336,8 +346,8 @@ func (m *Mesh) Err() error {
 }
 
 // Stop shuts the mesh down gracefully within Options.Drain and the deadline of ctx. New publishes
-// are rejected, in-flight deliveries may finish, and all other messages remain stored. Later calls
-// wait for the first and return its result.
+// are rejected, in-flight deliveries may finish, and all other messages remain stored. A cluster
+// node passes its shards, leaders and clients to other nodes. Later calls wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain)
