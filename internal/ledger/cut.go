@@ -113,7 +113,7 @@ type step struct {
 func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), visit func([]jslog.Message) error) error {
 	c.ranges = append(c.ranges, r)
 	seen := uint64(0)
-	for from := r.First; from <= r.End && seen < r.Frames; {
+	for from := r.First; from <= r.End; {
 		frames, err := read(from)
 		if err != nil {
 			return err

@@ -1,15 +1,18 @@
 package ledger
 
 import (
+	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
@@ -182,16 +185,23 @@ func TestCut_ReportsMissingFrames(t *testing.T) {
 	}
 }
 
-func TestCompactor_HoldExpires(t *testing.T) {
-	var j Compactor // a sweep that is not held would use the nil connection
-	now := time.Now()
-	j.hold(now.Add(time.Hour))
-	if err := j.Sweep(t.Context()); err != nil {
-		t.Fatal(err)
+func TestHoldCompaction_SuspendsSweepsUntilItExpires(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	j := Compactor{Conn: nc, Stream: "ABSENT", Interval: time.Hour}
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { j.Run(ctx) })
+	meshtest.Eventually(t, "the hold", func() bool { return HoldCompaction(nc) == nil && j.heldUntil.Load() != nil })
+	stop()
+	running.Wait()
+
+	held := Compactor{Conn: nc, Stream: "ABSENT"} // a sweep that sends a request fails
+	held.hold(time.Now().Add(time.Hour))
+	if err := held.Sweep(t.Context()); err != nil {
+		t.Errorf("held sweep: got %v, want no request", err)
 	}
-	j.hold(now)
-	got := fmt.Sprint(j.isHeld(now.Add(holdTime-1)), j.isHeld(now.Add(holdTime)))
-	if want := "true false"; got != want {
-		t.Errorf("held just before and at the expiry: got %s, want %s", got, want)
+	held.hold(time.Now().Add(-holdTime))
+	if err := held.Sweep(t.Context()); err == nil {
+		t.Error("sweep after the hold has expired: got no request, want one")
 	}
 }
