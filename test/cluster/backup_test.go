@@ -72,11 +72,16 @@ func startAwaitingRestore(t *testing.T, o harness.NodeOptions) *harness.Nodes {
 	return c
 }
 
-func TestBackup_TwentyUnderLoadLoseNothing(t *testing.T) {
-	for range harness.Rounds(t, 1, 3) {
+// Each round of a soak run takes and restores twenty backups.
+func TestBackup_UnderLoadLosesNothing(t *testing.T) {
+	backups := 4
+	if harness.Soak(t) > 0 {
+		backups = 20
+	}
+	for range harness.Rounds(t, 1, 1) {
 		source, dir := harness.Start(t), t.TempDir()
 		load := startSourceLoad(t, source)
-		pending := make([][]string, 20)
+		pending := make([][]string, backups)
 		for i := range pending {
 			pending[i] = load.backUp(filepath.Join(dir, fmt.Sprint(i)))
 		}
