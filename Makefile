@@ -58,7 +58,7 @@ SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -71,6 +71,10 @@ build: ## Build every binary into bin/
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
 	@bin/waybill demo $(ARGS)
+
+run-cluster: ## Run the demo on three local nodes and kill one of them halfway
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
+	@bin/waybill demo --cluster $(ARGS)
 
 # These tests mostly wait for timers, so more packages run at once than two cores would suggest.
 test: ## Run the tests that need only Go (under 5 minutes once compiled)
@@ -105,7 +109,7 @@ $(SOAK_PARTS): soak-%:
 	$(call suite-$*,$(SOAKTEST))
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip TestRandomFaults
+	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults

@@ -18,6 +18,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/backup"
+	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -87,6 +88,7 @@ type Service struct {
 	functions  *functions.Provider
 	auditLog   *auditlog.Log
 	accounts   *accounts.Manager
+	cluster    *cluster.Inspector
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -172,6 +174,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if s.auditLog, err = auditlog.Open(ctx, js, s.o.AuditRetention, s.log); err != nil {
 		return err
 	}
+	s.cluster = cluster.NewInspector(js)
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
@@ -203,6 +206,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	wg.Go(func() { s.executions.Watch(background) })
 	wg.Go(func() { s.executions.RunFinalizer(background) })
 	wg.Go(func() { s.config.Watch(background) })
+	wg.Go(func() { s.cluster.Prepare(background) })
 	wg.Go(func() { s.config.RetireReplaced(background) })
 	select {
 	case <-read:
@@ -234,6 +238,8 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-close", protocol.SubjectExecutionClose, s.executions.Close),
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
+		mesh.Endpoint(service, "cluster-remove", protocol.SubjectClusterRemove, s.cluster.Remove),
+		mesh.BroadcastEndpoint(service, "cluster-status", protocol.SubjectClusterStatus, s.cluster.Status),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
 		backup.Serve(service, s.o.Version),
@@ -271,7 +277,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 // ready reports whether the watch of the worker records is in sync with the bucket. It need not
 // check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.workers.InSync()}
+	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}
