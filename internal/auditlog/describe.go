@@ -63,6 +63,8 @@ func targetOf(request any) string {
 		return pairs("user", q.Name, "limits", describeLimits(q.Limits))
 	case protocol.UserRotateRequest:
 		return pairs("user", q.Name, "grace_ms", q.GraceMs)
+	case protocol.NodeRemoveRequest:
+		return pairs("node", q.Node)
 	case protocol.UserRemoveRequest:
 		return pairs("user", q.Name)
 	default:
