@@ -56,7 +56,9 @@ var faults = []fault{
 // An ordinary run applies each fault once. The seed determines the order of the faults, their victims
 // and their variants, but not the timing of the processes.
 func TestRandomFaults_KeepGuarantees(t *testing.T) {
-	r := &faultRun{t: t, random: harness.Random(t), nodes: harness.StartNodes(t, harness.NodeOptions{Proxied: true})}
+	// On an overloaded machine, a planned stop can exceed the default drain timeout.
+	options := harness.NodeOptions{Proxied: true, Args: []string{"--drain-timeout", (harness.Timeout / 2).String()}}
+	r := &faultRun{t: t, random: harness.Random(t), nodes: harness.StartNodes(t, options)}
 	r.workload = harness.StartWorkload(t, r.nodes.Mesh, workloadRate)
 	r.workload.Progress()
 	var order []int
