@@ -68,6 +68,7 @@ type Log struct {
 	subject string
 	post    func(func())
 	inbox   string
+	term    leaderTerm
 
 	// The following fields are used only in the publishing goroutine.
 	serial     uint64
@@ -189,7 +190,9 @@ func parseFencedError(e *apiError) error {
 func (s *Log) Append(ctx context.Context, expected uint64, frame []byte) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	m, err := s.conn.RequestMsgWithContext(ctx, s.message(expected, frame))
+	m, err := duringTerm(ctx, &s.term, func(ctx context.Context) (*nats.Msg, error) {
+		return s.conn.RequestMsgWithContext(ctx, s.message(expected, frame))
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -199,7 +202,7 @@ func (s *Log) Append(ctx context.Context, expected uint64, frame []byte) (uint64
 // Newest returns the ledger's newest frame according to the stream's leader, with sequence 0 if
 // there is none. It returns ErrUnreadable if the frame exists but cannot be read.
 func (s *Log) Newest(ctx context.Context) (Frame, error) {
-	newest, err := NewestOf(ctx, s.conn, s.stream, s.subject)
+	newest, err := duringTerm(ctx, &s.term, func(ctx context.Context) (Frame, error) { return NewestOf(ctx, s.conn, s.stream, s.subject) })
 	if err != nil || newest.Seq > 0 {
 		return newest, err
 	}

@@ -147,6 +147,32 @@ func TestPublish_ReportsOnlyLatestResult(t *testing.T) {
 	}
 }
 
+// The test's subscription receives the writes and never replies, like a leader that has stepped down.
+func TestHandleElection_FailsUnansweredWrites(t *testing.T) {
+	t.Parallel()
+	nc, _, _ := twoLogs(t)
+	posts := make(chan func(), 1)
+	log := jslog.New(nc, "SILENT", "silent-00", func(f func()) { posts <- f })
+	writes, err := nc.SubscribeSync("wb.log.silent.>")
+	must(t, err)
+	var published error
+	log.Publish(0, nil, func(_ uint64, err error) { published = err })
+	appended := make(chan error, 1)
+	go func() {
+		_, err := log.Append(t.Context(), 0, nil)
+		appended <- err
+	}()
+	for range 2 {
+		_, err := writes.NextMsgWithContext(t.Context())
+		must(t, err)
+	}
+	log.HandleElection(nil)
+	(<-posts)()
+	if err := <-appended; !errors.Is(err, jslog.ErrLeaderChanged) || !errors.Is(published, jslog.ErrLeaderChanged) {
+		t.Errorf("got %v from Append and %v from Publish, want %v", err, published, jslog.ErrLeaderChanged)
+	}
+}
+
 func TestNewBackoff_DoublesWithJitter(t *testing.T) {
 	delays, jittered := new(jslog.Log).NewBackoff(), false
 	for _, ms := range []int{20, 40, 80, 160, 320, 640, 1000, 1000} {

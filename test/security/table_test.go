@@ -79,7 +79,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.dlq.shard.*.op", "wb.v1.dlq.shard.*.close",
 		"wb.v1.fn.*.queue::on-message", "wb.v1.fn.*.queue::on-engine-change",
 		"wb.v1.fn.*.engine::on-functions-changed", "wb.v1.fn.*.engine::on-workers-changed",
-		"wb.log.>", "wb.ack.>", "wb.audit.*", "$KV.>", "$SRV.>", "_INBOX.>",
+		"wb.log.>", "wb.ack.>", "wb.audit.*", "$KV.>", "$SRV.>", "_INBOX.>", "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*",
 	},
 }
 
