@@ -134,6 +134,7 @@ func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
 }
 
 func TestRestore_RefusesDamagedFileAndUsedDirectory(t *testing.T) {
+	t.Parallel()
 	source, dir := harness.Start(t), t.TempDir()
 	file, data := filepath.Join(dir, "backup"), filepath.Join(dir, "data")
 	wantOutput(t, runOK(t, source, "backup", file), "external brokers")
@@ -150,6 +151,7 @@ func TestRestore_RefusesDamagedFileAndUsedDirectory(t *testing.T) {
 }
 
 func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
+	t.Parallel()
 	source, file := secured.Start(t), filepath.Join(t.TempDir(), "backup")
 	operator := source.AddUser(t, "ops", protocol.RoleOperator, protocol.Restrictions{})
 	config := filepath.Join(source.Dir, setup.ConfigFile)
@@ -179,6 +181,7 @@ func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
 // The test replaces the router's streams with older copies, as a restore of independent stream
 // snapshots does. It removes the records of each stream's end, which such a restore does not have.
 func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
+	t.Parallel()
 	m, older := harness.Start(t), t.TempDir()
 	streams := filepath.Join(m.Data, "jetstream", "$G", "streams")
 	runAndStop := func() {
@@ -217,6 +220,7 @@ func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
 // A restored shard assigns the keys of the messages that came after the backup again. A worker that
 // remembers those messages must still run the new ones.
 func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
+	t.Parallel()
 	m, file := harness.Start(t), filepath.Join(t.TempDir(), "backup")
 	c, handled := m.Connect(), make(chan string, 1000)
 	harness.Work(t, c, "run", "route", func(_ context.Context, d *client.Delivery) error {
