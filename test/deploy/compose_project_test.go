@@ -61,7 +61,7 @@ type composeService struct {
 // renderCompose returns the services of a file. No variable is set, as in a new shell.
 func renderCompose(t *testing.T, file string, profiles ...string) map[string]*composeService {
 	t.Helper()
-	args := []string{"--file", filepath.Join(composeDir, file)}
+	args := []string{"--env-file", os.DevNull, "--file", filepath.Join(composeDir, file)}
 	for _, profile := range profiles {
 		args = append(args, "--profile", profile)
 	}
