@@ -64,7 +64,7 @@ func TestStockNATS_AccountRequiresMaxBytes(t *testing.T) {
 no_auth_user: mesh`)
 	cli := (&harness.Mesh{URL: url}).For(t)
 	checkDiagnostic(t, startServices(t, []string{"--nats", url}))
-	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}, {"audit", ""}} {
+	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}, {"audit ls", ""}} {
 		if got := cli.Run(strings.Fields(c[0])...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
 			t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
 		}
