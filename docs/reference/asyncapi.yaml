@@ -593,6 +593,7 @@ components:
       properties:
         revision: {type: integer, minimum: 0, description: "The latest registration revision."}
         in_flight: {type: integer, minimum: 0}
+        reconnects: {type: integer, minimum: 0, description: "The number of reconnects. A change makes the routers request in-flight reports."}
 
     KeepaliveReply:
       type: object

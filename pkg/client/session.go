@@ -370,13 +370,14 @@ func (p *session) keepaliveInterval() time.Duration {
 // received by NATS. Outcomes from a previous connection are marked only after they have been
 // resent.
 func (p *session) sendKeepalive(ctx context.Context) {
+	connection := p.connection()
 	p.mu.Lock()
-	body, err := json.Marshal(protocol.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight()})
+	body, err := json.Marshal(protocol.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection})
 	p.mu.Unlock()
 	if err != nil || !p.c.online.isOpen.Load() {
 		return
 	}
-	connection, mark := p.connection(), p.latestSeq()
+	mark := p.latestSeq()
 	p.outbox.flush()
 	if p.c.nc.PublishRequest(protocol.UserSubject(p.c.user, protocol.SubjectKeepalive+p.id), p.inbox, body) == nil {
 		p.confirm(ctx, connection, mark)

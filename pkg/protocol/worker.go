@@ -163,6 +163,9 @@ type DeregisterRequest struct {
 type Keepalive struct {
 	Revision uint64 `json:"revision"`
 	InFlight int    `json:"in_flight"`
+	// Reconnects counts the worker's reconnects to NATS. When it changes, the routers look for
+	// deliveries that were lost with the previous connection.
+	Reconnects uint64 `json:"reconnects,omitempty"`
 }
 
 // KeepaliveReply is the reply to a Keepalive with an unknown worker or revision.

@@ -19,6 +19,9 @@ const (
 	auditInterval     = 10 * time.Second // between reports on a delivery that a report has listed
 	auditPollInterval = time.Second      // between searches for deliveries that need a report
 	auditMargin       = 5 * time.Second  // a younger delivery may not have reached its worker yet
+	// reconnectMargin replaces auditMargin for the deliveries that precede a reconnect. Most of them were
+	// sent on the previous connection and can no longer arrive.
+	reconnectMargin = 500 * time.Millisecond
 )
 
 const (
@@ -49,12 +52,43 @@ type Auditor struct {
 	nextAudit int64
 	// audited holds, for each worker with an old delivery, when its latest report was requested.
 	audited map[*workers.Worker]int64
+	// reconnects holds the workers that have reconnected and not sent a report since.
+	reconnects map[*workers.Worker]reconnect
+}
+
+// reconnect holds when a reconnect became known, and when to request the next report.
+type reconnect struct{ at, requestAt int64 }
+
+// AuditAfterReconnect schedules a report from w, whose connection to this router was interrupted.
+func (au *Auditor) AuditAfterReconnect(w *workers.Worker) {
+	if au.Tracker.InFlightCount() == 0 {
+		return
+	}
+	if au.reconnects == nil {
+		au.reconnects = make(map[*workers.Worker]reconnect)
+	}
+	au.reconnects[w] = reconnect{at: au.Clock.Now, requestAt: au.Clock.Now + int64(reconnectMargin)}
+}
+
+// pollReconnected requests the reports that are due after a reconnect. After auditMargin,
+// pollOldDeliveries takes over.
+func (au *Auditor) pollReconnected() {
+	for w, r := range au.reconnects {
+		switch {
+		case au.Clock.Now > r.at+int64(auditMargin):
+			delete(au.reconnects, w)
+		case au.Clock.Now >= r.requestAt:
+			au.reconnects[w] = reconnect{at: r.at, requestAt: au.Clock.Now + int64(reconnectMargin)}
+			au.requestReport(w)
+		}
+	}
 }
 
 // Tick requests the reports that are due.
 func (au *Auditor) Tick() {
 	au.pollOldDeliveries()
 	au.pollOverdue()
+	au.pollReconnected()
 }
 
 // pollOldDeliveries requests reports from the workers with long-running deliveries: when a delivery
@@ -106,6 +140,9 @@ func (au *Auditor) NextDeadline() int64 {
 	}
 	if len(au.Tracker.overdue) > 0 {
 		next = min(next, au.Tracker.nextOverduePoll)
+	}
+	for _, r := range au.reconnects {
+		next = min(next, r.requestAt)
 	}
 	return next
 }
@@ -180,8 +217,13 @@ func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.
 func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
+	arrived := requested - int64(auditMargin) // an earlier delivery has reached w or never will
+	if r, ok := au.reconnects[w]; ok && requested >= r.at+int64(reconnectMargin) {
+		arrived = max(arrived, r.at)
+		delete(au.reconnects, w)
+	}
 	for _, d := range au.Tracker.byWorker(w) {
-		if d.Started < requested-int64(auditMargin) && !reported[au.Tracker.tokenOf(d.Entry)] {
+		if d.Started < arrived && !reported[au.Tracker.tokenOf(d.Entry)] {
 			au.Queues.EntryLogger(d.Entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
 			d.dropSpan()
 			au.Tracker.requeue(d)

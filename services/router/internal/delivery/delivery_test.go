@@ -227,6 +227,22 @@ func TestAuditor_RequestsReportUntilAnsweredAndThenRarely(t *testing.T) {
 	shardtest.Equal(t, "requests after a report", requestsWithin(auditInterval), 1)
 }
 
+func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 3})
+	running, lost := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "lost")
+	f.dispatch()
+	f.Advance(time.Millisecond)
+	f.auditor.AuditAfterReconnect(f.worker)
+	later := f.Enqueue("q", 0, "later")
+	f.dispatch()
+	f.Advance(reconnectMargin)
+	f.auditor.Tick()
+	shardtest.Equal(t, "report requests", f.requests, 1)
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	got := [...]queue.State{queue.StateOf(running), queue.StateOf(lost), queue.StateOf(later)}
+	shardtest.Equal(t, "states", got, [...]queue.State{queue.StateInFlight, queue.StateReady, queue.StateInFlight})
+}
+
 func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	f := newFixture(t, protocol.Subscription{Concurrency: 5})
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")

@@ -194,6 +194,11 @@ func (o *Handle) WorkersLoaded() {
 	o.send(funcEvent(func(sh *shard) { sh.queues.MarkWorkersLoaded() }))
 }
 
+// WorkerReconnected makes the shard look for deliveries to w that were lost with a connection.
+func (o *Handle) WorkerReconnected(w *workers.Worker) {
+	o.send(funcEvent(func(sh *shard) { sh.auditor.AuditAfterReconnect(w) }))
+}
+
 // WorkerLost fails the in-flight deliveries of a worker that has disconnected.
 func (o *Handle) WorkerLost(w *workers.Worker) {
 	o.send(funcEvent(func(sh *shard) { sh.tracker.HandleWorkerLost(w) }))

@@ -2,6 +2,7 @@ package workers
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 	"time"
 
@@ -155,9 +156,22 @@ func (p *Presence) handleKeepalive(m *nats.Msg) {
 		return
 	}
 	w.LastSeen.Store(p.opts.Clock.Now())
+	var k protocol.Keepalive
+	if json.Unmarshal(m.Data, &k) == nil && w.reconnects.Swap(k.Reconnects) != k.Reconnects {
+		p.reportReconnect(w)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.misses, w)
+}
+
+// reportReconnect notifies the shards that deliveries to w may have been lost with a connection.
+func (p *Presence) reportReconnect(w *Worker) {
+	if w.InFlight.Load() > 0 {
+		for _, shard := range p.cache.attached() {
+			shard.WorkerReconnected(w)
+		}
+	}
 }
 
 // markDeregistered records that w has left the registry. Its remaining deliveries soon end with a

@@ -32,6 +32,8 @@ type Shard interface {
 	WorkersLoaded()
 	// WorkerLost reports that w was lost while it had deliveries in flight.
 	WorkerLost(w *Worker)
+	// WorkerReconnected reports that w, or this router, has reconnected while w had deliveries in flight.
+	WorkerReconnected(w *Worker)
 	// ApplyDefinition replaces a job queue's definition. d is nil if the queue was removed.
 	ApplyDefinition(name string, d *protocol.QueueDefinition)
 	// SettingsChanged reports that Settings.Current has changed.
@@ -136,6 +138,9 @@ func (v *View) Run(ctx context.Context) {
 		select {
 		case <-reconnects:
 			v.Presence.resetTimeouts()
+			for _, w := range v.Workers.All() {
+				v.Presence.reportReconnect(w)
+			}
 			v.Workers.refresher.trigger()
 			v.Definitions.refresher.trigger()
 		case <-ctx.Done():

@@ -35,9 +35,10 @@ func (s *fakeShard) SyncConsumers(w *Worker, _ string, subs []protocol.Subscript
 func (s *fakeShard) SyncJobWorker(w JobWorker) {
 	s.addf("%s has %d functions", w.Worker.ID, len(w.Functions))
 }
-func (s *fakeShard) WorkersLoaded()       { s.addf("loaded") }
-func (s *fakeShard) WorkerLost(w *Worker) { s.addf("%s lost", w.ID) }
-func (s *fakeShard) SettingsChanged()     { s.addf("settings") }
+func (s *fakeShard) WorkersLoaded()              { s.addf("loaded") }
+func (s *fakeShard) WorkerLost(w *Worker)        { s.addf("%s lost", w.ID) }
+func (s *fakeShard) WorkerReconnected(w *Worker) { s.addf("%s reconnected", w.ID) }
+func (s *fakeShard) SettingsChanged()            { s.addf("settings") }
 func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueDefinition) {
 	s.addf("%s defined: %t", name, d != nil)
 }
@@ -305,6 +306,16 @@ func TestJobNamespace_MatchesByIDInWorkerMode(t *testing.T) {
 	if n.Key(foreign) != (protocol.FunctionSpec{ID: "f"}) || n.Accepts(w, foreign) || !n.Accepts(w, protocol.FunctionSpec{Namespace: "own"}) {
 		t.Errorf("worker mode: got key %v, want the id alone and acceptance of the worker's namespace only", n.Key(foreign))
 	}
+}
+
+func TestPresence_ReportsEachReconnectOnce(t *testing.T) {
+	v, shard := newTestView(nil)
+	v.Workers.apply(protocol.Worker{ID: "w", KVRevision: 1})
+	v.Workers.Worker("w").InFlight.Store(1)
+	for _, body := range []string{`{}`, `{"reconnects":1}`, `{"reconnects":1}`} {
+		v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + "w", Data: []byte(body)})
+	}
+	shard.expect(t, "w reconnected")
 }
 
 func TestPresence_KeepaliveCountsOnlyForOwnUser(t *testing.T) {

@@ -22,6 +22,8 @@ type Worker struct {
 	InFlight  atomic.Int64  // deliveries in flight, across all shards
 	LastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
 	Suspect   SuspectSlot
+
+	reconnects atomic.Uint64 // as of the last keepalive
 }
 
 // JobWorker is the part of a worker's registration that concerns jobs.
