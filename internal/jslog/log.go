@@ -27,6 +27,7 @@ const (
 	headerStatus   = "Status"
 
 	errCodeFenced   = 10071 // wrong last sequence; the description includes the actual one
+	errCodeBusy     = 10164 // an earlier write to the subject is still in progress
 	errCodeNotFound = 10037 // message not found
 
 	errCodeNoResources = 10023 // the server has reached a resource limit
@@ -161,6 +162,9 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		if ack.Error.ErrCode == errCodeFenced {
 			return 0, parseFencedError(ack.Error)
 		}
+		if ack.Error.ErrCode == errCodeBusy {
+			return 0, ErrBusy
+		}
 		return 0, ack.Error
 	}
 	if ack.Seq == 0 {
@@ -229,12 +233,15 @@ func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
 }
 
 // Read calls f with up to n of the ledger's frames in order, starting at sequence from, until f
-// returns false. It may return nil early, because a replica may not have the newest frames yet. It
-// retries failed requests until ctx ends.
+// returns false or the log ends. It retries failed requests until ctx ends.
 func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) error {
 	wait := s.NewBackoff()
 	for n > 0 {
 		took, last, err := s.readSome(ctx, from, min(n, readFrames), f)
+		if err == nil && took == 0 {
+			// Any replica may reply, even one that lags far behind. Only the leader knows where the log ends.
+			took, last, err = s.readFromLeader(ctx, from, f)
+		}
 		if err == nil && (took == 0 || last == 0) {
 			return nil
 		}
@@ -249,6 +256,19 @@ func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) 
 		}
 	}
 	return nil
+}
+
+// readFromLeader is like readSome but requests a single frame from the stream's leader.
+func (s *Log) readFromLeader(ctx context.Context, from uint64, f func(Frame) bool) (took int, last uint64, err error) {
+	frame, err := getFrame(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+	switch {
+	case err != nil || frame.Seq == 0:
+		return 0, 0, err
+	case !f(frame):
+		return 1, 0, nil
+	default:
+		return 1, frame.Seq, nil
+	}
 }
 
 // readSome sends one read request. It returns the number of frames received and the sequence of the
@@ -328,6 +348,11 @@ type Frame struct {
 
 // ErrUnreadable indicates that the newest frame exists but JetStream does not return it.
 var ErrUnreadable = errors.New("the newest commit in the log cannot be read")
+
+// ErrBusy rejects a frame because the stream is still replicating an earlier frame of the log. This
+// also happens without a failure, because JetStream acknowledges a frame just before it clears that
+// state.
+var ErrBusy = errors.New("log write rejected because an earlier write is still in progress")
 
 // FencedError rejects a frame whose expected sequence is out of date. Last is the actual newest
 // sequence, or 0 if unknown.

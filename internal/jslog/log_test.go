@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
@@ -77,6 +78,30 @@ func TestRead_ReturnsOwnFramesInRange(t *testing.T) {
 	must(t, jslog.Scan(t.Context(), nc, jslogtest.StreamName, func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
 	if want := []byte{1, 2, 3, 4, 5}; !bytes.Equal(got, want) {
 		t.Errorf("Scan: got %v, want %v", got, want)
+	}
+}
+
+// A replica that was frozen or cut off replies "not found" for the frames that it has missed.
+func TestRead_ReturnsFramesThatReplicaLacks(t *testing.T) {
+	t.Parallel()
+	nc, log, _ := twoLogs(t)
+	js, err := jetstream.New(nc)
+	must(t, err)
+	stream, err := js.Stream(t.Context(), jslogtest.StreamName)
+	must(t, err)
+	config := stream.CachedInfo().Config
+	config.AllowDirect = false
+	_, err = js.UpdateStream(t.Context(), config)
+	must(t, err)
+	_, err = nc.Subscribe("$JS.API.DIRECT.GET."+jslogtest.StreamName, func(m *nats.Msg) {
+		_ = m.RespondMsg(&nats.Msg{Header: nats.Header{"Status": {"404"}}})
+	})
+	must(t, err)
+
+	var got []byte
+	must(t, log.Read(t.Context(), 2, 10, func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
+	if want := []byte{3, 5}; !bytes.Equal(got, want) {
+		t.Errorf("got frames %v, want %v", got, want)
 	}
 }
 
