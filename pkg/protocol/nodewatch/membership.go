@@ -1,10 +1,18 @@
 package nodewatch
 
+import (
+	"maps"
+	"slices"
+)
+
 const (
 	// minLeaveChecks and maxLeaveChecks bound the number of consecutive checks in a minority that precede
 	// an attempt to leave. The number doubles with each attempt, because no majority may exist.
 	minLeaveChecks = 2
 	maxLeaveChecks = 16
+	// withdrawnChecks is the number of checks for which a withdrawn address counts as unreachable, even if
+	// it is announced again. A node that can receive but not send keeps opening routes that never work.
+	withdrawnChecks = 5
 	// shrinkChecks is the number of checks after which a smaller majority counts as the whole cluster.
 	shrinkChecks = 60
 )
@@ -12,23 +20,32 @@ const (
 // membership infers from the client addresses that a node announces whether the node reaches a
 // majority. A node announces its own address and those of the nodes to which it has a route.
 type membership struct {
-	members []string // addresses of the whole cluster
-	visible []string // addresses in the latest announcement
+	members   []string       // addresses of the whole cluster
+	announced []string       // addresses in the latest announcement
+	withdrawn map[string]int // remaining checks for which an address counts as unreachable
 	// configured is the number of URLs that the client was given. It stands in for the cluster's size
 	// if the first node is already isolated. The URLs may all name one node, so it is set to -1 once the
 	// client has moved.
 	configured int
 
-	checks   int // since visible changed or an attempt to leave was due
-	patience int // checks before the next attempt to leave; 0 before the first
+	stableChecks   int // since the last announcement
+	minorityChecks int // consecutive checks in a minority since an attempt to leave was due
+	patience       int // checks before the next attempt to leave; 0 before the first
+}
+
+// connect forgets the announcements of the previous connection.
+func (m *membership) connect() {
+	m.announced, m.withdrawn, m.minorityChecks = nil, map[string]int{}, 0
 }
 
 // observe records an announcement. configured is the number of URLs that the client was given.
 func (m *membership) observe(announced []string, configured int) {
-	if len(announced) != len(m.visible) {
-		m.checks = 0
+	for _, address := range m.announced {
+		if !slices.Contains(announced, address) {
+			m.withdrawn[address] = withdrawnChecks
+		}
 	}
-	m.visible = announced
+	m.announced, m.stableChecks = announced, 0
 	if len(announced) >= len(m.members) {
 		m.members = announced
 	}
@@ -37,24 +54,34 @@ func (m *membership) observe(announced []string, configured int) {
 	}
 }
 
+// reached returns the addresses of the nodes that the connected node reaches, including its own.
+func (m *membership) reached() []string {
+	return slices.DeleteFunc(slices.Clone(m.announced), func(address string) bool { return m.withdrawn[address] > 0 })
+}
+
 func (m *membership) isMinority() bool {
 	size := max(len(m.members), m.configured)
-	return size > 1 && 2*len(m.visible) <= size
+	return size > 1 && 2*len(m.reached()) <= size
 }
 
 // tick records a check and reports whether the client should try to leave the node now.
 func (m *membership) tick() bool {
-	m.checks++
+	maps.DeleteFunc(m.withdrawn, func(_ string, remaining int) bool { return remaining == 1 })
+	for address := range m.withdrawn {
+		m.withdrawn[address]--
+	}
+	m.stableChecks++
 	if !m.isMinority() {
-		m.patience = 0
-		if m.checks >= shrinkChecks {
-			m.members = m.visible
+		m.minorityChecks, m.patience = 0, 0
+		if m.stableChecks >= shrinkChecks {
+			m.members = m.announced
 		}
 		return false
 	}
-	if m.checks < max(m.patience, minLeaveChecks) {
+	m.minorityChecks++
+	if m.minorityChecks < max(m.patience, minLeaveChecks) {
 		return false
 	}
-	m.checks, m.patience = 0, min(2*max(m.patience, minLeaveChecks), maxLeaveChecks)
+	m.minorityChecks, m.patience = 0, min(2*max(m.patience, minLeaveChecks), maxLeaveChecks)
 	return true
 }

@@ -113,14 +113,14 @@ func (w *Watcher) SkipTLSHandshake() bool {
 // errors that name the cause.
 func (w *Watcher) prepareMove(current string) bool {
 	w.mu.Lock()
-	pool, members, visible := w.pool, w.cluster.members, w.cluster.visible
+	pool, members, reached := w.pool, w.cluster.members, w.cluster.reached()
 	w.mu.Unlock()
 	if w.options.IgnoreDiscoveredServers {
 		members = nil
 	}
 	servers := serverURLs(w.options.Servers, members)
 	reachable := slices.ContainsFunc(servers, func(u *url.URL) bool {
-		return u.Host != current && !slices.Contains(visible, u.Host) && w.accepts(u.Host)
+		return u.Host != current && !slices.Contains(reached, u.Host) && w.accepts(u.Host)
 	})
 	urls := make([]string, len(servers))
 	for i, u := range servers {
@@ -204,11 +204,15 @@ func (c *conn) ObserveInfo(body []byte) {
 	w := c.watcher
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if c.clustered = info.Cluster != ""; c.clustered {
-		w.cluster.observe(info.ConnectURLs, len(w.options.Servers))
-	} else {
+	if info.Cluster == "" {
 		w.cluster = membership{}
+		return
 	}
+	if !c.clustered {
+		c.clustered = true
+		w.cluster.connect()
+	}
+	w.cluster.observe(info.ConnectURLs, len(w.options.Servers))
 }
 
 // check closes the connection if its node has failed, which makes nats.go reconnect. It counts checks

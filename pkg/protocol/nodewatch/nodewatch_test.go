@@ -180,6 +180,20 @@ func TestWatcher_LeavesIsolatedNodeWithCredentialsOfURL(t *testing.T) {
 	})
 }
 
+func TestWatcher_LeavesNodeWhoseRoutesFailAndReopen(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFakeCluster("c")
+		nc, _ := f.connect(t, nodeA)
+		f.announce(nodeA, nodeA, nodeB)
+		f.announce(nodeA, nodeA, nodeB, nodeC)
+		f.expect(t, time.Second)
+		f.announce(nodeA, nodeA, nodeC)
+		f.announce(nodeA, nodeA, nodeB, nodeC)
+		f.expect(t, 2*time.Second, nodewatch.ErrIsolated)
+		expectMoved(t, nc)
+	})
+}
+
 func TestWatcher_LeavesNodeThatWasIsolatedAtConnect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFakeCluster("c")
