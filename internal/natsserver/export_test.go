@@ -1,6 +1,26 @@
 package natsserver
 
-import "github.com/nats-io/nats-server/v2/server"
+import (
+	"cmp"
+	"net"
+	"strconv"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
 
 // JetStream returns the embedded server's JetStream configuration.
 func (s *Server) JetStream() *server.JetStreamConfig { return s.nats.JetStreamConfig() }
+
+// AnnouncedAddress returns the address that a cluster node with the options o announces to clients,
+// or "" if it announces none.
+func (o Options) AnnouncedAddress() string {
+	so := o.server(o.Name)
+	if o.TLS != nil {
+		so.Host, so.Port = "127.0.0.1", 1 // the plaintext port behind the TLS listener
+	}
+	o.configureCluster(so, o.Port)
+	if so.Cluster.NoAdvertise {
+		return ""
+	}
+	return cmp.Or(so.ClientAdvertise, net.JoinHostPort(so.Host, strconv.Itoa(so.Port)))
+}

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ const (
 	// maxProbeBytes limits what is read from a peer during a probe.
 	maxProbeBytes = 64 << 10
 
-	quorumPollInterval = 50 * time.Millisecond
+	waitPollInterval = 50 * time.Millisecond
 	// A waiting node first logs after waitLogDelay, which a normal start does not reach, and then at
 	// every waitLogInterval.
 	waitLogDelay    = 2 * time.Second
@@ -74,49 +75,61 @@ func (c *Cluster) probe(ctx context.Context, address string) (name string) {
 	return info.Name
 }
 
-// QuorumProblem describes why this node cannot use the cluster's stores. It returns "" if the node
-// follows an elected leader and has its metadata, or if the server is not a cluster node.
-func (s *Server) QuorumProblem() string {
-	if s.nats.JetStreamIsCurrent() {
-		return ""
+// checkQuorum returns UNAVAILABLE unless the cluster has a leader and this node has caught up with
+// its metadata.
+func (s *Server) checkQuorum() error {
+	// A restarted node counts as current while it knows no leader.
+	if s.metaGroup().Leader != "" && s.nats.JetStreamIsCurrent() {
+		return nil
 	}
-	return fmt.Sprintf("no quorum: this node is connected to %d other nodes and has not caught up with an elected leader; a majority of the nodes must be running and reachable", s.nats.NumRemotes())
+	return protocol.Errorf(protocol.CodeUnavailable, "no quorum: this node is connected to %d of its peers and has not caught up with a leader; "+
+		"most nodes must be running and reachable, with the same auth and cluster_tls settings", s.nats.NumRemotes())
 }
 
-// await calls step until it succeeds, fails with an error other than UNAVAILABLE or TIMEOUT, or ctx
-// ends. It logs why it is waiting and passes the reason to o.OnWait.
-func (s *Server) await(ctx context.Context, o Options, step func() error) error {
-	for nextLog := time.Now().Add(waitLogDelay); ; {
-		if s.log.duplicateName.Load() { // the two nodes started at the same time
-			return duplicateNameError(s.name, "another node")
-		}
-		err := step()
-		if code := protocol.CodeOf(err); err == nil || code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
-			return err
-		}
-		reason := protocol.AsError(err).Message
-		if o.OnWait != nil {
-			o.OnWait(reason)
-		}
-		if time.Now().After(nextLog) && ctx.Err() == nil {
-			o.Logger.Warn("waiting for the cluster", "reason", reason, "peers", strings.Join(o.Cluster.Peers, ","))
-			nextLog = time.Now().Add(waitLogInterval)
-		}
-		if !mesh.Sleep(ctx, quorumPollInterval) {
-			return fmt.Errorf("waiting for the cluster: %s: %w", reason, ctx.Err())
-		}
+// HasMajority reports whether this node and the peers that it is connected to are a majority of the
+// cluster. It returns true for a single node.
+func (s *Server) HasMajority() bool { return 2*(s.nats.NumRemotes()+1) > s.metaGroup().Size }
+
+// metaGroup returns the state of the Raft group that manages the cluster's streams. The state is
+// empty for a single node.
+func (s *Server) metaGroup() *server.MetaClusterInfo {
+	if info, err := s.nats.Jsz(nil); err == nil && info.Meta != nil {
+		return info.Meta
 	}
+	return &server.MetaClusterInfo{}
 }
 
 // join waits for quorum and then, if clients must log in, admits the users.
 func (s *Server) join(ctx context.Context, o Options) error {
-	return s.await(ctx, o, func() error {
-		if problem := s.QuorumProblem(); problem != "" {
-			return protocol.Errorf(protocol.CodeUnavailable, "%s", problem)
+	return Await(ctx, o.Logger, o.OnWait, func() error {
+		if s.log.duplicateName.Load() { // the two nodes started at the same time
+			return duplicateNameError(s.name, "another node")
 		}
-		if s.login == nil {
-			return nil
+		if err := s.checkQuorum(); err != nil || s.login == nil {
+			return err
 		}
 		return s.admitUsers(ctx, o)
 	})
+}
+
+// Await repeats a step in the startup of a cluster node while it fails with UNAVAILABLE or TIMEOUT,
+// until ctx ends. It passes each such failure to onWait, which may be nil, and logs it periodically.
+func Await(ctx context.Context, log *slog.Logger, onWait func(reason string), step func() error) error {
+	for nextLog := time.Now().Add(waitLogDelay); ; {
+		err := step()
+		if code := protocol.CodeOf(err); code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
+			return err
+		}
+		reason := protocol.AsError(err).Message
+		if onWait != nil {
+			onWait(reason)
+		}
+		if time.Now().After(nextLog) && ctx.Err() == nil {
+			log.Warn("waiting for the cluster", "reason", reason)
+			nextLog = time.Now().Add(waitLogInterval)
+		}
+		if !mesh.Sleep(ctx, waitPollInterval) {
+			return fmt.Errorf("waiting for the cluster: %s: %w", reason, ctx.Err())
+		}
+	}
 }

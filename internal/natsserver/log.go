@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,14 @@ const duplicateNameFormat = "Remote server has a duplicate name"
 // The server even includes the client's name and input in the format string.
 const clientMarker = " - cid:"
 
+// routineWarnings are the prefixes of warnings that a cluster node logs at a normal start or stop.
+var routineWarnings = []string{
+	"Plaintext passwords detected", // the random password from addSystemUser
+	"Waiting for routing to be established",
+	"JetStream has not established contact with a meta leader",
+	"Metalayer blocking snapshot",
+}
+
 func newLogger(log *slog.Logger) *logger {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -49,7 +58,14 @@ func newLogger(log *slog.Logger) *logger {
 func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
 func (l *logger) Debugf(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
 func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
-func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
+
+func (l *logger) Warnf(format string, v ...any) {
+	level := slog.LevelWarn
+	if slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(format, prefix) }) {
+		level = slog.LevelDebug
+	}
+	l.logf(level, format, v)
+}
 
 func (l *logger) Errorf(format string, v ...any) {
 	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {

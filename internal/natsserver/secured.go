@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -83,34 +82,26 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 			return err
 		}
 	}
-	before, err := store.List(ctx)
-	if err != nil {
-		return err
-	}
-	errSeed := store.Seed(ctx, o.Users, s.log.log) // may have applied some entries even if it fails
-	after, err := store.List(ctx)
-	if len(before) > 0 { // a new mesh has no audit log yet
-		for i := range after {
-			if op := seedOperation(before, &after[i]); op != nil {
-				auditlog.Record(ctx, s.conn, s.log.log, op)
+	changes, err := store.Seed(ctx, o.Users, s.log.log)
+	if len(changes) > 0 {
+		if _, err := js.Stream(ctx, auditlog.StreamName); !errors.Is(err, jetstream.ErrStreamNotFound) { // a new mesh has no audit log yet
+			for _, change := range changes {
+				auditlog.Record(ctx, s.conn, s.log.log, seedOperation(change))
 			}
 		}
 	}
-	if err := errors.Join(errSeed, err); err != nil {
+	if err != nil {
 		return err
 	}
 	s.login.Start(store)
 	return nil
 }
 
-// seedOperation describes how the users file changed u, given all users before it was applied. It
-// returns nil if u is unchanged.
-func seedOperation(before []protocol.User, u *protocol.User) *auditlog.Operation {
+// seedOperation describes a change by the users file for the audit log.
+func seedOperation(change users.Change) *auditlog.Operation {
+	u := change.Entry
 	subject, request := protocol.SubjectUserAdd, any(protocol.UserAddRequest{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions})
-	if i := slices.IndexFunc(before, func(b protocol.User) bool { return b.Name == u.Name && b.Created.Equal(u.Created) }); i >= 0 {
-		if slices.EqualFunc(before[i].Credentials, u.Credentials, func(a, b protocol.Credential) bool { return a.Key == b.Key }) {
-			return nil
-		}
+	if change.IsRotation {
 		subject, request = protocol.SubjectUserRotate, protocol.UserRotateRequest{Name: u.Name}
 	}
 	rule, _ := access.RuleFor(subject)

@@ -89,6 +89,7 @@ type Server struct {
 	port        int             // 0 without a listener
 	tls         *certs.Reloader // nil without TLS
 	secure      *tlsListener    // nil without TLS or without a listener
+	advertised  string          // replaces a wildcard host and the port in URL; may be empty
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 
@@ -260,6 +261,9 @@ func (s *Server) create(o Options) (err error) {
 	}
 	if o.Cluster != nil {
 		o.configureCluster(options, s.port)
+		if net.ParseIP(o.Host).IsUnspecified() {
+			s.advertised = o.Cluster.ClientAdvertise
+		}
 		if s.login != nil {
 			s.systemLogin = s.login.SystemLogin()
 		} else {
@@ -383,6 +387,10 @@ func (s *Server) URL() string {
 	switch {
 	case s.port == 0:
 		return ""
+	case s.advertised != "" && s.tls != nil:
+		return "tls://" + s.advertised
+	case s.advertised != "":
+		return "nats://" + s.advertised
 	case s.tls != nil:
 		return "tls://" + net.JoinHostPort(bind.URLHost(s.host, s.tls.Leaf()), strconv.Itoa(s.port))
 	default:

@@ -2,7 +2,6 @@ package users
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,10 +9,13 @@ import (
 	"log/slog"
 	"os"
 	"reflect"
+	"slices"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -61,63 +63,113 @@ func (f *File) validate() error {
 	return nil
 }
 
+// Change describes an entry of a users file that Seed has applied.
+type Change struct {
+	Entry *protocol.UserAddRequest
+	// IsRotation reports whether only the credentials of an existing user were replaced.
+	IsRotation bool
+}
+
 // Seed applies each entry of f whose key the store has never seen. It adds the user, or replaces
 // the credentials of the user with that name, which recovers from lost credentials. An entry
-// therefore applies only once, and never undoes a later rotation or removal. Seed returns CONFLICT,
-// and changes nothing, if such an entry has a token that has been used before.
-func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) error {
-	var fresh []*protocol.UserAddRequest
+// therefore applies only once, and never undoes a later rotation or removal. Seed returns the
+// changes that it made, even with an error. It returns CONFLICT, and changes nothing, if such an
+// entry has a token that has been used before.
+//
+// Several nodes may call Seed at once. After UNAVAILABLE, calling it again completes the work.
+func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []Change, err error) {
+	var pending []*seeding
 	for i := range f.Users {
-		q := &f.Users[i]
-		keyUsed, errKey := s.hasSeen(ctx, q.Credential.Key)
-		tokenUsed, errToken := s.hasSeen(ctx, q.Credential.TokenHash)
-		switch {
-		case errKey != nil || errToken != nil:
-			return cmp.Or(errKey, errToken)
-		case keyUsed:
-		case tokenUsed:
-			return protocol.Errorf(protocol.CodeConflict, "user %s in the users file has a new key but a token that has been used before: replace both", q.Name)
-		default:
-			fresh = append(fresh, q)
+		p := &seeding{entry: &f.Users[i]}
+		isApplied, err := s.planSeeding(ctx, p)
+		if err != nil {
+			return nil, err
+		}
+		if !isApplied {
+			pending = append(pending, p)
 		}
 	}
-	for _, q := range fresh {
-		if err := s.seed(ctx, q, log); err != nil {
-			return fmt.Errorf("applying user %s of the users file: %w", q.Name, err)
+	for _, p := range pending {
+		if !p.isStored() {
+			change, err := s.storeSeeding(ctx, p, log)
+			if err != nil {
+				return changes, err
+			}
+			changes = append(changes, change)
+		}
+		// The key is claimed last, because its claim marks the entry as applied.
+		for _, id := range []string{p.entry.Credential.TokenHash, p.entry.Credential.Key} {
+			if id == "" {
+				continue
+			}
+			if _, err := s.kv.Create(ctx, ownerKey+id, []byte(p.entry.Name)); err != nil && !errors.Is(err, jetstream.ErrKeyExists) {
+				return changes, unavailable(err)
+			}
 		}
 	}
-	return nil
+	return changes, nil
 }
 
-// hasSeen reports whether a key or token hash has ever belonged to a user.
-func (s *Store) hasSeen(ctx context.Context, id string) (bool, error) {
-	_, _, err := s.Authenticate(ctx, id)
-	if errors.Is(err, ErrUnknown) {
+// seeding is an entry of a users file, with the state of its user.
+type seeding struct {
+	entry    *protocol.UserAddRequest
+	existing *record // nil if the user does not exist
+	revision uint64
+}
+
+// isStored reports whether the user's record already has the entry's key.
+func (p *seeding) isStored() bool {
+	return p.existing != nil && slices.ContainsFunc(p.existing.Credentials, func(c protocol.Credential) bool { return c.Key == p.entry.Credential.Key })
+}
+
+// planSeeding reads the state of p's user and reports whether the entry has been applied. The order
+// of the reads matters if another node is applying the entry: a token that it has claimed implies
+// the record, and an unclaimed key implies that the record had not been rotated or removed since.
+func (s *Store) planSeeding(ctx context.Context, p *seeding) (isApplied bool, err error) {
+	q := p.entry
+	var token entry
+	if q.Credential.TokenHash != "" {
+		if token, err = s.get(ctx, ownerKey+q.Credential.TokenHash); err != nil {
+			return false, err
+		}
+	}
+	if p.existing, p.revision, err = s.read(ctx, q.Name); err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
+		return false, err
+	}
+	key, err := s.get(ctx, ownerKey+q.Credential.Key)
+	switch {
+	case err != nil || len(key.Value) > 0:
+		return true, err
+	case p.isStored():
 		return false, nil
+	case len(token.Value) > 0:
+		return false, protocol.Errorf(protocol.CodeConflict, "user %s in the users file has a new key but a token that has been used before: replace both", q.Name)
 	}
-	if errors.Is(err, ErrRevoked) || errors.Is(err, ErrExpired) {
-		return true, nil
+	if err := validateCredential(q.Credential); err != nil {
+		return false, fmt.Errorf("applying user %s of the users file: %w", q.Name, err)
 	}
-	return err == nil, err
+	return false, nil
 }
 
-func (s *Store) seed(ctx context.Context, q *protocol.UserAddRequest, log *slog.Logger) error {
-	existing, err := s.Get(ctx, q.Name)
-	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		_, err = s.Add(ctx, *q)
-		return err
+// storeSeeding writes the user's record. It returns UNAVAILABLE if the record has changed since
+// planSeeding read it.
+func (s *Store) storeSeeding(ctx context.Context, p *seeding, log *slog.Logger) (Change, error) {
+	q := p.entry
+	change := Change{Entry: q, IsRotation: p.existing != nil && p.existing.Role == q.Role && reflect.DeepEqual(p.existing.Restrictions, q.Restrictions)}
+	r := newRecord(q)
+	if change.IsRotation {
+		r = p.existing
+		r.Credentials = []protocol.Credential{q.Credential}
 	}
+	data, err := kvdoc.Marshal(r)
 	if err != nil {
-		return err
+		return change, err
 	}
-	log.Warn("replacing a user's credentials with the new ones in the users file", "user", q.Name)
-	if existing.Role == q.Role && reflect.DeepEqual(existing.Restrictions, q.Restrictions) {
-		_, err = s.Rotate(ctx, protocol.UserRotateRequest{Name: q.Name, Credential: q.Credential})
-		return err
+	if _, err := s.kv.Update(ctx, userKey+q.Name, data, p.revision); err != nil {
+		return change, unavailable(err)
 	}
-	if err := s.Remove(ctx, q.Name); err != nil { // a user's role and restrictions cannot be changed
-		return err
+	if p.existing != nil {
+		log.Warn("replacing a user's credentials with the new ones in the users file", "user", q.Name)
 	}
-	_, err = s.Add(ctx, *q)
-	return err
+	return change, nil
 }

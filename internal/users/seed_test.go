@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -34,7 +36,8 @@ func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	seed := func(q protocol.UserAddRequest) error {
-		return store.Seed(ctx, &users.File{Users: []protocol.UserAddRequest{q}}, slog.New(slog.DiscardHandler))
+		_, err := store.Seed(ctx, &users.File{Users: []protocol.UserAddRequest{q}}, slog.New(slog.DiscardHandler))
+		return err
 	}
 	// expect seeds the store with q, as a restart does, and then looks up q's key.
 	expect := func(when string, q protocol.UserAddRequest, want error) {
@@ -65,6 +68,34 @@ func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 	}
 	reused.Credential.TokenHash = unused
 	expect("corrected token", reused, nil)
+}
+
+// The nodes of a new cluster all apply the same file.
+func TestSeed_ConcurrentCallsApplyOnce(t *testing.T) {
+	ctx := meshtest.Context(t)
+	js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
+	store, err := users.Open(ctx, js, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := &users.File{Users: []protocol.UserAddRequest{seedEntry(t, protocol.RoleAdmin)}}
+	var applied atomic.Int64
+	var nodes sync.WaitGroup
+	for range 5 {
+		nodes.Go(func() {
+			changes, err := store.Seed(ctx, file, slog.New(slog.DiscardHandler))
+			applied.Add(int64(len(changes)))
+			if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
+				t.Errorf("got %v, want success or UNAVAILABLE", err)
+			}
+		})
+	}
+	nodes.Wait()
+	for _, id := range []string{file.Users[0].Credential.Key, file.Users[0].Credential.TokenHash} {
+		if _, _, err := store.Authenticate(ctx, id); err != nil || applied.Load() != 1 {
+			t.Errorf("got %d changes and the error %v, want 1 change and a valid credential", applied.Load(), err)
+		}
+	}
 }
 
 func TestReadFile_RejectsInvalidUsers(t *testing.T) {

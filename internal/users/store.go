@@ -11,8 +11,10 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
@@ -58,9 +60,18 @@ type record struct {
 	protocol.User
 }
 
+func newRecord(q *protocol.UserAddRequest) *record {
+	return &record{User: protocol.User{
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
+	}}
+}
+
 // Store reads and writes user records. It is safe for concurrent use. Its methods return
 // UNAVAILABLE if JetStream fails.
-type Store struct{ kv jetstream.KeyValue }
+type Store struct {
+	kv jetstream.KeyValue
+	nc *nats.Conn
+}
 
 // Open opens the bucket, creating it with the given number of replicas if necessary.
 func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Store, error) {
@@ -68,7 +79,7 @@ func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Store, er
 	if err != nil {
 		return nil, err
 	}
-	return &Store{kv: kv}, nil
+	return &Store{kv: kv, nc: js.Conn()}, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -128,14 +139,14 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	entry, err := s.kv.Get(ctx, ownerKey+id)
-	if errors.Is(err, jetstream.ErrKeyNotFound) {
+	owner, err := s.get(ctx, ownerKey+id)
+	if err != nil {
+		return nil, protocol.Credential{}, err
+	}
+	if len(owner.Value) == 0 {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	if err != nil {
-		return nil, protocol.Credential{}, unavailable(err)
-	}
-	u, err := s.Get(ctx, string(entry.Value()))
+	u, err := s.Get(ctx, string(owner.Value))
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		err = ErrRevoked
 	}
@@ -155,9 +166,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 // Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
 // before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
 func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
-	r := &record{User: protocol.User{
-		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
-	}}
+	r := newRecord(&q)
 	if err := access.Validate(&r.User); err != nil {
 		return nil, err
 	}
@@ -237,7 +246,7 @@ func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
 }
 
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
-// start and about once a minute, in case it missed a change.
+// start and about once a minute, in case it missed a change. Calls may be concurrent.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
 	w := mesh.Watcher{KV: s.kv, Keys: userKey + "*", OnSynced: changed, OnError: onError}
 	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
@@ -245,26 +254,32 @@ func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) 
 			changed()
 		}
 	}
+	var polling sync.WaitGroup
+	if s.nc.ConnectedClusterName() != "" {
+		polling.Go(func() { s.pollRevision(ctx, changed) })
+	}
 	w.Run(ctx)
+	polling.Wait()
 }
 
+// read returns a user's record and its revision. With NOT_FOUND, the revision is that of the user's
+// removal, or 0.
 func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
 	if err := access.ValidateName(name); err != nil {
 		return nil, 0, err
 	}
-	entry, err := s.kv.Get(ctx, userKey+name)
-	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return nil, 0, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
-	}
+	e, err := s.get(ctx, userKey+name)
 	if err != nil {
-		return nil, 0, unavailable(err)
+		return nil, 0, err
+	}
+	if len(e.Value) == 0 {
+		return nil, e.Revision, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
 	}
 	r = &record{}
-	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
+	return r, e.Revision, kvdoc.Unmarshal(e.Value, r)
 }
 
-// claim validates a new credential and records that it belongs to the user.
-func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+func validateCredential(c protocol.Credential) error {
 	switch {
 	case c.Key != "" && !nkeys.IsValidPublicUserKey(c.Key):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
@@ -272,6 +287,14 @@ func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) e
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
 	case hasExpired(c, time.Now()):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// claim validates a new credential and records that it belongs to the user.
+func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+	if err := validateCredential(c); err != nil {
+		return err
 	}
 	for _, id := range []string{c.Key, c.TokenHash} {
 		if id == "" {

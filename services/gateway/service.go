@@ -62,6 +62,11 @@ type Options struct {
 	// Listen is the HTTP address as host:port. Port 0 selects a free port. The host must be a
 	// loopback address, unless Auth and TLS or else Insecure are set. The default is DefaultListen.
 	Listen string
+	// BeforeListen, if not nil, is called immediately before the gateway binds Listen.
+	BeforeListen func()
+	// OwnServices limits /readyz to the service instances named Instance. A cluster node sets it, so
+	// that it stays ready while another node is not.
+	OwnServices bool
 	// Auth requires the bearer token of a user with a sufficient role on every request, except
 	// for the health probes and the API documentation.
 	Auth bool
@@ -201,6 +206,7 @@ func (s *Service) start(ctx context.Context) error {
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
 		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
+		Instance: s.o.Instance, OwnServices: s.o.OwnServices,
 	}))
 	if err != nil {
 		return err
@@ -284,6 +290,9 @@ func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
 func (s *Service) listen(ctx context.Context, server *http.Server) error {
+	if s.o.BeforeListen != nil {
+		s.o.BeforeListen()
+	}
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", s.o.Listen)
 	if err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)

@@ -4,22 +4,25 @@ import (
 	"cmp"
 	"net"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 type initCmd struct {
 	Dir              string   `required:"" help:"Directory for the configuration, certificates, credentials and data." placeholder:"DIR" type:"path"`
-	Host             []string `help:"DNS name or IP address that clients connect to; repeat the flag for several. localhost and 127.0.0.1 are always included." placeholder:"NAME"`
+	Host             []string `help:"DNS name or IP address that clients connect to; repeat the flag for several. localhost and 127.0.0.1 are always included. For a cluster, name the host of every node." placeholder:"NAME"`
 	Listen           string   `help:"NATS listen address. Default 0.0.0.0:4222." placeholder:"HOST:PORT"`
 	HTTP             string   `name:"http" help:"HTTP listen address. Default 0.0.0.0:8000." placeholder:"HOST:PORT"`
 	ResetAdmin       bool     `xor:"mode" help:"Issue new credentials for the user admin in an existing directory. They replace the old ones at the next start."`
-	RenewCertificate bool     `xor:"mode" help:"Issue a new server certificate from the CA in an existing directory, for the same hosts unless --host is set."`
+	RenewCertificate bool     `xor:"mode" help:"Issue a new server certificate from the CA in an existing directory, for the same hosts unless --host is set. Also renew the certificate of the cluster nodes."`
 }
 
 // initResult is the JSON output of waybill init. All but the URLs are file paths.
@@ -48,7 +51,10 @@ func (c *initCmd) Run(a *app) error {
 func (c *initCmd) write(a *app) (report func(initResult), err error) {
 	switch {
 	case !c.ResetAdmin && !c.RenewCertificate:
-		return func(r initResult) { printFirstSteps(a, r) }, setup.Init(c.Dir, setup.Options{Hosts: c.Host, Listen: c.Listen, HTTP: c.HTTP})
+		return func(r initResult) {
+			printFirstSteps(a, r)
+			c.printClusterSteps(a, r)
+		}, setup.Init(c.Dir, setup.Options{Hosts: c.Host, Listen: c.Listen, HTTP: c.HTTP})
 	case c.Listen != "" || c.HTTP != "":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--listen and --http apply only to a new directory: edit %s instead", filepath.Join(c.Dir, setup.ConfigFile))
 	case c.RenewCertificate:
@@ -87,6 +93,28 @@ func (c *initCmd) result() (initResult, error) {
 	}
 	r.NATS, r.HTTP = "tls://"+address(cmp.Or(o.Listen, up.DefaultListen)), "https://"+address(cmp.Or(o.HTTP, up.DefaultHTTP))
 	return r, nil
+}
+
+// clusterPort is the conventional port for connections between cluster nodes.
+const clusterPort = "6222"
+
+// printClusterSteps prints a command for each host, if there are enough hosts for a cluster.
+func (c *initCmd) printClusterSteps(a *app, r initResult) {
+	var hosts, peers []string
+	for _, host := range c.Host {
+		if host = strings.ToLower(host); host != "localhost" && !slices.Contains(hosts, host) {
+			hosts, peers = append(hosts, host), append(peers, net.JoinHostPort(host, clusterPort))
+		}
+	}
+	if len(hosts) < natsserver.MinClusterSize {
+		return
+	}
+	_, port, _ := net.SplitHostPort(cmp.Or(c.Listen, setup.DefaultListen)) // validated by setup.Init
+	a.printf("\nTo run a cluster instead of a single node, copy only these files to %s on each host:\n  %s", c.Dir, strings.Join(setup.NodeFiles(), " "))
+	for i, host := range hosts {
+		a.printf("\nOn %s:\n  %s up --config %s --name n%d --cluster-listen 0.0.0.0:%s --peers %s --cluster-advertise %s --advertise %s", host, programName(), shellQuote(r.Config),
+			i+1, clusterPort, shellQuote(strings.Join(peers, ",")), shellQuote(peers[i]), shellQuote(net.JoinHostPort(host, port)))
+	}
 }
 
 func printFirstSteps(a *app, r initResult) {

@@ -40,7 +40,7 @@ func (c *natsCmd) Run(a *app) error {
 	}
 	s, err := up.StartNATS(a.ctx, o)
 	if err != nil {
-		return startupError(a, "nats", err)
+		return startupError(a, "nats", &o, err)
 	}
 	flags := "--nats " + s.URL()
 	if o.UsersFile != "" {
@@ -50,7 +50,7 @@ func (c *natsCmd) Run(a *app) error {
 		flags += " --tlsca " + setup.CAFile
 	}
 	a.printf("NATS is up: %s, data in %s", s.URL(), o.Data)
-	a.printf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with %s", o.Sync, flags)
+	a.printf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with %s", o.Durability(), flags)
 	if o.UsersFile != "" {
 		a.printf("waybill-gateway also needs --auth")
 	}

@@ -36,6 +36,12 @@ const (
 	ServiceKeyFile = "service.nk"
 )
 
+// NodeFiles lists the files of Init that a cluster node needs. They include neither the CA's key nor
+// a user's credentials.
+func NodeFiles() []string {
+	return []string{ConfigFile, UsersFile, CAFile, CertFile, CertKeyFile, NodeCertFile, NodeKeyFile}
+}
+
 // Names of the users that Init creates.
 const (
 	AdminUser   = "admin"
@@ -143,6 +149,7 @@ func ResetAdmin(dir string) error {
 // RenewCertificate replaces the server certificate in dir with a new one from the same CA. It is
 // valid for hosts or, if there are none, for the hosts of the current certificate. Hosts that are
 // missing from allowed_hosts are added to the configuration, and the result reports whether any was.
+// The certificate of the cluster nodes is also replaced, if Init wrote it.
 func RenewCertificate(dir string, hosts []string) (configChanged bool, err error) {
 	o, err := Read(dir)
 	if err != nil {
@@ -172,7 +179,24 @@ func RenewCertificate(dir string, hosts []string) (configChanged bool, err error
 	if err != nil {
 		return false, err
 	}
-	return len(config) > 0, replace(dir, slices.Concat(config, []file{{CertKeyFile, server.Key, private}, {CertFile, server.Cert, public}}))
+	node, err := renewNode(dir, &o, ca)
+	if err != nil {
+		return false, err
+	}
+	return len(config) > 0, replace(dir, slices.Concat(config, node, []file{{CertKeyFile, server.Key, private}, {CertFile, server.Cert, public}}))
+}
+
+// renewNode returns the files of a new cluster node certificate. It returns none if the configuration
+// uses other files or the current certificate has another issuer.
+func renewNode(dir string, o *up.Options, ca certs.Pair) ([]file, error) {
+	if o.ClusterCertFile != filepath.Join(dir, NodeCertFile) || o.ClusterKeyFile != filepath.Join(dir, NodeKeyFile) {
+		return nil, nil
+	}
+	if current, err := certs.Load(o.ClusterCertFile, o.ClusterKeyFile, nil); err == nil && !certs.IsIssuedBy(current.Leaf(), ca) {
+		return nil, nil
+	}
+	node, err := certs.IssueNode(ca)
+	return []file{{NodeKeyFile, node.Key, private}, {NodeCertFile, node.Cert, public}}, err
 }
 
 // Read returns the options in the configuration file in dir, ignoring the environment.

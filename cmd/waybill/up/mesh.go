@@ -41,6 +41,8 @@ type Mesh struct {
 	// hasRemote reports whether the configuration has a broker other than builtin.
 	hasRemote bool
 
+	probes startupProbes // listens only on a cluster node
+
 	watching sync.WaitGroup
 	stopping chan struct{}
 	stopOnce sync.Once
@@ -103,6 +105,10 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := bind.Check("HTTP", host, m.RequiresLogin() && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
 		return err
 	}
+	if err := m.o.checkClusterStorage(); err != nil {
+		return err
+	}
+	defer m.probes.close()
 	if err := m.startNATS(ctx); err != nil {
 		return err
 	}
@@ -116,7 +122,7 @@ func (m *Mesh) start(ctx context.Context) error {
 			return err
 		}
 		if next.name == "registry" {
-			if err := m.configure(ctx); err != nil {
+			if err := m.await(ctx, func() error { return m.configure(ctx) }); err != nil {
 				return err
 			}
 		}
@@ -129,12 +135,22 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 	if err != nil {
 		return err
 	}
+	m.probes.setReason("the " + name + " service is starting; the log shows what it is waiting for")
 	if err := s.Start(ctx); err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
 	m.stop.Add(name, s.Stop)
 	m.watching.Go(func() { m.watch(name, s) })
 	return nil
+}
+
+// await calls step once on a single node. A cluster node repeats it while it fails with UNAVAILABLE
+// or TIMEOUT, because a request may have gone to a node that has failed.
+func (m *Mesh) await(ctx context.Context, step func() error) error {
+	if !m.nats.IsClustered() {
+		return step()
+	}
+	return natsserver.Await(ctx, m.o.Logger, m.probes.setReason, step)
 }
 
 // configure reads the stored settings that the remaining services need at startup.
@@ -167,13 +183,14 @@ func (m *Mesh) withConn(ctx context.Context, f func(nc *nats.Conn) error) error 
 const (
 	serviceCount      = 5 // number of services that report readiness
 	readyPollInterval = 20 * time.Millisecond
+	readyLogInterval  = 10 * time.Second
 )
 
 // awaitReady polls until every service of this process is ready. The services depend on each other, so a service
 // may not be ready when its Start returns.
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
-		for {
+		for nextLog := time.Now().Add(readyLogInterval); ; {
 			replies, err := admin.New(nc).Ready(ctx, readyPollInterval)
 			if err != nil {
 				return err
@@ -181,6 +198,10 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 			reason := notReadyReason(slices.DeleteFunc(replies, func(r protocol.Ready) bool { return r.Instance != m.nats.Name() }))
 			if reason == "" {
 				return nil
+			}
+			if time.Now().After(nextLog) {
+				m.o.Logger.Warn("waiting for the services to become ready", "reason", reason)
+				nextLog = time.Now().Add(readyLogInterval)
 			}
 			if ctx.Err() != nil || !mesh.Sleep(ctx, readyPollInterval) {
 				return protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the mesh to become ready: %s", reason)
@@ -215,11 +236,19 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	if o.StoreDir, err = m.storeDir(); err != nil {
 		return err
 	}
+	if o.Cluster != nil {
+		if err := m.probes.listen(ctx, &m.o, m.tls); err != nil {
+			return err
+		}
+		o.OnWait = m.probes.setReason
+	}
 	m.nats, err = natsserver.Start(ctx, o)
 	if err != nil {
 		return err
 	}
-	m.stop.Add("NATS", m.nats.Stop)
+	if o.Cluster == nil { // stopNode stops the server of a cluster node
+		m.stop.Add("NATS", m.nats.Stop)
+	}
 	m.watching.Go(m.watchStore)
 	return nil
 }
@@ -282,6 +311,7 @@ func (m *Mesh) http() (service, error) {
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Replicas: m.replicas(), Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
+		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close,
 	}
 	if m.tls != nil {
 		o.TLS = m.tls.ServerConfig()
@@ -332,7 +362,11 @@ func (m *Mesh) Stop(ctx context.Context) error {
 		defer cancel()
 		close(m.stopping)
 		m.watching.Wait()
-		m.stopErr = m.stop.Stop(ctx)
+		if m.nats != nil && m.nats.IsClustered() {
+			m.stopErr = stopNode(ctx, &m.stop, m.nats, m.o.Logger)
+		} else {
+			m.stopErr = m.stop.Stop(ctx)
+		}
 	})
 	return m.stopErr
 }
@@ -343,6 +377,7 @@ func (m *Mesh) NATS() string { return m.nats.URL() }
 // HTTP returns the gateway's URL, with the actual port and a host that clients can use.
 func (m *Mesh) HTTP() string {
 	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
+	host = m.o.publicHost(host)
 	if m.tls == nil {
 		return "http://" + net.JoinHostPort(bind.URLHost(host, nil), port)
 	}
@@ -360,7 +395,7 @@ func (m *Mesh) Data() string { return m.o.Data }
 
 // Durability returns a human-readable description of the guarantee for acknowledged publishes.
 func (m *Mesh) Durability() string {
-	text := m.o.Sync.String()
+	text := m.o.Durability()
 	if m.inMemory {
 		text = "publishes are stored only in memory: unhandled messages are lost when this process exits"
 	}

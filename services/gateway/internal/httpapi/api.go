@@ -88,7 +88,13 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	registerWebhooks(api, ac)
 	addSpecification(mux, api.OpenAPI())
 
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) { system.readyz(w, r, g.isViewer(r)) })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
+		readiness := system.readiness(r.Context())
+		if o.OwnServices {
+			readiness = readiness.of(o.Instance)
+		}
+		readyz(w, r, readiness, g.isViewer(r))
+	})
 	ui := v5emb.NewWithConfig(swgui.Config{SettingsUI: map[string]string{"validatorUrl": "null"}})
 	mux.Handle("GET /docs/", ui("Waybill", "/openapi.json", "/docs/"))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,11 +28,18 @@ type Readiness struct {
 	Services []protocol.Ready `json:"services"`
 }
 
+// of returns the readiness of only the service instances with the given name. It keeps all warnings.
+func (r Readiness) of(instance string) Readiness {
+	r.Services = slices.DeleteFunc(slices.Clone(r.Services), func(a protocol.Ready) bool { return a.Instance != instance })
+	r.NotReady = append([]string{}, notReadyReasons(r.Services)...)
+	r.Ready = len(r.NotReady) == 0
+	return r
+}
+
 // readyz responds with 200 if every required service is running and all instances are ready, and
 // otherwise with 503 and the reasons. The body is JSON if the client accepts it, and text
 // otherwise. Unless detailed is set, the body reveals no more than the status.
-func (s *meshAPI) readyz(w http.ResponseWriter, r *http.Request, detailed bool) {
-	readiness := s.readiness(r.Context())
+func readyz(w http.ResponseWriter, r *http.Request, readiness Readiness, detailed bool) {
 	if !detailed {
 		readiness = Readiness{Ready: readiness.Ready, NotReady: []string{}, Services: []protocol.Ready{}}
 		if !readiness.Ready {

@@ -36,6 +36,10 @@ type Options struct {
 	Reconciler *metrics.Reconciler
 	Metrics    http.Handler
 	Logger     *slog.Logger
+
+	// OwnServices, which is optional, limits /readyz to the service instances named Instance.
+	OwnServices bool
+	Instance    string
 }
 
 // NewServer returns an HTTP server with all routes, limits and timeouts. It is not yet listening.

@@ -1,0 +1,138 @@
+package up
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	probeTimeout         = 10 * time.Second // for reading a request to the startupProbes
+	majorityPollInterval = 100 * time.Millisecond
+	// nodeStopTimeout is how long a cluster node's NATS server may take to close its store, in
+	// addition to Options.Drain.
+	nodeStopTimeout = 10 * time.Second
+)
+
+// checkClusterStorage returns INVALID_ARGS if a cluster node is configured for in-memory storage. An
+// in-memory replica also forgets its Raft log and votes, so restarting nodes could lose acknowledged
+// writes and reset a stream while other nodes' services still use it.
+func (o Options) checkClusterStorage() error {
+	if o.IsClustered() && config.BuiltinOf(config.Check(o.Seed.Merge(o.Change)).Config.Adapter).InMemory() {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "store_method %s is not supported in a cluster: remove it, and set --sync to an interval such as 2m for faster writes", config.StoreMemory)
+	}
+	return nil
+}
+
+// Durability describes the guarantee for acknowledged publishes that are stored in NATS files.
+func (o Options) Durability() string {
+	if o.IsClustered() {
+		return "on a majority of the replicas, " + o.Sync.String()
+	}
+	return o.Sync.String()
+}
+
+// publicHost returns the host of o.Advertise instead of a wildcard listen host. The nodes of a cluster
+// may share a certificate, which then does not tell which host is this node's.
+func (o Options) publicHost(listen string) string {
+	if host, _, err := net.SplitHostPort(o.Advertise); err == nil && net.ParseIP(listen).IsUnspecified() {
+		return host
+	}
+	return listen
+}
+
+// startupProbes serves the HTTP address of a cluster node until its gateway starts. A node may wait
+// for its peers indefinitely, and an orchestrator must not restart it for that. /healthz returns 200,
+// and every other path 503 with the reason for the wait.
+type startupProbes struct {
+	reason atomic.Pointer[string]
+	stop   func() // nil before listen
+}
+
+// listen starts serving on o.HTTP, with TLS if cert is not nil. It returns UNAVAILABLE if the address
+// is in use.
+func (p *startupProbes) listen(ctx context.Context, o *Options, cert *certs.Reloader) error {
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", o.HTTP)
+	if err != nil {
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", o.HTTP, err)
+	}
+	isPublic := o.UsersFile == "" // a secured mesh shows reasons only to its users
+	server := &http.Server{
+		Handler:     http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.respond(w, r, isPublic) }),
+		ReadTimeout: probeTimeout, ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
+	}
+	serve := server.Serve
+	if cert != nil {
+		server.TLSConfig = cert.ServerConfig()
+		serve = func(l net.Listener) error { return server.ServeTLS(l, "", "") }
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = serve(listener) }) // a failure affects only the probes, which report it themselves
+	p.stop = sync.OnceFunc(func() {
+		_, _ = server.Close(), listener.Close() // either may have closed the listener
+		serving.Wait()
+	})
+	return nil
+}
+
+// close frees the address, if listen was called. It may be called repeatedly.
+func (p *startupProbes) close() {
+	if p.stop != nil {
+		p.stop()
+	}
+}
+
+func (p *startupProbes) setReason(reason string) { p.reason.Store(&reason) }
+
+func (p *startupProbes) respond(w http.ResponseWriter, r *http.Request, withReason bool) {
+	w.Header().Set("Connection", "close") // the gateway cannot take over an open connection
+	if r.URL.Path == "/healthz" {
+		_, _ = io.WriteString(w, "ok\n") // fails only if the client has disconnected
+		return
+	}
+	text := "not ready:\n- the node is starting; its log shows what it is waiting for"
+	if reason := p.reason.Load(); reason != nil && withReason {
+		text = "not ready:\n- " + *reason
+	}
+	http.Error(w, text, http.StatusServiceUnavailable)
+}
+
+var errNoMajority = errors.New("most cluster nodes are unreachable")
+
+// stopNode stops the services of a cluster node and then its NATS server. Without a majority of the
+// nodes, such as when the whole cluster is stopped, the services can neither commit nor release their
+// shards. stopNode then stops them at once and does not report their errors.
+func stopNode(ctx context.Context, services *mesh.Lifecycle, server *natsserver.Server, log *slog.Logger) error {
+	draining, abort := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for server.HasMajority() {
+			if !mesh.Sleep(draining, majorityPollInterval) {
+				return
+			}
+		}
+		abort(errNoMajority)
+	})
+	err := services.Stop(draining)
+	abort(nil)
+	watching.Wait()
+	if err != nil && errors.Is(context.Cause(draining), errNoMajority) {
+		log.Warn("stopped without quorum; in-flight messages will be delivered again")
+		err = nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), nodeStopTimeout)
+	defer cancel()
+	return errors.Join(err, server.Stop(ctx))
+}

@@ -1,0 +1,4 @@
+package certs
+
+// IssueWithUsages returns a certificate with the given name, hosts and extended key usages.
+var IssueWithUsages = issue

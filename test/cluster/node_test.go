@@ -1,0 +1,129 @@
+//go:build integration
+
+package cluster_test
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// checkNodeRefused starts n and checks that it exits with an error that contains want.
+func checkNodeRefused(t *testing.T, n *harness.Node, want string) {
+	t.Helper()
+	n.Start()
+	if code := n.Exit(harness.Timeout); code == 0 || !strings.Contains(n.Output(), want) {
+		t.Fatalf("got exit code %d and output %q, want an error with %q", code, n.Output(), want)
+	}
+	n.Kill() // marks the node as stopped
+}
+
+func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
+	c := harness.StartNodes(t, harness.NodeOptions{Manual: true})
+	n1, n2, n3 := c.All[0], c.All[1], c.All[2]
+	startAlone := func() {
+		t.Helper()
+		n1.Start()
+		n1.AwaitOutput(regexp.MustCompile(`waiting for the cluster.*no quorum`))
+		if live, ready := c.Get("/healthz"), c.Get("/readyz"); live != "ok\n" || n1.Ready() || !strings.Contains(ready, "no quorum") {
+			t.Fatalf("got /healthz %q and /readyz %q, want a live node that reports no quorum", live, ready)
+		}
+	}
+	startAlone()
+	n3.Start()
+	n2.Start()
+	c.AwaitReady()
+	sdk := harness.Connect(t, n2.URL)
+	harness.Publish(t, sdk, client.Queue("run", "work"), "kept")
+
+	twin := c.Add()
+	twin.Name = n2.Name
+	checkNodeRefused(t, twin, "already running with the name n2")
+
+	// Stopping all nodes at once leaves the last ones without quorum, which is not an error.
+	for _, n := range c.Running() {
+		n.Terminate()
+	}
+	for _, n := range []*harness.Node{n1, n2, n3} {
+		n.Stop()
+	}
+	if r := c.Run("config", "show", "--data", n1.Data); r.Code == 0 || !strings.Contains(r.Stderr, "cannot be opened offline") {
+		t.Errorf("offline command: got %+v, want a refusal", r)
+	}
+	startAlone()
+	n1.Stop()
+
+	// Two nodes restart while the third is down. That node then rejoins without its data.
+	n2.Start()
+	n3.Start()
+	c.AwaitReady()
+	n1.Wipe()
+	n1.Start()
+	c.AwaitReady()
+	awaitCurrentReplicas(t, n1)
+	deliveries, _ := harness.WorkManually(t, harness.Connect(t, n1.URL), "run", "work")
+	d := harness.Receive(t, "the message", deliveries)
+	d.End <- nil
+	if string(d.Data) != "kept" {
+		t.Errorf("got %q, want kept", d.Data)
+	}
+
+	checkHungPeerIsDropped(t, n1, n3)
+}
+
+// awaitCurrentReplicas waits until n has a current replica of every stream.
+func awaitCurrentReplicas(t *testing.T, n *harness.Node) {
+	t.Helper()
+	js, err := jetstream.New(connectToNode(t, n))
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.Await(t, "current replicas on "+n.Name, func() bool {
+		list, streams, current := js.ListStreams(t.Context()), 0, 0
+		for info := range list.Info() {
+			streams++
+			if info.Cluster != nil && (info.Cluster.Leader == n.Name ||
+				slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == n.Name && p.Current })) {
+				current++
+			}
+		}
+		return list.Err() == nil && streams > 0 && current == streams
+	})
+}
+
+// checkHungPeerIsDropped freezes hung and checks that n forgets its subscriptions and becomes ready.
+func checkHungPeerIsDropped(t *testing.T, n, hung *harness.Node) {
+	t.Helper()
+	if _, err := connectToNode(t, hung).Subscribe("echo", func(m *nats.Msg) { _ = m.Respond(nil) }); err != nil {
+		t.Fatal(err)
+	}
+	nc := connectToNode(t, n)
+	request := func() error {
+		_, err := nc.Request("echo", nil, time.Second)
+		return err
+	}
+	harness.Await(t, "a reply from "+hung.Name, func() bool { return request() == nil })
+	hung.Freeze()
+	harness.Await(t, "the removal of the hung node's subscription", func() bool { return errors.Is(request(), nats.ErrNoResponders) })
+	n.AwaitReady()
+}
+
+// connectToNode returns a connection that never moves to another node.
+func connectToNode(t *testing.T, n *harness.Node) *nats.Conn {
+	t.Helper()
+	nc, err := nats.Connect(n.URL, nats.Timeout(harness.Timeout), nats.NoReconnect())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	return nc
+}

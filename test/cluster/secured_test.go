@@ -1,0 +1,165 @@
+//go:build integration
+
+package cluster_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// securedCluster is a cluster whose nodes have only the files that waybill init says they need.
+type securedCluster struct {
+	*harness.Nodes
+
+	t       *testing.T
+	dir     string // all files of waybill init
+	nodeDir string
+}
+
+func newSecuredCluster(t *testing.T, proxied bool) *securedCluster {
+	t.Helper()
+	c := &securedCluster{t: t, dir: t.TempDir(), nodeDir: t.TempDir()}
+	c.Nodes = harness.StartNodes(t, harness.NodeOptions{
+		Manual: true, Secured: true, Proxied: proxied, Args: []string{"--config", filepath.Join(c.nodeDir, setup.ConfigFile)},
+	})
+	r := c.Run("init", "--dir", c.dir, "--host", "h1", "--host", "h2", "--host", "h3")
+	const want = "--name n3 --cluster-listen 0.0.0.0:6222 --peers h1:6222,h2:6222,h3:6222 --cluster-advertise h3:6222 --advertise h3:4222"
+	if r.Code != 0 || !strings.Contains(strings.ReplaceAll(r.Stdout, "'", ""), want) {
+		t.Fatalf("waybill init: got %+v, want a command with %s", r, want)
+	}
+	for _, name := range setup.NodeFiles() {
+		if err := os.Link(filepath.Join(c.dir, name), filepath.Join(c.nodeDir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return c
+}
+
+// user runs `waybill user` as admin on n. args must start with a subcommand.
+func (c *securedCluster) user(n *harness.Node, args ...string) harness.CommandResult {
+	c.t.Helper()
+	return c.Run(slices.Concat([]string{"--nats", n.URL, "--tlsca", filepath.Join(c.dir, setup.CAFile), "--nkey", filepath.Join(c.dir, setup.AdminKeyFile), "user"}, args)...)
+}
+
+func (c *securedCluster) mustUser(n *harness.Node, args ...string) {
+	c.t.Helper()
+	if r := c.user(n, args...); r.Code != 0 {
+		c.t.Fatalf("waybill user %v: got %+v, want success", args, r)
+	}
+}
+
+func (c *securedCluster) logIn(n *harness.Node, keyFile string) (*nats.Conn, error) {
+	c.t.Helper()
+	options, err := natsauth.Options{NKey: filepath.Join(c.dir, keyFile), CA: filepath.Join(c.dir, setup.CAFile)}.NATS()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	nc, err := nats.Connect(n.URL, append(options, nats.Timeout(harness.Timeout), nats.NoReconnect())...)
+	c.t.Cleanup(nc.Close)
+	return nc, err
+}
+
+// awaitLogin returns a connection to n. A login may time out during an election, but it must never
+// be refused.
+func (c *securedCluster) awaitLogin(n *harness.Node, keyFile string) (nc *nats.Conn) {
+	c.t.Helper()
+	harness.Await(c.t, "a login with "+keyFile+" on "+n.Name, func() bool {
+		var err error
+		if nc, err = c.logIn(n, keyFile); errors.Is(err, nats.ErrAuthorization) {
+			c.t.Fatalf("%s on %s: got %v, want a login", keyFile, n.Name, err)
+		}
+		return err == nil
+	})
+	return nc
+}
+
+func (c *securedCluster) checkLoginRefused(n *harness.Node, keyFile string) {
+	c.t.Helper()
+	harness.Await(c.t, "the refusal of "+keyFile+" on "+n.Name, func() bool {
+		_, err := c.logIn(n, keyFile)
+		if err == nil {
+			c.t.Fatalf("%s on %s: got a login, want a refusal", keyFile, n.Name)
+		}
+		return errors.Is(err, nats.ErrAuthorization)
+	})
+}
+
+// removeUser repeats the removal until it has succeeded, because a request may go to a node that has
+// just been cut off.
+func (c *securedCluster) removeUser(n *harness.Node, name string) {
+	c.t.Helper()
+	harness.Await(c.t, "the removal of "+name, func() bool {
+		r := c.user(n, "rm", name, "--yes")
+		return r.Code == 0 || strings.Contains(r.Stderr, "user "+name+" does not exist")
+	})
+}
+
+func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
+	c := newSecuredCluster(t, true)
+	n1, n2, n3 := c.All[0], c.All[1], c.All[2]
+	for _, n := range c.All {
+		n.Start()
+	}
+	c.AwaitReady()
+	c.mustUser(n1, "add", "alice", "--role", "worker", "--dir", c.dir)
+	c.mustUser(n2, "add", "bob", "--role", "worker", "--dir", c.dir)
+	alice, service := c.awaitLogin(n3, "alice.nk"), c.awaitLogin(n2, setup.ServiceKeyFile)
+	harness.Await(t, "the announcement of the other nodes", func() bool { return len(alice.DiscoveredServers()) >= 2 })
+	for _, url := range alice.DiscoveredServers() {
+		if _, address, _ := strings.Cut(url, "://"); !strings.Contains(c.URL, address) {
+			t.Errorf("got the announced address %s, want one of %s", address, c.URL)
+		}
+	}
+
+	c.removeUser(n1, setup.ServiceUser)
+	harness.Await(t, "the disconnection of a removed user", service.IsClosed)
+
+	n3.Isolate()
+	c.awaitLogin(n1, "bob.nk")
+	c.removeUser(n1, "alice")
+	c.Heal()
+	harness.Await(t, "the disconnection of a user that was removed during a partition", alice.IsClosed)
+	c.checkLoginRefused(n3, "alice.nk")
+
+	// A wiped node neither removes the users nor applies its users file again.
+	n2.Wipe()
+	n2.Start()
+	n2.AwaitReady()
+	c.awaitLogin(n2, "bob.nk")
+	c.checkLoginRefused(n2, setup.ServiceKeyFile)
+}
+
+func TestSecuredCluster_RejectsOtherNodes(t *testing.T) {
+	c, other := newSecuredCluster(t, false), newSecuredCluster(t, false)
+	member, intruder := c.All[0], c.All[1]
+	member.Start()
+	withoutAuth := harness.WriteConfig(t, "cluster_tls: {cert_file: "+filepath.Join(c.dir, setup.NodeCertFile)+
+		", key_file: "+filepath.Join(c.dir, setup.NodeKeyFile)+", ca_file: "+filepath.Join(c.dir, setup.CAFile)+"}\n")
+	for _, attempt := range []struct {
+		args    []string
+		refusal string // in the member's log
+	}{
+		{other.All[0].Args, `TLS route handshake error: .*(unknown authority|bad certificate|unknown certificate authority)`},
+		{nil, `TLS route handshake error: .*does not look like a TLS handshake`},
+		{[]string{"--config", withoutAuth}, `cluster name .*waybill.* does not match`},
+	} {
+		intruder.Args = attempt.args
+		intruder.Start()
+		member.AwaitOutput(regexp.MustCompile(attempt.refusal))
+		intruder.Wipe()
+	}
+	if joined := regexp.MustCompile(`is up|connected to [1-9]`).FindString(member.Output()); joined != "" {
+		t.Errorf("got %q in the member's output, want no peer", joined)
+	}
+}
