@@ -3,7 +3,7 @@ package users
 import (
 	"context"
 	"encoding/json"
-	"errors"
+	"fmt"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -12,74 +12,48 @@ import (
 )
 
 const (
-	// readTimeout limits one read, including the election of a new leader.
-	readTimeout = 10 * time.Second
-	// A request to a hung leader is never answered, so a read is repeated. The timeout of an attempt
-	// doubles from minAttemptTimeout to maxAttemptTimeout.
-	minAttemptTimeout = 500 * time.Millisecond
-	maxAttemptTimeout = 2 * time.Second
-	// electionPollInterval is the delay after JetStream has reported that it has no leader.
-	electionPollInterval = 100 * time.Millisecond
-	// revisionPollInterval is how often Watch checks a replicated bucket for a missed change.
-	revisionPollInterval = 2 * time.Second
-
-	errCodeNoLeader jetstream.ErrorCode = 10008
+	// seedReadTimeout limits one read of Seed.
+	seedReadTimeout = 10 * time.Second
+	// revisionPollInterval is how often Watch checks a replicated bucket for a missed change, and the
+	// timeout of one check.
+	revisionPollInterval = time.Second
 )
 
-// entry is the latest message of a key. Its revision is 0 if there is none, and its value is empty
-// if there is none or the key has been deleted.
-type entry struct {
+// leaderEntry is the latest message of a key. Its revision is 0 if there is none, and its value is
+// empty if there is none or the key has been deleted.
+type leaderEntry struct {
 	Value    []byte `json:"data"`
 	Revision uint64 `json:"seq"`
 }
 
-// get reads the latest entry of a key, which may contain wildcards, from the bucket's leader.
-// KeyValue.Get would read from any replica, and one that lags behind still has revoked credentials.
-func (s *Store) get(ctx context.Context, key string) (entry, error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
-	for timeout := minAttemptTimeout; ; timeout = min(2*timeout, maxAttemptTimeout) {
-		e, err := s.getOnce(ctx, key, timeout)
-		refusal, isRefusal := errors.AsType[*jetstream.APIError](err)
-		switch {
-		case isRefusal && refusal.ErrorCode == jetstream.JSErrCodeMessageNotFound:
-			return entry{}, nil
-		case isRefusal && refusal.ErrorCode == errCodeNoLeader && mesh.Sleep(ctx, electionPollInterval):
-		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
-		default:
-			return e, unavailable(err)
-		}
-	}
-}
-
-func (s *Store) getOnce(ctx context.Context, key string, timeout time.Duration) (entry, error) {
+// latest reads the latest entry of a key from the bucket's leader. Unlike KeyValue.Get, it accepts
+// wildcards and returns the revision of a deletion.
+func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (leaderEntry, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	request, err := json.Marshal(map[string]string{"last_by_subj": "$KV." + Bucket + "." + key})
-	if err != nil {
-		return entry{}, err
-	}
-	m, err := s.nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+"STREAM.MSG.GET.KV_"+Bucket, request)
-	if err != nil {
-		return entry{}, err
-	}
 	var reply struct {
-		Message entry               `json:"message"`
+		Message leaderEntry         `json:"message"`
 		Error   *jetstream.APIError `json:"error"`
 	}
-	if err := json.Unmarshal(m.Data, &reply); err != nil || reply.Error == nil {
-		return reply.Message, err
+	body, err := mesh.RequestLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key))
+	if err == nil {
+		err = json.Unmarshal(body, &reply)
 	}
-	return entry{}, reply.Error
+	if reply.Error != nil && reply.Error.ErrorCode != jetstream.JSErrCodeMessageNotFound {
+		err = reply.Error
+	}
+	return reply.Message, unavailable(err)
 }
 
 // pollRevision calls changed whenever the leader has a newer change of a user, until ctx ends. A
-// watch can stall for a minute after a node failure or a partition.
+// watch can stall for a minute after a node failure or a partition. pollRevision also calls changed
+// when the leader is reachable again, because Authenticate may have read a lagging replica meanwhile.
 func (s *Store) pollRevision(ctx context.Context, changed func()) {
 	for seen := uint64(0); mesh.Sleep(ctx, revisionPollInterval); {
-		if latest, err := s.get(ctx, userKey+"*"); err == nil && latest.Revision != seen {
-			seen = latest.Revision
+		e, err := s.latest(ctx, userKey+"*", revisionPollInterval)
+		if err == nil && e.Revision != seen {
 			changed()
 		}
+		seen = e.Revision // 0 after an error
 	}
 }

@@ -114,7 +114,7 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 type seeding struct {
 	entry    *protocol.UserAddRequest
 	existing *record // nil if the user does not exist
-	revision uint64
+	revision uint64  // of the record or its deletion
 }
 
 // isStored reports whether the user's record already has the entry's key.
@@ -127,16 +127,21 @@ func (p *seeding) isStored() bool {
 // the record, and an unclaimed key implies that the record had not been rotated or removed since.
 func (s *Store) planSeeding(ctx context.Context, p *seeding) (isApplied bool, err error) {
 	q := p.entry
-	var token entry
+	var token leaderEntry
 	if q.Credential.TokenHash != "" {
-		if token, err = s.get(ctx, ownerKey+q.Credential.TokenHash); err != nil {
+		if token, err = s.latest(ctx, ownerKey+q.Credential.TokenHash, seedReadTimeout); err != nil {
 			return false, err
 		}
 	}
-	if p.existing, p.revision, err = s.read(ctx, q.Name); err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
+	user, err := s.latest(ctx, userKey+q.Name, seedReadTimeout)
+	if p.revision = user.Revision; len(user.Value) > 0 {
+		p.existing = &record{}
+		err = kvdoc.Unmarshal(user.Value, p.existing)
+	}
+	if err != nil {
 		return false, err
 	}
-	key, err := s.get(ctx, ownerKey+q.Credential.Key)
+	key, err := s.latest(ctx, ownerKey+q.Credential.Key, seedReadTimeout)
 	switch {
 	case err != nil || len(key.Value) > 0:
 		return true, err

@@ -139,14 +139,15 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	owner, err := s.get(ctx, ownerKey+id)
-	if err != nil {
-		return nil, protocol.Credential{}, err
-	}
-	if len(owner.Value) == 0 {
+	ctx = mesh.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
+	entry, err := s.kv.Get(ctx, ownerKey+id)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
-	u, err := s.Get(ctx, string(owner.Value))
+	if err != nil {
+		return nil, protocol.Credential{}, unavailable(err)
+	}
+	u, err := s.Get(ctx, string(entry.Value()))
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		err = ErrRevoked
 	}
@@ -262,21 +263,19 @@ func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) 
 	polling.Wait()
 }
 
-// read returns a user's record and its revision. With NOT_FOUND, the revision is that of the user's
-// removal, or 0.
 func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
 	if err := access.ValidateName(name); err != nil {
 		return nil, 0, err
 	}
-	e, err := s.get(ctx, userKey+name)
-	if err != nil {
-		return nil, 0, err
+	entry, err := s.kv.Get(ctx, userKey+name)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, 0, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
 	}
-	if len(e.Value) == 0 {
-		return nil, e.Revision, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
+	if err != nil {
+		return nil, 0, unavailable(err)
 	}
 	r = &record{}
-	return r, e.Revision, kvdoc.Unmarshal(e.Value, r)
+	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
 }
 
 func validateCredential(c protocol.Credential) error {

@@ -100,7 +100,7 @@ func (c *securedCluster) checkLoginRefused(n *harness.Node, keyFile string) {
 func (c *securedCluster) removeUser(n *harness.Node, name string) {
 	c.t.Helper()
 	harness.Await(c.t, "the removal of "+name, func() bool {
-		r := c.user(n, "rm", name, "--yes")
+		r := c.user(n, "rm", name)
 		return r.Code == 0 || strings.Contains(r.Stderr, "user "+name+" does not exist")
 	})
 }
