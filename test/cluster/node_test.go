@@ -56,7 +56,7 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 	for _, n := range []*harness.Node{n1, n2, n3} {
 		n.Stop()
 	}
-	if r := c.Run("config", "get", "--data", n1.Data); r.Code == 0 || !strings.Contains(r.Stderr, "cannot be opened offline") {
+	if r := c.Run("config", "show", "--data", n1.Data); r.Code == 0 || !strings.Contains(r.Stderr, "cannot be opened offline") {
 		t.Errorf("offline command: got %+v, want a refusal", r)
 	}
 	startAlone()

@@ -40,7 +40,7 @@ func (c *natsCmd) Run(a *app) error {
 	}
 	s, err := up.StartNATS(a.ctx, o)
 	if err != nil {
-		return startupError(a, "nats", &o, err)
+		return nodeStartupError(a, "nats", &o, err)
 	}
 	flags := "--nats " + s.URL()
 	if o.UsersFile != "" {

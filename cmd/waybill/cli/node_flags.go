@@ -19,3 +19,13 @@ func (f *nodeFlags) apply(o *up.Options) {
 	override(&o.ClusterAdvertise, f.ClusterAdvertise)
 	override(&o.Advertise, f.Advertise)
 }
+
+// nodeStartupError is like startupError, but returns nil for an interrupted cluster node. Waiting for
+// peers is a normal state, so stopping in it is not a failure.
+func nodeStartupError(a *app, command string, o *up.Options, err error) error {
+	if a.ctx.Err() != nil && o.IsClustered() {
+		a.hintf("stopped while waiting for the cluster")
+		return nil
+	}
+	return startupError(a, command, err)
+}

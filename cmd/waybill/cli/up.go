@@ -52,7 +52,7 @@ func (c *upCmd) Run(a *app) error {
 	defer daemon.TuneGC()()
 	m, err := up.Start(a.ctx, o)
 	if err != nil {
-		return startupError(a, "up", &o, err)
+		return nodeStartupError(a, "up", &o, err)
 	}
 	if err := a.show(endpointsOf(a, m), func() { announce(a, m) }); err != nil {
 		return errors.Join(err, m.Stop(context.Background()))
@@ -92,12 +92,8 @@ func checkNotSecured(o *up.Options) error {
 var errInterrupted = errors.New("interrupted during startup")
 
 // startupError returns the error to report for a failed start. It adds a remedy if the store is
-// corrupt. It returns nil for an interrupted cluster node, for which waiting is a normal state.
-func startupError(a *app, command string, o *up.Options, err error) error {
-	if a.ctx.Err() != nil && o.IsClustered() {
-		a.hintf("stopped while waiting for the cluster")
-		return nil
-	}
+// corrupt.
+func startupError(a *app, command string, err error) error {
 	if a.ctx.Err() != nil {
 		return errInterrupted
 	}
