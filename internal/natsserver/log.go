@@ -58,14 +58,7 @@ func newLogger(log *slog.Logger) *logger {
 func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
 func (l *logger) Debugf(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
 func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
-
-func (l *logger) Warnf(format string, v ...any) {
-	level := slog.LevelWarn
-	if slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(format, prefix) }) {
-		level = slog.LevelDebug
-	}
-	l.logf(level, format, v)
-}
+func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
 
 func (l *logger) Errorf(format string, v ...any) {
 	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {
@@ -91,6 +84,9 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		return
 	}
 	log, text := l.log, fmt.Sprintf(format, v...)
+	if slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
+		level = slog.LevelDebug
+	}
 	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
 		log = l.clients
 		if strings.Contains(text, server.ErrAuthentication.Error()) {

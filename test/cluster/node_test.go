@@ -28,6 +28,7 @@ func checkNodeRefused(t *testing.T, n *harness.Node, want string) {
 }
 
 func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
+	t.Parallel()
 	c := harness.StartNodes(t, harness.NodeOptions{Manual: true})
 	n1, n2, n3 := c.All[0], c.All[1], c.All[2]
 	startAlone := func() {
@@ -54,7 +55,9 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 		n.Terminate()
 	}
 	for _, n := range []*harness.Node{n1, n2, n3} {
-		n.Stop()
+		if code := n.Exit(harness.Timeout); code != 0 {
+			t.Errorf("%s: got exit code %d, want 0", n.Name, code)
+		}
 	}
 	if r := c.Run("config", "show", "--data", n1.Data); r.Code == 0 || !strings.Contains(r.Stderr, "cannot be opened offline") {
 		t.Errorf("offline command: got %+v, want a refusal", r)

@@ -106,6 +106,7 @@ func (c *securedCluster) removeUser(n *harness.Node, name string) {
 }
 
 func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
+	t.Parallel()
 	c := newSecuredCluster(t, true)
 	n1, n2, n3 := c.All[0], c.All[1], c.All[2]
 	for _, n := range c.All {
