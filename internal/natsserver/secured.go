@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -67,13 +68,12 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	replicas := 1
-	if o.Cluster != nil {
-		replicas = MinClusterSize
+	if _, err := layout.Open(ctx, js, layout.Options{Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, Logger: o.Logger}); err != nil {
+		return err
 	}
-	store, err := users.Open(ctx, js, replicas)
+	store, err := users.Open(ctx, js, o.Logger)
 	if err != nil {
-		return protocol.Errorf(protocol.CodeUnavailable, "%v", err)
+		return err
 	}
 	// A secured cluster has never run without authentication (see identity), and the users that a new
 	// node finds are those of the other nodes.
@@ -83,11 +83,9 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 		}
 	}
 	changes, err := store.Seed(ctx, o.Users, s.log.log)
-	if len(changes) > 0 {
-		if _, err := js.Stream(ctx, auditlog.StreamName); !errors.Is(err, jetstream.ErrStreamNotFound) { // a new mesh has no audit log yet
-			for _, change := range changes {
-				auditlog.Record(ctx, s.conn, s.log.log, seedOperation(change))
-			}
+	for _, change := range changes {
+		if !change.IsInitial {
+			auditlog.Record(ctx, s.conn, s.log.log, seedOperation(change))
 		}
 	}
 	if err != nil {

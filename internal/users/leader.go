@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
@@ -35,7 +36,7 @@ func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (
 		Message leaderEntry         `json:"message"`
 		Error   *jetstream.APIError `json:"error"`
 	}
-	body, err := mesh.RequestLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key))
+	body, err := jswait.RequestLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key))
 	if err == nil {
 		err = json.Unmarshal(body, &reply)
 	}

@@ -68,6 +68,8 @@ type Change struct {
 	Entry *protocol.UserAddRequest
 	// IsRotation reports whether only the credentials of an existing user were replaced.
 	IsRotation bool
+	// IsInitial reports whether the mesh had never had a user before the call of Seed.
+	IsInitial bool
 }
 
 // Seed applies each entry of f whose key the store has never seen. It adds the user, or replaces
@@ -78,6 +80,10 @@ type Change struct {
 //
 // Several nodes may call Seed at once. After UNAVAILABLE, calling it again completes the work.
 func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []Change, err error) {
+	newest, err := s.latest(ctx, userKey+"*", seedReadTimeout)
+	if err != nil {
+		return nil, err
+	}
 	var pending []*seeding
 	for i := range f.Users {
 		p := &seeding{entry: &f.Users[i]}
@@ -95,6 +101,7 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 			if err != nil {
 				return changes, err
 			}
+			change.IsInitial = newest.Revision == 0
 			changes = append(changes, change)
 		}
 		// The key is claimed last, because its claim marks the entry as applied.

@@ -31,7 +31,7 @@ func seedEntry(t *testing.T, role protocol.Role) protocol.UserAddRequest {
 func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 	ctx := meshtest.Context(t)
 	js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
-	store, err := users.Open(ctx, js, 1)
+	store, err := users.Open(ctx, js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 func TestSeed_ConcurrentCallsApplyOnce(t *testing.T) {
 	ctx := meshtest.Context(t)
 	js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
-	store, err := users.Open(ctx, js, 1)
+	store, err := users.Open(ctx, js, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
