@@ -79,7 +79,7 @@ func (c *Cluster) probe(ctx context.Context, address string) (name string) {
 // its metadata.
 func (s *Server) checkQuorum() error {
 	// A restarted node counts as current while it knows no leader.
-	if s.metaGroup().Leader != "" && s.nats.JetStreamIsCurrent() {
+	if meta := s.meta(); meta != nil && meta.Leader != "" && s.nats.JetStreamIsCurrent() {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "no quorum: this node is connected to %d of its peers and has not caught up with a leader; "+
@@ -88,15 +88,9 @@ func (s *Server) checkQuorum() error {
 
 // HasMajority reports whether this node and the peers that it is connected to are a majority of the
 // cluster. It returns true for a single node.
-func (s *Server) HasMajority() bool { return 2*(s.nats.NumRemotes()+1) > s.metaGroup().Size }
-
-// metaGroup returns the state of the Raft group that manages the cluster's streams. The state is
-// empty for a single node.
-func (s *Server) metaGroup() *server.MetaClusterInfo {
-	if info, err := s.nats.Jsz(nil); err == nil && info.Meta != nil {
-		return info.Meta
-	}
-	return &server.MetaClusterInfo{}
+func (s *Server) HasMajority() bool {
+	meta := s.meta()
+	return meta == nil || 2*(s.nats.NumRemotes()+1) > meta.Size
 }
 
 // join waits for quorum and then, if clients must log in, admits the users.
