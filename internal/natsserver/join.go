@@ -86,13 +86,6 @@ func (s *Server) checkQuorum() error {
 		"most nodes must be running and reachable, with the same auth and cluster_tls settings", s.nats.NumRemotes())
 }
 
-// HasMajority reports whether this node and the peers that it is connected to are a majority of the
-// cluster. It returns true for a single node.
-func (s *Server) HasMajority() bool {
-	meta := s.meta()
-	return meta == nil || 2*(s.nats.NumRemotes()+1) > meta.Size
-}
-
 // join waits for quorum and then, if clients must log in, admits the users.
 func (s *Server) join(ctx context.Context, o Options) error {
 	return Await(ctx, o.Logger, o.OnWait, func() error {

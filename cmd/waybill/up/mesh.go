@@ -256,9 +256,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if o.Cluster == nil { // stopNode stops the server of a cluster node
-		m.stop.Add("NATS", m.nats.Stop)
-	}
+	m.stop.Add("NATS", m.nats.Stop)
 	m.stop.Add("services", func(ctx context.Context) error { return m.nats.Leave(ctx, m.services.Stop) })
 	m.watching.Go(m.watchStore)
 	m.probes.setReason("the stores are being opened; a new mesh needs a running node for each replica")
@@ -385,11 +383,7 @@ func (m *Mesh) Stop(ctx context.Context) error {
 		defer cancel()
 		close(m.stopping)
 		m.watching.Wait()
-		if m.nats != nil && m.nats.IsClustered() {
-			m.stopErr = stopNode(ctx, &m.stop, m.nats, m.o.Logger)
-		} else {
-			m.stopErr = m.stop.Stop(ctx)
-		}
+		m.stopErr = m.stop.Stop(ctx)
 	})
 	return m.stopErr
 }

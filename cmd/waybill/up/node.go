@@ -2,7 +2,6 @@ package up
 
 import (
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -13,18 +12,11 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-const (
-	probeTimeout         = 10 * time.Second // for reading a request to the startupProbes
-	majorityPollInterval = 100 * time.Millisecond
-	// nodeStopTimeout is how long a cluster node's NATS server may take to close its store, in
-	// addition to Options.Drain.
-	nodeStopTimeout = 10 * time.Second
-)
+// probeTimeout limits the time for reading a request to the startupProbes.
+const probeTimeout = 10 * time.Second
 
 // checkClusterStorage returns INVALID_ARGS if a cluster node is configured for in-memory storage. An
 // in-memory replica also forgets its Raft log and votes, so restarting nodes could lose acknowledged
@@ -107,32 +99,4 @@ func (p *startupProbes) respond(w http.ResponseWriter, r *http.Request, withReas
 		text = "not ready:\n- " + *reason
 	}
 	http.Error(w, text, http.StatusServiceUnavailable)
-}
-
-var errNoMajority = errors.New("most cluster nodes are unreachable")
-
-// stopNode stops the services of a cluster node and then its NATS server. Without a majority of the
-// nodes, such as when the whole cluster is stopped, the services can neither commit nor release their
-// shards. stopNode then stops them at once and does not report their errors.
-func stopNode(ctx context.Context, services *mesh.Lifecycle, server *natsserver.Server, log *slog.Logger) error {
-	draining, abort := context.WithCancelCause(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		for server.HasMajority() {
-			if !mesh.Sleep(draining, majorityPollInterval) {
-				return
-			}
-		}
-		abort(errNoMajority)
-	})
-	err := services.Stop(draining)
-	abort(nil)
-	watching.Wait()
-	if err != nil && errors.Is(context.Cause(draining), errNoMajority) {
-		log.Warn("stopped without quorum; in-flight messages will be delivered again")
-		err = nil
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), nodeStopTimeout)
-	defer cancel()
-	return errors.Join(err, server.Stop(ctx))
 }
