@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -46,7 +47,7 @@ func (f *File) validate() error {
 	seen := map[string]bool{}
 	for i := range f.Users {
 		u := &f.Users[i]
-		if err := access.Validate(&protocol.User{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions}); err != nil {
+		if err := access.Validate(&protocol.User{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions, Limits: u.Limits}); err != nil {
 			return err
 		}
 		c := u.Credential
@@ -172,6 +173,11 @@ func (s *Store) storeSeeding(ctx context.Context, p *seeding, log *slog.Logger) 
 	if change.IsRotation {
 		r = p.existing
 		r.Credentials = []protocol.Credential{q.Credential}
+		if r.Limits == nil {
+			r.Limits = q.Limits
+		} else {
+			maps.Copy(r.Limits, q.Limits)
+		}
 	}
 	data, err := kvdoc.Marshal(r)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -47,6 +48,7 @@ func (s *Service) wire(context.Context) error {
 	s.host = h
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
+	env.Limits.PerUser = natsauth.Required(s.conn)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
 		Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory,
