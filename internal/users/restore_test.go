@@ -22,7 +22,7 @@ func TestRestore_KeepsOnlyCredentialsUnknownToBackup(t *testing.T) {
 		js, _ := jetstream.New(meshtest.Connect(t, meshtest.Server(t)))
 		store, err := users.Open(ctx, js, nil)
 		if err == nil {
-			err = store.Seed(ctx, &users.File{Users: initial}, nil)
+			_, err = store.Seed(ctx, &users.File{Users: initial}, nil)
 		}
 		if err != nil {
 			t.Fatal(err)

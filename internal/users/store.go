@@ -10,10 +10,13 @@ import (
 	"encoding/hex"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
@@ -61,9 +64,19 @@ type record struct {
 	protocol.User
 }
 
+func newRecord(q *protocol.UserAddRequest) *record {
+	return &record{User: protocol.User{
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
+		Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
+	}}
+}
+
 // Store reads and writes user records. It is safe for concurrent use. Its methods return
 // UNAVAILABLE if JetStream fails.
-type Store struct{ kv jetstream.KeyValue }
+type Store struct {
+	kv jetstream.KeyValue
+	nc *nats.Conn
+}
 
 // Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
 func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store, error) {
@@ -71,7 +84,7 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store
 	if err != nil {
 		return nil, err
 	}
-	return &Store{kv: kv}, nil
+	return &Store{kv: kv, nc: js.Conn()}, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -159,9 +172,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 // Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
 // before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
 func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
-	r := &record{User: protocol.User{
-		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
-	}}
+	r := newRecord(&q)
 	if err := access.Validate(&r.User); err != nil {
 		return nil, err
 	}
@@ -211,13 +222,35 @@ func (s *Store) Rotate(ctx context.Context, q protocol.UserRotateRequest) (*prot
 	}
 	kept = append(kept, q.Credential)
 	r.Credentials = kept
+	return s.update(ctx, r, revision)
+}
+
+// SetLimits changes some of a user's limits. It returns NOT_FOUND for an unknown user, INVALID_ARGS
+// for an invalid limit, and CONFLICT if the user was changed concurrently.
+func (s *Store) SetLimits(ctx context.Context, q protocol.UserLimitsRequest) (*protocol.User, error) {
+	r, revision, err := s.read(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if r.Limits == nil {
+		r.Limits = protocol.Limits{}
+	}
+	maps.Copy(r.Limits, q.Limits)
+	if err := access.Validate(&r.User); err != nil {
+		return nil, err
+	}
+	return s.update(ctx, r, revision)
+}
+
+// update stores a changed record if the stored one is still at the given revision.
+func (s *Store) update(ctx context.Context, r *record, revision uint64) (*protocol.User, error) {
 	data, err := kvdoc.Marshal(r)
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.kv.Update(ctx, userKey+q.Name, data, revision)
+	_, err = s.kv.Update(ctx, userKey+r.Name, data, revision)
 	if errors.Is(err, jetstream.ErrKeyExists) {
-		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and the credentials were not rotated: try again", q.Name)
+		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and this change was not applied: try again", r.Name)
 	}
 	return &r.User, unavailable(err)
 }
@@ -241,7 +274,7 @@ func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
 }
 
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
-// start and about once a minute, in case it missed a change.
+// start and about once a minute, in case it missed a change. Calls may be concurrent.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
 	w := mesh.Watcher{KV: s.kv, Keys: userKey + "*", OnSynced: changed, OnError: onError}
 	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
@@ -249,7 +282,12 @@ func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) 
 			changed()
 		}
 	}
+	var polling sync.WaitGroup
+	if s.nc.ConnectedClusterName() != "" {
+		polling.Go(func() { s.pollRevision(ctx, changed) })
+	}
 	w.Run(ctx)
+	polling.Wait()
 }
 
 func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
@@ -267,8 +305,7 @@ func (s *Store) read(ctx context.Context, name string) (r *record, revision uint
 	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
 }
 
-// claim validates a new credential and records that it belongs to the user.
-func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+func validateCredential(c protocol.Credential) error {
 	switch {
 	case c.Key != "" && !nkeys.IsValidPublicUserKey(c.Key):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
@@ -276,6 +313,14 @@ func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) e
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
 	case hasExpired(c, time.Now()):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// claim validates a new credential and records that it belongs to the user.
+func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+	if err := validateCredential(c); err != nil {
+		return err
 	}
 	for _, id := range []string{c.Key, c.TokenHash} {
 		if id == "" {

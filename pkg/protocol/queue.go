@@ -135,6 +135,8 @@ type Ready struct {
 	Ready    bool     `json:"ready"`
 	NotReady []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
 	Warnings []string `json:"warnings,omitempty"`  // problems that do not affect readiness
+	Version  string   `json:"version,omitempty"`
+	Shards   []string `json:"shards,omitempty"` // the shards that the instance owns
 }
 
 // DiskSpace describes the storage of NATS. Sizes are in bytes.
@@ -163,6 +165,8 @@ type ShardLoad struct {
 	Usage Usage `json:"usage"`
 	// Queues holds the largest queues of a retry or DLQ shard, by name.
 	Queues map[string]Usage `json:"queues,omitempty"`
+	// Publishers holds the backlogs of the shard's largest publishers, by a hash of their names.
+	Publishers map[uint32]Usage `json:"publishers,omitempty"`
 }
 
 // Load gives the live messages and bytes in the shards that an instance owns.

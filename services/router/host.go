@@ -30,6 +30,7 @@ const replyKindOwner = protocol.VerbOwner
 // host runs the shards that this router owns and connects them to incoming publishes and worker
 // updates.
 type host struct {
+	version     string
 	env         *shard.Env
 	mesh        *mesh.Service
 	view        *workers.View
@@ -213,7 +214,15 @@ func (h *host) loadReport() protocol.Load {
 
 // publishLoad publishes this router's load report.
 func (h *host) publishLoad() {
-	body, err := json.Marshal(h.loadReport())
+	load := h.loadReport()
+	for sh := range h.owned {
+		if reported, ok := load.Shards[sh.Name()]; ok {
+			reported.Publishers = sh.LargestPublishers()
+			load.Shards[sh.Name()] = reported
+		}
+	}
+	h.env.Limits.Tracker.ReportPublishers(load)
+	body, err := json.Marshal(load)
 	if err == nil {
 		err = h.env.Conn.Publish(protocol.SubjectLoad, body)
 	}
@@ -255,5 +264,8 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	if !h.env.HandoverTargets.Known() {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
-	return protocol.Ready{Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil
+	return protocol.Ready{
+		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings,
+		Version: h.version, Shards: h.env.Leases.Owned(),
+	}, nil
 }

@@ -49,6 +49,7 @@ Exit codes:
   6  not found
   7  the demo's totals differ
   8  reconcile is inconclusive
+  9  the cluster is not healthy
 `
 
 // printHelp prints the help of the selected command, or the top-level help.
@@ -70,7 +71,7 @@ var examples = map[string]string{
 	"init": "waybill init --dir /etc/waybill --host mq.example.com --host 10.0.0.5\nwaybill init --dir /etc/waybill --renew-certificate\nwaybill init --dir /etc/waybill --reset-admin",
 	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m\nwaybill up --config /etc/waybill/waybill.yaml",
 	"nats": "waybill nats --data /var/lib/waybill\nwaybill nats --config /etc/waybill/waybill.yaml",
-	"demo": "waybill demo\nwaybill demo ./src ./docs",
+	"demo": "waybill demo\nwaybill demo ./src ./docs\nwaybill demo --cluster",
 
 	"pub queue": "waybill pub queue run-1/parse hello\necho hello | waybill pub queue run-1/parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
 	"pub topic": "waybill pub topic orders.created '{\"order\": 7}'",
@@ -95,6 +96,7 @@ var examples = map[string]string{
 
 	"user add":         "waybill user add ops --role operator\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
 	"user ls":          "waybill user ls",
+	"user limits":      "waybill user limits parser\nwaybill user limits parser workers=5000 connections=5000",
 	"user rotate":      "waybill user rotate parser --grace 1h",
 	"user rm":          "waybill user rm parser",
 	"user permissions": "waybill user permissions parser\nwaybill user permissions parser --role worker --execution run-1",
@@ -128,10 +130,13 @@ var examples = map[string]string{
 	"config rollback": "waybill config rollback 57",
 	"config schema":   "waybill config schema > waybill.schema.json",
 
-	"backup":  "waybill backup mesh.tar.zst\nwaybill backup latest.tar.zst --overwrite",
-	"restore": "waybill restore mesh.tar.zst --verify\nwaybill restore mesh.tar.zst --data /var/lib/waybill\nwaybill restore mesh.tar.zst --nats tls://mq1.example.com:4222 --tlsca ca.pem --nkey service.nk",
+	"backup":         "waybill backup mesh.tar.zst\nwaybill backup latest.tar.zst --overwrite",
+	"restore":        "waybill restore mesh.tar.zst --verify\nwaybill restore mesh.tar.zst --data /var/lib/waybill\nwaybill restore mesh.tar.zst --nats tls://mq1.example.com:4222 --tlsca ca.pem --nkey service.nk",
+	"cluster status": "waybill cluster status\nwaybill cluster status --json",
+	"cluster remove": "waybill cluster remove n3",
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
+	"ready":               "waybill ready\nwaybill ready --name n1 --wait 2m",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"audit ls":            "waybill audit ls\nwaybill audit ls --actor alice --action dlq --since 24h\nwaybill audit ls --limit 0 --json",
@@ -153,6 +158,8 @@ var details = map[string]string{
 	"restore":             "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
+	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, start it with an empty data directory instead.",
+	"cluster status":      "The last line is the verdict: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":        "Does not need a running mesh.",
 	"config diff":         "Exits with 1 if there are differences.",
@@ -172,6 +179,7 @@ var details = map[string]string{
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
 	"user add":            "Writes the user's NATS key to NAME.nk and its HTTP token to NAME.token; the mesh stores neither secret. A producer or worker with any restriction flag may use only the listed names. The name * permits all names of its kind.",
+	"user limits":         "Limits keep one user from using up resources that all users share. They apply to every role except admin and service. Lowering a limit removes nothing that the user already has.",
 	"user permissions":    "Prints a permissions block for the user's entry in a nats-server configuration. Do not add allow_responses to it. With --role, the command does not need a running mesh.",
 	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed. The user's observer queues remain, and a new user with the same name inherits them.",
 	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old. If the current credentials have an expiry time, pass --expires or --no-expiry.",

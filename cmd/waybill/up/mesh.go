@@ -43,8 +43,11 @@ type Mesh struct {
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
 	stop         mesh.Lifecycle
+	services     mesh.Lifecycle // stopped by stop, before NATS
 	// hasRemote reports whether the configuration has a broker other than builtin.
 	hasRemote bool
+
+	probes startupProbes // listens only on a cluster node
 
 	watching sync.WaitGroup
 	stopping chan struct{}
@@ -71,6 +74,7 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 	if err := m.start(ctx); err != nil {
 		return nil, errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
+	m.nats.SetOnline()
 	return m, nil
 }
 
@@ -111,6 +115,10 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := bind.Check("HTTP", host, m.RequiresLogin() && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
 		return err
 	}
+	if err := m.o.checkClusterStorage(); err != nil {
+		return err
+	}
+	defer m.probes.close()
 	if err := m.startNATS(ctx); err != nil {
 		return err
 	}
@@ -124,7 +132,7 @@ func (m *Mesh) start(ctx context.Context) error {
 			return err
 		}
 		if next.name == "registry" {
-			if err := m.configure(ctx); err != nil {
+			if err := m.await(ctx, func() error { return m.configure(ctx) }); err != nil {
 				return err
 			}
 		}
@@ -137,12 +145,22 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 	if err != nil {
 		return err
 	}
+	m.probes.setReason("the " + name + " service is starting; the log shows what it is waiting for")
 	if err := s.Start(ctx); err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
-	m.stop.Add(name, s.Stop)
+	m.services.Add(name, s.Stop)
 	m.watching.Go(func() { m.watch(name, s) })
 	return nil
+}
+
+// await calls step once on a single node. A cluster node repeats it while it fails with UNAVAILABLE
+// or TIMEOUT, because a request may have gone to a node that has failed.
+func (m *Mesh) await(ctx context.Context, step func() error) error {
+	if !m.nats.IsClustered() {
+		return step()
+	}
+	return natsserver.Await(ctx, m.o.Logger, m.probes.setReason, step)
 }
 
 // configure reads the stored settings that the remaining services need at startup.
@@ -175,13 +193,14 @@ func (m *Mesh) withConn(ctx context.Context, f func(nc *nats.Conn) error) error 
 const (
 	serviceCount      = 5 // number of services that report readiness
 	readyPollInterval = 20 * time.Millisecond
+	readyLogInterval  = 10 * time.Second
 )
 
 // awaitReady polls until every service of this process is ready. The services depend on each other, so a service
 // may not be ready when its Start returns.
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
-		for {
+		for nextLog := time.Now().Add(readyLogInterval); ; {
 			replies, err := admin.New(nc).Ready(ctx, readyPollInterval)
 			if err != nil {
 				return err
@@ -189,6 +208,10 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 			reason := notReadyReason(slices.DeleteFunc(replies, func(r protocol.Ready) bool { return r.Instance != m.nats.Name() }))
 			if reason == "" {
 				return nil
+			}
+			if time.Now().After(nextLog) {
+				m.o.Logger.Warn("waiting for the services to become ready", "reason", reason)
+				nextLog = time.Now().Add(readyLogInterval)
 			}
 			if ctx.Err() != nil || !mesh.Sleep(ctx, readyPollInterval) {
 				return protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the mesh to become ready: %s", reason)
@@ -223,12 +246,20 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	if o.StoreDir, err = m.storeDir(); err != nil {
 		return err
 	}
+	if o.Cluster != nil {
+		if err := m.probes.listen(ctx, &m.o, m.tls); err != nil {
+			return err
+		}
+		o.OnWait = m.probes.setReason
+	}
 	m.nats, err = natsserver.Start(ctx, o)
 	if err != nil {
 		return err
 	}
 	m.stop.Add("NATS", m.nats.Stop)
+	m.stop.Add("services", func(ctx context.Context) error { return m.nats.Leave(ctx, m.services.Stop) })
 	m.watching.Go(m.watchStore)
+	m.probes.setReason("the stores are being opened; a new mesh needs a running node for each replica")
 	return m.openLayout(ctx)
 }
 
@@ -301,6 +332,7 @@ func (m *Mesh) http() (service, error) {
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
+		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close,
 	}
 	if m.tls != nil {
 		o.TLS = m.tls.ServerConfig()
@@ -343,8 +375,8 @@ func (m *Mesh) Err() error {
 }
 
 // Stop shuts the mesh down gracefully within Options.Drain and the deadline of ctx. New publishes
-// are rejected, in-flight deliveries may finish, and all other messages remain stored. Later calls
-// wait for the first and return its result.
+// are rejected, in-flight deliveries may finish, and all other messages remain stored. A cluster
+// node passes its shards, leaders and clients to other nodes. Later calls wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain)
@@ -362,6 +394,7 @@ func (m *Mesh) NATS() string { return m.nats.URL() }
 // HTTP returns the gateway's URL, with the actual port and a host that clients can use.
 func (m *Mesh) HTTP() string {
 	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
+	host = m.o.publicHost(host)
 	if m.tls == nil {
 		return "http://" + net.JoinHostPort(bind.URLHost(host, nil), port)
 	}
@@ -379,7 +412,7 @@ func (m *Mesh) Data() string { return m.o.Data }
 
 // Durability returns a human-readable description of the guarantee for acknowledged publishes.
 func (m *Mesh) Durability() string {
-	text := m.o.Sync.String()
+	text := m.o.Durability()
 	if m.inMemory {
 		text = "publishes are stored only in memory: unhandled messages are lost when this process exits"
 	}
