@@ -47,10 +47,11 @@ suite-brokers   = $(1) ./test/brokers
 suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
 suite-stocknats = $(1) ./test/stocknats
-suite-security  = $(1) ./test/conformance -run Secured
+suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
+suite-deploy    = $(1) ./test/deploy
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security)
+INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
@@ -58,7 +59,7 @@ SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -71,6 +72,10 @@ build: ## Build every binary into bin/
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
 	@bin/waybill demo $(ARGS)
+
+run-cluster: ## Run the demo on three local nodes and kill one of them halfway
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
+	@bin/waybill demo --cluster $(ARGS)
 
 # These tests mostly wait for timers, so more packages run at once than two cores would suggest.
 test: ## Run the tests that need only Go (under 5 minutes once compiled)
@@ -105,7 +110,7 @@ $(SOAK_PARTS): soak-%:
 	$(call suite-$*,$(SOAKTEST))
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip TestRandomFaults
+	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults

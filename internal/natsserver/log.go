@@ -4,13 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/waybill-mq/waybill/internal/logthrottle"
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
 )
 
 // logger adapts the NATS server's log to slog. Notices are logged at debug level, because the
@@ -38,6 +39,14 @@ const duplicateNameFormat = "Remote server has a duplicate name"
 // clientMarker appears in every message about one client, which can cause such messages at will.
 // The server even includes the client's name and input in the format string.
 const clientMarker = " - cid:"
+
+// routineWarnings are the prefixes of warnings that a cluster node logs at a normal start or stop.
+var routineWarnings = []string{
+	"Plaintext passwords detected", // the random password from addSystemUser
+	"Waiting for routing to be established",
+	"JetStream has not established contact with a meta leader",
+	"Metalayer blocking snapshot",
+}
 
 func newLogger(log *slog.Logger) *logger {
 	if log == nil {
@@ -75,6 +84,9 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		return
 	}
 	log, text := l.log, fmt.Sprintf(format, v...)
+	if slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
+		level = slog.LevelDebug
+	}
 	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
 		log = l.clients
 		if strings.Contains(text, server.ErrAuthentication.Error()) {

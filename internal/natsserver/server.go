@@ -20,6 +20,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/natslogin"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -39,6 +40,8 @@ type Options struct {
 	// Name is the server's name. A cluster node requires it. The default is generated at the first
 	// start and stored in DataDir.
 	Name string
+	// Version is the Waybill version that `waybill cluster status` shows for this node.
+	Version string
 	// Cluster, if not nil, makes the server a cluster node.
 	Cluster *Cluster
 	// OnWait, if not nil, is called repeatedly with the reason while Start waits for the cluster.
@@ -91,8 +94,10 @@ type Server struct {
 	port        int             // 0 without a listener
 	tls         *certs.Reloader // nil without TLS
 	secure      *tlsListener    // nil without TLS or without a listener
+	advertised  string          // replaces a wildcard host and the port in URL; may be empty
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
+	agent       *cluster.Agent
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -119,18 +124,24 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkRestoreFinished(o.DataDir); err != nil {
+		return nil, errors.Join(err, release())
+	}
 	s, err := start(ctx, o)
 	if err != nil {
 		return nil, errors.Join(err, release())
 	}
 	s.release = release
-	err = s.serveSpace()
+	if err = s.serveSpace(); err == nil && o.Cluster != nil {
+		s.system, err = s.connect(s.systemLogin)
+	}
+	if err == nil {
+		err = s.startAgent(o)
+	}
 	switch {
 	case err != nil:
 	case o.Cluster != nil:
-		if s.system, err = s.connect(s.systemLogin); err == nil {
-			err = s.join(ctx, o)
-		}
+		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
 	}
@@ -262,6 +273,9 @@ func (s *Server) create(o Options) (err error) {
 	}
 	if o.Cluster != nil {
 		o.configureCluster(options, s.port)
+		if net.ParseIP(o.Host).IsUnspecified() {
+			s.advertised = o.Cluster.ClientAdvertise
+		}
 		if s.login != nil {
 			s.systemLogin = s.login.SystemLogin()
 		} else {
@@ -385,6 +399,10 @@ func (s *Server) URL() string {
 	switch {
 	case s.port == 0:
 		return ""
+	case s.advertised != "" && s.tls != nil:
+		return "tls://" + s.advertised
+	case s.advertised != "":
+		return "nats://" + s.advertised
 	case s.tls != nil:
 		return "tls://" + net.JoinHostPort(bind.URLHost(s.host, s.tls.Leaf()), strconv.Itoa(s.port))
 	default:

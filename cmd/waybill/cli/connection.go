@@ -14,6 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -53,7 +54,7 @@ func (f *loginFlags) user() (string, error) {
 }
 
 // checkLoginFlags rejects login and TLS flags for a command that starts its own NATS server.
-// Otherwise, up --tlscert would appear to secure the listener. dataDir is the value of config --data.
+// Otherwise, up --tlscert would appear to secure the listener. dataDir is the value of --data of config or restore.
 func checkLoginFlags(command *kong.Context, dataDir string) error {
 	if group := command.Selected().ClosestGroup(); dataDir == "" && (group == nil || group.Key != "run") {
 		return nil
@@ -136,14 +137,32 @@ func deniedError(user, subject string) error {
 			return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s, which requires the role %s or one that includes it: an admin can check the user's role and restrictions with waybill user ls", user, rest, rule.Role)
 		}
 	}
+	if strings.HasPrefix(subject, "$JS.") {
+		return protocol.Errorf(protocol.CodeForbidden, "user %s may not use JetStream directly, which requires the role service: log in with the key that the services use, such as %s", user, setup.ServiceKeyFile)
+	}
 	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use the NATS subject %s: an admin can check the user's role and restrictions with waybill user ls", user, subject)
 }
 
 // command returns a waybill command line that the user can paste to reach the same mesh with the
 // same login. It repeats the connection settings that the environment does not already supply.
-func (a *app) command(rest string) string {
+func (a *app) command(rest string) string { return a.commandAs(&a.flags.Login, rest) }
+
+// workerCommand is like command for a command that needs the role worker. The current user may be
+// only a producer, so its key and name are replaced by placeholders.
+func (a *app) workerCommand(rest string) string {
+	login := a.flags.Login
+	if login.NKey != "" {
+		login.NKey = "WORKER.nk"
+	}
+	if login.MeshUser != "" && login.MeshUser != protocol.LocalUser {
+		login.MeshUser = "WORKER"
+	}
+	return a.commandAs(&login, rest)
+}
+
+func (a *app) commandAs(as *loginFlags, rest string) string {
 	var unset, flags []string
-	login := reflect.ValueOf(a.flags.Login)
+	login := reflect.ValueOf(*as)
 	for _, field := range reflect.VisibleFields(login.Type()) {
 		name, variable, value := cmp.Or(field.Tag.Get("name"), "mesh-user"), field.Tag.Get("env"), login.FieldByIndex(field.Index)
 		switch inherited := os.Getenv(variable); {
