@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -39,7 +40,7 @@ type RestoreOptions struct {
 // but NATS requires no authentication. After any other failure, services refuse to start until a
 // restore has succeeded.
 func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*layout.Record, error) {
-	secured := hasLogin(nc) && nc.AuthRequired()
+	secured := natsauth.Required(nc)
 	if f.Manifest.Secured && !secured && !o.Insecure {
 		return nil, protocol.Errorf(protocol.CodeForbidden, "the backup is of a mesh that requires authentication, but this NATS server accepts anyone: "+
 			"start it with the mesh's --config, or accept the risk with --insecure")

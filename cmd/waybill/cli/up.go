@@ -55,7 +55,7 @@ func (c *upCmd) Run(a *app) error {
 	defer daemon.TuneGC()()
 	m, err := up.Start(a.ctx, o)
 	if err != nil {
-		return startupError(a, "up", err)
+		return nodeStartupError(a, "up", &o, err)
 	}
 	if err := a.show(endpointsOf(a, m), func() { announce(a, m) }); err != nil {
 		return errors.Join(err, m.Stop(context.Background()))
