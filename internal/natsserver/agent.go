@@ -63,8 +63,8 @@ func (m member) Membership() cluster.Membership {
 }
 
 // meta returns this server's view of the Raft group of all nodes, or nil if it is not in one.
-func (m member) meta() *server.MetaClusterInfo {
-	if info, err := m.nats.Jsz(nil); err == nil {
+func (s *Server) meta() *server.MetaClusterInfo {
+	if info, err := s.nats.Jsz(nil); err == nil {
 		return info.Meta
 	}
 	return nil
