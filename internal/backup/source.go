@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
@@ -16,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -102,17 +101,8 @@ func holdingCompaction[Q, R any](js jetstream.JetStream, h func(context.Context,
 // mesh record is part of the manifest.
 func isCopied(s *layout.Store) bool { return s.Kind != layout.KindLeases && s.Kind != layout.KindMesh }
 
-// hasLogin reports whether nc presents credentials. Conn.AuthRequired alone is unreliable: it is false
-// during a reconnect, and can be true on a cluster where only the system account has a password.
-func hasLogin(nc *nats.Conn) bool {
-	o := &nc.Opts
-	hasCertificate := o.TLSCertCB != nil || o.TLSConfig != nil && (len(o.TLSConfig.Certificates) > 0 || o.TLSConfig.GetClientCertificate != nil)
-	return hasCertificate || o.Nkey+o.User+o.Token != "" || o.UserJWT != nil || o.UserInfo != nil || o.TokenHandler != nil ||
-		strings.Contains(o.Url+strings.Join(o.Servers, ","), "@")
-}
-
 func (s source) begin(ctx context.Context, _ protocol.BackupRequest) (plan, error) {
-	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: time.Now().UTC(), Secured: hasLogin(s.js.Conn())}}
+	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: time.Now().UTC(), Secured: natsauth.HasLogin(s.js.Conn())}}
 	record, err := layout.Read(ctx, s.js)
 	if err != nil {
 		return p, err

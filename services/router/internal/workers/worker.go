@@ -24,6 +24,8 @@ type Worker struct {
 	WindowBytes atomic.Int64
 	LastSeen    atomic.Int64 // time of the last keepalive, outcome or reply
 	Suspect     SuspectSlot
+
+	reconnects atomic.Uint64 // as of the last keepalive
 }
 
 // JobWorker is the part of a worker's registration that concerns jobs.

@@ -1,0 +1,60 @@
+package users
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/mesh"
+)
+
+const (
+	// seedReadTimeout limits one read of Seed.
+	seedReadTimeout = 10 * time.Second
+	// revisionPollInterval is how often Watch checks a replicated bucket for a missed change, and the
+	// timeout of one check.
+	revisionPollInterval = time.Second
+)
+
+// leaderEntry is the latest message of a key. Its revision is 0 if there is none, and its value is
+// empty if there is none or the key has been deleted.
+type leaderEntry struct {
+	Value    []byte `json:"data"`
+	Revision uint64 `json:"seq"`
+}
+
+// latest reads the latest entry of a key from the bucket's leader. Unlike KeyValue.Get, it accepts
+// wildcards and returns the revision of a deletion.
+func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (leaderEntry, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reply struct {
+		Message leaderEntry         `json:"message"`
+		Error   *jetstream.APIError `json:"error"`
+	}
+	body, err := jswait.RequestLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key))
+	if err == nil {
+		err = json.Unmarshal(body, &reply)
+	}
+	if reply.Error != nil && reply.Error.ErrorCode != jetstream.JSErrCodeMessageNotFound {
+		err = reply.Error
+	}
+	return reply.Message, unavailable(err)
+}
+
+// pollRevision calls changed whenever the leader has a newer change of a user, until ctx ends. A
+// watch can stall for a minute after a node failure or a partition. pollRevision also calls changed
+// when the leader is reachable again, because Authenticate may have read a lagging replica meanwhile.
+func (s *Store) pollRevision(ctx context.Context, changed func()) {
+	for seen := uint64(0); mesh.Sleep(ctx, revisionPollInterval); {
+		e, err := s.latest(ctx, userKey+"*", revisionPollInterval)
+		if err == nil && e.Revision != seen {
+			changed()
+		}
+		seen = e.Revision // 0 after an error
+	}
+}
