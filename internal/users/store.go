@@ -13,8 +13,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
@@ -62,9 +64,19 @@ type record struct {
 	protocol.User
 }
 
+func newRecord(q *protocol.UserAddRequest) *record {
+	return &record{User: protocol.User{
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
+		Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
+	}}
+}
+
 // Store reads and writes user records. It is safe for concurrent use. Its methods return
 // UNAVAILABLE if JetStream fails.
-type Store struct{ kv jetstream.KeyValue }
+type Store struct {
+	kv jetstream.KeyValue
+	nc *nats.Conn
+}
 
 // Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
 func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store, error) {
@@ -72,7 +84,7 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store
 	if err != nil {
 		return nil, err
 	}
-	return &Store{kv: kv}, nil
+	return &Store{kv: kv, nc: js.Conn()}, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -160,10 +172,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 // Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
 // before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
 func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
-	r := &record{User: protocol.User{
-		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
-		Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
-	}}
+	r := newRecord(&q)
 	if err := access.Validate(&r.User); err != nil {
 		return nil, err
 	}
@@ -265,7 +274,7 @@ func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
 }
 
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
-// start and about once a minute, in case it missed a change.
+// start and about once a minute, in case it missed a change. Calls may be concurrent.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
 	w := mesh.Watcher{KV: s.kv, Keys: userKey + "*", OnSynced: changed, OnError: onError}
 	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
@@ -273,7 +282,12 @@ func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) 
 			changed()
 		}
 	}
+	var polling sync.WaitGroup
+	if s.nc.ConnectedClusterName() != "" {
+		polling.Go(func() { s.pollRevision(ctx, changed) })
+	}
 	w.Run(ctx)
+	polling.Wait()
 }
 
 func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
@@ -291,8 +305,7 @@ func (s *Store) read(ctx context.Context, name string) (r *record, revision uint
 	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
 }
 
-// claim validates a new credential and records that it belongs to the user.
-func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+func validateCredential(c protocol.Credential) error {
 	switch {
 	case c.Key != "" && !nkeys.IsValidPublicUserKey(c.Key):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
@@ -300,6 +313,14 @@ func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) e
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
 	case hasExpired(c, time.Now()):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// claim validates a new credential and records that it belongs to the user.
+func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+	if err := validateCredential(c); err != nil {
+		return err
 	}
 	for _, id := range []string{c.Key, c.TokenHash} {
 		if id == "" {
