@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -189,6 +190,36 @@ func TestRecord_LogsEntryThatCannotBeStored(t *testing.T) {
 			}
 		}
 		must(nc.SubscribeSync("wb.audit.*")) // from now on, the store hangs
+	}
+}
+
+// The server has a cluster name but no peers. Its stream is missing at first, as if it had no leader.
+func TestEndpoint_RepliesDuringElectionAndStoresEntryOnce(t *testing.T) {
+	t.Parallel()
+	s := must(server.NewServer(&server.Options{
+		DontListen: true, NoSigs: true, JetStream: true, StoreDir: t.TempDir(), Cluster: server.ClusterOpts{Name: "c"},
+	}))
+	s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	nc := must(nats.Connect("", nats.InProcessServer(s), nats.Timeout(meshtest.Timeout)))
+	t.Cleanup(nc.Close)
+	f := &fixture{t: t, nc: nc, js: must(jetstream.New(nc)), service: must(mesh.NewService(nc, mesh.ServiceOptions{Name: "dlq"}))}
+	serve(f, protocol.SubjectDLQDiscard, func(context.Context, protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+		return protocol.DLQOpReply{Count: 2}, nil
+	})
+	ctx, attempts := meshtest.Context(t), must(nc.SubscribeSync("wb.audit.*"))
+
+	must(mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: "a"}))
+	first := must(attempts.NextMsgWithContext(ctx))
+	stream := must(f.js.CreateStream(ctx, jetstream.StreamConfig{Name: auditlog.StreamName, Subjects: []string{"wb.audit.*"}}))
+	if err := f.service.Stop(ctx); err != nil {
+		t.Fatal(err)
+	}
+	if got := must(stream.Info(ctx)).State.Msgs; got != 1 {
+		t.Errorf("got %d entries, want 1", got)
+	}
+	if late := must(f.js.PublishMsg(ctx, first)); !late.Duplicate {
+		t.Error("a late copy of the first attempt was stored, want it discarded")
 	}
 }
 

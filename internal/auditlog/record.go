@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/layout"
@@ -23,10 +24,15 @@ import (
 const (
 	// subjectPrefix is followed by the actor. No role except service can use these subjects.
 	subjectPrefix = layout.AuditSubjectPrefix
-	// storeTimeout limits how long storing an entry delays the reply to a request.
-	storeTimeout = time.Second
-	// maxEntryBytes limits an encoded entry, so that a full page fits into one NATS message.
-	maxEntryBytes = layout.MaxAuditEntryBytes
+	// attemptTimeout limits one attempt to store an entry.
+	attemptTimeout = time.Second
+	// On a cluster, a failed attempt is repeated after retryDelay, for up to retryPeriod. The period
+	// outlasts an election and is shorter than the stream's duplicate window of 2 minutes.
+	retryDelay  = 250 * time.Millisecond
+	retryPeriod = 25 * time.Second
+	// maxEntryBytes limits an encoded entry, so that a full page fits into one NATS message. The
+	// stream's limit includes the header with the message ID.
+	maxEntryBytes = layout.MaxAuditEntryBytes - 64
 )
 
 // Operation is a finished request for an administrative change.
@@ -40,15 +46,14 @@ type Operation struct {
 }
 
 // Record stores an entry for op, unless op was a dry run or a similar request that is not a change.
-// It waits for at most one second, even if ctx has ended. The operation has already happened, so a
+// It makes one attempt of at most a second, even if ctx has ended. On a cluster, which may be electing
+// a leader, it retries for up to 25 s or until ctx ends. The operation has already happened, so a
 // failure is not returned: Record writes the entry to log as an error instead.
 func Record(ctx context.Context, nc *nats.Conn, log *slog.Logger, op *Operation) {
 	e, isChange := newEntry(op)
 	if !isChange {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
-	defer cancel()
 	if err := store(ctx, nc, &e); err != nil {
 		log.Error("failed to store audit log entry", "actor", e.Actor, "self_reported", e.SelfReported,
 			"action", e.Action, "target", e.Target, "result", e.Result, "detail", e.Detail, "error", err)
@@ -106,8 +111,23 @@ func store(ctx context.Context, nc *nats.Conn, e *protocol.AuditLogEntry) error 
 	if err != nil {
 		return err
 	}
-	_, err = js.Publish(ctx, subjectPrefix+e.Actor, body, jetstream.WithRetryAttempts(0))
-	return err
+	ctx, cancel := context.WithTimeout(ctx, retryPeriod)
+	defer cancel()
+	id := jetstream.WithMsgID(nuid.Next()) // a failed attempt may have stored the entry
+	for {
+		attempt, endAttempt := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+		_, err := js.Publish(attempt, subjectPrefix+e.Actor, body, id, jetstream.WithRetryAttempts(0))
+		endAttempt()
+		// The name of the cluster is unknown while the connection moves to another node.
+		if err == nil || nc.ConnectedClusterName() == "" && !nc.IsReconnecting() {
+			return err
+		}
+		select {
+		case <-time.After(retryDelay):
+		case <-ctx.Done():
+			return err
+		}
+	}
 }
 
 // truncateAndEncode shortens the texts in e until its JSON form fits into maxEntryBytes.

@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -13,6 +14,9 @@ import (
 // the audit log itself. For example, removing an observer also discards its dead letters.
 const headerAudited = "Waybill-Audited"
 
+// auditWait limits how long storing an audit log entry delays the reply to a request.
+const auditWait = time.Second
+
 // auditedKey marks the context of an operation that is recorded in the audit log.
 type auditedKey struct{}
 
@@ -23,6 +27,7 @@ func isAuditedStep(m *nats.Msg) bool {
 }
 
 // handleAndRecord passes m to h. Unless action is empty, it then records the request in the audit log.
+// Recording continues after the reply if it is slow, as during an election; Service.Stop waits for it.
 func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m *nats.Msg, h handler[Q, R]) (R, error) {
 	if action != "" {
 		ctx = context.WithValue(ctx, auditedKey{}, true)
@@ -35,6 +40,14 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 	if actor, ok := actorField(&q); ok {
 		op.SelfReported = actor.String()
 	}
-	auditlog.Record(ctx, s.nc, s.o.Logger, &op)
+	recorded := make(chan struct{})
+	s.requests.Go(func() {
+		defer close(recorded)
+		auditlog.Record(ctx, s.nc, s.o.Logger, &op)
+	})
+	select {
+	case <-recorded:
+	case <-time.After(auditWait):
+	}
 	return reply, err
 }
