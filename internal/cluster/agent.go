@@ -123,8 +123,9 @@ func (a *Agent) handleEvict(m *nats.Msg) {
 // nodes, and then hands over the node's leaders and clients. The caller must stop the server
 // afterwards, for which Leave reserves half of the time that stopServices leaves of ctx.
 //
-// Without a quorum, the services cannot write their final state. Leave then cancels the context of
-// stopServices and ignores its error, because the next start recovers as it does from a crash.
+// The handover is best effort, because the other nodes recover as they do from a crash. Without a
+// quorum, the services cannot write their final state, so Leave cancels the context of stopServices.
+// It only logs an error of stopServices that follows from that or from a timeout.
 func (a *Agent) Leave(ctx context.Context, stopServices func(context.Context) error) error {
 	a.needsQuorum.Store(true)
 	a.state.Store(protocol.NodeStopping)
@@ -161,7 +162,7 @@ func (a *Agent) Leave(ctx context.Context, stopServices func(context.Context) er
 var errNoQuorum = errors.New("the cluster has no quorum")
 
 // whileQuorum calls f with a context that is canceled when fewer than the needed number of nodes
-// respond. It returns nil if f fails after that.
+// respond. It returns nil if f fails after that or runs out of time.
 func (a *Agent) whileQuorum(ctx context.Context, needed int, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
@@ -173,9 +174,14 @@ func (a *Agent) whileQuorum(ctx context.Context, needed int, f func(context.Cont
 	err := f(ctx)
 	cancel(nil)
 	watching.Wait()
-	if err != nil && errors.Is(context.Cause(ctx), errNoQuorum) {
+	switch cause := context.Cause(ctx); {
+	case err == nil:
+	case errors.Is(cause, errNoQuorum):
 		a.log.Warn("stopped without releasing shards because the cluster has no quorum; no confirmed message is lost", "error", err)
-		return nil
+	case errors.Is(cause, context.DeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
+		a.log.Warn("timed out releasing shards; other nodes take them over when their leases expire, and no confirmed message is lost", "error", err)
+	default:
+		return err
 	}
-	return err
+	return nil
 }

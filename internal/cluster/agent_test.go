@@ -48,6 +48,17 @@ func TestLeave_CancelsServicesWithoutQuorum(t *testing.T) {
 	}
 }
 
+func TestLeave_SucceedsIfServicesRunOutOfTime(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	err := startAgent(t, &fakeServer{members: 3, connected: 1}).Leave(ctx, func(context.Context) error {
+		return protocol.Errorf(protocol.CodeTimeout, "the final commit was not confirmed")
+	})
+	if err != nil {
+		t.Errorf("got %v, want no error", err)
+	}
+}
+
 func TestLeave_OnlyStopsServicesOfSingleNode(t *testing.T) {
 	server, want := &fakeServer{members: 1}, errors.New("failed to stop")
 	got := startAgent(t, server).Leave(t.Context(), func(context.Context) error { return want })

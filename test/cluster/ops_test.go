@@ -170,8 +170,7 @@ func (f *strictFlow) finish(m *harness.Mesh) {
 	}
 }
 
-// stopTogether sends SIGTERM to all nodes at once. Each must exit with 0, which it does not if its
-// drain timeout expires.
+// stopTogether sends SIGTERM to all nodes at once. Each must exit with 0.
 func stopTogether(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()
 	began := time.Now()

@@ -26,7 +26,7 @@ type upCmd struct {
 	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
 	Replicas              int           `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
 	Shards                int           `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
-	DrainTimeout          time.Duration `help:"Maximum duration of a graceful shutdown. Default 10s." placeholder:"DURATION"`
+	DrainTimeout          time.Duration `help:"Time that a shutdown waits for in-flight work before it closes the store. Default 10s." placeholder:"DURATION"`
 	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`

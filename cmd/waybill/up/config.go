@@ -97,7 +97,7 @@ func keys(o *Options, dir string) []config.Key {
 			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),
 		},
 		{
-			Name: "drain_timeout", Default: DefaultDrain.String(), Check: validateDuration, Doc: "Maximum duration of a graceful shutdown.",
+			Name: "drain_timeout", Default: DefaultDrain.String(), Check: validateDuration, Doc: "Time that a shutdown waits for in-flight work before it closes the store.",
 			Set: typedSetter(func(value string) (err error) { o.Drain, err = time.ParseDuration(value); return err }),
 		},
 		{

@@ -257,7 +257,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 		return err
 	}
 	m.stop.Add("NATS", m.nats.Stop)
-	m.stop.Add("services", func(ctx context.Context) error { return m.nats.Leave(ctx, m.services.Stop) })
+	m.stop.Add("services", m.drain)
 	m.watching.Go(m.watchStore)
 	m.probes.setReason("the stores are being opened; a new mesh needs a running node for each replica")
 	return m.openLayout(ctx)
@@ -374,12 +374,23 @@ func (m *Mesh) Err() error {
 	}
 }
 
-// Stop shuts the mesh down gracefully within Options.Drain and the deadline of ctx. New publishes
-// are rejected, in-flight deliveries may finish, and all other messages remain stored. A cluster
-// node passes its shards, leaders and clients to other nodes. Later calls wait for the first and return its result.
+// closeTimeout is the time that NATS has for closing its store, in addition to Options.Drain.
+const closeTimeout = 30 * time.Second
+
+// drain stops the services and hands a cluster node's work over, within Options.Drain.
+func (m *Mesh) drain(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, m.o.Drain)
+	defer cancel()
+	return m.nats.Leave(ctx, m.services.Stop)
+}
+
+// Stop shuts the mesh down gracefully. New publishes are rejected, in-flight deliveries may finish,
+// and all other messages remain stored. A cluster node passes its shards, leaders and clients to other
+// nodes. That takes at most Options.Drain, and closing the store at most another 30 s. Stop returns
+// early if ctx ends. Later calls wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
-		ctx, cancel := context.WithTimeout(ctx, m.o.Drain)
+		ctx, cancel := context.WithTimeout(ctx, m.o.Drain+closeTimeout)
 		defer cancel()
 		close(m.stopping)
 		m.watching.Wait()

@@ -79,7 +79,8 @@ type Options struct {
 	Seed, Change config.Document
 	// AuditRetention is how long audit log entries are kept; see registry.Options.
 	AuditRetention time.Duration
-	// Drain limits the duration of Stop. The default is DefaultDrain.
+	// Drain limits how long Stop waits for in-flight work and for a handover to other nodes.
+	// The default is DefaultDrain.
 	Drain time.Duration
 	// AcceptLoss allows starting on a corrupt store by dropping unreadable data.
 	AcceptLoss bool
