@@ -194,6 +194,33 @@ func TestWatcher_LeavesNodeWhoseRoutesFailAndReopen(t *testing.T) {
 	})
 }
 
+// A node that cannot send opens a route to each peer, closes it after 4 s without a reply to its pings,
+// and reopens it within a second. The client must leave however these cycles align with its checks.
+func TestWatcher_LeavesNodeThatCannotSendAtAnyPhase(t *testing.T) {
+	const step, cycle, closed = 250 * time.Millisecond, 20, 2 // cycle and closed are numbers of steps
+	inBubble(t, func(t *testing.T) {
+		for phase := range 4 * cycle {
+			start, lag := phase%4, phase/4 // in steps: of the first route after a check, and of the second after the first
+			f := newFakeCluster("c")
+			nc, _ := f.connect(t, nodeA)
+			<-time.After(time.Duration(start)*step + time.Millisecond)
+			for i := 0; i < 2*cycle && nc.ConnectedAddr() == nodeA; i++ {
+				announced := []string{nodeA}
+				if i%cycle >= closed {
+					announced = append(announced, nodeB)
+				}
+				if (i+cycle-lag)%cycle >= closed {
+					announced = append(announced, nodeC)
+				}
+				f.announce(nodeA, announced...)
+				<-time.After(step)
+			}
+			f.expect(t, 0, nodewatch.ErrIsolated)
+			nc.Close()
+		}
+	})
+}
+
 func TestWatcher_LeavesNodeThatWasIsolatedAtConnect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFakeCluster("c")
