@@ -53,12 +53,30 @@ var faults = []fault{
 	{"planned restart", (*faultRun).restart},
 }
 
+// A frozen node's sockets hold publishes that the clients have since sent to other nodes. When it
+// resumes, the mesh has forgotten their deduplication IDs.
+//
+// The test precedes TestRandomFaults_KeepGuarantees, which runs while the window passes.
+func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
+	nodes := harness.StartNodes(t, harness.NodeOptions{})
+	workload := harness.StartWorkload(t, nodes.Mesh, lightRate/3)
+	workload.Progress()
+	victim := nodes.All[0]
+	victim.Freeze()
+	workload.Progress()
+	resent := time.Now()
+	t.Parallel()
+	harness.Wait(t, beyondDedupWindow-time.Since(resent))
+	victim.Thaw()
+	nodes.AwaitReplicated()
+	workload.Progress()
+	workload.Finish()
+}
+
 // An ordinary run applies each fault once. The seed determines the order of the faults, their victims
 // and their variants, but not the timing of the processes.
 func TestRandomFaults_KeepGuarantees(t *testing.T) {
-	// On an overloaded machine, a planned stop can exceed the default drain timeout.
-	options := harness.NodeOptions{Proxied: true, Args: []string{"--drain-timeout", (harness.Timeout / 2).String()}}
-	r := &faultRun{t: t, random: harness.Random(t), nodes: harness.StartNodes(t, options)}
+	r := &faultRun{t: t, random: harness.Random(t), nodes: harness.StartNodes(t, harness.NodeOptions{Proxied: true})}
 	r.workload = harness.StartWorkload(t, r.nodes.Mesh, workloadRate)
 	r.workload.Progress()
 	var order []int
@@ -172,24 +190,6 @@ func (r *faultRun) partitionFromPeer(n *harness.Node) {
 		harness.Wait(r.t, 5*time.Second+r.upTo(5*time.Second+min(harness.Soak(r.t), 15*time.Second)))
 		r.nodes.Heal()
 	})
-}
-
-// A frozen node's sockets hold publishes that the clients have since sent to other nodes. When it
-// resumes, the mesh has forgotten their deduplication IDs.
-func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
-	nodes := harness.StartNodes(t, harness.NodeOptions{})
-	workload := harness.StartWorkload(t, nodes.Mesh, lightRate/3)
-	workload.Progress()
-	victim := nodes.All[0]
-	victim.Freeze()
-	workload.Progress()
-	resent := time.Now()
-	t.Parallel() // the package's sequential tests run while the window passes
-	harness.Wait(t, beyondDedupWindow-time.Since(resent))
-	victim.Thaw()
-	nodes.AwaitReplicated()
-	workload.Progress()
-	workload.Finish()
 }
 
 // A confirmed publish would also reveal a route that bypasses the proxies.
