@@ -123,8 +123,8 @@ func (i *Inspector) Status(ctx context.Context, _ protocol.Empty) (protocol.Clus
 	return i.observe(ctx, true).status(), ctx.Err()
 }
 
-// observe sends all requests concurrently. Unless complete is set, it omits those that only the
-// health verdict needs.
+// observe sends all requests concurrently. Unless complete is set, it omits the requests for the
+// meta leader and the service instances, which only the health assessment needs.
 func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	record := i.layout(ctx)
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)

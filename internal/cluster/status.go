@@ -50,7 +50,7 @@ func (o *observation) status() protocol.ClusterStatus {
 	slices.SortFunc(s.Instances, func(a, b protocol.ClusterInstance) int {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
 	})
-	o.judge(&s)
+	o.assessHealth(&s)
 	return s
 }
 
@@ -138,8 +138,8 @@ func replicasOf(info *streamInfo, leader string, nodes map[string]protocol.Clust
 	return replicas
 }
 
-// judge sets the health and the problems of s.
-func (o *observation) judge(s *protocol.ClusterStatus) {
+// assessHealth sets the health and the problems of s.
+func (o *observation) assessHealth(s *protocol.ClusterStatus) {
 	var outages []string
 	// A leader needs up to 20 s to notice that it has lost its quorum, so count the nodes as well.
 	if running := countRunning(s.Nodes); !s.External && running < quorum(len(s.Nodes)) {

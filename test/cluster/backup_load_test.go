@@ -104,7 +104,7 @@ func (l *backupLoad) mustPublish(prefix string, n int) {
 	}
 }
 
-func (l *backupLoad) confirmedSoFar() []string {
+func (l *backupLoad) confirmedIDs() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.confirmed)
@@ -120,7 +120,7 @@ func (l *backupLoad) unhandled(bodies []string) []string {
 // began and not handled before it ended.
 func (l *backupLoad) backUp(file string) (pending []string) {
 	l.t.Helper()
-	confirmed := l.confirmedSoFar()
+	confirmed := l.confirmedIDs()
 	runOK(l.t, l.mesh, "backup", file)
 	return l.unhandled(confirmed)
 }
@@ -134,7 +134,7 @@ func checkRestored(t *testing.T, m *harness.Mesh, pending []string) {
 	for n := range 3 * backupRoutes {
 		l.mustPublish("new", n)
 	}
-	missing := slices.Concat(pending, l.confirmedSoFar())
+	missing := slices.Concat(pending, l.confirmedIDs())
 	defer func() {
 		if len(missing) > 0 {
 			t.Errorf("got no successful delivery of %v, want one of each", missing)

@@ -214,7 +214,7 @@ func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
 	for n := range 3 * backupRoutes {
 		load.mustPublish("after", n)
 	}
-	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedSoFar())) == 0 })
+	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedIDs())) == 0 })
 }
 
 // A restored shard assigns the keys of the messages that came after the backup again. A worker that

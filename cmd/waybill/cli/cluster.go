@@ -16,7 +16,7 @@ import (
 // clusterStatusTimeout allows for a busy machine. A registry replies within about 2 s.
 const clusterStatusTimeout = 8 * time.Second
 
-// errUnhealthy makes cluster status exit with ExitUnhealthy. The verdict has already been printed.
+// errUnhealthy makes cluster status exit with ExitUnhealthy. The status has already been printed.
 var errUnhealthy = errors.New("the cluster is not healthy")
 
 type clusterCmd struct {
@@ -77,7 +77,7 @@ func printCluster(a *app, s *protocol.ClusterStatus) {
 		owners.row(i.Service, i.Instance, i.Version, ready, cmp.Or(strings.ReplaceAll(strings.Join(i.Shards, " "), i.Service+"-", ""), "-"))
 	}
 	owners.write(a.stdout)
-	a.printf("\n%s", verdict(s))
+	a.printf("\n%s", healthSummary(s))
 }
 
 func printNodes(a *app, s *protocol.ClusterStatus) {
@@ -101,8 +101,8 @@ func printNodes(a *app, s *protocol.ClusterStatus) {
 	}
 }
 
-// verdict returns the health of the cluster as one line.
-func verdict(s *protocol.ClusterStatus) string {
+// healthSummary returns the health of the cluster as one line.
+func healthSummary(s *protocol.ClusterStatus) string {
 	if s.Health == protocol.HealthOK {
 		return fmt.Sprintf("%s: %s online, all replicas are current and all shards have an owner", s.Health, plural(int64(len(s.Nodes)), "node is", "nodes are"))
 	}

@@ -41,7 +41,7 @@ func (c *demoCmd) runOnCluster(a *app, trees []string, dir string) error {
 	})
 }
 
-// showNodes waits until the cluster has the wanted health, and prints its nodes and its verdict.
+// showNodes waits until the cluster has the wanted health, and prints its nodes and its health.
 func showNodes(ctx context.Context, a *app, want protocol.Health) (protocol.ClusterStatus, error) {
 	const pollInterval = 200 * time.Millisecond
 	for {
@@ -51,11 +51,11 @@ func showNodes(ctx context.Context, a *app, want protocol.Health) (protocol.Clus
 			if !a.flags.JSON {
 				printNodes(a, &s)
 			}
-			a.printf("%s", verdict(&s))
+			a.printf("%s", healthSummary(&s))
 			return s, nil
 		}
 		if !mesh.Sleep(ctx, pollInterval) {
-			return s, cmp.Or(a.ctx.Err(), err, error(protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the cluster, which is %s", verdict(&s))))
+			return s, cmp.Or(a.ctx.Err(), err, error(protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the cluster, which is %s", healthSummary(&s))))
 		}
 	}
 }

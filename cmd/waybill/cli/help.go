@@ -159,7 +159,7 @@ var details = map[string]string{
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
 	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, start it with an empty data directory instead.",
-	"cluster status":      "The last line is the verdict: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
+	"cluster status":      "The last line is the result: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":        "Does not need a running mesh.",
 	"config diff":         "Exits with 1 if there are differences.",
