@@ -101,8 +101,10 @@ func (r *faultRun) apply(round int, f fault) {
 	f.apply(r, victim)
 	repaired := time.Now()
 	r.nodes.AwaitReplicated()
+	replicated := time.Now()
 	r.workload.Progress()
-	r.t.Logf("repaired after %.1f s, recovered after another %.1f s", repaired.Sub(began).Seconds(), time.Since(repaired).Seconds())
+	r.t.Logf("the fault lasted %.1f s, replication %.1f s and progress %.1f s",
+		repaired.Sub(began).Seconds(), replicated.Sub(repaired).Seconds(), time.Since(replicated).Seconds())
 }
 
 func (r *faultRun) upTo(d time.Duration) time.Duration {

@@ -50,7 +50,7 @@ type publishStream struct {
 	histories []*history // one per subscription that receives the messages
 
 	sent      atomic.Int64 // the number of the latest publish
-	completed atomic.Int64 // the highest number that a handler has acknowledged
+	completed atomic.Int64 // the highest number that a handler has acknowledged; written under Workload.mu
 }
 
 type failedPublish struct {
@@ -63,9 +63,12 @@ const (
 	workloadTopic     = "workload"
 	workloadQueues    = 3 // standard queues, and as many FIFO queues
 	redriveInterval   = 250 * time.Millisecond
+	// maxBacklog is the number of messages by which a stream's publisher may be ahead of its handlers. On
+	// an overloaded machine, the backlog of a FIFO group would otherwise grow for the whole test.
+	maxBacklog = 8
 )
 
-// StartWorkload starts a Workload that publishes about rate messages per second in total. It
+// StartWorkload starts a Workload that publishes up to rate messages per second in total. It
 // connects to each server in the mesh's URL.
 func StartWorkload(t testing.TB, m *Mesh, rate int) *Workload {
 	t.Helper()
@@ -141,7 +144,10 @@ func (w *Workload) publish(stop context.Context, s *publishStream, every time.Du
 	if s.group != "" {
 		opts = append(opts, client.MessageGroup(s.group))
 	}
-	for stop.Err() == nil {
+	for confirmed := int64(0); stop.Err() == nil; _ = pause(stop, every) {
+		if confirmed-s.completed.Load() >= maxBacklog {
+			continue
+		}
 		payload, began := fmt.Sprintf(`"%s %d"`, s.name, s.sent.Add(1)), time.Now() // a job's input must be JSON
 		for _, h := range s.histories {
 			h.begin(payload, s.group)
@@ -150,12 +156,13 @@ func (w *Workload) publish(stop context.Context, s *publishStream, every time.Du
 		for _, h := range s.histories {
 			h.end(payload, receipt, err)
 		}
-		if err != nil {
-			w.mu.Lock()
-			w.failures = append(w.failures, failedPublish{interval{began, time.Now()}, fmt.Errorf("%s: %w", payload, err)})
-			w.mu.Unlock()
+		if err == nil {
+			confirmed = s.sent.Load()
+			continue
 		}
-		_ = pause(stop, every) // the loop condition handles the end of stop
+		w.mu.Lock()
+		w.failures = append(w.failures, failedPublish{interval{began, time.Now()}, fmt.Errorf("%s: %w", payload, err)})
+		w.mu.Unlock()
 	}
 }
 
@@ -181,9 +188,11 @@ func (w *Workload) handler(subscription string) client.Handler {
 			}
 		}
 		h.handled(d, protocol.Acknowledged)
+		w.mu.Lock()
+		defer w.mu.Unlock()
 		for _, s := range w.streams {
 			if s.name == name && n > s.completed.Load() {
-				s.completed.Store(n) // a concurrent handler may store a slightly lower number
+				s.completed.Store(n)
 			}
 		}
 		return nil
