@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	maxDecideBatch    = 1024 // deliveries per request
-	maxDecideRequests = 4    // concurrent requests
-	decideTimeout     = time.Second
+	maxDecideBatch    = 1024                  // deliveries per request
+	maxDecideRequests = 4                     // concurrent requests
+	decideTimeout     = time.Second           // plus twice the backoff, so that a slow service can reply in time
 	minDecideBackoff  = 50 * time.Millisecond // before a failed request is retried
 	maxDecideBackoff  = 2 * time.Second
 
@@ -130,7 +130,7 @@ func (dc *Decider) Deliveries() []*delivery.Delivery {
 func (dc *Decider) sendBatch() {
 	n := min(len(dc.queued), maxDecideBatch)
 	dc.lastRequestID++
-	q := decideBatch{id: dc.lastRequestID, deliveries: slices.Clone(dc.queued[:n]), deadline: dc.Clock.Now + int64(decideTimeout)}
+	q := decideBatch{id: dc.lastRequestID, deliveries: slices.Clone(dc.queued[:n]), deadline: dc.Clock.Now + int64(decideTimeout+2*dc.backoff)}
 	dc.queued = slices.Delete(dc.queued, 0, n)
 	request := q.buildRequest()
 	dc.requests = append(dc.requests, q)

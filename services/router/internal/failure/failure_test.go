@@ -131,6 +131,21 @@ func TestDecider_RepeatsTimedOutRequestAndIgnoresLateReply(t *testing.T) {
 	shardtest.Equal(t, "limit", f.decider.QueueLimit(), maxDeciding)
 }
 
+func TestDecider_AcceptsRepliesOfSlowService(t *testing.T) {
+	f := newFixture(t)
+	w := f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Enqueue("q", 0, "a")
+	f.fail(w)
+	for range 10 {
+		f.Advance(3 * decideTimeout)
+		f.decider.Tick()
+		f.decide(t, protocol.ActionRetryAt)
+		f.Advance(maxDecideBackoff)
+		f.decider.Tick()
+	}
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "retry a")
+}
+
 func TestBlocks_GroupResumesWhenDeadLetterIsGone(t *testing.T) {
 	f := newFixture(t)
 	w, dead := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock)), f.Enqueue("q", 1, "dead")
