@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -96,6 +97,22 @@ func (h *history) pending() (n int) {
 		}
 	}
 	return n
+}
+
+// describeOldest describes the oldest stored publish with the payload prefix that was not acknowledged.
+func (h *history) describeOldest(prefix string) string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var oldest *publish
+	for payload, p := range h.publishes {
+		if strings.HasPrefix(payload, prefix) && len(p.ids) > 0 && p.completed == 0 && (oldest == nil || p.began < oldest.began) {
+			oldest = p
+		}
+	}
+	if oldest == nil {
+		return "no stored message is pending"
+	}
+	return fmt.Sprintf("%s is pending (message %s, runs %v)", oldest.payload, oldest.ids[0], h.audit.messages[oldest.ids[0]].runs)
 }
 
 // check adds the history to the totals in v and describes each violation of a guarantee.

@@ -217,18 +217,21 @@ func (w *Workload) Progress() {
 	for i, s := range w.streams {
 		sent[i] = s.sent.Load()
 	}
-	var stalled []string
+	var stalled []*publishStream
 	if !poll(Timeout, func() bool {
 		stalled = nil
 		for i, s := range w.streams {
 			if s.completed.Load() <= sent[i] {
-				stalled = append(stalled, fmt.Sprintf("%s (%d sent, %d acknowledged)", s.name, s.sent.Load(), s.completed.Load()))
+				stalled = append(stalled, s)
 			}
 		}
 		return stalled == nil
 	}) {
 		w.report("publish failed", w.unexpectedFailures())
-		w.t.Fatalf("no progress for %v: %s", Timeout, strings.Join(stalled, ", "))
+		for _, s := range stalled {
+			w.t.Logf("%s: %d sent, %d acknowledged; %s", s.name, s.sent.Load(), s.completed.Load(), s.histories[0].describeOldest(`"`+s.name+" "))
+		}
+		w.t.Fatalf("no progress for %v; the mesh holds %+v", Timeout, w.mesh.Queues(""))
 	}
 }
 
