@@ -11,7 +11,7 @@ import (
 
 // AuditLog returns one page of the log of administrative changes, newest first.
 func (c *Client) AuditLog(ctx context.Context, q protocol.AuditLogRequest) (protocol.AuditLogPage, error) {
-	return mesh.Request[protocol.AuditLogPage](ctx, c.nc, protocol.SubjectAuditLog, q)
+	return mesh.Query[protocol.AuditLogPage](ctx, c.nc, protocol.SubjectAuditLog, q)
 }
 
 // AuditLogEntries returns the newest q.Limit entries that match q, or all if q.Limit is 0. It reads

@@ -10,7 +10,7 @@ import (
 // ClusterStatus returns the nodes, stores and shard owners. It takes up to about 2 s if a node is hung
 // or there is no quorum.
 func (c *Client) ClusterStatus(ctx context.Context) (protocol.ClusterStatus, error) {
-	return mesh.Request[protocol.ClusterStatus](ctx, c.nc, protocol.SubjectClusterStatus, protocol.Empty{})
+	return mesh.Query[protocol.ClusterStatus](ctx, c.nc, protocol.SubjectClusterStatus, protocol.Empty{})
 }
 
 // RemoveNode permanently removes a stopped node from the cluster. It returns NOT_FOUND for an unknown

@@ -10,7 +10,7 @@ import (
 // Config returns a revision of the mesh's configuration, by default the current one. Secrets are
 // not masked.
 func (c *Client) Config(ctx context.Context, q protocol.ConfigRequest) (protocol.StoredConfig, error) {
-	return mesh.Request[protocol.StoredConfig](ctx, c.nc, protocol.SubjectConfig, q)
+	return mesh.Query[protocol.StoredConfig](ctx, c.nc, protocol.SubjectConfig, q)
 }
 
 // EditConfig validates a configuration change and, unless q.Check is set, applies it.
@@ -20,5 +20,5 @@ func (c *Client) EditConfig(ctx context.Context, q protocol.ConfigEdit) (protoco
 
 // ConfigHistory returns the most recent revisions of the configuration.
 func (c *Client) ConfigHistory(ctx context.Context, q protocol.ConfigHistoryRequest) (protocol.ConfigHistory, error) {
-	return mesh.Request[protocol.ConfigHistory](ctx, c.nc, protocol.SubjectConfigHistory, q)
+	return mesh.Query[protocol.ConfigHistory](ctx, c.nc, protocol.SubjectConfigHistory, q)
 }

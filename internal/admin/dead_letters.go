@@ -86,12 +86,12 @@ func nextPageSize(limit, have int) int {
 
 // DeadLetterPage returns one page of dead letters, oldest first.
 func (c *Client) DeadLetterPage(ctx context.Context, q protocol.DLQListRequest) (protocol.DLQPage, error) {
-	return mesh.Request[protocol.DLQPage](ctx, c.nc, protocol.SubjectDLQList, q)
+	return mesh.Query[protocol.DLQPage](ctx, c.nc, protocol.SubjectDLQList, q)
 }
 
 // DeadLetter returns a dead letter with its payload and headers, or NOT_FOUND.
 func (c *Client) DeadLetter(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
-	return mesh.Request[protocol.DeadLetter](ctx, c.nc, protocol.SubjectDLQShow, q)
+	return mesh.Query[protocol.DeadLetter](ctx, c.nc, protocol.SubjectDLQShow, q)
 }
 
 // Redrive returns the selected dead letters to their queues and resets their attempts.

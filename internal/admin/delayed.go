@@ -46,7 +46,7 @@ func appendDelayed(ctx context.Context, c *Client, req protocol.DelayedListReque
 
 // DelayedPage returns one page of delayed messages, sorted by due time.
 func (c *Client) DelayedPage(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
-	return mesh.Request[protocol.DelayedPage](ctx, c.nc, protocol.SubjectDelayedList, q)
+	return mesh.Query[protocol.DelayedPage](ctx, c.nc, protocol.SubjectDelayedList, q)
 }
 
 // ReleaseDelayed makes the selected delayed messages due now, without consuming an attempt.

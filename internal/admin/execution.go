@@ -117,7 +117,7 @@ func addExecution(sum, e *ExecutionInfo) {
 
 // ClosedExecutions returns one page of the executions that the registry records as closed.
 func (c *Client) ClosedExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
-	return mesh.Request[protocol.ExecutionsPage](ctx, c.nc, protocol.SubjectExecutions, q)
+	return mesh.Query[protocol.ExecutionsPage](ctx, c.nc, protocol.SubjectExecutions, q)
 }
 
 // CloseExecution makes an execution refuse new messages. With q.Purge, it also discards the stored

@@ -152,7 +152,7 @@ func searchLogs(ctx context.Context, c *Client, id string, unchecked *[]string) 
 	var wg sync.WaitGroup
 	for i, service := range logServices {
 		wg.Go(func() {
-			replies[i], errs[i] = mesh.Request[protocol.HistoryReply](ctx, c.nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
+			replies[i], errs[i] = mesh.Query[protocol.HistoryReply](ctx, c.nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
 		})
 	}
 	wg.Wait()
@@ -222,7 +222,7 @@ func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHi
 // request fails, the message is reported as ready.
 func (l *QueueHistory) queryShardState(ctx context.Context, c *Client) {
 	l.State = protocol.StateReady
-	state, err := mesh.Request[protocol.EntryState](ctx, c.nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
+	state, err := mesh.Query[protocol.EntryState](ctx, c.nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
 	if err != nil {
 		return
 	}

@@ -38,7 +38,7 @@ func (c *Client) NamedQueue(ctx context.Context, name string) (*NamedQueue, erro
 
 // Definitions returns one page of named queue definitions, sorted by name.
 func (c *Client) Definitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
-	return mesh.Request[protocol.DefinitionsPage](ctx, c.nc, protocol.SubjectDefinitions, q)
+	return mesh.Query[protocol.DefinitionsPage](ctx, c.nc, protocol.SubjectDefinitions, q)
 }
 
 // DefineQueue creates or updates a named queue.

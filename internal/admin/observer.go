@@ -10,7 +10,7 @@ import (
 // Observers returns one page of observers (durable topic subscribers) and consumer groups, sorted
 // by queue.
 func (c *Client) Observers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
-	return mesh.Request[protocol.ObserversPage](ctx, c.nc, protocol.SubjectObservers, q)
+	return mesh.Query[protocol.ObserversPage](ctx, c.nc, protocol.SubjectObservers, q)
 }
 
 // RemoveObserver removes an observer or consumer group and discards its messages. It returns

@@ -193,7 +193,7 @@ func auditOne(ctx context.Context, c *Client, l auditTarget, until time.Time) (p
 	ticker := time.NewTicker(auditRetryInterval)
 	defer ticker.Stop()
 	for {
-		a, err := mesh.Request[protocol.LedgerAudit](ctx, c.nc, l.subject, protocol.Empty{})
+		a, err := mesh.Query[protocol.LedgerAudit](ctx, c.nc, l.subject, protocol.Empty{})
 		switch {
 		case err == nil:
 			return a, nil

@@ -9,5 +9,5 @@ import (
 
 // Storage describes the streams that store messages. It works while any one service is running.
 func (c *Client) Storage(ctx context.Context, q protocol.StorageRequest) (protocol.Storage, error) {
-	return mesh.Request[protocol.Storage](ctx, c.nc, protocol.SubjectStorage, q)
+	return mesh.Query[protocol.Storage](ctx, c.nc, protocol.SubjectStorage, q)
 }

@@ -9,7 +9,7 @@ import (
 
 // Users returns all users, ordered by name and without their token hashes.
 func (c *Client) Users(ctx context.Context) (protocol.UserList, error) {
-	return mesh.Request[protocol.UserList](ctx, c.nc, protocol.SubjectUsers, protocol.Empty{})
+	return mesh.Query[protocol.UserList](ctx, c.nc, protocol.SubjectUsers, protocol.Empty{})
 }
 
 // AddUser creates a user. It returns CONFLICT if the name is in use.

@@ -14,12 +14,12 @@ func (c *Client) SetWebhook(ctx context.Context, q protocol.WebhookSetRequest) (
 
 // Webhook returns a webhook without its secret, or NOT_FOUND.
 func (c *Client) Webhook(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
-	return mesh.Request[protocol.Webhook](ctx, c.nc, protocol.SubjectWebhookShow, q)
+	return mesh.Query[protocol.Webhook](ctx, c.nc, protocol.SubjectWebhookShow, q)
 }
 
 // Webhooks returns one page of webhooks, sorted by name.
 func (c *Client) Webhooks(ctx context.Context, q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
-	return mesh.Request[protocol.WebhooksPage](ctx, c.nc, protocol.SubjectWebhooks, q)
+	return mesh.Query[protocol.WebhooksPage](ctx, c.nc, protocol.SubjectWebhooks, q)
 }
 
 // RotateWebhook gives a webhook a new signing secret.

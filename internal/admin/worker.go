@@ -9,22 +9,22 @@ import (
 
 // Workers returns one page of registered workers, sorted by ID.
 func (c *Client) Workers(ctx context.Context, q protocol.WorkersRequest) (protocol.WorkersPage, error) {
-	return mesh.Request[protocol.WorkersPage](ctx, c.nc, protocol.SubjectWorkers, q)
+	return mesh.Query[protocol.WorkersPage](ctx, c.nc, protocol.SubjectWorkers, q)
 }
 
 // Subscriptions returns one page of subscriptions.
 func (c *Client) Subscriptions(ctx context.Context, q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
-	return mesh.Request[protocol.SubscriptionsPage](ctx, c.nc, protocol.SubjectSubscription, q)
+	return mesh.Query[protocol.SubscriptionsPage](ctx, c.nc, protocol.SubjectSubscription, q)
 }
 
 // Functions returns the functions that workers serve.
 func (c *Client) Functions(ctx context.Context, q protocol.FunctionsRequest) (protocol.FunctionsPage, error) {
-	return mesh.Request[protocol.FunctionsPage](ctx, c.nc, protocol.SubjectFunctions, q)
+	return mesh.Query[protocol.FunctionsPage](ctx, c.nc, protocol.SubjectFunctions, q)
 }
 
 // Policy returns a queue's retry policy.
 func (c *Client) Policy(ctx context.Context, q protocol.PolicyRequest) (protocol.Policy, error) {
-	return mesh.Request[protocol.Policy](ctx, c.nc, protocol.SubjectPolicy, q)
+	return mesh.Query[protocol.Policy](ctx, c.nc, protocol.SubjectPolicy, q)
 }
 
 // AllSubscriptions returns all subscriptions that match q.

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
@@ -191,12 +192,30 @@ func (s *Log) Append(ctx context.Context, expected uint64, frame []byte) (uint64
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	m, err := duringTerm(ctx, &s.term, func(ctx context.Context) (*nats.Msg, error) {
-		return s.conn.RequestMsgWithContext(ctx, s.message(expected, frame))
+		return requestOnConnection(ctx, s.conn, s.message(expected, frame))
 	})
 	if err != nil {
 		return 0, err
 	}
 	return parseAck(m)
+}
+
+// requestOnConnection sends a request, and stops waiting for the reply when the connection is lost.
+func requestOnConnection(ctx context.Context, conn *nats.Conn, request *nats.Msg) (*nats.Msg, error) {
+	lost := conn.StatusChanged(nats.RECONNECTING)
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		<-lost
+		cancel(nats.ErrDisconnected)
+	})
+	defer watcher.Wait()
+	defer conn.RemoveStatusListener(lost) // closes lost
+	reply, err := conn.RequestMsgWithContext(ctx, request)
+	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), nats.ErrDisconnected) {
+		err = nats.ErrDisconnected
+	}
+	return reply, err
 }
 
 // Newest returns the ledger's newest frame according to the stream's leader, with sequence 0 if

@@ -51,6 +51,11 @@ func (l *Ledger) IsDuplicate(h DedupKey) bool {
 	return staged || known
 }
 
+// IsDedupNearlyFull reports whether three quarters of the deduplication keys are in use.
+func (l *Ledger) IsDedupNearlyFull() bool {
+	return len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup/4*3
+}
+
 // handleDuplicate reports whether h is a known key. If so, it arranges for tag to be reported as a
 // duplicate once the original is committed.
 func (l *Ledger) handleDuplicate(h DedupKey, tag any) bool {

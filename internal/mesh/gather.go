@@ -15,10 +15,16 @@ import (
 // defaultIdleTimeout is much longer than the usual gap between replies within one site.
 const defaultIdleTimeout = 250 * time.Millisecond
 
+// replyCheckInterval is how often an unanswered request is checked for whether to send it again.
+const replyCheckInterval = 250 * time.Millisecond
+
+var errReconnected = errors.New("the connection was replaced before the first reply")
+
 // Gather sends a request to every instance and collects replies until ctx ends or none has arrived
 // for idleTimeout (default 250 ms). If there are no responders, it returns no replies and no error.
 // Error replies are joined into the returned error, alongside the successful replies. If ctx
-// expires before the first reply, the error is TIMEOUT.
+// expires before the first reply, the error is TIMEOUT. The request must be idempotent, because it is
+// sent again if nc reconnects before the first reply.
 func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration) ([]R, error) {
 	return GatherUntil(ctx, nc, subject, q, idleTimeout, func([]R) bool { return false })
 }
@@ -43,7 +49,17 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 	if err != nil {
 		return nil, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	request := newRequest(ctx, nc, subject, body)
+	for {
+		replies, err := gatherOnce(ctx, nc, subject, newRequest(ctx, nc, subject, body), wait)
+		if !errors.Is(err, errReconnected) {
+			return replies, err
+		}
+	}
+}
+
+// gatherOnce sends request with a new inbox, so that no instance is counted twice.
+func gatherOnce[R any](ctx context.Context, nc *nats.Conn, subject string, request *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
+	connection := nc.Stats().Reconnects
 	request.Reply = nc.NewInbox()
 	sub, err := nc.SubscribeSync(request.Reply)
 	if err != nil {
@@ -53,45 +69,61 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 	if err := nc.PublishMsg(request); err != nil {
 		return nil, requestError(subject, err)
 	}
-	return collect(ctx, sub, subject, wait)
+	first, err := awaitReply(ctx, sub, func() error {
+		if nc.Stats().Reconnects != connection {
+			return errReconnected
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errReconnected):
+		return nil, err
+	case errors.Is(err, nats.ErrNoResponders):
+		return nil, nil
+	case err != nil:
+		return nil, requestError(subject, err)
+	}
+	return collect(ctx, sub, first, wait)
 }
 
-func collect[R any](ctx context.Context, sub *nats.Subscription, subject string, wait func([]R) time.Duration) ([]R, error) {
+// collect decodes msg, the first reply, and the replies that follow it.
+func collect[R any](ctx context.Context, sub *nats.Subscription, msg *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
 	var (
 		replies []R
 		errs    []error
 	)
-	idleTimeout := defaultIdleTimeout
-	for first := true; ; first = false {
-		msg, err := nextReply(ctx, sub, idleTimeout, first)
-		switch {
-		case errors.Is(err, nats.ErrNoResponders), err == nil && isNoRespondersStatus(msg):
-			return replies, errors.Join(errs...)
-		case err == nil:
-			var r R
-			if err := decodeReply(msg, &r); err != nil {
-				errs = append(errs, err)
-				continue
-			}
+	for idleTimeout := defaultIdleTimeout; msg != nil && !isNoRespondersStatus(msg); {
+		var r R
+		if err := decodeReply(msg, &r); err != nil {
+			errs = append(errs, err)
+		} else {
 			replies = append(replies, r)
 			if idleTimeout = wait(replies); idleTimeout <= 0 {
-				return replies, errors.Join(errs...)
+				break
 			}
-		case first:
-			return nil, requestError(subject, err)
-		default:
-			return replies, errors.Join(errs...)
+		}
+		msg, _ = nextReply(ctx, sub, idleTimeout) // any error ends the replies
+	}
+	return replies, errors.Join(errs...)
+}
+
+// awaitReply waits for a reply until ctx ends. Meanwhile it calls check every replyCheckInterval, and
+// returns its first error.
+func awaitReply(ctx context.Context, sub *nats.Subscription, check func() error) (*nats.Msg, error) {
+	for {
+		msg, err := nextReply(ctx, sub, replyCheckInterval)
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return msg, err
+		}
+		if err := check(); err != nil {
+			return nil, err
 		}
 	}
 }
 
-// nextReply waits for a reply. Only ctx limits the first reply; idleTimeout also limits later ones.
-func nextReply(ctx context.Context, sub *nats.Subscription, idleTimeout time.Duration, first bool) (*nats.Msg, error) {
-	if !first {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, idleTimeout)
-		defer cancel()
-	}
+func nextReply(ctx context.Context, sub *nats.Subscription, timeout time.Duration) (*nats.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	return sub.NextMsgWithContext(ctx)
 }
 

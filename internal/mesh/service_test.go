@@ -122,6 +122,28 @@ func TestRequest_StalledHandlerTimesOut(t *testing.T) {
 	}
 }
 
+// The first request is lost with the requester's connection.
+func TestGather_ResendsAfterReconnect(t *testing.T) {
+	t.Parallel()
+	server := meshtest.Server(t)
+	requester := meshtest.Connect(t, server)
+	var requests atomic.Int64
+	responder := meshtest.Connect(t, server)
+	_, err := responder.Subscribe("wb.test.who", func(m *nats.Msg) {
+		if requests.Add(1) == 1 {
+			_ = requester.ForceReconnect()
+		} else {
+			_ = m.Respond([]byte(`{"n":2}`))
+		}
+	})
+	if err := errors.Join(err, responder.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 1 {
+		t.Errorf("got %v, %v, want one reply", got, err)
+	}
+}
+
 func TestGather_CollectsFromAllInstances(t *testing.T) {
 	server := meshtest.Server(t)
 	requester := meshtest.Connect(t, server)

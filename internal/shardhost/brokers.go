@@ -58,7 +58,7 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 func unownedShardReply[R any](ctx context.Context, conn *nats.Conn) ([]R, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	stored, err := mesh.Request[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Query[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil && !mesh.IsNoResponders(err) {
 		return nil, err
 	}

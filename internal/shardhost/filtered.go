@@ -33,7 +33,7 @@ func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger
 	var out []protocol.FilteredSubscription
 	wanted := map[string]bool{} // queues with a subscription that matches the message
 	for offset := 0; ; {
-		page, err := mesh.Request[protocol.SubscriptionsPage](ctx, conn, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Topic: topic, Offset: offset})
+		page, err := mesh.Query[protocol.SubscriptionsPage](ctx, conn, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Topic: topic, Offset: offset})
 		if err != nil {
 			return nil
 		}

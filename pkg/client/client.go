@@ -34,7 +34,7 @@ const (
 // without a limit on attempts, unless its credentials are revoked or expire (see Done).
 //
 // On a cluster, the client learns the addresses of all nodes, and moves to another node if its own
-// crashes, hangs or is cut off from the majority. Publish, Enqueue, Define and new subscriptions block
+// crashes, hangs or is cut off from the majority. Publishes, Define and new subscriptions wait
 // during the failover and then succeed. Their default timeout is 25 s there, instead of 10 s.
 //
 // An operation that the client's user may not perform returns FORBIDDEN and is not retried.
@@ -308,7 +308,7 @@ func (c *Client) request(ctx context.Context, action string, msg *nats.Msg) (*na
 	if !c.clustered {
 		return c.requestOnce(ctx, action, msg)
 	}
-	reply, err := repeatRequest(ctx, func(ctx context.Context) (*nats.Msg, error) {
+	reply, err := repeatRequest(ctx, repeatInterval, isTransient, func(ctx context.Context) (*nats.Msg, error) {
 		return c.requestOnce(ctx, action, &nats.Msg{Subject: msg.Subject, Data: msg.Data})
 	})
 	return reply, c.withOutageCause(err)

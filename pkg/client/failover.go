@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -61,10 +60,10 @@ func isTransient(err error) bool {
 	return code == protocol.CodeUnavailable || code == protocol.CodeTimeout
 }
 
-// repeatRequest calls send until a call returns neither UNAVAILABLE nor TIMEOUT, or until ctx ends. A
-// request to a hung node or instance gets no reply, so unanswered calls are repeated too. They are not
+// repeatRequest calls send until a call returns an error that retries rejects, or none, or until ctx ends.
+// A request to a hung node or instance gets no reply, so a call is also repeated after interval. It is not
 // canceled, because the service may only be slow. send must return when its context ends.
-func repeatRequest(ctx context.Context, send func(context.Context) (*nats.Msg, error)) (*nats.Msg, error) {
+func repeatRequest(ctx context.Context, interval time.Duration, retries func(error) bool, send func(context.Context) (*nats.Msg, error)) (*nats.Msg, error) {
 	type result struct {
 		reply *nats.Msg
 		err   error
@@ -79,7 +78,7 @@ func repeatRequest(ctx context.Context, send func(context.Context) (*nats.Msg, e
 	for {
 		select {
 		case <-next.C:
-			next.Reset(repeatInterval)
+			next.Reset(interval)
 			calls.Go(func() {
 				reply, err := send(ctx)
 				select {
@@ -88,7 +87,7 @@ func repeatRequest(ctx context.Context, send func(context.Context) (*nats.Msg, e
 				}
 			})
 		case r := <-results:
-			if !isTransient(r.err) || errors.Is(r.err, errClosed()) {
+			if !retries(r.err) || errors.Is(r.err, errClosed()) {
 				return r.reply, r.err
 			}
 			last = r.err
@@ -100,56 +99,4 @@ func repeatRequest(ctx context.Context, send func(context.Context) (*nats.Msg, e
 			return nil, last
 		}
 	}
-}
-
-// retryBatch repeats the failed publishes of a batch with send, and updates results. It stops when no
-// message can be retried, when ctx ends, or after clusterTimeout.
-func retryBatch(ctx context.Context, messages []Message, results []Result, send func([]Message) []Result) {
-	for deadline := time.Now().Add(clusterTimeout); time.Now().Before(deadline); {
-		indexes := retryable(messages, results)
-		if len(indexes) == 0 {
-			return
-		}
-		if waitFor(ctx, nil, repeatDelay); ctx.Err() != nil {
-			return
-		}
-		failed := make([]Message, len(indexes))
-		for n, i := range indexes {
-			failed[n] = messages[i]
-		}
-		for n, r := range send(failed) {
-			// After an unknown result, a refusal does not show that the message is not stored.
-			if i := indexes[n]; r.Err == nil || protocol.CodeOf(results[i].Err) != protocol.CodeTimeout {
-				results[i] = r
-			}
-		}
-	}
-}
-
-// retryable returns the indexes of the messages that a failover may have failed, and that can be
-// published again without a duplicate or a change of order.
-func retryable(messages []Message, results []Result) (indexes []int) {
-	if !slices.ContainsFunc(results, func(r Result) bool { return r.Err != nil }) {
-		return nil
-	}
-	lastStored := make(map[string]int) // by destination
-	for i, r := range results {
-		if r.Err == nil {
-			lastStored[messages[i].To.shardKey] = i
-		}
-	}
-	blocked := make(map[string]bool) // destinations with a failed message that is not retried
-	for i, r := range results {
-		to := messages[i].To.shardKey
-		switch unknown := protocol.CodeOf(r.Err) == protocol.CodeTimeout; {
-		case !isTransient(r.Err) || blocked[to]:
-		case errors.Is(r.Err, errClosed()), errors.Is(r.Err, errPublisherClosed()):
-			return nil
-		case unknown && messages[i].DedupID == "", !unknown && lastStored[to] > i:
-			blocked[to] = true
-		default:
-			indexes = append(indexes, i)
-		}
-	}
-	return indexes
 }

@@ -17,6 +17,9 @@ type producer struct {
 	// last holds the newest sequence number per queue or topic. If it is not nil, each
 	// publish names its predecessor, and the owner rejects publishes after a gap.
 	last map[string]uint64
+	// failed is nil unless the producer is a batch. It holds the destinations at which a resender must
+	// store no further message. A producer that a resender uses is guarded by the resender's lock.
+	failed map[string]bool
 }
 
 // send calls publish with a stamp that holds the producer's id, the expiry and, if ordered, the

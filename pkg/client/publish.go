@@ -55,8 +55,9 @@ func (c *Client) producerID(publisher string) string {
 // order, once all have completed. Messages to one destination keep their order. The error is that
 // of the first message that failed.
 //
-// On a cluster, PublishMany retries in order during a failover, for up to 25 s. It can retry a message
-// whose result is unknown only if the message has a DedupID. On a single server it does not retry.
+// On a cluster, PublishMany retries in order during a failover, without storing a message twice. It
+// stops after 25 s or, if ctx has a deadline, at that deadline or after one minute. On a single server
+// it does not retry.
 //
 // After a message fails with UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED,
 // later messages to that destination are not stored ahead of it, so publishing the failed messages
@@ -74,9 +75,6 @@ func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result,
 // the client is authenticated as a user, the history always shows that user.
 func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages []Message) ([]Result, error) {
 	results := c.publishBatch(ctx, publisher, messages)
-	if c.clustered {
-		retryBatch(ctx, messages, results, func(failed []Message) []Result { return c.publishBatch(ctx, publisher, failed) })
-	}
 	var first error
 	for i := range results {
 		results[i].Err = c.withOutageCause(results[i].Err)
@@ -85,18 +83,18 @@ func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages [
 	return results, first
 }
 
-// publishBatch publishes each message once and waits for all results.
+// publishBatch publishes the messages and waits for all results.
 func (c *Client) publishBatch(ctx context.Context, publisher string, messages []Message) []Result {
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
-	batch := &producer{id: c.producerID(publisher), ordered: len(messages) > 1, last: make(map[string]uint64)}
+	batch := &producer{id: c.producerID(publisher), ordered: len(messages) > 1 || c.clustered, last: make(map[string]uint64), failed: make(map[string]bool)}
 	runs := make(jobRuns)
 	var down error // once set, the remaining messages fail without waiting
 	for i, m := range messages {
 		if results[i].Err = down; down != nil {
 			continue
 		}
-		if c.secured && m.To.function != "" {
+		if c.secured && !c.clustered && m.To.function != "" { // a resender repeats the jobs after a denied one
 			futures[i], results[i].Err = runs.publish(ctx, c.sender, batch, &m)
 		} else {
 			futures[i], results[i].Err = c.sender.publishAs(ctx, batch, &m)
@@ -113,7 +111,7 @@ func (c *Client) publishBatch(ctx context.Context, publisher string, messages []
 
 // unsendable returns err if it would also prevent sending the next message, and nil otherwise.
 func unsendable(ctx context.Context, err error) error {
-	if ctx.Err() != nil || isTransient(err) {
+	if ctx.Err() != nil || isTransient(err) && !errors.Is(err, errNotSent) {
 		return err
 	}
 	return nil

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"strconv"
@@ -31,9 +32,12 @@ var errReplyLost = protocol.Errorf(protocol.CodeTimeout, "the connection was los
 // acknowledgement, further publishes block. It uses one subscription for all replies and no
 // goroutine per message.
 //
-// Messages to one destination are stored in the order of the calls. A failed message is not retried
-// and does not stop later ones. To retry failures without changing the order, use
-// Client.PublishMany.
+// Messages to one destination are stored in the order of the calls. On a cluster, the publisher keeps
+// a copy of each pending message and repeats it during a failover, in order and without storing it
+// twice, until AckTimeout. On a single server it does not retry.
+//
+// A message that has failed does not stop later ones. To publish failed messages again without
+// changing the order, use Client.PublishMany.
 type Publisher struct {
 	c           *Client
 	inbox       string // prefix of all reply subjects
@@ -42,6 +46,7 @@ type Publisher struct {
 	timeout     time.Duration
 
 	ordered, unordered *producer
+	resender           *resender // nil on a single server
 
 	calls     []atomic.Pointer[call] // pending calls, indexed by slot
 	freeSlots chan int               // unused indexes of calls
@@ -70,6 +75,8 @@ type call struct {
 	subject string
 	claimed atomic.Bool
 	denied  bool // NATS denied subject; set before done is called
+
+	attempts *attempts // nil unless the resender sends the call
 }
 
 // end ends the call's span.
@@ -90,8 +97,8 @@ func MaxPending(n int) PublisherOption {
 	}
 }
 
-// AckTimeout sets how long a publish waits for its acknowledgement before it fails with TIMEOUT.
-// The default is 10 s.
+// AckTimeout sets how long a publish waits for its acknowledgement before it fails with TIMEOUT,
+// or with UNAVAILABLE if all its attempts were refused. The default is 10 s, or 25 s on a cluster.
 func AckTimeout(d time.Duration) PublisherOption {
 	return func(p *Publisher) error {
 		if d <= 0 {
@@ -105,7 +112,7 @@ func AckTimeout(d time.Duration) PublisherOption {
 // NewPublisher returns a new Publisher. It runs until it or the client is closed.
 func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 	p := &Publisher{
-		c: c, timeout: defaultRequestTimeout, inbox: c.nc.NewInbox(),
+		c: c, timeout: c.failoverTimeout(), inbox: c.nc.NewInbox(),
 		calls:     make([]atomic.Pointer[call], defaultMaxPending),
 		flushing:  make(chan struct{}, 1),
 		slotFreed: make(chan struct{}, 1),
@@ -118,6 +125,12 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 		}
 	}
 	p.ordered, p.unordered = &producer{id: p.nextID(), ordered: true}, &producer{id: p.nextID()}
+	if c.clustered {
+		p.resender = &resender{
+			publish: c.nc.PublishMsg, expiry: func(now time.Time) int64 { return c.shards.latest.Load().expiry(now) },
+			pipelines: make(map[pipelineKey]*pipeline), dedupFull: make(map[string]time.Time),
+		}
+	}
 	p.freeSlots = make(chan int, len(p.calls))
 	for i := range p.calls {
 		p.freeSlots <- i
@@ -193,7 +206,10 @@ func (p *Publisher) publishAs(ctx context.Context, from *producer, m *Message) (
 // waitOrAbandon is like f.Wait, but releases the call's slot if ctx is done first.
 func (p *Publisher) waitOrAbandon(ctx context.Context, f *Future) (*Receipt, error) {
 	receipt, err := f.Wait(ctx)
-	if ctx.Err() != nil && f.call.claimed.CompareAndSwap(false, true) {
+	if err != nil && ctx.Err() != nil && f.call.claimed.CompareAndSwap(false, true) {
+		if f.call.attempts != nil {
+			err = p.resender.finish(f.call, err)
+		}
 		f.call.end(nil, err)
 		p.release(f.call.slot)
 	}
@@ -216,19 +232,20 @@ func (p *Publisher) begin(ctx context.Context, from *producer, m *Message, done 
 	return c, err
 }
 
-// call sends m once and returns the pending call and the NATS message that it sent. If the
-// connection is down, it waits for the reconnect.
+// call sends m and returns the pending call and the NATS message that it sent. If the connection is
+// down, it waits for the reconnect. On a cluster, the resender repeats the call if from is ordered.
 func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span trace.Span, done func(*Receipt, error)) (*call, *nats.Msg, error) {
 	msg, err := m.encode(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
+	resend := p.resender != nil && from.ordered
 	for {
 		slot, err := p.acquireSlot(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
-		info, err := p.c.shards.get(ctx)
+		info, err := p.shardInfo(ctx, resend)
 		if err != nil {
 			p.release(slot)
 			if errors.Is(err, errDenied) {
@@ -238,6 +255,10 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		}
 		msg.Subject = protocol.UserShardSubject(p.c.user, protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
 		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: msg.Subject}
+		if resend {
+			c.attempts = &attempts{msg: msg, unsampled: p.c.isUnsampled(ctx, msg), ownID: m.DedupID != ""}
+			return c, msg, p.enqueue(ctx, from, m.To.shardKey, c)
+		}
 		p.calls[slot].Store(c)
 		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
 			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
@@ -253,6 +274,47 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		}
 		p.c.markDisconnected()
 	}
+}
+
+// shardInfo returns the shard count and the routers' time. If resend is set, it accepts information
+// that has been invalidated, because the resender refreshes it, and otherwise waits for a failover.
+func (p *Publisher) shardInfo(ctx context.Context, resend bool) (*shardInfo, error) {
+	if !resend {
+		return p.c.shards.get(ctx)
+	}
+	if info := p.c.shards.latest.Load(); info != nil && time.Since(info.received) < shardInfoTTL {
+		return info, nil
+	}
+	ctx, cancel := p.c.withFailoverTimeout(ctx)
+	defer cancel()
+	for {
+		info, err := p.c.shards.get(ctx)
+		if !isTransient(err) || ctx.Err() != nil || p.c.checkOpen() != nil {
+			return info, err
+		}
+		waitFor(ctx, nil, repeatDelay)
+	}
+}
+
+// enqueue passes c to the resender. Like send, it frees the slot of c if it returns an error.
+func (p *Publisher) enqueue(ctx context.Context, from *producer, destination string, c *call) (err error) {
+	if from == p.ordered { // the caller may reuse its buffer, whereas PublishMany returns only at the end
+		c.attempts.msg.Data = bytes.Clone(c.attempts.msg.Data)
+	} else if _, ok := ctx.Deadline(); ok { // PublishMany abandons the call at the deadline
+		c.attempts.timeout = protocol.PublishRetryWindow
+	}
+	p.calls[c.slot].Store(c)
+	select {
+	case <-p.stop:
+		err = errPublisherClosed()
+	default:
+		err = p.resender.add(from, destination, c)
+	}
+	if err != nil && c.claimed.CompareAndSwap(false, true) {
+		defer p.release(c.slot)
+		return p.resender.finish(c, err)
+	}
+	return nil
 }
 
 // send writes msg to the connection. If that fails, it frees the slot of c and returns the error.
@@ -298,6 +360,9 @@ func errPublisherClosed() error {
 
 func (c *call) replySubject(stamp protocol.PublishStamp, unsampled bool) string {
 	b := stamp.AppendReply(make([]byte, 0, 192))
+	if c.attempts != nil && c.attempts.generated {
+		b = append(b, protocol.ReplyDedup...)
+	}
 	b = strconv.AppendInt(b, int64(c.slot), 36)
 	b = append(b, '-')
 	b = strconv.AppendUint(b, c.number, 36)
@@ -309,31 +374,43 @@ func (c *call) replySubject(stamp protocol.PublishStamp, unsampled bool) string 
 
 // receive completes the call that a reply belongs to. It ignores duplicate and late replies.
 func (p *Publisher) receive(msg *nats.Msg) {
-	a, b, _ := strings.Cut(strings.TrimSuffix(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], protocol.ReplyUnsampled), "-")
+	id, generated := strings.CutPrefix(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], protocol.ReplyDedup)
+	a, b, _ := strings.Cut(strings.TrimSuffix(id, protocol.ReplyUnsampled), "-")
 	slot, errSlot := strconv.ParseInt(a, 36, 32)
 	number, errNumber := strconv.ParseUint(b, 36, 64)
 	if errSlot != nil || errNumber != nil || slot < 0 || int(slot) >= len(p.calls) {
 		return
 	}
 	c := p.calls[slot].Load()
-	if c == nil || c.number != number || !c.claimed.CompareAndSwap(false, true) {
+	if c == nil || c.number != number {
 		return
 	}
 	receipt, err := parseReceipt(msg, &p.lastReceipt)
 	if err == nil {
+		receipt.Duplicate = receipt.Duplicate && !generated
 		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
 		p.c.shards.invalidate() // the publish may have expired because the cached router clock is wrong
 	}
-	p.finish(c, receipt, err)
+	if err != nil && c.attempts != nil && p.resender.retries(c, msg.Subject, err) {
+		return
+	}
+	if c.claimed.CompareAndSwap(false, true) {
+		p.finish(c, receipt, err)
+	}
 }
 
 // finish completes a claimed call. It releases the slot after the callback, so that Flush also
 // waits for the callback.
 func (p *Publisher) finish(c *call, receipt *Receipt, err error) {
+	if c.attempts != nil {
+		err = p.resender.finish(c, err)
+	}
 	// Client.Publish and PublishMany retry or return each error themselves.
 	if err != nil && p != p.c.sender {
-		p.failure.CompareAndSwap(nil, &err)
+		failure := p.c.withOutageCause(err)
+		p.failure.CompareAndSwap(nil, &failure)
+		err = failure
 	}
 	c.end(receipt, err)
 	c.done(receipt, err)
@@ -351,16 +428,32 @@ func (p *Publisher) release(slot int) {
 	}
 }
 
-// connectionLost fails all pending calls.
+// connectionLost fails the pending calls, except those that the resender will repeat.
 func (p *Publisher) connectionLost() {
-	p.fail(time.Now(), errReplyLost)
+	for i := range p.calls {
+		if c := p.calls[i].Load(); c != nil && c.attempts == nil {
+			p.abort(c, errReplyLost)
+		}
+	}
+	if p.resender != nil {
+		for _, c := range p.resender.connectionLost(time.Now()) {
+			p.abort(c, errReplyLost)
+		}
+	}
+}
+
+// abort completes c with err, unless it is already complete.
+func (p *Publisher) abort(c *call, err error) {
+	if c.claimed.CompareAndSwap(false, true) {
+		p.finish(c, nil, err)
+	}
 }
 
 // fail completes the calls sent before the given time with err.
 func (p *Publisher) fail(before time.Time, err error) {
 	for i := range p.calls {
-		if c := p.calls[i].Load(); c != nil && c.since.Before(before) && c.claimed.CompareAndSwap(false, true) {
-			p.finish(c, nil, err)
+		if c := p.calls[i].Load(); c != nil && c.since.Before(before) {
+			p.abort(c, err)
 		}
 	}
 }
@@ -378,7 +471,7 @@ func (p *Publisher) deny(subject string, err error) {
 	}
 }
 
-// sweep periodically fails the calls that have exceeded the ack timeout.
+// sweep periodically fails the calls that have exceeded the ack timeout, and drives the resender.
 func (p *Publisher) sweep() {
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -387,8 +480,39 @@ func (p *Publisher) sweep() {
 		case <-p.quit:
 			return
 		case now := <-tick.C:
-			p.fail(now.Add(-p.timeout), protocol.Errorf(protocol.CodeTimeout, "publish timed out after %v: %s", p.timeout, unknownOutcome))
+			p.expire(now)
+			if p.resender != nil {
+				p.resend(now)
+			}
 		}
+	}
+}
+
+// expire fails the calls that have exceeded their timeout.
+func (p *Publisher) expire(now time.Time) {
+	for i := range p.calls {
+		c, timeout := p.calls[i].Load(), p.timeout
+		if c != nil && c.attempts != nil {
+			timeout = max(timeout, c.attempts.timeout)
+		}
+		if c != nil && now.Sub(c.since) > timeout {
+			p.abort(c, protocol.Errorf(protocol.CodeTimeout, "publish timed out after %v: %s", timeout, unknownOutcome))
+		}
+	}
+}
+
+// resend repeats the calls that a failover has interrupted, and fails those that cannot be repeated.
+func (p *Publisher) resend(now time.Time) {
+	if err := p.c.Err(); err != nil {
+		p.fail(now, err)
+		return
+	}
+	stalled, hopeless := p.resender.probe(now)
+	for c, err := range hopeless {
+		p.abort(c, err)
+	}
+	if stalled {
+		p.c.shards.poll(p.c.lifetime)
 	}
 }
 

@@ -19,6 +19,9 @@ const (
 	// assigned to it.
 	revalidateInterval = 5 * time.Second
 	revalidateBatch    = 1024 // deliveries per request
+	// revalidateResendInterval is how long a check waits for its reply on a cluster before it is sent
+	// again. After a reconnect, the router may be losing its connection to the same node.
+	revalidateResendInterval = 500 * time.Millisecond
 )
 
 // assignment tracks whether one delivery is still assigned to this client.
@@ -152,7 +155,14 @@ func (r *revalidator) request(ctx context.Context, shard string, tokens []string
 	if err != nil {
 		return reply, err
 	}
-	msg, err := r.p.c.requestOnce(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
+	interval := 2 * leaseTTL // never
+	if r.p.c.clustered {
+		interval = revalidateResendInterval
+	}
+	// An error ends the check, because the checks of other shards wait for it.
+	msg, err := repeatRequest(ctx, interval, func(error) bool { return false }, func(ctx context.Context) (*nats.Msg, error) {
+		return r.p.c.requestOnce(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
+	})
 	if err == nil {
 		err = json.Unmarshal(msg.Data, &reply)
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -33,12 +35,30 @@ func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness
 	t.Helper()
 	victim := nodes.ConcentrateLeaders()
 	meter, c := harness.StartStallMeter(t, victim.URL, harness.Timeout), harness.Connect(t, victim.URL)
-	fail(victim)
-
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
+	nc, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: victim.URL, Timeout: harness.Timeout})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	fail(victim)
+
+	// A listing may report missing shards, but it must not wait for a reply that was lost.
+	var listings sync.WaitGroup
+	defer listings.Wait()
+	for name, list := range map[string]func() error{
+		"queues":  func() error { _, err := admin.New(nc).AllQueues(ctx, ""); return err },
+		"workers": func() error { _, err := admin.New(nc).Workers(ctx, protocol.WorkersRequest{}); return err },
+	} {
+		listings.Go(func() {
+			if err := list(); err != nil && strings.Contains(err.Error(), "request on wb.") && protocol.CodeOf(err) == protocol.CodeTimeout {
+				t.Errorf("listing the %s during the failover: got %v, want a reply", name, err)
+			}
+		})
+	}
 	received := make(chan struct{}, 1)
-	_, err := c.Observe(ctx, "news", func(context.Context, *client.Delivery) error {
+	_, err = c.Observe(ctx, "news", func(context.Context, *client.Delivery) error {
 		select {
 		case received <- struct{}{}:
 		default:

@@ -3,12 +3,18 @@
 package cluster_test
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
+	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -49,7 +55,13 @@ func newSecuredCluster(t *testing.T, proxied bool) *securedCluster {
 // user runs `waybill user` as admin on n. args must start with a subcommand.
 func (c *securedCluster) user(n *harness.Node, args ...string) harness.CommandResult {
 	c.t.Helper()
-	return c.Run(slices.Concat([]string{"--nats", n.URL, "--tlsca", filepath.Join(c.dir, setup.CAFile), "--nkey", filepath.Join(c.dir, setup.AdminKeyFile), "user"}, args)...)
+	return c.admin(n, append([]string{"user"}, args...)...)
+}
+
+// admin runs a CLI command as admin on n.
+func (c *securedCluster) admin(n *harness.Node, args ...string) harness.CommandResult {
+	c.t.Helper()
+	return c.Run(slices.Concat([]string{"--nats", n.URL, "--tlsca", filepath.Join(c.dir, setup.CAFile), "--nkey", filepath.Join(c.dir, setup.AdminKeyFile)}, args)...)
 }
 
 func (c *securedCluster) mustUser(n *harness.Node, args ...string) {
@@ -105,6 +117,54 @@ func (c *securedCluster) removeUser(n *harness.Node, name string) {
 	})
 }
 
+// checkPublishes publishes to many shards at once through n, with the CLI and with an HTTP batch. Some of
+// the shards belong to a node that has just failed.
+func (c *securedCluster) checkPublishes(n *harness.Node) {
+	c.t.Helper()
+	var publishes sync.WaitGroup
+	defer publishes.Wait()
+	for _, route := range []string{"a", "b", "c"} {
+		publishes.Go(func() {
+			if r := c.admin(n, "pub", "queue", "cli", route, "hello"); r.Code != 0 {
+				c.t.Errorf("waybill pub during a failover: got %+v, want success", r)
+			}
+		})
+	}
+	messages := make([]string, 32)
+	for i := range messages {
+		messages[i] = fmt.Sprintf(`{"execution":"http","route":"r%d"}`, i/2)
+	}
+	if got := c.post(n, "/api/v1/messages", `{"messages":[`+strings.Join(messages, ",")+`]}`); !strings.Contains(got, `"failed":0`) {
+		c.t.Errorf("HTTP batch during a failover: got %s, want no failed message", got)
+	}
+}
+
+// post sends JSON to the gateway of n as admin, and returns the body of the response.
+func (c *securedCluster) post(n *harness.Node, path, body string) string {
+	c.t.Helper()
+	ca, errCA := os.ReadFile(filepath.Join(c.dir, setup.CAFile))
+	token, errToken := os.ReadFile(filepath.Join(c.dir, setup.AdminTokenFile))
+	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodPost, strings.Replace(n.HTTP, "http:", "https:", 1)+path, strings.NewReader(body))
+	if err := errors.Join(errCA, errToken, err); err != nil {
+		c.t.Fatal(err)
+	}
+	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+	request.Header.Set("Content-Type", "application/json")
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	reply, err := io.ReadAll(response.Body)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return string(reply)
+}
+
 func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	t.Parallel()
 	c := newSecuredCluster(t, true)
@@ -128,6 +188,7 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 
 	n3.Isolate()
 	c.awaitLogin(n1, "bob.nk")
+	c.checkPublishes(n1)
 	c.removeUser(n1, "alice")
 	c.Heal()
 	harness.Await(t, "the disconnection of a user that was removed during a partition", alice.IsClosed)

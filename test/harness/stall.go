@@ -19,13 +19,15 @@ import (
 
 const (
 	meterShards   = 16
-	meterInterval = 80 * time.Millisecond // between publishes to one shard: 200 messages per second in total
+	meterInterval = 80 * time.Millisecond // per message to one shard: 200 messages per second in total
+	meterBatch    = 2                     // messages that are published together
+	meterPending  = 100                   // limits the backlog that the Publisher builds up in a stall
 	meterHandling = 20 * time.Millisecond // duration of a handler, so that a fault finds deliveries in flight
 )
 
 // Stalls is what the clients of a StallMeter observed.
 type Stalls struct {
-	Publish  time.Duration // the longest call of Publish
+	Publish  time.Duration // the longest wait for the result of a publish
 	Delivery time.Duration // the longest time between two deliveries from one queue
 	// Problems lists failed publishes, consumed attempts, and messages stored twice or handled out of order.
 	Problems []string
@@ -33,7 +35,8 @@ type Stalls struct {
 	Repeats int
 }
 
-// StallMeter runs a producer and a worker on one FIFO queue per router shard.
+// StallMeter runs a producer and a worker on one FIFO queue per router shard. The producer uses
+// Publish, PublishMany or a Publisher, depending on the queue, and sets no deduplication ids.
 type StallMeter struct {
 	t       testing.TB
 	timeout time.Duration
@@ -62,37 +65,84 @@ func StartStallMeter(t testing.TB, url string, timeout time.Duration) *StallMete
 	}
 	var producers sync.WaitGroup
 	t.Cleanup(producers.Wait)
-	for _, route := range routes {
+	methods := []publishMethod{publishEach(producer), publishBatch(producer), publishAsync(t, producer, timeout)}
+	for shard, route := range routes {
 		q := &meteredQueue{}
 		m.queues[route] = q
 		Work(t, worker, "stall", route, func(ctx context.Context, d *client.Delivery) error { return m.handle(ctx, route, q, d) }, client.FIFO())
-		producers.Go(func() { m.produce(t.Context(), producer, route, q) })
+		producers.Go(func() { m.produce(t.Context(), methods[shard%len(methods)], route, q) })
 	}
 	m.Take()
 	return m
 }
 
-func (m *StallMeter) produce(ctx context.Context, c *client.Client, route string, q *meteredQueue) {
-	for n := 1; mesh.Sleep(ctx, meterInterval); n++ {
-		began := time.Now()
-		err := m.publish(ctx, c, route, n)
-		m.mu.Lock()
-		q.published, m.stalls.Publish = n, max(m.stalls.Publish, time.Since(began))
-		if err != nil {
-			m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("publish %d to %s: %v", n, route, err))
+// publishMethod publishes messages in order, and passes their results to done, possibly after it returns.
+type publishMethod func(ctx context.Context, messages []client.Message, done func(error))
+
+func publishEach(c *client.Client) publishMethod {
+	return func(ctx context.Context, messages []client.Message, done func(error)) {
+		for _, m := range messages {
+			_, err := c.Publish(ctx, m.To, m.Data)
+			done(err)
 		}
-		m.mu.Unlock()
 	}
 }
 
-func (m *StallMeter) publish(ctx context.Context, c *client.Client, route string, n int) error {
+func publishBatch(c *client.Client) publishMethod {
+	return func(ctx context.Context, messages []client.Message, done func(error)) {
+		_, err := c.PublishMany(ctx, messages)
+		done(err)
+	}
+}
+
+func publishAsync(t testing.TB, c *client.Client, timeout time.Duration) publishMethod {
+	t.Helper()
+	var options []client.PublisherOption
+	if timeout > 0 {
+		options = append(options, client.AckTimeout(timeout))
+	}
+	p, err := c.NewPublisher(append(options, client.MaxPending(meterPending))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func(ctx context.Context, messages []client.Message, done func(error)) {
+		for _, m := range messages {
+			if err := p.PublishFunc(ctx, m, func(_ *client.Receipt, err error) { done(err) }); err != nil {
+				done(err)
+			}
+		}
+	}
+}
+
+func (m *StallMeter) produce(ctx context.Context, method publishMethod, route string, q *meteredQueue) {
+	for first := 1; mesh.Sleep(ctx, meterBatch*meterInterval); first += meterBatch {
+		m.mu.Lock()
+		q.published = first + meterBatch - 1
+		m.mu.Unlock()
+		m.publish(ctx, method, route, first)
+	}
+}
+
+// publish publishes meterBatch messages, numbered from first.
+func (m *StallMeter) publish(ctx context.Context, method publishMethod, route string, first int) {
 	if m.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, m.timeout)
 		defer cancel()
 	}
-	_, err := c.Publish(ctx, client.Queue("stall", route), []byte(strconv.Itoa(n)))
-	return err
+	messages := make([]client.Message, meterBatch)
+	for i := range messages {
+		messages[i] = client.Message{To: client.Queue("stall", route), Data: []byte(strconv.Itoa(first + i))}
+	}
+	began := time.Now()
+	method(ctx, messages, func(err error) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.stalls.Publish = max(m.stalls.Publish, time.Since(began))
+		if err != nil {
+			m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("publish to %s, from message %d: %v", route, first, err))
+		}
+	})
 }
 
 func (m *StallMeter) handle(ctx context.Context, route string, q *meteredQueue, d *client.Delivery) error {
@@ -122,7 +172,7 @@ func (m *StallMeter) Take() Stalls {
 	pending := make(map[*meteredQueue]int)
 	m.mu.Lock()
 	for _, q := range m.queues {
-		pending[q] = q.published + 1 // this one may have been sent already
+		pending[q] = q.published
 	}
 	m.mu.Unlock()
 	Await(m.t, "every shard delivers a new message", func() bool {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -263,3 +264,7 @@ type OnCommit func()
 
 // Committed calls f.
 func (f OnCommit) Committed() { f() }
+
+// ErrDedupReserved refuses a publish with a generated deduplication id (see protocol.ReplyDedup), so that
+// such ids cannot displace the ids that publishers choose.
+var ErrDedupReserved = protocol.Errorf(protocol.CodeLimitExceeded, "the shard has no room for another generated deduplication id; the message was not stored: publish it without one")

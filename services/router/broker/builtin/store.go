@@ -33,6 +33,9 @@ func (s *Store) Publish(p broker.Publish) error {
 	if p.Dedup != "" {
 		d := dedupKey(&p)
 		dedup = &d
+		if protocol.IsGeneratedDedupID(p.Dedup) && s.ledger.IsDedupNearlyFull() && !s.ledger.IsDuplicate(d) {
+			return broker.ErrDedupReserved
+		}
 	}
 	return s.ledger.Accept(p.Message, s.metas, dedup, p.Tag)
 }

@@ -72,7 +72,7 @@ func (pl *Pool) HasBrokers() bool { return len(pl.Current().Connected) > 0 }
 // message stored on the wrong broker would never be delivered.
 func AwaitConfig(ctx context.Context, conn *nats.Conn) (protocol.StoredConfig, error) {
 	for {
-		stored, err := mesh.Request[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+		stored, err := mesh.Query[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 		if err == nil {
 			return stored, nil
 		}
@@ -168,7 +168,7 @@ func (pl *Pool) Sync(ctx context.Context, revision uint64) error {
 		return nil
 	}
 	// ctx may name the user who changed the configuration, and users receive masked passwords.
-	stored, err := mesh.Request[protocol.StoredConfig](mesh.WithUser(ctx, ""), pl.opts.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Query[protocol.StoredConfig](mesh.WithUser(ctx, ""), pl.opts.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return err
 	}

@@ -80,6 +80,9 @@ func (h *handler) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) erro
 	if err := p.buildMessage(m, h.opts.MaxPayload); err != nil {
 		return err
 	}
+	if p.Dedup == "" {
+		p.Dedup = stamp.GeneratedDedupID(m.Reply)
+	}
 	return h.submit(r.target, shard, p)
 }
 

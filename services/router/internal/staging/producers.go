@@ -1,10 +1,12 @@
 package staging
 
 import (
+	"errors"
 	"hash/maphash"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -79,11 +81,12 @@ func (t *producerTable) admit(stamp protocol.PublishStamp, to *publish.Route, no
 // publish's successors are rejected so that they do not overtake the retry.
 func (t *producerTable) fail(stamp protocol.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
-	retryable := code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
+	reserved := errors.Is(err, broker.ErrDedupReserved) // the producer retries without an id
+	retryable := reserved || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
 	if stamp.Sequence == 0 || !retryable {
 		return
 	}
-	if code == protocol.CodeTimeout {
+	if reserved || code == protocol.CodeTimeout {
 		err = errSequenceGap // the successors are certainly not stored
 	}
 	key := producerKey(stamp, to)

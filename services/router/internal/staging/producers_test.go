@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -38,6 +39,15 @@ func TestProducerTable_RetryableFailureRejectsSuccessors(t *testing.T) {
 		wantAdmit(t, &table, stampAt(6, 0), "a", nil)
 		wantAdmit(t, &table, stampAt(7, 6), "a", nil)
 	}
+}
+
+// The producer repeats such a publish without its id, so later publishes must not overtake it.
+func TestProducerTable_RefusedGeneratedIDRejectsSuccessors(t *testing.T) {
+	t.Parallel()
+	var table producerTable
+	wantAdmit(t, &table, stampAt(1, 0), "a", nil)
+	table.fail(stampAt(1, 0), &publish.Route{Queue: "a"}, broker.ErrDedupReserved)
+	wantAdmit(t, &table, stampAt(2, 1), "a", errSequenceGap)
 }
 
 func TestProducerTable_EvictsOnlyIdleProducers(t *testing.T) {

@@ -77,7 +77,7 @@ func (d *Definitions) refresh(ctx context.Context) error {
 	var all protocol.DefinitionsPage
 	after := ""
 	for more := true; more; {
-		page, err := mesh.Request[protocol.DefinitionsPage](ctx, d.opts.Conn, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after})
+		page, err := mesh.Query[protocol.DefinitionsPage](ctx, d.opts.Conn, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after})
 		if err != nil {
 			return err
 		}
