@@ -36,7 +36,7 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
-suite-cluster   = $(1) ./test/cluster -skip CPUSaturation
+suite-cluster   = $(1) ./test/cluster -skip CPUSaturation && $(1) ./test/bench -run ClusterSystems
 suite-saturation = $(1) ./test/cluster -run CPUSaturation
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ

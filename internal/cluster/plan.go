@@ -40,6 +40,12 @@ func plan(s *protocol.ClusterStatus, skip func(move) bool) (move, bool) {
 	return planLeader(s.Stores, nodes, false, skip)
 }
 
+// IsBalanced reports whether all nodes are online and current, and Balance has nothing left to move.
+func IsBalanced(s *protocol.ClusterStatus) bool {
+	_, hasMove := plan(s, func(move) bool { return false })
+	return !hasMove && !isMoving(s) && len(eligibleNodes(s)) == len(s.Nodes)
+}
+
 // eligibleNodes returns the nodes that may receive work: they are online, and all their replicas are
 // current.
 func eligibleNodes(s *protocol.ClusterStatus) (names []string) {

@@ -109,6 +109,21 @@ func TestPlan_LimitsEachOfThreeNodesTo45Percent(t *testing.T) {
 	}
 }
 
+func TestIsBalanced_RequiresEvenLeadersAndCurrentNodes(t *testing.T) {
+	s := newStatus(3)
+	if IsBalanced(s) {
+		t.Error("got true while one node leads all stores, want false")
+	}
+	settle(t, s, rand.New(rand.NewPCG(1, 1)))
+	if !IsBalanced(s) {
+		t.Error("got false after all moves, want true")
+	}
+	setReplicas(s, "n3", protocol.ReplicaLagging)
+	if IsBalanced(s) {
+		t.Error("got true while a node lags, want false")
+	}
+}
+
 func TestPlan_MovesRouterLeadersFirst(t *testing.T) {
 	moves := settle(t, newStatus(3), nil)
 	isRouter := func(m move) bool { return m.store[:2] == "ro" }

@@ -96,9 +96,12 @@ func (f *flow) publishFor(ctx context.Context, d time.Duration) error {
 	return f.broker.flush(ctx)
 }
 
-// publishPaced sends rate evenly spaced messages per second to a queue for duration d.
-func (f *flow) publishPaced(ctx context.Context, queue, rate int, d time.Duration) error {
-	tick := time.NewTicker(time.Second / time.Duration(rate))
+// publishPaced sends rate messages per second for duration d, round robin over the queues numbered
+// first and higher. The messages are evenly spaced, or in a burst every millisecond at higher rates.
+// It does not make up for bursts that a busy machine delays.
+func (f *flow) publishPaced(ctx context.Context, first, rate int, d time.Duration) error {
+	burst := max(1, rate/int(time.Second/time.Millisecond))
+	tick := time.NewTicker(time.Second * time.Duration(burst) / time.Duration(rate))
 	defer tick.Stop()
 	for start := time.Now(); time.Since(start) < d; {
 		select {
@@ -106,8 +109,10 @@ func (f *flow) publishPaced(ctx context.Context, queue, rate int, d time.Duratio
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if err := f.publish(ctx, queue); err != nil {
-			return err
+		for range burst {
+			if err := f.publish(ctx, first+f.sent%(f.queues-first)); err != nil {
+				return err
+			}
 		}
 	}
 	return f.broker.flush(ctx)

@@ -1,7 +1,7 @@
 // Command bench compares the mesh with raw JetStream on the local machine.
 //
 // Each round runs every scenario on every system, so that background load affects all systems
-// alike. Each measurement uses a new server process and data directory. A lost, duplicated or
+// alike. Each measurement uses new server processes and data directories. A lost, duplicated or
 // unexpectedly dead-lettered message fails the run.
 package main
 

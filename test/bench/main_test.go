@@ -30,8 +30,9 @@ func TestScenarios_HandleEveryMessage(t *testing.T) {
 	for _, sys := range systems {
 		for _, sc := range scenarios(smokeSettings) {
 			// Skip mesh2m and rawAlways unless the scenario is traced. They differ from other
-			// systems only in their fsync interval, and fsyncs are slow.
-			if (sys.name == mesh2m || sys.name == rawAlways) && sc.traced == "" || !sc.runsOn(sys) {
+			// systems only in their fsync interval, and fsyncs are slow. Clusters start slowly and have
+			// an integration test.
+			if (sys.name == mesh2m || sys.name == rawAlways) && sc.traced == "" || !sc.runsOn(sys) || sys.clustered {
 				continue
 			}
 			t.Run(sys.name+"/"+sc.name, func(t *testing.T) {

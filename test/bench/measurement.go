@@ -22,9 +22,13 @@ type measurement struct {
 type cost struct {
 	Messages int   `json:"messages"`
 	Client   usage `json:"client"` // this process, which is both producer and worker
-	Server   usage `json:"server"`
+	Server   usage `json:"server"` // all nodes of a cluster together
 	// BrokerCPU is the CPU time of the remote broker, if there is one.
 	BrokerCPU time.Duration `json:"broker_cpu_ns"`
+	// Writes is the number of stream writes that a cluster committed, and LeaderShares the percentage
+	// of them that each node led, in descending order. Both are empty for a single server.
+	Writes       uint64    `json:"writes,omitempty"`
+	LeaderShares []float64 `json:"leader_shares,omitempty"`
 }
 
 // measure starts the system's server and runs one scenario against it.
@@ -62,7 +66,11 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 
 // timed runs f, which returns the number of messages that it processed, and records its duration
 // and cost. It also writes profiles if they are enabled.
-func (m *measurement) timed(f func() (messages int, err error)) (time.Duration, error) {
+func (m *measurement) timed(ctx context.Context, f func() (messages int, err error)) (time.Duration, error) {
+	endsBefore, err := m.server.streamEnds(ctx)
+	if err != nil {
+		return 0, err
+	}
 	stop, err := m.profile()
 	if err != nil {
 		return 0, err
@@ -84,7 +92,10 @@ func (m *measurement) timed(f func() (messages int, err error)) (time.Duration, 
 	serverAfter, err := m.server.usage()
 	brokerAfter, brokerErr := m.baseline.cpuTime()
 	m.cost = cost{Messages: n, Client: after.since(before), Server: serverAfter.since(serverBefore), BrokerCPU: brokerAfter - brokerBefore}
-	return took, errors.Join(err, brokerErr, stop())
+	err = errors.Join(err, brokerErr, stop())
+	endsAfter, endsErr := m.server.streamEnds(ctx)
+	m.cost.LeaderShares, m.cost.Writes = leaderShares(endsBefore, endsAfter)
+	return took, errors.Join(err, endsErr)
 }
 
 // profile starts profiling the client and the server.
@@ -97,11 +108,10 @@ func (m *measurement) profile() (stop func() error, err error) {
 	if err := p.start(client); err != nil {
 		return nil, err
 	}
-	if _, err := m.server.command(commandStartProfile, server); err != nil {
+	if err := m.server.profile(commandStartProfile, server); err != nil {
 		return nil, err
 	}
 	return func() error {
-		_, err := m.server.command(commandStopProfile, server)
-		return errors.Join(err, p.stop(client))
+		return errors.Join(m.server.profile(commandStopProfile, server), p.stop(client))
 	}, nil
 }

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -24,7 +26,7 @@ const (
 
 // meshBroker is the mesh used through its SDK.
 type meshBroker struct {
-	url          string
+	url          string // one per node, separated by commas
 	logins       logins
 	admin        *nats.Conn
 	producer     *client.Client
@@ -156,8 +158,8 @@ func (b *meshBroker) flush(ctx context.Context) error { return b.publisher.Flush
 // service to another is counted by both.
 func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err error) {
 	stats, err := b.stats(ctx)
-	for service, s := range stats {
-		if service == "dlq" {
+	for _, s := range stats {
+		if s.Service == "dlq" {
 			dead += int64(s.Gauges["messages_dead"])
 		}
 		for _, gauge := range []string{"messages_ready", "messages_in_flight", "messages_delayed", "messages_in_handover"} {
@@ -170,8 +172,8 @@ func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err 
 // storageServices lists the services that store messages.
 var storageServices = []string{"router", "retry", "dlq"}
 
-// stats returns the statistics of one instance of each storage service.
-func (b *meshBroker) stats(ctx context.Context) (map[string]protocol.Stats, error) {
+// stats returns the statistics of every instance of the storage services.
+func (b *meshBroker) stats(ctx context.Context) ([]protocol.Stats, error) {
 	inbox, err := b.admin.SubscribeSync(b.admin.NewInbox())
 	if err != nil {
 		return nil, err
@@ -180,8 +182,8 @@ func (b *meshBroker) stats(ctx context.Context) (map[string]protocol.Stats, erro
 	if err := b.admin.PublishRequest(protocol.SubjectStats, inbox.Subject, []byte("{}")); err != nil {
 		return nil, err
 	}
-	all := make(map[string]protocol.Stats)
-	for !hasAll(all) {
+	var all []protocol.Stats
+	for nodes := strings.Count(b.url, ",") + 1; len(all) < nodes*len(storageServices); {
 		msg, err := inbox.NextMsgWithContext(ctx)
 		if err != nil {
 			return nil, err
@@ -190,18 +192,11 @@ func (b *meshBroker) stats(ctx context.Context) (map[string]protocol.Stats, erro
 		if err := json.Unmarshal(msg.Data, &s); err != nil {
 			return nil, err
 		}
-		all[s.Service] = s
-	}
-	return all, nil
-}
-
-func hasAll(stats map[string]protocol.Stats) bool {
-	for _, service := range storageServices {
-		if _, has := stats[service]; !has {
-			return false
+		if slices.Contains(storageServices, s.Service) {
+			all = append(all, s)
 		}
 	}
-	return true
+	return all, nil
 }
 
 func (b *meshBroker) redrive(ctx context.Context) error {

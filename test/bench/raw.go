@@ -48,23 +48,23 @@ type rawBroker struct {
 const maxStallWait = time.Minute
 
 func connectRaw(ctx context.Context, url string) (broker, error) {
-	return connectRawBroker(ctx, url, false)
+	return connectRawBroker(ctx, url, false, 1)
 }
 
 func connectRawEach(ctx context.Context, url string) (broker, error) {
-	return connectRawBroker(ctx, url, true)
+	return connectRawBroker(ctx, url, true, 1)
 }
 
-func connectRawBroker(ctx context.Context, url string, each bool) (broker, error) {
+func connectRawBroker(ctx context.Context, url string, each bool, replicas int) (broker, error) {
 	b := &rawBroker{prefix: rawQueues, consumerPerQueue: each, moving: make(chan move, window)}
 	b.wg.Go(b.mover)
-	if err := b.start(ctx, url); err != nil {
+	if err := b.start(ctx, url, replicas); err != nil {
 		return nil, errors.Join(err, b.close(ctx))
 	}
 	return b, nil
 }
 
-func (b *rawBroker) start(ctx context.Context, url string) (err error) {
+func (b *rawBroker) start(ctx context.Context, url string, replicas int) (err error) {
 	if b.producer, err = nats.Connect(url); err != nil {
 		return err
 	}
@@ -79,21 +79,25 @@ func (b *rawBroker) start(ctx context.Context, url string) (err error) {
 	if b.js, err = jetstream.New(b.worker); err != nil {
 		return err
 	}
-	b.stream, err = b.js.CreateStream(ctx, jetstream.StreamConfig{
-		Name: rawStream, Subjects: []string{rawQueues + "*", rawDead + "*"}, Retention: jetstream.WorkQueuePolicy,
-		MaxConsumers: -1,
-	})
+	b.stream, err = b.js.CreateStream(ctx, rawStreamConfig(replicas))
 	if err != nil || b.consumerPerQueue {
 		return err
 	}
-	if b.jobs, err = b.stream.CreateConsumer(ctx, b.consumer(rawWorkers, rawQueues+"*", maxInFlight)); err != nil {
+	if b.jobs, err = b.stream.CreateConsumer(ctx, rawConsumer(rawWorkers, rawQueues+"*", maxInFlight)); err != nil {
 		return err
 	}
-	b.deadLetters, err = b.stream.CreateConsumer(ctx, b.consumer(rawOperators, rawDead+"*", maxInFlight))
+	b.deadLetters, err = b.stream.CreateConsumer(ctx, rawConsumer(rawOperators, rawDead+"*", maxInFlight))
 	return err
 }
 
-func (b *rawBroker) consumer(name, subjects string, pending int) jetstream.ConsumerConfig {
+func rawStreamConfig(replicas int) jetstream.StreamConfig {
+	return jetstream.StreamConfig{
+		Name: rawStream, Subjects: []string{rawQueues + "*", rawDead + "*"}, Retention: jetstream.WorkQueuePolicy,
+		MaxConsumers: -1, Replicas: replicas,
+	}
+}
+
+func rawConsumer(name, subjects string, pending int) jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
 		Durable: name, FilterSubject: subjects, AckPolicy: jetstream.AckExplicitPolicy,
 		MaxAckPending: pending, AckWait: time.Hour,
@@ -117,7 +121,7 @@ func (b *rawBroker) work(ctx context.Context, w work) error {
 	}
 	if w.backoff != nil {
 		// JetStream counts messages in backoff as pending, so remove the limit.
-		config := b.consumer(rawWorkers, rawQueues+"*", -1)
+		config := rawConsumer(rawWorkers, rawQueues+"*", -1)
 		if _, err := b.js.UpdateConsumer(ctx, rawStream, config); err != nil {
 			return err
 		}
@@ -129,7 +133,7 @@ func (b *rawBroker) workOnEach(ctx context.Context, w work) error {
 	atOnce := max(16, maxInFlight/w.queues)
 	for queue := range w.queues {
 		number := strconv.Itoa(queue)
-		c, err := b.stream.CreateConsumer(ctx, b.consumer(rawWorkers+number, rawQueues+number, atOnce))
+		c, err := b.stream.CreateConsumer(ctx, rawConsumer(rawWorkers+number, rawQueues+number, atOnce))
 		if err != nil {
 			return err
 		}
@@ -151,7 +155,7 @@ func (b *rawBroker) observe(ctx context.Context, w work) (err error) {
 	}
 	b.jobs, b.deadLetters = nil, nil
 	for i := range w.observers {
-		c, err := b.stream.CreateConsumer(ctx, b.consumer(rawObserver+strconv.Itoa(i), rawTopic+"*", maxInFlight/w.observers))
+		c, err := b.stream.CreateConsumer(ctx, rawConsumer(rawObserver+strconv.Itoa(i), rawTopic+"*", maxInFlight/w.observers))
 		if err != nil {
 			return err
 		}

@@ -57,6 +57,10 @@ func (r *report) String() string {
 	fmt.Fprintf(&s, "\nRounds: %d. Values are median (min–max); ratios are the median of the per-round ratios.\n\n", r.Settings.Rounds)
 	r.costs().writeTo(&s)
 	s.WriteString("\n")
+	if t := r.leaderTable(); len(t) > 1 {
+		t.writeTo(&s)
+		s.WriteString("\n")
+	}
 	r.targetTable().writeTo(&s)
 	return s.String()
 }
@@ -64,7 +68,7 @@ func (r *report) String() string {
 // ratios lists the comparison columns as numerator and denominator.
 var ratios = [][2]string{
 	{mesh2m, raw}, {meshAlways, raw}, {meshAlways, rawAlways}, {meshSecured, meshAlways}, {meshAlways, rawEach}, {meshAlways, inProcess},
-	{meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar},
+	{meshCluster, rawCluster}, {meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar},
 }
 
 func (r *report) figures() table {
@@ -155,6 +159,32 @@ func (r *report) costs() table {
 	return t
 }
 
+// leaderTable returns the table of each node's share of a cluster's writes. The shares are those of
+// the least balanced round.
+func (r *report) leaderTable() table {
+	t := table{{"leader writes", "system", "messages per write", "share of each node, %"}}
+	for i := range r.scenarios {
+		sc := &r.scenarios[i]
+		for _, sys := range r.systems {
+			res := r.find(sc.name, sc.rows[0].title, sys.name)
+			if shares := res.leastBalanced(); len(shares) > 0 {
+				perWrite := res.cost(func(c cost) float64 { return float64(c.Messages) / float64(c.Writes) })
+				t = append(t, []string{sc.title, sys.name, perWrite, names(shares, figure)})
+			}
+		}
+	}
+	return t
+}
+
+// leastBalanced returns the leader shares of the round in which one node had the largest share. It
+// returns nil if r is nil or is not the result of a cluster.
+func (r *result) leastBalanced() []float64 {
+	if r == nil {
+		return nil
+	}
+	return slices.MaxFunc(r.Costs, func(a, b cost) int { return slices.Compare(a.LeaderShares, b.LeaderShares) }).LeaderShares
+}
+
 type costColumn struct {
 	title    string
 	of       func(c cost) float64
@@ -167,6 +197,7 @@ var costColumns = []costColumn{
 	{title: "broker µs", of: perMessage(func(c cost) float64 { return micros(c.BrokerCPU) }), ofBroker: true},
 	{title: "client allocations", of: perMessage(func(c cost) float64 { return float64(c.Client.Mallocs) })},
 	{title: "server allocations", of: perMessage(func(c cost) float64 { return float64(c.Server.Mallocs) })},
+	{title: "server disk bytes", of: perMessage(func(c cost) float64 { return float64(c.Server.Written) })},
 	{title: "server peak MiB", of: func(c cost) float64 { return float64(c.Server.PeakRSS) / 1024 }},
 }
 

@@ -64,16 +64,19 @@ const (
 	latencyRate  = 200  // messages per second
 	dueRate      = 1000 // messages per second
 	retryBackoff = 5 * time.Millisecond
+	// spreadQueues is a number of queues that gives every router shard several of them.
+	spreadQueues = 256
 )
 
 // scenarios returns all scenarios in report order.
 func scenarios(s settings) []scenario {
-	withSecured := append(slices.Clone(defaultSystems), meshSecured)
+	withVariants := slices.Concat(defaultSystems, []string{meshSecured}, clusterSystems)
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
-		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: withSecured, run: jobs(1, 128, 1)},
-		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withSecured, run: jobs(1, 1024, 1)},
+		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 128, 1)},
+		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
 		{name: "queues-10", title: "jobs of 128 B, 10 queues", rows: perSecond, run: jobs(10, 128, 1)},
+		{name: "queues-256", title: "jobs of 128 B, 256 queues", rows: perSecond, systems: append([]string{meshAlways}, clusterSystems...), run: jobs(spreadQueues, 128, 1)},
 		{
 			name: "queues-each", title: fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.Queues)), rows: perSecond,
 			systems: []string{raw, meshAlways, rawEach}, once: true, run: jobs(s.Queues, 128, 1),
@@ -88,8 +91,10 @@ func scenarios(s settings) []scenario {
 		{name: "traced-100", title: "jobs of 128 B, all traced", rows: perSecond, systems: []string{mesh2m}, traced: "1", run: jobs(1, 128, 1)},
 		{
 			name: "latency", title: "publish to handled at 200/s", rows: latencies,
-			systems: append(slices.Clone(defaultSystems), inProcess), run: latency,
+			systems: append(slices.Clone(defaultSystems), inProcess), run: latency(1, latencyRate),
 		},
+		{name: "steady-1k", title: "256 queues at 1,000/s", rows: latencies, systems: steadySystems, once: true, run: latency(spreadQueues, 1_000)},
+		{name: "steady-10k", title: "256 queues at 10,000/s", rows: latencies, systems: steadySystems, once: true, run: latency(spreadQueues, 10_000)},
 		{
 			name: "redrive", title: fmt.Sprintf("redrive of %s", thousands(s.Redriven)), rows: perSecond,
 			systems: []string{raw, mesh2m, meshAlways}, run: redrive,
@@ -114,6 +119,12 @@ func (s *scenario) runsOn(sys system) bool {
 
 // defaultSystems is used by scenarios that do not list their systems.
 var defaultSystems = []string{raw, mesh2m, rawAlways, meshAlways}
+
+// clusterSystems lists the systems with three nodes.
+var clusterSystems = []string{rawCluster, meshCluster}
+
+// steadySystems lists the systems whose cost at a fixed rate is measured for capacity planning.
+var steadySystems = []string{meshAlways, meshCluster}
 
 // brokerSystems lists the systems that use a remote broker.
 var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, rawPulsar, meshPulsar}
@@ -156,7 +167,7 @@ func throughput(ctx context.Context, m *measurement, f *flow, calls, attempts in
 		return 0, err
 	}
 	warm := f.sent
-	took, err := m.timed(func() (int, error) {
+	took, err := m.timed(ctx, func() (int, error) {
 		err := stage(m.settings.Publish)
 		return f.sent - warm, err
 	})
@@ -172,9 +183,14 @@ func backoffOf(calls int) func(int) time.Duration {
 	return func(int) time.Duration { return retryBackoff }
 }
 
-// latency measures the time from publish to handler at a low rate.
-func latency(ctx context.Context, m *measurement) ([]float64, error) {
-	f := newFlow(m.broker, 1, 128)
+// latency measures the time from publish to handler at a fixed rate of messages per second.
+func latency(queues, rate int) func(ctx context.Context, m *measurement) ([]float64, error) {
+	return func(ctx context.Context, m *measurement) ([]float64, error) {
+		return pacedLatency(ctx, m, newFlow(m.broker, queues, 128), rate)
+	}
+}
+
+func pacedLatency(ctx context.Context, m *measurement, f *flow, rate int) ([]float64, error) {
 	var times samples
 	err := f.work(ctx, nil, func(c call) outcome {
 		times.add(c.age)
@@ -184,7 +200,7 @@ func latency(ctx context.Context, m *measurement) ([]float64, error) {
 		return nil, err
 	}
 	stage := func(d time.Duration) error {
-		if err := f.publishPaced(ctx, 0, latencyRate, d); err != nil {
+		if err := f.publishPaced(ctx, 0, rate, d); err != nil {
 			return err
 		}
 		return f.finish(ctx, 1)
@@ -194,7 +210,7 @@ func latency(ctx context.Context, m *measurement) ([]float64, error) {
 	}
 	times.reset()
 	warm := f.sent
-	_, err = m.timed(func() (int, error) {
+	_, err = m.timed(ctx, func() (int, error) {
 		err := stage(m.settings.Pace)
 		return f.sent - warm, err
 	})
@@ -223,7 +239,7 @@ func redrive(ctx context.Context, m *measurement) ([]float64, error) {
 	if err := f.awaitRemaining(ctx, 0, f.sent); err != nil {
 		return nil, err
 	}
-	took, err := m.timed(func() (int, error) {
+	took, err := m.timed(ctx, func() (int, error) {
 		if err := f.broker.redrive(ctx); err != nil {
 			return f.sent, err
 		}
@@ -265,7 +281,7 @@ func retryLateness(ctx context.Context, m *measurement) ([]float64, error) {
 	if err := f.awaitHandled(ctx, 1); err != nil {
 		return nil, err
 	}
-	_, err = m.timed(func() (int, error) { return f.sent - m.settings.Waiting, f.runDueRetries(ctx, m, measured) })
+	_, err = m.timed(ctx, func() (int, error) { return f.sent - m.settings.Waiting, f.runDueRetries(ctx, m, measured) })
 	if first := times.at(0); err == nil && first < 0 {
 		err = fmt.Errorf("a message was handled %.3f ms before it was due", -first)
 	}

@@ -14,11 +14,12 @@ import (
 )
 
 type serveMeshCommand struct {
-	Sync    up.Sync `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
-	Data    string  `required:""`
-	Adapter string  `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
-	At      string  `help:"Address of the broker."`
-	Secured bool    `help:"Require TLS and authentication, and write the credentials to the data directory."`
+	Sync    up.Sync   `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
+	Data    string    `required:""`
+	Adapter string    `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
+	At      string    `help:"Address of the broker."`
+	Secured bool      `help:"Require TLS and authentication, and write the credentials to the data directory."`
+	Node    nodeFlags `embed:""`
 }
 
 // Run starts the same services as `waybill up`.
@@ -30,6 +31,7 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 	}
 	defer flush()
 	o := up.Options{Data: c.Data, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Sync: c.Sync, Version: version, Logger: log}
+	o.Name, o.ClusterListen, o.Peers = c.Node.Name, c.Node.ClusterListen, c.Node.Peers
 	if name, key, chosen := strings.Cut(c.Adapter, " "); chosen {
 		of := map[string]any{key: c.At}
 		if key == "" {

@@ -8,18 +8,28 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// server is a system's server, run by re-executing this program. The child prints its URL, reads
-// commands from standard input and exits when that is closed.
+// server is a system's server: one process, or one per node of a cluster. A nil server has no process.
 type server struct {
-	url    string
+	url       string // comma-separated for a cluster
+	dir       string
+	processes []*process
+	releases  []func() // release the cluster addresses
+}
+
+// process is a child that re-executes this program. It prints its URL, reads commands from standard
+// input and exits when that is closed.
+type process struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout *bufio.Reader
-	dir    string
 }
 
 // Server commands. Each command and each reply is one line.
@@ -30,69 +40,148 @@ const (
 )
 
 // startServer starts the system's server on a fresh directory below data.
-func startServer(ctx context.Context, s system, data string) (*server, error) {
+func startServer(ctx context.Context, sys system, data string) (*server, error) {
 	dir, err := os.MkdirTemp(data, "waybill-bench-")
 	if err != nil {
 		return nil, err
 	}
+	s := &server{dir: dir}
+	if err := s.start(ctx, sys); err != nil {
+		s.stop()
+		return nil, fmt.Errorf("failed to start the %s server: %w", sys.name, err)
+	}
+	return s, nil
+}
+
+// start starts all processes before it waits for any, because a node needs its peers to become ready.
+func (s *server) start(ctx context.Context, sys system) error {
+	arguments, err := s.arguments(ctx, sys)
+	if err != nil {
+		return err
+	}
+	for _, args := range arguments {
+		p, err := startProcess(ctx, slices.Concat(sys.serve, args))
+		if err != nil {
+			return err
+		}
+		s.processes = append(s.processes, p)
+	}
+	urls := make([]string, len(s.processes))
+	for i, p := range s.processes {
+		if urls[i], err = p.readLine(); err != nil {
+			return err
+		}
+	}
+	s.url = strings.Join(urls, ",")
+	return nil
+}
+
+// arguments returns the arguments that follow sys.serve for each process.
+func (s *server) arguments(ctx context.Context, sys system) ([][]string, error) {
+	if sys.at != "" {
+		return [][]string{{"--data=" + s.dir, "--adapter=" + sys.adapter, "--at=" + sys.at}}, nil
+	}
+	if !sys.clustered {
+		return [][]string{{"--data=" + s.dir}}, nil
+	}
+	peers := make([]string, clusterNodes)
+	for i := range peers {
+		address, release, err := harness.Reserve(ctx)
+		if err != nil {
+			return nil, err
+		}
+		peers[i], s.releases = address, append(s.releases, release)
+	}
+	all := make([][]string, len(peers))
+	for i, address := range peers {
+		name := fmt.Sprint("n", i+1)
+		all[i] = []string{"--data=" + filepath.Join(s.dir, name), "--name=" + name, "--cluster-listen=" + address, "--peers=" + strings.Join(peers, ",")}
+	}
+	return all, nil
+}
+
+func startProcess(ctx context.Context, args []string) (*process, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	args := append(slices.Clone(s.serve), "--data="+dir)
-	if s.at != "" {
-		args = append(args, "--adapter="+s.adapter, "--at="+s.at)
-	}
-	srv := &server{dir: dir, cmd: exec.CommandContext(ctx, program, args...)}
-	srv.cmd.Stderr = os.Stderr
-	if srv.stdin, err = srv.cmd.StdinPipe(); err != nil {
+	p := &process{cmd: exec.CommandContext(ctx, program, args...)}
+	p.cmd.Stderr = os.Stderr
+	if p.stdin, err = p.cmd.StdinPipe(); err != nil {
 		return nil, err
 	}
-	out, err := srv.cmd.StdoutPipe()
+	out, err := p.cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	srv.stdout = bufio.NewReader(out)
-	if err := srv.cmd.Start(); err != nil {
-		return nil, err
-	}
-	if srv.url, err = srv.stdout.ReadString('\n'); err != nil {
-		srv.stop()
-		return nil, fmt.Errorf("failed to start the %s server: %w", s.name, err)
-	}
-	srv.url = strings.TrimSpace(srv.url)
-	return srv, nil
+	p.stdout = bufio.NewReader(out)
+	return p, p.cmd.Start()
 }
 
-// command sends a command and returns the reply. A nil server replies with an empty JSON object.
-func (s *server) command(words ...string) (string, error) {
-	if s == nil {
-		return "{}", nil
+func (p *process) readLine() (string, error) {
+	line, err := p.stdout.ReadString('\n')
+	if err != nil {
+		return "", fmt.Errorf("failed to read the server's output: %w", err)
 	}
-	if _, err := fmt.Fprintln(s.stdin, strings.Join(words, " ")); err != nil {
+	return strings.TrimSpace(line), nil
+}
+
+// command sends a command and returns the reply.
+func (p *process) command(words ...string) (string, error) {
+	if _, err := fmt.Fprintln(p.stdin, strings.Join(words, " ")); err != nil {
 		return "", err
 	}
-	reply, err := s.stdout.ReadString('\n')
-	if err != nil {
-		return "", fmt.Errorf("failed to read the server's reply: %w", err)
-	}
-	return strings.TrimSpace(reply), nil
+	return p.readLine()
 }
 
-func (s *server) usage() (usage, error) {
-	var u usage
-	reply, err := s.command(commandUsage)
-	if err != nil {
-		return u, err
+// profile sends a profiling command to every process. Each node of a cluster appends its number to
+// the path prefix.
+func (s *server) profile(command, prefix string) error {
+	if s == nil {
+		return nil
 	}
-	err = json.Unmarshal([]byte(reply), &u)
-	return u, err
+	for i, p := range s.processes {
+		own := prefix
+		if len(s.processes) > 1 {
+			own += strconv.Itoa(i + 1)
+		}
+		if _, err := p.command(command, own); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// stop kills the process and deletes its data.
+// usage returns the combined usage of all processes.
+func (s *server) usage() (total usage, err error) {
+	if s == nil {
+		return total, nil
+	}
+	for _, p := range s.processes {
+		reply, err := p.command(commandUsage)
+		if err != nil {
+			return total, err
+		}
+		var u usage
+		if err := json.Unmarshal([]byte(reply), &u); err != nil {
+			return total, err
+		}
+		total = total.plus(u)
+	}
+	return total, nil
+}
+
+// stop kills the processes and deletes their data.
 func (s *server) stop() {
-	_ = s.cmd.Process.Kill()
-	_ = s.cmd.Wait()
+	for _, p := range s.processes {
+		_ = p.cmd.Process.Kill()
+	}
+	for _, p := range s.processes {
+		_ = p.cmd.Wait()
+	}
+	for _, release := range s.releases {
+		release()
+	}
 	_ = os.RemoveAll(s.dir)
 }
 

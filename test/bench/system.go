@@ -13,6 +13,8 @@ type system struct {
 	connect func(ctx context.Context, url string) (broker, error)
 	// secured replaces connect: the clients log in to a mesh with the files in its data directory.
 	secured bool
+	// clustered runs the server as three nodes, and connect receives their comma-separated URLs.
+	clustered bool
 	// For systems on a remote broker, at is the address for one measurement and adapter is the
 	// --adapter value: "NAME KEY", or "NAME " if at is the whole configuration.
 	at, adapter string
@@ -27,6 +29,8 @@ const (
 	meshAlways  = "mesh-always"
 	meshSecured = "mesh-secured"
 	rawEach     = "raw-each"
+	rawCluster  = "raw-cluster"
+	meshCluster = "mesh-cluster"
 	inProcess   = "in-process"
 	rawRabbit   = "raw-rabbitmq"
 	meshRabbit  = "mesh-rabbitmq"
@@ -44,6 +48,8 @@ var systems = []system{
 	{name: meshAlways, title: "mesh, sync always", serve: []string{"serve-mesh", "--sync=always"}, connect: connectMesh},
 	{name: meshSecured, title: "mesh, sync always, TLS and authentication", serve: []string{"serve-mesh", "--sync=always", "--secured"}, secured: true},
 	{name: rawEach, title: "raw JetStream, sync 2m, a consumer for each queue", serve: []string{"serve-raw", "--sync=2m"}, connect: connectRawEach},
+	{name: rawCluster, title: "raw JetStream, 3 replicas, sync 2m", serve: []string{"serve-raw", "--sync=2m"}, clustered: true, connect: connectRawCluster},
+	{name: meshCluster, title: "mesh, 3 replicas, sync always", serve: []string{"serve-mesh", "--sync=always"}, clustered: true, connect: connectMeshCluster},
 	{name: inProcess, title: "a Go channel", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},
 }
 

@@ -20,6 +20,9 @@ var targets = []target{
 	{name: "10% traced: ratio to untraced", value: tracingRatio("traced-10"), atLeast: 0.7},
 	{name: "TLS and authentication, 128 B: ratio to plaintext", value: ratioBetween("jobs", meshSecured, meshAlways), atLeast: 0.85},
 	{name: "TLS and authentication, 1 KiB: ratio to plaintext", value: ratioBetween("jobs-1k", meshSecured, meshAlways), atLeast: 0.85},
+	{name: "3 replicas, one queue: ratio to raw JetStream with default sync", value: ratioBetween("jobs", meshCluster, rawCluster), atLeast: 1.5},
+	{name: "3 replicas, 256 queues: ratio to raw JetStream with default sync", value: ratioBetween("queues-256", meshCluster, rawCluster), atLeast: 1.5},
+	{name: "3 replicas, 256 queues: largest share of leader writes", value: largestLeaderShare, below: 45, unit: "%"},
 	{name: "redrive", value: meshMedian("redrive", ""), atLeast: 30_000, unit: "/s"},
 	{name: "latency p50", value: meshMedian("latency", "p50"), below: 0.8, unit: " ms"},
 	{name: "latency p99", value: meshMedian("latency", "p99"), below: 2, unit: " ms"},
@@ -53,6 +56,16 @@ func tracingRatio(scenario string) func(r *report) (float64, bool) {
 	return func(r *report) (float64, bool) {
 		return quotient(r.find(scenario, "", mesh2m), r.find("traced-off", "", mesh2m))
 	}
+}
+
+// largestLeaderShare returns the largest percentage of a cluster's writes that one node led in any
+// round of the scenario that uses all shards.
+func largestLeaderShare(r *report) (float64, bool) {
+	shares := r.find("queues-256", "", meshCluster).leastBalanced()
+	if len(shares) == 0 {
+		return 0, false
+	}
+	return shares[0], true
 }
 
 // meshMedian returns the mesh's median result for one row of a scenario.

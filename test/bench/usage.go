@@ -12,8 +12,12 @@ type usage struct {
 	CPU     time.Duration `json:"cpu_ns"`
 	Mallocs uint64        `json:"mallocs"`
 	Bytes   uint64        `json:"bytes"`
+	Written uint64        `json:"disk_bytes"` // bytes written to disk, in whole pages
 	PeakRSS uint64        `json:"peak_rss_kib"`
 }
+
+// blockSize is the unit in bytes in which getrusage counts disk writes on Linux.
+const blockSize = 512
 
 func processUsage() usage {
 	var m runtime.MemStats
@@ -26,10 +30,16 @@ func processUsage() usage {
 	var r syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &r); err == nil {
 		u.CPU = time.Duration(r.Utime.Nano() + r.Stime.Nano())
+		u.Written = uint64(r.Oublock) * blockSize
 	}
 	return u
 }
 
 func (u usage) since(before usage) usage {
-	return usage{CPU: u.CPU - before.CPU, Mallocs: u.Mallocs - before.Mallocs, Bytes: u.Bytes - before.Bytes, PeakRSS: u.PeakRSS}
+	return usage{CPU: u.CPU - before.CPU, Mallocs: u.Mallocs - before.Mallocs, Bytes: u.Bytes - before.Bytes, Written: u.Written - before.Written, PeakRSS: u.PeakRSS}
+}
+
+// plus returns the combined usage of two processes. Its PeakRSS is that of the larger one.
+func (u usage) plus(other usage) usage {
+	return usage{CPU: u.CPU + other.CPU, Mallocs: u.Mallocs + other.Mallocs, Bytes: u.Bytes + other.Bytes, Written: u.Written + other.Written, PeakRSS: max(u.PeakRSS, other.PeakRSS)}
 }

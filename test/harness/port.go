@@ -1,6 +1,8 @@
 package harness
 
 import (
+	"context"
+	"errors"
 	"math/rand/v2"
 	"net"
 	"strconv"
@@ -18,18 +20,28 @@ func FreePort(t testing.TB) int {
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-// The range of ReserveAddress lies below the ephemeral ports of Linux and macOS.
+// The range of Reserve lies below the ephemeral ports of Linux and macOS.
 const firstReservedPort, reservedPorts = 20000, 12000
 
-// ReserveAddress returns a loopback HOST:PORT that stays available for TCP until the test ends,
-// even while nothing listens on it. The kernel never assigns the port to another socket, and a UDP
-// socket on the same port excludes other callers, also in other processes.
+// ReserveAddress returns an address from Reserve that stays reserved until the test ends.
 func ReserveAddress(t testing.TB) string {
 	t.Helper()
+	address, release, err := Reserve(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(release)
+	return address
+}
+
+// Reserve returns a loopback HOST:PORT that stays available for TCP until release is called, even
+// while nothing listens on it. The kernel never assigns the port to another socket, and a UDP
+// socket on the same port excludes other callers, also in other processes.
+func Reserve(ctx context.Context) (address string, release func(), err error) {
 	var listening net.ListenConfig
 	for range reservedPorts {
 		address := net.JoinHostPort("127.0.0.1", strconv.Itoa(firstReservedPort+rand.IntN(reservedPorts)))
-		lock, err := listening.ListenPacket(t.Context(), "udp", address)
+		lock, err := listening.ListenPacket(ctx, "udp", address)
 		if err != nil {
 			continue
 		}
@@ -39,9 +51,7 @@ func ReserveAddress(t testing.TB) string {
 			lock.Close()
 			continue
 		}
-		t.Cleanup(func() { lock.Close() })
-		return address
+		return address, func() { lock.Close() }, nil
 	}
-	t.Fatal("no free port")
-	return ""
+	return "", nil, errors.New("no free port")
 }
