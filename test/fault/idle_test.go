@@ -37,11 +37,13 @@ func TestIdleMesh_UsesLittleTrafficAndCPU(t *testing.T) {
 	all := countTraffic(t, m)
 	harness.Wait(t, 2*time.Second) // lets startup traffic subside
 
-	all.reset()
+	// A scrape requests the state of every stream. That is not idle traffic, so it is not counted.
 	cpu := m.Metric("process_cpu_seconds_total")
+	all.reset()
+	began := time.Now()
 	harness.Wait(t, length)
+	total, report := all.report(time.Since(began))
 	used := (m.Metric("process_cpu_seconds_total") - cpu) / length.Seconds()
-	total, report := all.report(length)
 	t.Logf("%.1f messages/s, %.1f %% of a core\n%s", total, 100*used, report)
 	if total > maxPerSec {
 		t.Errorf("%.1f messages/s", total)
