@@ -30,7 +30,7 @@ func newObservation() *observation {
 	return o
 }
 
-func TestStatus_JudgesHealth(t *testing.T) {
+func TestStatus_AssessesHealth(t *testing.T) {
 	const healthy, degraded, unavailable = protocol.HealthOK, protocol.HealthDegraded, protocol.HealthUnavailable
 	for name, tc := range map[string]struct {
 		change  func(o *observation, n3 *peerInfo)
