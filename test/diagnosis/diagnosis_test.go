@@ -112,6 +112,7 @@ func parse(t *testing.T, text string) (r report) {
 
 // The diagnostic must not call application handlers or leave state behind.
 func TestDiagnosis_ReportsEveryRouteAndTopic(t *testing.T) {
+	t.Parallel()
 	m := harness.Start(t)
 	if text := awaitHealthy(t, m, "", ""); !regexp.MustCompile(`^ok +diagnosis +0 queues on 16 shards .*\n$`).MatchString(text) {
 		t.Errorf("unexpected output for a mesh without subscriptions:\n%s", text)
@@ -172,6 +173,7 @@ func checkNoResidue(t *testing.T, m *harness.Mesh, before map[string]uint64) {
 
 // The Accept header, the format parameter and the CLI must all produce the same JSON.
 func TestDiagnosis_JSONOutput(t *testing.T) {
+	t.Parallel()
 	m := harness.Start(t)
 	subscribeAll(t, m.Connect())
 	byAccept := awaitHealthy(t, m, "", "application/json")
@@ -216,6 +218,7 @@ func TestDiagnosis_ConcurrentRunsAreIsolated(t *testing.T) {
 // Every line of the diagnostic report must fail with an error code, and the diagnostic must succeed
 // again after the router returns.
 func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
+	t.Parallel()
 	m := harness.StartSeparate(t, map[string]int{"router": 1})
 	subscribeAll(t, m.Connect())
 	m.Instance("router-1").End()
@@ -254,6 +257,7 @@ func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
 // While NATS is down, the report must still list every previously known route and topic, as failed.
 // This applies even to a gateway that has not run a diagnostic before.
 func TestDiagnosis_FailsWithoutNATS(t *testing.T) {
+	t.Parallel()
 	m := harness.StartSeparate(t, map[string]int{"gateway": 2})
 	subscribeAll(t, m.Connect())
 	m.Instance("gateway-2").End()
