@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 )
 
 // bufferSize holds the records for 64 KiB of plaintext.
@@ -23,7 +24,8 @@ const bufferSize = 66 << 10
 type Conn struct {
 	*tls.Conn
 
-	raw *transport
+	raw     *transport
+	writers atomic.Int32 // calls of Write in progress
 }
 
 // Client is like [tls.Client].
@@ -55,12 +57,23 @@ func (c *Conn) Write(p []byte) (int, error) {
 	if err := c.Handshake(); err != nil { //nolint:noctx // like tls.Conn.Write, it obeys the deadline
 		return 0, err
 	}
+	c.writers.Add(1)
+	defer c.writers.Add(-1)
 	c.raw.startBatch()
 	n, err := c.Conn.Write(p)
 	if err := cmp.Or(err, c.raw.finishBatch()); err != nil {
 		return 0, err
 	}
 	return n, nil
+}
+
+// Close closes the connection. Like [tls.Conn.Close], it interrupts a Write in progress instead of
+// waiting to send the closing alert after it.
+func (c *Conn) Close() error {
+	if c.writers.Load() > 0 {
+		return c.raw.Close()
+	}
+	return c.Conn.Close()
 }
 
 // errWouldBlock reports that no input is buffered. It is a timeout, because a tls.Conn remains

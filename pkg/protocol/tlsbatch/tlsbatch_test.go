@@ -121,3 +121,20 @@ func TestConn_WriteErrorIsPermanent(t *testing.T) {
 		}
 	}
 }
+
+func TestConn_CloseInterruptsBlockedWrite(t *testing.T) {
+	p := connect(t)
+	p.clientWire.out = p.clientWire.Conn
+	written := make(chan error)
+	go func() {
+		_, err := p.client.Write([]byte("never read completely"))
+		written <- err
+	}()
+	if _, err := p.serverWire.Conn.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	errClose := p.client.Close()
+	if err := <-written; !errors.Is(err, io.ErrClosedPipe) || errClose != nil {
+		t.Errorf("got %v from Write and %v from Close, want %v and nil", err, errClose, io.ErrClosedPipe)
+	}
+}
