@@ -36,6 +36,9 @@ type Record struct {
 	kvdoc.Header
 	// ID is a random identifier of the mesh.
 	ID string `json:"id"`
+	// StorageID identifies the NATS deployment that stores the mesh. Unlike ID, it differs between a
+	// mesh and a copy that was restored from its backup.
+	StorageID string `json:"storage_id"`
 	// Replicas is the number of NATS servers that hold a copy of each store.
 	Replicas int `json:"replicas"`
 	// Cluster names the NATS cluster on which the mesh was created. It is empty for a single server.
@@ -84,7 +87,7 @@ func New(nc *nats.Conn, replicas int) (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Record{ID: nuid.Next(), Replicas: 1, Cluster: cluster, Services: map[string]Service{}}
+	r := &Record{ID: nuid.Next(), StorageID: nuid.Next(), Replicas: 1, Cluster: cluster, Services: map[string]Service{}}
 	switch {
 	case cluster != "":
 		r.Replicas = cmp.Or(replicas, clusterReplicas)

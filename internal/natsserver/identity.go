@@ -13,13 +13,16 @@ import (
 // identityFile, in the store directory of a cluster node, contains the node's identity.
 const identityFile = "cluster-node.json"
 
-// identity holds the properties of a cluster node that are fixed at its first start.
+// identity holds the properties of a cluster node that belong to its data.
 type identity struct {
 	// Name determines the node's id in every Raft group.
 	Name string `json:"name"`
 	// Secured reports whether clients must log in. It is fixed because the users of a cluster that
 	// has run without authentication cannot be trusted, and a node that starts later cannot know that.
 	Secured bool `json:"secured"`
+	// StorageID is the layout.Record.StorageID of the node's cluster. It is empty until the node has
+	// joined a cluster that holds a mesh.
+	StorageID string `json:"storage_id,omitempty"`
 }
 
 // readIdentity returns the identity stored in dir, or nil if dir does not belong to a cluster node.

@@ -35,14 +35,19 @@ const (
 
 // checkRunningPeers returns CONFLICT if a running peer has this node's name. NATS would refuse only
 // the route between those two nodes, and both would vote under one Raft id. The check must precede
-// this node's own listener, because Peers may include it. Unreachable peers are ignored.
+// this node's own listener, because Peers may include it. It also returns CONFLICT if a peer belongs
+// to another cluster; see routeGuard. Unreachable peers are ignored.
 func (c *Cluster) checkRunningPeers(ctx context.Context, id *identity) error {
-	names := make([]string, len(c.Peers))
+	names, isForeign := make([]string, len(c.Peers)), make([]bool, len(c.Peers))
 	var probes sync.WaitGroup
 	for i, peer := range c.Peers {
-		probes.Go(func() { names[i] = c.probe(ctx, peer) })
+		probes.Go(func() { names[i], isForeign[i] = c.probe(ctx, peer, id.StorageID) })
 	}
 	probes.Wait()
+	if i := slices.Index(isForeign, true); i >= 0 {
+		return protocol.Errorf(protocol.CodeConflict, "the node at %s belongs to another cluster than this node's data, and connecting them would delete the data of one: "+
+			"correct --peers, or join that cluster with an empty --data directory", c.Peers[i])
+	}
 	if i := slices.Index(names, id.Name); i >= 0 {
 		return duplicateNameError(id.Name, "the node at "+c.Peers[i])
 	}
@@ -53,8 +58,9 @@ func duplicateNameError(name, holder string) error {
 	return protocol.Errorf(protocol.CodeConflict, "%s is already running with the name %s: give each node its own --name and data directory", holder, name)
 }
 
-// probe returns the name of the node at address, or "" if it does not respond in time.
-func (c *Cluster) probe(ctx context.Context, address string) (name string) {
+// probe returns the name of the node at address, or "" if it does not respond in time. Unless
+// storageID is empty, it also reports whether that node refuses routes with this id.
+func (c *Cluster) probe(ctx context.Context, address, storageID string) (name string, isForeign bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	dial := new(net.Dialer).DialContext
@@ -63,16 +69,22 @@ func (c *Cluster) probe(ctx context.Context, address string) (name string) {
 	}
 	conn, err := dial(ctx, "tcp", address)
 	if err != nil {
-		return ""
+		return "", false
 	}
 	defer conn.Close() //nolint:errcheck // no data is pending
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
-	line, _ := bufio.NewReader(io.LimitReader(conn, maxProbeBytes)).ReadString('\n') // a partial line is invalid JSON
+	in := bufio.NewReader(io.LimitReader(conn, maxProbeBytes))
+	line, _ := in.ReadString('\n') // a partial line is invalid JSON
 	var info server.Info
 	if json.Unmarshal([]byte(strings.TrimPrefix(line, "INFO ")), &info) != nil {
-		return ""
+		return "", false
 	}
-	return info.Name
+	if storageID == "" {
+		return info.Name, false
+	}
+	_, _ = fmt.Fprintf(conn, "CONNECT {\"verbose\":false,\"user\":%q,\"cluster\":%q}\r\nPING\r\n", storageID, info.Cluster) // the read fails too
+	line, _ = in.ReadString('\n')
+	return info.Name, strings.Contains(line, "Authorization Violation")
 }
 
 // checkQuorum returns UNAVAILABLE unless the cluster has a leader and this node has caught up with

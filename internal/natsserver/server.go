@@ -16,6 +16,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/bind"
@@ -98,9 +99,10 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
+	guard       *routeGuard // nil unless the server is a cluster node
 
-	stopCheckpoints context.CancelFunc
-	checkpoints     sync.WaitGroup
+	stopBackground context.CancelFunc
+	background     sync.WaitGroup // records the high-water marks, or a cluster node's storage id
 }
 
 // Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
@@ -109,7 +111,8 @@ type Server struct {
 // UNAVAILABLE if the address is in use; and ctx's error if ctx ends first.
 //
 // A cluster node also waits for quorum, without a time limit. Start then returns INVALID_ARGS for
-// invalid cluster settings, and CONFLICT if the name is in use or the data belongs to another node.
+// invalid cluster settings, and CONFLICT if the name is in use or the data belongs to another node
+// or cluster.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
@@ -145,6 +148,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
 	}
+	if err == nil && s.guard != nil {
+		err = s.learnStorageID(ctx)
+	}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
 	}
@@ -169,10 +175,10 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS}
+	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS, stopBackground: func() {}}
 	marks := newHighWater(o.StoreDir)
 	if id != nil {
-		err = o.prepareNode(ctx, id)
+		s.guard, err = newRouteGuard(id), o.prepareNode(ctx, id)
 	} else {
 		err = o.prepareSingle(marks)
 	}
@@ -185,12 +191,26 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	running, stop := context.WithCancel(context.WithoutCancel(ctx))
-	s.stopCheckpoints = stop
 	if id == nil { // Raft may truncate or reset a replica, so a cluster node has no high-water marks
-		s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, o.Logger) })
+		s.runUntilStop(ctx, func(ctx context.Context) { marks.run(ctx, o.SyncInterval, o.Logger) })
 	}
 	return s, nil
+}
+
+// runUntilStop starts the server's one background task. Stop cancels its context after closing the
+// store, and waits for it.
+func (s *Server) runUntilStop(ctx context.Context, task func(context.Context)) {
+	ctx, s.stopBackground = context.WithCancel(context.WithoutCancel(ctx))
+	s.background.Go(func() { task(ctx) })
+}
+
+// learnStorageID starts routeGuard.learn. The services may create the mesh much later.
+func (s *Server) learnStorageID(ctx context.Context) error {
+	js, err := jetstream.New(s.conn)
+	if err == nil {
+		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, js, s.dir, s.log.log) })
+	}
+	return err
 }
 
 // prepareSingle checks the store of a single node and resets its high-water marks.
@@ -273,6 +293,7 @@ func (s *Server) create(o Options) (err error) {
 	}
 	if o.Cluster != nil {
 		o.configureCluster(options, s.port)
+		s.guard.configure(options)
 		if net.ParseIP(o.Host).IsUnspecified() {
 			s.advertised = o.Cluster.ClientAdvertise
 		}
@@ -458,8 +479,8 @@ func (s *Server) Stop(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
 		s.shutDown()
-		s.stopCheckpoints()
-		s.checkpoints.Wait()
+		s.stopBackground()
+		s.background.Wait()
 		close(done)
 	}()
 	select {

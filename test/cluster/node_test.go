@@ -4,6 +4,8 @@ package cluster_test
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -81,6 +83,32 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 	}
 
 	checkHungPeerIsDropped(t, n1, n3)
+}
+
+// Both clusters have the same node names, as a cluster and its restored copy do.
+func TestNode_RefusesPeerOfAnotherCluster(t *testing.T) {
+	t.Parallel()
+	options := harness.NodeOptions{Args: []string{"--shards", "1"}}
+	own := harness.StartNodes(t, options)
+	n := own.All[2]
+	awaitStorageID(t, n)
+	for _, node := range own.All {
+		node.Kill()
+	}
+	other := harness.StartNodes(t, options)
+	awaitStorageID(t, other.All[0])
+
+	n.Peers = append(n.Peers, other.All[0].ClusterListen)
+	checkNodeRefused(t, n, "the node at "+other.All[0].ClusterListen+" belongs to another cluster")
+}
+
+// awaitStorageID waits until n has recorded which cluster it belongs to.
+func awaitStorageID(t *testing.T, n *harness.Node) {
+	t.Helper()
+	harness.Await(t, "the storage id of "+n.Name, func() bool {
+		identity, _ := os.ReadFile(filepath.Join(n.Data, "cluster-node.json"))
+		return strings.Contains(string(identity), "storage_id")
+	})
 }
 
 // awaitCurrentReplicas waits until n has a current replica of every stream.
