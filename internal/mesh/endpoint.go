@@ -58,6 +58,9 @@ func FunctionEndpoint[Q, R any](s *Service, name, namespace, id string, h func(c
 
 func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscription, error) {
 	rule, _ := access.RuleFor(e.subject)
+	if check := s.o.CheckSender; check != nil && rule.Action != "" {
+		h = h.after(check)
+	}
 	slots := make(chan struct{}, maxConcurrent)
 	serve := func(ctx context.Context, m *nats.Msg) { // the caller has taken a slot
 		defer func() { <-slots }()
@@ -109,6 +112,16 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 type handler[Q, R any] struct {
 	decode func(body []byte, into any) error
 	serve  func(ctx context.Context, q Q) (R, error)
+}
+
+// after returns a handler that serves a request only if check succeeds.
+func (h handler[Q, R]) after(check func(context.Context) error) handler[Q, R] {
+	return handler[Q, R]{h.decode, func(ctx context.Context, q Q) (r R, err error) {
+		if err := check(ctx); err != nil {
+			return r, err
+		}
+		return h.serve(ctx, q)
+	}}
 }
 
 // handle returns the decoded request and its reply. A panic is returned as an error.

@@ -56,6 +56,9 @@ type ServiceOptions struct {
 	Version string
 	// Logger receives the service's logs. If nil, they are discarded.
 	Logger *slog.Logger
+	// CheckSender, if not nil, is called before an endpoint handles an administrative change (a
+	// request that the audit log records). Its error refuses the request.
+	CheckSender func(ctx context.Context) error
 }
 
 // NewService returns a service that is discoverable with NATS micro tools. Add endpoints with

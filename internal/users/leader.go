@@ -8,13 +8,17 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
 	// seedReadTimeout limits one read of Seed.
 	seedReadTimeout = 10 * time.Second
+	// senderReadTimeout limits the read of CheckNotRemoved.
+	senderReadTimeout = 5 * time.Second
 	// revisionPollInterval is how often Watch checks a replicated bucket for a missed change, and the
 	// timeout of one check.
 	revisionPollInterval = time.Second
@@ -44,6 +48,22 @@ func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (
 		err = reply.Error
 	}
 	return reply.Message, unavailable(err)
+}
+
+// CheckNotRemoved returns FORBIDDEN if the user that sent the request in ctx has been removed. A node
+// that is cut off from its cluster keeps such a user connected, and forwards its requests when the
+// partition heals. A user that has never been stored passes, because an external NATS server may have
+// authenticated it.
+func (s *Store) CheckNotRemoved(ctx context.Context) error {
+	name := mesh.UserOf(ctx)
+	if access.ValidateName(name) != nil { // the request names no user
+		return nil //nolint:nilerr // services send such requests
+	}
+	e, err := s.latest(ctx, userKey+name, senderReadTimeout)
+	if err == nil && e.Revision > 0 && len(e.Value) == 0 {
+		return protocol.Errorf(protocol.CodeForbidden, "user %s has been removed, so nothing was changed: connect with the credentials of an existing user", name)
+	}
+	return err
 }
 
 // pollRevision calls changed whenever the leader has a newer change of a user, until ctx ends. A

@@ -172,9 +172,15 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("client", sdk.Close)
-	endpoints, err := mesh.NewService(nc, mesh.ServiceOptions{
-		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
-	})
+	options := mesh.ServiceOptions{Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log}
+	var accounts *users.Store
+	if s.o.Auth {
+		if accounts, err = s.openUsers(ctx, nc); err != nil {
+			return err
+		}
+		options.CheckSender = accounts.CheckNotRemoved
+	}
+	endpoints, err := mesh.NewService(nc, options)
 	if err != nil {
 		return err
 	}
@@ -182,12 +188,6 @@ func (s *Service) start(ctx context.Context) error {
 	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Logger: s.log})
 	if err != nil {
 		return err
-	}
-	var accounts *users.Store
-	if s.o.Auth {
-		if accounts, err = s.openUsers(ctx, nc); err != nil {
-			return err
-		}
 	}
 	if cmp.Or(os.Getenv("HTTPS_PROXY"), os.Getenv("https_proxy"), os.Getenv("HTTP_PROXY"), os.Getenv("http_proxy")) != "" {
 		s.log.Info("webhooks do not use HTTP_PROXY or HTTPS_PROXY, because their target addresses are checked when connecting")

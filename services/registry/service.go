@@ -145,7 +145,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	service, err := mesh.NewService(nc, mesh.ServiceOptions{
-		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
+		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log, CheckSender: s.accounts.Store.CheckNotRemoved,
 	})
 	if err != nil {
 		return err

@@ -59,24 +59,24 @@ func (c *securedCluster) mustUser(n *harness.Node, args ...string) {
 	}
 }
 
-func (c *securedCluster) logIn(n *harness.Node, keyFile string) (*nats.Conn, error) {
+func (c *securedCluster) logIn(n *harness.Node, keyFile string, extra ...nats.Option) (*nats.Conn, error) {
 	c.t.Helper()
 	options, err := natsauth.Options{NKey: filepath.Join(c.dir, keyFile), CA: filepath.Join(c.dir, setup.CAFile)}.NATS()
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	nc, err := nats.Connect(n.URL, append(options, nats.Timeout(harness.Timeout), nats.NoReconnect())...)
+	nc, err := nats.Connect(n.URL, append(slices.Concat(options, extra), nats.Timeout(harness.Timeout), nats.NoReconnect())...)
 	c.t.Cleanup(nc.Close)
 	return nc, err
 }
 
 // awaitLogin returns a connection to n. A login may time out during an election, but it must never
 // be refused.
-func (c *securedCluster) awaitLogin(n *harness.Node, keyFile string) (nc *nats.Conn) {
+func (c *securedCluster) awaitLogin(n *harness.Node, keyFile string, extra ...nats.Option) (nc *nats.Conn) {
 	c.t.Helper()
 	harness.Await(c.t, "a login with "+keyFile+" on "+n.Name, func() bool {
 		var err error
-		if nc, err = c.logIn(n, keyFile); errors.Is(err, nats.ErrAuthorization) {
+		if nc, err = c.logIn(n, keyFile, extra...); errors.Is(err, nats.ErrAuthorization) {
 			c.t.Fatalf("%s on %s: got %v, want a login", keyFile, n.Name, err)
 		}
 		return err == nil
@@ -123,6 +123,17 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 		}
 	}
 
+	checkNoSystemAccess(t, c, n3)
+
+	rotated := t.TempDir()
+	oldBob := c.awaitLogin(n3, "bob.nk")
+	c.mustUser(n1, "rotate", "bob", "--dir", rotated)
+	harness.Await(t, "the disconnection of a rotated key", oldBob.IsClosed)
+	c.checkLoginRefused(n2, "bob.nk")
+	if err := os.Rename(filepath.Join(rotated, "bob.nk"), filepath.Join(c.dir, "bob.nk")); err != nil {
+		t.Fatal(err)
+	}
+
 	c.removeUser(n1, setup.ServiceUser)
 	harness.Await(t, "the disconnection of a removed user", service.IsClosed)
 
@@ -139,6 +150,16 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	n2.AwaitReady()
 	c.awaitLogin(n2, "bob.nk")
 	c.checkLoginRefused(n2, setup.ServiceKeyFile)
+}
+
+// checkNoSystemAccess checks that even the role service, which may use every subject, cannot reach
+// the NATS system account with the token that selects it for the node's own key.
+func checkNoSystemAccess(t *testing.T, c *securedCluster, n *harness.Node) {
+	t.Helper()
+	nc := c.awaitLogin(n, setup.ServiceKeyFile, nats.Token("system"))
+	if _, err := nc.Request("$SYS.REQ.SERVER.PING.VARZ", nil, harness.Timeout); !errors.Is(err, nats.ErrNoResponders) {
+		t.Errorf("request to the system account: got %v, want %v", err, nats.ErrNoResponders)
+	}
 }
 
 func TestSecuredCluster_RejectsOtherNodes(t *testing.T) {
