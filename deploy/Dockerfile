@@ -19,7 +19,7 @@ ENTRYPOINT ["/program"]
 # All-in-one image, which also provides the CLI.
 FROM alpine:3.22.1 AS waybill
 # A new named volume takes the owner of the directory that it is mounted on.
-RUN adduser -D -u 10001 waybill && install -d -o waybill -g waybill /data /etc/waybill /etc/waybill-broker /credentials
+RUN adduser -D -u 10001 waybill && install -d -o waybill -g waybill /data /etc/waybill /etc/waybill-server /etc/waybill-admin /etc/waybill-broker /credentials
 COPY --from=build /program /usr/local/bin/waybill
 USER 10001:10001
 ENTRYPOINT ["waybill"]

@@ -19,7 +19,7 @@ services:
     extends: common
     environment:
       NATS_NKEY: /etc/waybill/admin.nk
-    volumes: ["secrets:/etc/waybill:ro"]
+    volumes: ["admin-secrets:/etc/waybill:ro"]
     depends_on:
       init: {condition: service_completed_successfully}
 
@@ -29,7 +29,7 @@ services:
     environment:
       NATS_NKEY: /etc/waybill/service.nk
       OTEL_EXPORTER_OTLP_ENDPOINT: ${TRACES_ENDPOINT:-}
-    volumes: ["secrets:/etc/waybill:ro", "broker-secret:/etc/waybill-broker:ro"]
+    volumes: ["server-secrets:/etc/waybill:ro", "broker-secret:/etc/waybill-broker:ro"]
     healthcheck: {interval: 5s, timeout: 15s, retries: 5, start_period: 2m}
     depends_on:
       init: {condition: service_completed_successfully}

@@ -1,6 +1,7 @@
 # The first-start setup and the CLI, which every deployment includes.
 services:
-  # Creates the CA, the certificates, the initial users and a broker password, unless they exist.
+  # Creates the CA, the certificates, the initial users and a broker password, unless they exist. Only this container
+  # mounts the CA's key. It copies to two other volumes what the servers and the admin's commands need.
   init:
     extends: {file: base.yaml, service: common}
     environment:
@@ -10,7 +11,14 @@ services:
       - |
         waybill init --if-missing --dir /etc/waybill --host "$$HOSTS"
         test -s /etc/waybill-broker/password || od -An -N16 -tx1 /dev/urandom | tr -d ' ' > /etc/waybill-broker/password
-    volumes: ["secrets:/etc/waybill", "broker-secret:/etc/waybill-broker"]
+        cd /etc/waybill
+        cp waybill.yaml users.json ca.pem server.pem server-key.pem node.pem node-key.pem service.nk /etc/waybill-server
+        cp ca.pem admin.nk /etc/waybill-admin
+    volumes:
+      - secrets:/etc/waybill
+      - server-secrets:/etc/waybill-server
+      - admin-secrets:/etc/waybill-admin
+      - broker-secret:/etc/waybill-broker
 
   # docker compose run --rm cli queue ls
   cli:
@@ -20,4 +28,6 @@ services:
 
 volumes:
   secrets:
+  server-secrets:
+  admin-secrets:
   broker-secret:

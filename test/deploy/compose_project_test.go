@@ -170,6 +170,7 @@ func (p *project) await(name string) {
 	}
 	if name == "init" && p.certificate == nil {
 		p.extendCertificate(p.volumes["secrets"])
+		must(p.t, p.first(name).exec(p.first(name).argv...)) // copies the new certificate, as after a renewal
 	}
 }
 

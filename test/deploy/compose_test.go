@@ -107,6 +107,26 @@ func TestCompose_BrokerProfilesConfigureTheirBroker(t *testing.T) {
 	}
 }
 
+func TestCompose_ContainersGetOnlyTheirSecrets(t *testing.T) {
+	for _, file := range composeFiles {
+		p := newProject(t, file, nil, "monitoring", "redis")
+		p.up("init")
+		for name, s := range p.services {
+			forbidden := []string{"ca-key.pem", "admin.token", "admin.nk"}
+			if s.Environment["NATS_NKEY"] == "/etc/waybill/admin.nk" {
+				forbidden = []string{"ca-key.pem", "server-key.pem", "node-key.pem", "service.nk"}
+			}
+			for _, dir := range p.first(name).mounts {
+				for _, secret := range forbidden {
+					if _, err := os.Stat(filepath.Join(dir, secret)); err == nil && name != "init" {
+						t.Errorf("%s: %s can read %s, want it hidden", file, name, secret)
+					}
+				}
+			}
+		}
+	}
+}
+
 func TestCompose_SingleNodeKeepsDataAndCredentials(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, "compose.yaml", nil, "monitoring")
