@@ -56,8 +56,10 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 	m.Balanced()
 	c.Close(t.Context()) // no worker may consume the messages that the tampering makes unsettled again
 
-	all := m.Instances()
-	for _, i := range slices.Backward(all) {
+	// The retry service keeps running. The first instance of a completely stopped mesh would compare
+	// the transfers between all ledgers and refuse to start, so reconciliation could not run.
+	stopped := slices.DeleteFunc(m.Instances(), func(i *harness.Instance) bool { return i.Service == "retry" })
+	for _, i := range slices.Backward(stopped) {
 		i.End()
 	}
 	counted, settled := scope.ScopedName("e", "counted"), scope.ScopedName("e", "settled")
@@ -84,8 +86,8 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 		}
 		return done
 	}, 1)
-	for _, name := range harness.Services {
-		m.Instance(name + "-1").Start()
+	for _, i := range stopped {
+		i.Start()
 	}
 	m.FindGateways()
 	m.AwaitReady()
