@@ -73,18 +73,3 @@ func isTransient(err error) bool {
 		jetstream.ErrNoStreamResponse, jetstream.ErrStreamNotFound, jetstream.ErrBucketNotFound,
 	}, func(transient error) bool { return errors.Is(err, transient) })
 }
-
-// LeaderInfo returns a stream's configuration and state according to its leader. While the stream
-// has no leader, its replicas reply with their own, possibly outdated state; LeaderInfo then returns
-// an error that Ensure retries.
-func LeaderInfo(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
-	stream, err := js.Stream(ctx, name)
-	if err == nil {
-		info := stream.CachedInfo()
-		if info.Config.Replicas <= 1 || info.Cluster != nil && info.Cluster.Leader != "" {
-			return info, nil
-		}
-		err = errNoLeader
-	}
-	return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
-}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -16,7 +17,7 @@ import (
 const (
 	// leaderResendInterval is how long a JetStream API request waits for its reply before it is sent again.
 	leaderResendInterval = 400 * time.Millisecond
-	// leaderReadTimeout applies to a KV read whose context has no deadline, as in nats.go.
+	// leaderReadTimeout applies to a read whose context has no deadline, as in nats.go.
 	leaderReadTimeout = 5 * time.Second
 	// staleReadDelay is how long a KV read with AllowStale waits for the leader.
 	staleReadDelay = time.Second
@@ -78,7 +79,8 @@ func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, err
 }
 
 // isFromLeader reports whether a JetStream API reply is authoritative. While a stream has no leader, its
-// replicas reply with an error, or describe their own state, which may lag.
+// replicas reply with an error, or describe their own state, which may lag. A server that has lost its
+// disk also describes its own, empty copy while it names the leader.
 func isFromLeader(body []byte) bool {
 	var reply struct {
 		Error   *jetstream.APIError    `json:"error"`
@@ -87,7 +89,40 @@ func isFromLeader(body []byte) bool {
 	if json.Unmarshal(body, &reply) != nil {
 		return true // the caller reports the malformed reply
 	}
-	return (reply.Error == nil || reply.Error.ErrorCode != errCodeNoLeader) && (reply.Cluster == nil || reply.Cluster.Leader != "")
+	if c := reply.Cluster; c != nil { // Replicas omits the server that replies
+		return c.Leader != "" && !slices.ContainsFunc(c.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == c.Leader })
+	}
+	return reply.Error == nil || reply.Error.ErrorCode != errCodeNoLeader
+}
+
+// LeaderInfo returns a stream's configuration and state according to its leader. It waits for an
+// election until ctx ends, or for 5 s if ctx has no deadline, and then returns an error that Ensure retries.
+func LeaderInfo(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
+	ctx, cancel := withDefaultTimeout(ctx)
+	defer cancel()
+	var reply struct {
+		jetstream.StreamInfo
+
+		Error *jetstream.APIError `json:"error"`
+	}
+	body, err := RequestLeader(ctx, js.Conn(), "STREAM.INFO."+name, nil)
+	if err == nil {
+		err = json.Unmarshal(body, &reply)
+	}
+	if reply.Error != nil {
+		err = reply.Error
+	}
+	if err != nil {
+		return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
+	}
+	return &reply.StreamInfo, nil
+}
+
+func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, leaderReadTimeout)
 }
 
 // LeaderKV is a KV bucket whose Get reads from the bucket's leader. On a cluster, the Get of nats.go
@@ -106,17 +141,14 @@ func (kv LeaderKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntry
 	if kv.Conn.ConnectedClusterName() == "" || !validKey.MatchString(key) {
 		return kv.KeyValue.Get(ctx, key)
 	}
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, leaderReadTimeout)
-		defer cancel()
-	}
+	ctx, cancel := withDefaultTimeout(ctx)
+	defer cancel()
 	if ctx.Value(staleKey{}) == nil {
-		return kv.getFromLeader(ctx, key)
+		return GetFromLeader(ctx, kv.Conn, kv.Bucket(), key)
 	}
 	limited, cancel := context.WithTimeout(ctx, staleReadDelay)
 	defer cancel()
-	entry, err := kv.getFromLeader(limited, key)
+	entry, err := GetFromLeader(limited, kv.Conn, kv.Bucket(), key)
 	if errors.Is(err, errNoLeader) {
 		return kv.KeyValue.Get(ctx, key)
 	}
@@ -129,12 +161,17 @@ type staleKey struct{}
 // within a second. The result may then lack the newest writes.
 func AllowStale(ctx context.Context) context.Context { return context.WithValue(ctx, staleKey{}, true) }
 
-func (kv LeaderKV) getFromLeader(ctx context.Context, key string) (jetstream.KeyValueEntry, error) {
-	body, err := RequestLeader(ctx, kv.Conn, "STREAM.MSG.GET.KV_"+kv.Bucket(), fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, kv.Bucket(), key))
+// GetFromLeader is like LeaderKV.Get for a valid key, but needs no open bucket. It returns
+// jetstream.ErrStreamNotFound only if the bucket does not exist, whereas opening a bucket also fails
+// that way if a server that has lost its disk replies first.
+func GetFromLeader(ctx context.Context, nc *nats.Conn, bucket, key string) (jetstream.KeyValueEntry, error) {
+	ctx, cancel := withDefaultTimeout(ctx)
+	defer cancel()
+	body, err := RequestLeader(ctx, nc, "STREAM.MSG.GET.KV_"+bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, bucket, key))
 	if err != nil {
 		return nil, err
 	}
-	entry := &storedEntry{bucket: kv.Bucket(), key: key}
+	entry := &storedEntry{bucket: bucket, key: key}
 	switch err := json.Unmarshal(body, entry); {
 	case err != nil:
 		return nil, fmt.Errorf("malformed reply from JetStream: %w", err)

@@ -1,16 +1,20 @@
 package layout_test
 
 import (
+	"encoding/base64"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -213,5 +217,27 @@ func TestOpen_ReservesStorageIfAccountRequiresMaxBytes(t *testing.T) {
 				t.Errorf("%s with a limit of %d per stream: got max_bytes %d, want %d", service, perStream, got, want)
 			}
 		}
+	}
+}
+
+// In a cluster, a server that has lost its disk can answer a request for a stream's state before it has
+// recreated its copy. The test answers like such a server.
+func TestRead_IgnoresReplicaWithoutBucket(t *testing.T) {
+	t.Parallel()
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.JetStream = false }).ClientURL())
+	record, err := kvdoc.Marshal(&layout.Record{ID: "mesh"})
+	f := &fixture{T: t}
+	f.must(err)
+	for verb, reply := range map[string]string{
+		"INFO":    `{"error":{"code":404,"err_code":10059}}`,
+		"MSG.GET": `{"message":{"seq":1,"data":"` + base64.StdEncoding.EncodeToString(record) + `"}}`,
+	} {
+		_, err := nc.Subscribe("$JS.API.STREAM."+verb+".*", func(m *nats.Msg) { _ = m.Respond([]byte(reply)) })
+		f.must(err)
+	}
+	js, err := jetstream.New(nc)
+	f.must(err)
+	if r, err := layout.Read(meshtest.Context(t), js); err != nil || r.ID != "mesh" {
+		t.Errorf("got %+v, %v; want the leader's record", r, err)
 	}
 }

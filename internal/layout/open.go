@@ -179,7 +179,7 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 				"drain the mesh with the version that created it, then start with an empty data directory or NATS account", old)
 		}
 	}
-	for _, service := range []string{"router", "retry", "dlq"} {
+	for _, service := range ShardedServices() {
 		i := slices.IndexFunc(shardmap.Streams(service, MaxShards), func(name string) bool { return slices.Contains(existing, name) })
 		if i < 0 {
 			continue

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -56,6 +57,9 @@ type Service struct {
 	// Memory reports whether the service's streams are held in memory instead of on disk.
 	Memory bool `json:"memory,omitempty"`
 }
+
+// ShardedServices returns the names of the services that store messages in shards.
+func ShardedServices() []string { return []string{"router", "retry", "dlq"} }
 
 // CheckReplicas returns INVALID_ARGS unless n is from 0, which selects the default, to MaxReplicas.
 func CheckReplicas(n int) error {
@@ -105,15 +109,11 @@ func clusterName(nc *nats.Conn) (string, error) {
 	return name, nil
 }
 
-// Read returns the stored record. It returns NOT_FOUND if no mesh has been created, and does not
-// wait for an unavailable JetStream.
+// Read returns the stored record. It returns NOT_FOUND if no mesh has been created. It waits for
+// an election until ctx ends, or for 5 s if ctx has no deadline.
 func Read(ctx context.Context, js jetstream.JetStream) (*Record, error) {
-	var entry jetstream.KeyValueEntry
-	kv, err := js.KeyValue(ctx, MeshBucket)
-	if err == nil {
-		entry, err = kv.Get(ctx, recordKey)
-	}
-	if errors.Is(err, jetstream.ErrBucketNotFound) || errors.Is(err, jetstream.ErrKeyNotFound) {
+	entry, err := jswait.GetFromLeader(ctx, js.Conn(), MeshBucket, recordKey)
+	if errors.Is(err, jetstream.ErrStreamNotFound) || errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Errorf(protocol.CodeNotFound, "no mesh has been started on this NATS server: the bucket %s has no mesh record", MeshBucket)
 	}
 	if err != nil {
