@@ -185,6 +185,33 @@ func TestCut_ReportsMissingFrames(t *testing.T) {
 	}
 }
 
+// Compaction rewrites an unfinished handover and purges its original record after the ranges were read.
+func TestScanStreams_StartsOverAfterPurge(t *testing.T) {
+	m, meta := newCutModel(0), message.Meta{Queue: "q"}
+	for _, n := range []uint64{1, 2} {
+		m.commit("a-0", appendRecord(nil, &record{kind: KindDecide, key: Key(n), meta: &meta, dest: "b-0", number: n}))
+	}
+	readRanges := func() ([]Range, error) {
+		frames := m.streams["a"]
+		last := frames[len(frames)-1].Seq
+		return []Range{{Stream: "a", First: frames[0].Seq, Start: last, End: last, Frames: uint64(len(frames))}}, nil
+	}
+	compact := sync.OnceFunc(func() {
+		m.commit("a-0", appendRewrite(nil, nil, []encodedRecipient{{key: 1, meta: []byte{}, out: &handover{dest: "b-0", number: 1}}}))
+		m.streams["a"] = m.streams["a"][1:]
+	})
+	cut, complete, err := scanStreams(readRanges, func(string, uint64) ([]jslog.Message, error) {
+		compact()
+		return slices.Clone(m.streams["a"]), nil
+	}, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := cut.mismatches(cut.trim()); len(got) > 0 || !complete {
+		t.Errorf("got mismatches %+v and a complete scan: %t; want none and true", got, complete)
+	}
+}
+
 func TestHoldCompaction_SuspendsSweepsUntilItExpires(t *testing.T) {
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	j := Compactor{Conn: nc, Stream: "ABSENT", Interval: time.Hour}

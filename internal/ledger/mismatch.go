@@ -94,28 +94,23 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 		return err
 	}
 	streams := slices.Compact(slices.Sorted(maps.Values(h.Streams)))
-	ranges, err := jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, js, streams) })
+	scans := 0
+	cut, complete, err := scanStreams(func() ([]Range, error) {
+		scans++
+		return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, js, streams) })
+	}, func(stream string, from uint64) ([]jslog.Message, error) {
+		if scans > 1 {
+			_ = HoldCompaction(h.Conn) // if it fails, so does the read
+		}
+		return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]jslog.Message, error) {
+			return jslog.ReadFrames(ctx, h.Conn, stream, from, checkReadBytes)
+		})
+	}, h.AcceptLoss)
 	if err != nil {
 		return err
 	}
-	var (
-		cut    Cut
-		damage error
-	)
-	for _, r := range ranges {
-		err := cut.Scan(r, func(from uint64) ([]jslog.Message, error) {
-			return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]jslog.Message, error) {
-				return jslog.ReadFrames(ctx, h.Conn, r.Stream, from, checkReadBytes)
-			})
-		}, func([]jslog.Message) error { return nil })
-		if errors.Is(err, ErrIncomplete) { // only an instance that has passed this check purges a stream
-			damage = err
-		} else if err != nil {
-			return fmt.Errorf("failed to read stream %s: %w", r.Stream, err)
-		}
-	}
-	if damage = cmp.Or(damage, cut.damage()); damage != nil && !h.AcceptLoss {
-		h.Logger.Debug("skipping the comparison of message transfers between shards", "error", damage)
+	if !h.AcceptLoss && (!complete || cut.damage() != nil) { // only an instance that has passed this check purges a stream
+		h.Logger.Debug("skipping the comparison of message transfers between shards, because a log is damaged or was compacted meanwhile")
 		return nil
 	}
 	for _, m := range cut.mismatches(cut.trim()) {
@@ -128,6 +123,32 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// scanStreams reads the ranges into a Cut, and reports whether it received every frame. If repeat is
+// true, it starts over when a running instance has purged frames in the meantime. Without those frames,
+// an unfinished handover can look finished, and its repair would make the receiver drop the message.
+func scanStreams(readRanges func() ([]Range, error), read func(stream string, from uint64) ([]jslog.Message, error), repeat bool) (*Cut, bool, error) {
+	ranges, err := readRanges()
+	for err == nil {
+		cut, complete := &Cut{}, true
+		for _, r := range ranges {
+			err := cut.Scan(r, func(from uint64) ([]jslog.Message, error) { return read(r.Stream, from) }, func([]jslog.Message) error { return nil })
+			if errors.Is(err, ErrIncomplete) {
+				complete = false
+			} else if err != nil {
+				return nil, false, fmt.Errorf("failed to read stream %s: %w", r.Stream, err)
+			}
+		}
+		if complete || !repeat {
+			return cut, complete, nil
+		}
+		before := ranges
+		if ranges, err = readRanges(); slices.EqualFunc(before, ranges, func(a, b Range) bool { return a.First == b.First }) {
+			return cut, false, nil // the missing frames are unreadable
+		}
+	}
+	return nil, false, err
 }
 
 // repair takes ownership of the older ledger and advances its handover numbers to those of the other.
