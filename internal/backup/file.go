@@ -8,6 +8,7 @@ package backup
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -34,7 +35,10 @@ const (
 	manifestName  = "manifest.json"
 	trailerPrefix = "\x50\x2a\x4d\x18\x20\x00\x00\x00" // the header of a skippable zstd frame of 32 bytes
 	trailerSize   = int64(len(trailerPrefix) + sha256.Size)
-	maxEntrySize  = 128 << 20 // twice the largest max_payload of NATS
+	// maxEntrySize (twice the largest max_payload of NATS) and maxBatchLength limit the memory that a
+	// crafted file can take.
+	maxEntrySize   = 128 << 20
+	maxBatchLength = 1 << 16
 )
 
 // Progress receives the number of bytes processed so far and the approximate total.
@@ -120,21 +124,30 @@ func (f *File) verify(ctx context.Context, progress Progress) error {
 		return err
 	}
 	f.size = info.Size()
-	var manifest []byte
+	var (
+		manifest []byte
+		found    inventory
+		flaw     error // reported after the format, because a newer one may have other entries
+	)
 	err = f.scan(ctx, progress, func(name string, content []byte) error {
 		if name == manifestName {
 			manifest = content
+		} else if flaw == nil {
+			flaw = found.add(path.Dir(name), content)
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(manifest, &f.Manifest); f.Manifest.Format > formatVersion {
+	if err = json.Unmarshal(manifest, &f.Manifest); f.Manifest.Format > formatVersion {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has backup format %d, but this version reads format %d: restore it with Waybill %s or later",
 			f.content.Name(), f.Manifest.Format, formatVersion, f.Manifest.Version)
 	} else if err != nil {
 		return f.invalid(fmt.Errorf("invalid manifest: %w", err))
+	}
+	if err := cmp.Or(flaw, found.check(&f.Manifest)); err != nil {
+		return f.invalid(err)
 	}
 	return nil
 }
@@ -247,7 +260,9 @@ func decodeBatch(b []byte) ([]jslog.Message, error) {
 		if f.Err != nil {
 			return nil, f.Err
 		}
-		batch = append(batch, m)
+		if batch = append(batch, m); len(batch) > maxBatchLength {
+			return nil, fmt.Errorf("a batch has more than %d messages", maxBatchLength)
+		}
 	}
 	return batch, all.Err
 }

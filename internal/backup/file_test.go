@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,13 +19,20 @@ func ignoreProgress(int64, int64) {}
 
 var sampleBatch = []jslog.Message{{Seq: 7, Time: time.Unix(1, 2), Subject: "a.b", Header: []byte("header"), Data: []byte("data")}}
 
-func sampleFile(t *testing.T, format int) []byte {
+// sampleFile returns a file with sampleBatch as its audit log. change, if set, runs before the manifest is written.
+func sampleFile(t *testing.T, change func(*fileWriter, *Manifest)) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w, err := newFileWriter(&b)
 	must(t, err)
-	must(t, w.addBatch("S", sampleBatch))
-	must(t, w.finish(&Manifest{Format: format, Mesh: &layout.Record{ID: "id"}}))
+	must(t, w.addBatch(layout.AuditStream, sampleBatch))
+	m := &Manifest{Format: formatVersion, Mesh: &layout.Record{ID: "id"}, Streams: []Stream{
+		{Name: registryStream}, {Name: usersStream}, {Name: webhooksStream}, {Name: layout.AuditStream, Last: 7},
+	}}
+	if change != nil {
+		change(w, m)
+	}
+	must(t, w.finish(m))
 	return b.Bytes()
 }
 
@@ -36,7 +44,8 @@ func openContent(t *testing.T, dir string, content []byte) (*File, error) {
 }
 
 func TestOpen_ReadsWhatWasWritten(t *testing.T) {
-	f, err := openContent(t, t.TempDir(), sampleFile(t, formatVersion))
+	t.Parallel()
+	f, err := openContent(t, t.TempDir(), sampleFile(t, nil))
 	must(t, err)
 	defer f.Close()
 	got := map[string][]jslog.Message{}
@@ -44,13 +53,14 @@ func TestOpen_ReadsWhatWasWritten(t *testing.T) {
 		got[stream] = batch
 		return nil
 	}))
-	if want := (map[string][]jslog.Message{"S": sampleBatch}); !reflect.DeepEqual(got, want) || f.Manifest.Mesh.ID != "id" {
+	if want := (map[string][]jslog.Message{layout.AuditStream: sampleBatch}); !reflect.DeepEqual(got, want) || f.Manifest.Mesh.ID != "id" {
 		t.Errorf("got %v with mesh id %q, want %v with id", got, f.Manifest.Mesh.ID, want)
 	}
 }
 
 func TestOpen_RefusesAnyChange(t *testing.T) {
-	intact, dir := sampleFile(t, formatVersion), t.TempDir()
+	t.Parallel()
+	intact, dir := sampleFile(t, nil), t.TempDir()
 	for i := range intact {
 		altered := slices.Clone(intact)
 		altered[i] ^= 1 << (i % 8)
@@ -63,6 +73,39 @@ func TestOpen_RefusesAnyChange(t *testing.T) {
 }
 
 func TestOpen_RefusesNewerFormat(t *testing.T) {
-	_, err := openContent(t, t.TempDir(), sampleFile(t, formatVersion+1))
+	t.Parallel()
+	_, err := openContent(t, t.TempDir(), sampleFile(t, func(_ *fileWriter, m *Manifest) { m.Format++ }))
 	wantCode(t, err, protocol.CodeUnsupported)
+}
+
+// Each file has a correct checksum.
+func TestOpen_RefusesCraftedContent(t *testing.T) {
+	t.Parallel()
+	entry := func(stream string, batch []jslog.Message) func(*fileWriter, *Manifest) {
+		return func(w *fileWriter, _ *Manifest) { must(t, w.addBatch(stream, batch)) }
+	}
+	service := func(name string, shards int) func(*fileWriter, *Manifest) {
+		return func(_ *fileWriter, m *Manifest) { m.Mesh.Services = map[string]layout.Service{name: {Shards: shards}} }
+	}
+	for _, c := range []struct {
+		want   string
+		change func(*fileWriter, *Manifest)
+	}{
+		{"describes no mesh", func(_ *fileWriter, m *Manifest) { m.Mesh = nil }},
+		{"with -1 shards", service("router", -1)},
+		{"with 1000000000 shards", service("router", 1e9)},
+		{`service "../x"`, service("../x", 1)},
+		{"lists the unknown stream", func(_ *fileWriter, m *Manifest) { m.Streams[0].Name = "KV_" + layout.MeshBucket }},
+		{"ends before sequence 8", func(_ *fileWriter, m *Manifest) { m.Streams[3].Last++ }},
+		{"ends before sequence 1", func(_ *fileWriter, m *Manifest) { m.Streams[0].Last++ }},
+		{"unknown stream", entry("../../etc", sampleBatch)},
+		{"unknown stream", entry("KV_"+layout.MeshBucket, sampleBatch)},
+		{"out of order", entry(layout.AuditStream, sampleBatch)},
+		{"more than 65536 messages", entry(usersStream, make([]jslog.Message, maxBatchLength+1))},
+	} {
+		_, err := openContent(t, t.TempDir(), sampleFile(t, c.change))
+		if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v, want INVALID_ARGS with %q", err, c.want)
+		}
+	}
 }

@@ -36,14 +36,17 @@ type RestoreOptions struct {
 // Restore restores the backup into the JetStream account of nc, which needs full access, and returns
 // the new mesh record. It waits until ctx ends while JetStream has no leader.
 //
-// It returns CONFLICT if the account holds a mesh, and FORBIDDEN if the backup is of a secured mesh
-// but NATS requires no authentication. After any other failure, services refuse to start until a
-// restore has succeeded.
+// It returns CONFLICT if the account holds a mesh, FORBIDDEN if the backup is of a secured mesh but
+// NATS requires no authentication, and UNSUPPORTED if NATS is too old or its max_payload too small.
+// After any other failure, services refuse to start until a restore has succeeded.
 func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*layout.Record, error) {
 	secured := natsauth.Required(nc)
 	if f.Manifest.Secured && !secured && !o.Insecure {
 		return nil, protocol.Errorf(protocol.CodeForbidden, "the backup is of a mesh that requires authentication, but this NATS server accepts anyone: "+
 			"start it with the mesh's --config, or accept the risk with --insecure")
+	}
+	if err := f.Manifest.checkServer(nc.ConnectedServerVersion(), nc.MaxPayload()); err != nil {
+		return nil, err
 	}
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -57,6 +60,19 @@ func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*l
 		return nil, fmt.Errorf("%w\n  the restore is incomplete, and no service will start on its data: run it again", err)
 	}
 	return r.record, nil
+}
+
+// checkServer returns UNSUPPORTED if a NATS server cannot read the uploaded snapshots, or if the
+// restored mesh could not move its largest messages between shards there.
+func (m *Manifest) checkServer(version string, maxPayload int64) error {
+	var major, minor int
+	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && slices.Compare([]int{major, minor}, []int{2, 15}) < 0 {
+		return protocol.Errorf(protocol.CodeUnsupported, "a restore requires NATS 2.15 or later, but the server runs %s, and nothing was changed: upgrade NATS, or restore into `waybill nats` or `waybill up`", version)
+	}
+	if jslog.MaxFrameSize(maxPayload) < jslog.MaxFrameSize(m.MaxPayload) {
+		return protocol.Errorf(protocol.CodeUnsupported, "the NATS server's max_payload is %d bytes, which may be too small for the messages in the backup, and nothing was changed: raise it to %d, as in the original mesh", maxPayload, m.MaxPayload)
+	}
+	return nil
 }
 
 // restorer holds the state of one restore.
@@ -158,19 +174,18 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 }
 
 // describe returns the target's store with the given name, and its last sequence in the backup.
-func (r *restorer) describe(name string) (store layout.Store, last uint64, err error) {
-	stores := r.record.Stores()
-	i := slices.IndexFunc(stores, func(s layout.Store) bool { return s.Name == name })
-	if i < 0 {
-		return store, 0, protocol.Errorf(protocol.CodeUnsupported, "the backup contains the unknown stream %s: restore it with Waybill %s", name, r.manifest.Version)
+func (r *restorer) describe(name string) (store layout.Store, last uint64) {
+	for _, s := range r.record.Stores() {
+		if s.Name == name {
+			store = s
+		}
 	}
-	store = stores[i]
 	for _, s := range r.manifest.Streams {
 		if s.Name == name {
 			store.Config.MaxAge, last = s.MaxAge, s.Last
 		}
 	}
-	return store, last, nil
+	return store, last
 }
 
 func (r *restorer) addBatch(ctx context.Context, stream string, batch []jslog.Message) error {
@@ -185,11 +200,11 @@ func (r *restorer) addBatch(ctx context.Context, stream string, batch []jslog.Me
 			return err
 		}
 		r.stream = stream
-		store, last, err := r.describe(stream)
-		if err != nil || last < batch[0].Seq {
-			return err
+		store, last := r.describe(stream)
+		if last < batch[0].Seq {
+			return nil
 		}
-		err = store.CreateWith(ctx, r.js, func(config jetstream.StreamConfig) (err error) {
+		err := store.CreateWith(ctx, r.js, func(config jetstream.StreamConfig) (err error) {
 			r.upload, err = startUpload(ctx, r.js.Conn(), config, batch[0].Seq, last)
 			return err
 		})
@@ -216,17 +231,14 @@ func (r *restorer) uploadError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("failed to restore stream %s (this requires NATS 2.15 or later, enough storage, and the max_payload of the original mesh): %w", r.stream, err)
+	return fmt.Errorf("failed to restore stream %s: %w", r.stream, err)
 }
 
 // completeStore creates a store for which the backup has no messages, and waits until every replica
 // of the store is up to date.
 func (r *restorer) completeStore(ctx context.Context, s *layout.Store) error {
-	store, _, err := r.describe(s.Name)
-	if err != nil {
-		return err
-	}
-	_, err = jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (*jetstream.StreamInfo, error) {
+	store, _ := r.describe(s.Name)
+	_, err := jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (*jetstream.StreamInfo, error) {
 		if isReplaced(s) && !slices.Contains(r.uploaded, s.Name) {
 			if _, err := store.Create(ctx, r.js); err != nil {
 				return nil, err

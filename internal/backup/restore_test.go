@@ -122,6 +122,7 @@ func wantSameContent(t *testing.T, target, source jetstream.JetStream) {
 }
 
 func TestRestore_PreservesSequencesAndTimes(t *testing.T) {
+	t.Parallel()
 	source, target := startSource(t), startJetStream(t)
 	f := createFile(t, source.Conn(), ignoreProgress)
 	must(t, restore(meshtest.Context(t), f, target, ignoreProgress))
@@ -132,6 +133,7 @@ func TestRestore_PreservesSequencesAndTimes(t *testing.T) {
 }
 
 func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
+	t.Parallel()
 	source, target := startSource(t), startJetStream(t)
 	f := createFile(t, source.Conn(), ignoreProgress)
 	for batches := 1; ; batches++ {
@@ -153,13 +155,28 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 }
 
 func TestRestore_KeepsSecuredMeshOffOpenServer(t *testing.T) {
+	t.Parallel()
 	f := &File{Manifest: Manifest{Secured: true}}
 	wantCode(t, restore(t.Context(), f, startJetStream(t), ignoreProgress), protocol.CodeForbidden)
+}
+
+func TestRestore_RefusesUnsuitableServerWithoutChangingIt(t *testing.T) {
+	t.Parallel()
+	target := startJetStream(t)
+	f := &File{Manifest: Manifest{MaxPayload: 2 * maxPayload}}
+	wantCode(t, restore(t.Context(), f, target, ignoreProgress), protocol.CodeUnsupported)
+	if names, err := layout.StreamNames(meshtest.Context(t), target); err != nil || len(names) > 0 {
+		t.Errorf("got streams %v, %v; want none", names, err)
+	}
+	for version, want := range map[string]protocol.Code{"2.9.1": protocol.CodeUnsupported, "2.14.7": protocol.CodeUnsupported, "2.15.0-RC.1": "", "3.0.0": ""} {
+		wantCode(t, (&Manifest{MaxPayload: 64 << 20}).checkServer(version, 8<<20), want)
+	}
 }
 
 // The first report of progress comes after the ranges have been read, and before the webhooks and the
 // ledgers are copied.
 func TestCreate_SurvivesConcurrentChanges(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func(*testing.T, jetstream.JetStream){
 		"rewritten key": func(t *testing.T, js jetstream.JetStream) {
 			publish(t, js, "$KV."+layout.WebhooksBucket+".a", []byte("new"))
@@ -170,6 +187,7 @@ func TestCreate_SurvivesConcurrentChanges(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			source, target, changed := startSource(t), startJetStream(t), false
 			f := createFile(t, source.Conn(), func(int64, int64) {
 				if !changed {
@@ -184,6 +202,7 @@ func TestCreate_SurvivesConcurrentChanges(t *testing.T) {
 }
 
 func TestCreate_ReplacesFileOnlyOnRequestAndSuccess(t *testing.T) {
+	t.Parallel()
 	nc, dir := startSource(t).Conn(), t.TempDir()
 	name := filepath.Join(dir, "backup")
 	must(t, os.WriteFile(name, []byte("old"), 0o644))

@@ -26,6 +26,8 @@ type Manifest struct {
 	Began time.Time `json:"began"`
 	// Secured reports whether the mesh required authentication.
 	Secured bool `json:"secured"`
+	// MaxPayload is the max_payload of the mesh's NATS server, in bytes.
+	MaxPayload int64 `json:"max_payload"`
 	// Mesh holds the mesh's id and shard counts.
 	Mesh    *layout.Record `json:"mesh"`
 	Streams []Stream       `json:"streams"`
@@ -102,7 +104,8 @@ func holdingCompaction[Q, R any](js jetstream.JetStream, h func(context.Context,
 func isCopied(s *layout.Store) bool { return s.Kind != layout.KindLeases && s.Kind != layout.KindMesh }
 
 func (s source) begin(ctx context.Context, _ protocol.BackupRequest) (plan, error) {
-	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: time.Now().UTC(), Secured: natsauth.HasLogin(s.js.Conn())}}
+	nc := s.js.Conn()
+	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: time.Now().UTC(), Secured: natsauth.HasLogin(nc), MaxPayload: nc.MaxPayload()}}
 	record, err := layout.Read(ctx, s.js)
 	if err != nil {
 		return p, err

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -58,10 +59,43 @@ func TestStockNATS_RoundTripWithEachLogin(t *testing.T) {
 	}
 }
 
+const maxBytesAccount = `accounts { MESH { jetstream { max_file: 256MB, max_bytes_required: true }, users: [{user: mesh, password: mesh}] } }
+no_auth_user: mesh`
+
+func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "backup")
+	run := func(url string, steps ...[2]string) {
+		t.Helper()
+		for _, c := range steps {
+			if got := (&harness.Mesh{URL: url}).For(t).Run(strings.Fields(c[0])...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
+				t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
+			}
+		}
+	}
+	source, target := startNATS(t, ""), startNATS(t, maxBytesAccount)
+	startServices(t, []string{"--nats", source})
+	run(source, [][2]string{
+		{"pub queue run/ready hello"}, {"pub queue run/later hello --delay 1h"}, {"pub queue run/dead hello"},
+		{"work run/dead --exec false --max-retries 1 --count 1"}, {"execution close finished"},
+		{"queue define mails --concurrency 4"}, {"webhook add hook http://127.0.0.1:9/ --topic unused"},
+	}...)
+	run(source, [2]string{"backup " + file})
+	run(target, [2]string{"restore " + file})
+	startServices(t, []string{"--nats", target})
+	for _, c := range [][2]string{{"delayed ls", "run/later"}, {"dlq ls", "run/dead"}} { // their transfer may have been unfinished
+		harness.Await(t, c[0], func() bool {
+			return strings.Contains((&harness.Mesh{URL: target}).For(t).Run(strings.Fields(c[0])...).Stdout, c[1])
+		})
+	}
+	run(target, [][2]string{
+		{"work run/ready --count 1", "hello"}, {"execution ls", "finished"}, {"queue show mails", "mails"}, {"webhook ls", "hook"}, {"reconcile"},
+	}...)
+}
+
 func TestStockNATS_AccountRequiresMaxBytes(t *testing.T) {
 	t.Parallel()
-	url := startNATS(t, `accounts { MESH { jetstream { max_file: 256MB, max_bytes_required: true }, users: [{user: mesh, password: mesh}] } }
-no_auth_user: mesh`)
+	url := startNATS(t, maxBytesAccount)
 	cli := (&harness.Mesh{URL: url}).For(t)
 	checkDiagnostic(t, startServices(t, []string{"--nats", url}))
 	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}, {"audit ls", ""}} {
