@@ -15,7 +15,7 @@ import (
 
 type runCommand struct {
 	Broker  string        `help:"Compare Waybill with direct use of this broker (${brokers}), started from deploy/brokers." placeholder:"NAME"`
-	Quick   bool          `help:"Run for about a minute: one short round with fewer queues and messages."`
+	Quick   bool          `help:"Run one short round with fewer queues and messages."`
 	Only    []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME"`
 	Systems []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
 	Rounds  int           `help:"Number of rounds (default 3, or 1 with --quick)."`
