@@ -3,13 +3,20 @@
 package cluster_test
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
+	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -49,7 +56,13 @@ func newSecuredCluster(t *testing.T, proxied bool) *securedCluster {
 // user runs `waybill user` as admin on n. args must start with a subcommand.
 func (c *securedCluster) user(n *harness.Node, args ...string) harness.CommandResult {
 	c.t.Helper()
-	return c.Run(slices.Concat([]string{"--nats", n.URL, "--tlsca", filepath.Join(c.dir, setup.CAFile), "--nkey", filepath.Join(c.dir, setup.AdminKeyFile), "user"}, args)...)
+	return c.admin(n, append([]string{"user"}, args...)...)
+}
+
+// admin runs a CLI command as admin on n.
+func (c *securedCluster) admin(n *harness.Node, args ...string) harness.CommandResult {
+	c.t.Helper()
+	return c.Run(slices.Concat([]string{"--nats", n.URL, "--tlsca", filepath.Join(c.dir, setup.CAFile), "--nkey", filepath.Join(c.dir, setup.AdminKeyFile)}, args)...)
 }
 
 func (c *securedCluster) mustUser(n *harness.Node, args ...string) {
@@ -59,24 +72,24 @@ func (c *securedCluster) mustUser(n *harness.Node, args ...string) {
 	}
 }
 
-func (c *securedCluster) logIn(n *harness.Node, keyFile string) (*nats.Conn, error) {
+func (c *securedCluster) logIn(n *harness.Node, keyFile string, extra ...nats.Option) (*nats.Conn, error) {
 	c.t.Helper()
 	options, err := natsauth.Options{NKey: filepath.Join(c.dir, keyFile), CA: filepath.Join(c.dir, setup.CAFile)}.NATS()
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	nc, err := nats.Connect(n.URL, append(options, nats.Timeout(harness.Timeout), nats.NoReconnect())...)
+	nc, err := nats.Connect(n.URL, append(slices.Concat(options, extra), nats.Timeout(harness.Timeout), nats.NoReconnect())...)
 	c.t.Cleanup(nc.Close)
 	return nc, err
 }
 
 // awaitLogin returns a connection to n. A login may time out during an election, but it must never
 // be refused.
-func (c *securedCluster) awaitLogin(n *harness.Node, keyFile string) (nc *nats.Conn) {
+func (c *securedCluster) awaitLogin(n *harness.Node, keyFile string, extra ...nats.Option) (nc *nats.Conn) {
 	c.t.Helper()
 	harness.Await(c.t, "a login with "+keyFile+" on "+n.Name, func() bool {
 		var err error
-		if nc, err = c.logIn(n, keyFile); errors.Is(err, nats.ErrAuthorization) {
+		if nc, err = c.logIn(n, keyFile, extra...); errors.Is(err, nats.ErrAuthorization) {
 			c.t.Fatalf("%s on %s: got %v, want a login", keyFile, n.Name, err)
 		}
 		return err == nil
@@ -105,6 +118,56 @@ func (c *securedCluster) removeUser(n *harness.Node, name string) {
 	})
 }
 
+// checkPublishes publishes to many shards at once through n, with the CLI and with an HTTP batch. Some of
+// the shards belong to a node that has just failed. On an overloaded machine the failover may outlast
+// the default timeout, so only an earlier failure is an error.
+func (c *securedCluster) checkPublishes(n *harness.Node) {
+	c.t.Helper()
+	timeout := time.Now().Add(24 * time.Second)
+	var publishes sync.WaitGroup
+	defer publishes.Wait()
+	for _, route := range []string{"a", "b", "c"} {
+		publishes.Go(func() {
+			if r := c.admin(n, "pub", "queue", "cli", route, "hello"); r.Code != 0 && time.Now().Before(timeout) {
+				c.t.Errorf("waybill pub during a failover: got %+v, want success", r)
+			}
+		})
+	}
+	messages := make([]string, 32)
+	for i := range messages {
+		messages[i] = fmt.Sprintf(`{"execution":"http","route":"r%d"}`, i/2)
+	}
+	if got := c.post(n, "/api/v1/messages", `{"messages":[`+strings.Join(messages, ",")+`]}`); !strings.Contains(got, `"failed":0`) && time.Now().Before(timeout) {
+		c.t.Errorf("HTTP batch during a failover: got %s, want no failed message", got)
+	}
+}
+
+// post sends JSON to the gateway of n as admin, and returns the body of the response.
+func (c *securedCluster) post(n *harness.Node, path, body string) string {
+	c.t.Helper()
+	ca, errCA := os.ReadFile(filepath.Join(c.dir, setup.CAFile))
+	token, errToken := os.ReadFile(filepath.Join(c.dir, setup.AdminTokenFile))
+	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodPost, strings.Replace(n.HTTP, "http:", "https:", 1)+path, strings.NewReader(body))
+	if err := errors.Join(errCA, errToken, err); err != nil {
+		c.t.Fatal(err)
+	}
+	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+	request.Header.Set("Content-Type", "application/json")
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	reply, err := io.ReadAll(response.Body)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return string(reply)
+}
+
 func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	t.Parallel()
 	c := newSecuredCluster(t, true)
@@ -123,11 +186,23 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 		}
 	}
 
+	checkNoSystemAccess(t, c, n3)
+
+	rotated := t.TempDir()
+	oldBob := c.awaitLogin(n3, "bob.nk")
+	c.mustUser(n1, "rotate", "bob", "--dir", rotated)
+	harness.Await(t, "the disconnection of a rotated key", oldBob.IsClosed)
+	c.checkLoginRefused(n2, "bob.nk")
+	if err := os.Rename(filepath.Join(rotated, "bob.nk"), filepath.Join(c.dir, "bob.nk")); err != nil {
+		t.Fatal(err)
+	}
+
 	c.removeUser(n1, setup.ServiceUser)
 	harness.Await(t, "the disconnection of a removed user", service.IsClosed)
 
 	n3.Isolate()
 	c.awaitLogin(n1, "bob.nk")
+	c.checkPublishes(n1)
 	c.removeUser(n1, "alice")
 	c.Heal()
 	harness.Await(t, "the disconnection of a user that was removed during a partition", alice.IsClosed)
@@ -139,6 +214,16 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	n2.AwaitReady()
 	c.awaitLogin(n2, "bob.nk")
 	c.checkLoginRefused(n2, setup.ServiceKeyFile)
+}
+
+// checkNoSystemAccess checks that even the role service, which may use every subject, cannot reach
+// the NATS system account with the token that selects it for the node's own key.
+func checkNoSystemAccess(t *testing.T, c *securedCluster, n *harness.Node) {
+	t.Helper()
+	nc := c.awaitLogin(n, setup.ServiceKeyFile, nats.Token("system"))
+	if _, err := nc.Request("$SYS.REQ.SERVER.PING.VARZ", nil, harness.Timeout); !errors.Is(err, nats.ErrNoResponders) {
+		t.Errorf("request to the system account: got %v, want %v", err, nats.ErrNoResponders)
+	}
 }
 
 func TestSecuredCluster_RejectsOtherNodes(t *testing.T) {
