@@ -30,9 +30,9 @@ type ExecutionPage struct {
 func (c *Client) Executions(ctx context.Context, q protocol.ExecutionsRequest) (ExecutionPage, error) {
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := fetchAll(ctx, []source[ExecutionInfo]{
-		gatherSource(c, "router", protocol.SubjectRouterExecutions, q, executionCountsPart),
-		gatherSource(c, "retry", protocol.SubjectRetryExecutions, q, executionCountsPart),
-		gatherSource(c, "dlq", protocol.SubjectDLQExecutions, q, executionCountsPart),
+		gatherSource(c, routerService, protocol.SubjectRouterExecutions, q, executionCountsPart),
+		gatherSource(c, retryService, protocol.SubjectRetryExecutions, q, executionCountsPart),
+		gatherSource(c, dlqService, protocol.SubjectDLQExecutions, q, executionCountsPart),
 		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closedPart(ctx, c, q) }},
 	})
 	if err != nil {

@@ -43,7 +43,7 @@ type QueueHistory struct {
 }
 
 // logServices lists the services that store messages, each in its own append-only logs (ledgers).
-var logServices = []string{"router", "retry", "dlq"}
+var logServices = []string{routerService, retryService, dlqService}
 
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
 // of the message, UNAVAILABLE if there is none but a broker could not be searched, and INVALID_ARGS
@@ -108,7 +108,7 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[
 	if err != nil {
 		return err
 	}
-	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(storage.Shards["router"]), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
+	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(storage.Shards[routerService]), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
 	if protocol.CodeOf(err) == protocol.CodeUnavailable { // still report the results from the logs
 		s.UnavailableBrokers, err = appendUnique(s.UnavailableBrokers, []string{protocol.AsError(err).Message}), nil
 	}
@@ -208,9 +208,9 @@ func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHi
 		l.State = protocol.StateEnded
 	case t.Dest != "":
 		l.State = protocol.StateInHandover
-	case service == "retry":
+	case service == retryService:
 		l.State = protocol.StateDelayed
-	case service == "dlq":
+	case service == dlqService:
 		l.State = protocol.StateDead
 	default:
 		l.queryShardState(ctx, c)

@@ -103,7 +103,7 @@ func (c *Client) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (
 		return sum, err
 	}
 	for _, l := range ledgers {
-		if serviceOf(l.name) != "router" {
+		if serviceOf(l.name) != routerService {
 			continue
 		}
 		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, c.nc, protocol.SubjectRouterShard+l.name+"."+protocol.VerbAcceptLoss, q)

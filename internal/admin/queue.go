@@ -22,9 +22,9 @@ type QueuePage struct {
 func (c *Client) Queues(ctx context.Context, q protocol.QueuesRequest) (QueuePage, error) {
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := fetchAll(ctx, []source[protocol.QueueInfo]{
-		gatherSource(c, "router", protocol.SubjectQueues, q, queuesOf),
-		gatherSource(c, "retry", protocol.SubjectDelayedQueues, q, queuesOf),
-		gatherSource(c, "dlq", protocol.SubjectDLQQueues, q, queuesOf),
+		gatherSource(c, routerService, protocol.SubjectQueues, q, queuesOf),
+		gatherSource(c, retryService, protocol.SubjectDelayedQueues, q, queuesOf),
+		gatherSource(c, dlqService, protocol.SubjectDLQQueues, q, queuesOf),
 	})
 	if err != nil {
 		return QueuePage{}, err

@@ -6,8 +6,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+// The names of the services that own shards.
+const (
+	routerService = "router"
+	retryService  = "retry"
+	dlqService    = "dlq"
+)
+
 // requiredServices lists the services without which a mesh is not ready.
-var requiredServices = []string{"router", "retry", "dlq", "registry"}
+var requiredServices = []string{routerService, retryService, dlqService, "registry"}
 
 // NotReadyReasons returns the reasons reported by instances that are not ready, followed by the
 // required services that did not respond. The mesh is ready if the result is empty.

@@ -139,7 +139,7 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 		return nil, err
 	}
 	var all []auditTarget
-	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
+	for _, of := range [][2]string{{routerService, protocol.SubjectRouterShard}, {retryService, protocol.SubjectRetryShard}, {dlqService, protocol.SubjectDLQShard}} {
 		for i := range storage.Shards[of[0]] {
 			name := shardmap.Name(of[0], i)
 			all = append(all, auditTarget{name, of[1] + name + "." + protocol.VerbAudit})
@@ -363,20 +363,20 @@ func (s sums) inHandover(services ...string) (n int64) {
 // dead-lettered counter, because it can include messages on a broker that is no longer configured.
 var flows = []flow{
 	{
-		from:     []string{"router"},
+		from:     []string{routerService},
 		equation: "router sent = retry received + dlq received, except messages still in transit",
-		sent:     func(s sums) int64 { return s.of("router", protocol.CountHandoversSent) },
+		sent:     func(s sums) int64 { return s.of(routerService, protocol.CountHandoversSent) },
 		received: func(s sums) int64 {
-			return s.of("retry", protocol.CountHandoversReceived) + s.of("dlq", protocol.CountHandoversReceived)
+			return s.of(retryService, protocol.CountHandoversReceived) + s.of(dlqService, protocol.CountHandoversReceived)
 		},
 	},
 	{
-		from:     []string{"retry", "dlq"},
+		from:     []string{retryService, dlqService},
 		equation: "retry sent + dlq sent = router received, except messages still in transit",
 		sent: func(s sums) int64 {
-			return s.of("retry", protocol.CountHandoversSent) + s.of("dlq", protocol.CountHandoversSent)
+			return s.of(retryService, protocol.CountHandoversSent) + s.of(dlqService, protocol.CountHandoversSent)
 		},
-		received: func(s sums) int64 { return s.of("router", protocol.CountHandoversReceived) },
+		received: func(s sums) int64 { return s.of(routerService, protocol.CountHandoversReceived) },
 	},
 }
 
@@ -386,7 +386,7 @@ func (r *Reconciliation) checkRoutes(first, second map[string]*protocol.LedgerAu
 	one, two := byRoute(first), byRoute(second)
 	for _, route := range slices.Sorted(maps.Keys(one)) {
 		a, b := one[route], two[route]
-		if b == nil || b.of("router", protocol.CountWrittenOff)+b.of("retry", protocol.CountWrittenOff)+b.of("dlq", protocol.CountWrittenOff) > 0 {
+		if b == nil || b.of(routerService, protocol.CountWrittenOff)+b.of(retryService, protocol.CountWrittenOff)+b.of(dlqService, protocol.CountWrittenOff) > 0 {
 			continue
 		}
 		for _, f := range flows {

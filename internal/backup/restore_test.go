@@ -103,7 +103,8 @@ func contentOf(t *testing.T, js jetstream.JetStream, stream string) (all []jslog
 	t.Helper()
 	for from := uint64(1); ; {
 		m, err := jslog.ReadNext(meshtest.Context(t), js.Conn(), stream, from)
-		if must(t, err); m.Seq == 0 {
+		must(t, err)
+		if m.Seq == 0 {
 			return all
 		}
 		all, from = append(all, m), m.Seq+1
@@ -140,11 +141,13 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 		ctx, interrupt := context.WithCancel(meshtest.Context(t))
 		left := batches
 		err := restore(ctx, f, target, func(int64, int64) {
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				interrupt()
 			}
 		})
-		if interrupt(); left > 0 {
+		interrupt()
+		if left > 0 {
 			must(t, err)
 			break
 		}

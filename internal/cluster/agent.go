@@ -167,7 +167,7 @@ func (a *Agent) whileQuorum(ctx context.Context, needed int, f func(context.Cont
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for len(gatherReports(ctx, a.nc)) >= needed && mesh.Sleep(ctx, leavePollInterval) { //nolint:revive // the condition does the work
+		for len(gatherReports(ctx, a.nc)) >= needed && mesh.Sleep(ctx, leavePollInterval) {
 		}
 		cancel(errNoQuorum) // has no effect if ctx has already ended
 	})

@@ -49,7 +49,7 @@ func NewInspector(js jetstream.JetStream) *Inspector { return &Inspector{js: js,
 // Prepare reads the mesh's layout, so that Status can list all stores after a loss of quorum. It
 // returns when every service has created its stores or ctx ends.
 func (i *Inspector) Prepare(ctx context.Context) {
-	for len(unstartedServices(i.layout(ctx))) > 0 && mesh.Sleep(ctx, layoutInterval) { //nolint:revive // the condition does the work
+	for len(unstartedServices(i.layout(ctx))) > 0 && mesh.Sleep(ctx, layoutInterval) {
 	}
 }
 

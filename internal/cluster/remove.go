@@ -48,7 +48,7 @@ func checkRemoval(s *protocol.ClusterStatus, name string) error {
 	switch {
 	case at < 0:
 		return protocol.Errorf(protocol.CodeNotFound, "the cluster has no node %.64q: its nodes are %s", name, strings.Join(names, ", "))
-	case len(names)-1 < replicas:
+	case len(names) <= replicas:
 		return protocol.Errorf(protocol.CodeConflict, "cannot remove node %s: %d nodes would remain for %d replicas; "+
 			"add a node first, or replace %s by starting a node with the same name and an empty data directory", name, len(names)-1, replicas, name)
 	case s.Nodes[at].State != protocol.NodeOffline:

@@ -65,6 +65,7 @@ func isTransient(err error) bool {
 			10118, // the stream is offline
 			10202: // a change of the cluster's members is in progress
 			return true
+		default: // other codes are classified like any error
 		}
 	}
 	return slices.ContainsFunc([]error{

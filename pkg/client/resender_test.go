@@ -75,7 +75,7 @@ func (f *resenderFixture) reply(names string, err error) {
 }
 
 func (f *resenderFixture) probeAfter(d time.Duration) map[*call]error {
-	time.Sleep(d)
+	time.Sleep(d) //nolint:forbidigo // advances the fake clock of synctest
 	_, hopeless := f.probe(time.Now())
 	return hopeless
 }
@@ -106,7 +106,8 @@ func TestResender_RepeatsOldestThenRestInOrder(t *testing.T) {
 				f.reply("b", nil)
 				f.start("e")
 				f.wantSent("c", "d after c", "e after d")
-				if f.reply("c d e", nil); len(f.pipelines) != 0 {
+				f.reply("c d e", nil)
+				if len(f.pipelines) != 0 {
 					f.t.Errorf("got %d pipelines after the last reply, want 0", len(f.pipelines))
 				}
 			})

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -83,13 +84,13 @@ func TestBackup_UnderLoadLosesNothing(t *testing.T) {
 		load := startSourceLoad(t, source)
 		pending := make([][]string, backups)
 		for i := range pending {
-			pending[i] = load.backUp(filepath.Join(dir, fmt.Sprint(i)))
+			pending[i] = load.backUp(filepath.Join(dir, strconv.Itoa(i)))
 		}
 		load.stop()
 		source.Kill()
 		for i := range pending {
-			t.Run(fmt.Sprint(i), func(t *testing.T) {
-				checkRestored(t, restoreNode(t, source, filepath.Join(dir, fmt.Sprint(i))), pending[i])
+			t.Run(strconv.Itoa(i), func(t *testing.T) {
+				checkRestored(t, restoreNode(t, source, filepath.Join(dir, strconv.Itoa(i))), pending[i])
 			})
 		}
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // The victim leads the meta group and the buckets, and every client knows only its address.
-func TestFailover_SDKHidesNodeFailure(t *testing.T) {
+func TestFailover_SDKHidesNodeFailure(t *testing.T) { //nolint:tparallel // its clusters must not compete for CPU with those of other tests
 	t.Run("embedded node is partitioned", func(t *testing.T) {
 		t.Parallel()
 		checkFailureIsHidden(t, harness.StartNodes(t, harness.NodeOptions{Proxied: true}), (*harness.Node).Isolate)

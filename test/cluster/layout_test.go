@@ -112,7 +112,8 @@ func TestLayout_ServicesWaitForQuorumAndReplicateEveryStore(t *testing.T) {
 	var webhooks jetstream.StreamConfig
 	list, found := js.ListStreams(t.Context()), 0
 	for info := range list.Info() {
-		if found++; info.Config.Replicas != 3 || !stores[info.Config.Name] {
+		found++
+		if info.Config.Replicas != 3 || !stores[info.Config.Name] {
 			t.Errorf("%s: got %d replicas and listed in the layout %t, want 3 and true", info.Config.Name, info.Config.Replicas, stores[info.Config.Name])
 		}
 		if info.Config.Name == "KV_"+layout.WebhooksBucket {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,7 +37,8 @@ func awaitClusterStatus(t *testing.T, url, what string, want func(*protocol.Clus
 	defer nc.Close()
 	began, reached := time.Now(), false
 	defer func() {
-		if t.Logf("waited %v for: %s", time.Since(began).Round(time.Millisecond), what); !reached {
+		t.Logf("waited %v for: %s", time.Since(began).Round(time.Millisecond), what)
+		if !reached {
 			t.Logf("last status: %+v, %v", s, err)
 		}
 	}()
@@ -288,7 +290,7 @@ func TestExternalCluster_HasStatusAndBalancedLeaders(t *testing.T) {
 	start(n1)
 	start(documentedServer(t, 1, routes))
 	stop := start(n3)
-	m := harness.StartExternal(t, fmt.Sprintf("nats://%s:%d", n1.Host, n1.Port), map[string]int{"router": 2})
+	m := harness.StartExternal(t, "nats://"+net.JoinHostPort(n1.Host, strconv.Itoa(n1.Port)), map[string]int{"router": 2})
 	awaitCommand(t, m.Mesh, 0, `(?s)n3 +online.*external NATS.*router +router-2 .*\nhealthy`, "cluster", "status")
 	awaitCommand(t, m.Mesh, 3, "nats server cluster peer-remove", "cluster", "remove", "n3")
 	stop()

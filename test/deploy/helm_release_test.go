@@ -288,7 +288,7 @@ func (p *pod) probe(check *probe) error {
 		return p.exec(check.Exec["command"]...)
 	}
 	url := fmt.Sprintf("%s://%s:%d%s", check.HTTP["scheme"], p.address, p.spec.port(check.HTTP["port"]), check.HTTP["path"])
-	_, err := p.network.get(url, &tls.Config{InsecureSkipVerify: true}, "") //nolint:gosec // the kubelet does not verify certificates
+	_, err := p.network.get(url, &tls.Config{InsecureSkipVerify: true}, "") // the kubelet does not verify certificates
 	return err
 }
 

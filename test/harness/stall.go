@@ -217,7 +217,10 @@ func (c *Nodes) metaLeader() string {
 		return ""
 	}
 	for deadline := time.Now().Add(2 * time.Second); time.Now().Before(deadline); {
-		var advisory struct{ Server, Subject string }
+		var advisory struct {
+			Server  string `json:"server"`
+			Subject string `json:"subject"`
+		}
 		if m, err := advisories.NextMsg(time.Until(deadline)); err == nil && json.Unmarshal(m.Data, &advisory) == nil && advisory.Subject == subject {
 			return advisory.Server
 		}
@@ -227,7 +230,11 @@ func (c *Nodes) metaLeader() string {
 
 // moveLeader reports whether node leads a stream, and requests that otherwise.
 func (c *Nodes) moveLeader(stream, node string) bool {
-	var info struct{ Cluster struct{ Leader string } }
+	var info struct {
+		Cluster struct {
+			Leader string `json:"leader"`
+		} `json:"cluster"`
+	}
 	reply, err := c.nc.Request("$JS.API.STREAM.INFO."+stream, nil, 2*time.Second)
 	if err != nil || json.Unmarshal(reply.Data, &info) != nil {
 		return false

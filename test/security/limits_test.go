@@ -60,7 +60,7 @@ func observers(topic, prefix string, n int) []protocol.SubscriptionSpec {
 	return all
 }
 
-func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) {
+func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) { //nolint:tparallel // the subtests share one mesh
 	t.Parallel()
 	m := secured.Start(t)
 	// Each function uses one more unit of its limit in the name of c's user.
@@ -125,7 +125,7 @@ func TestLimits_HoldForConcurrentRegistrations(t *testing.T) {
 	}
 }
 
-func TestLimits_Connections(t *testing.T) {
+func TestLimits_Connections(t *testing.T) { //nolint:tparallel // the subtests share one mesh
 	t.Parallel()
 	m := secured.Start(t)
 	a, b := tenant(t, m, "a", protocol.Limits{protocol.LimitConnections: 1}), tenant(t, m, "b", nil)

@@ -28,7 +28,7 @@ type freezer struct {
 }
 
 func (f *freezer) Dial(network, address string) (_ net.Conn, err error) {
-	f.Conn, err = net.Dial(network, address) //nolint:noctx // nats.CustomDialer has no context
+	f.Conn, err = net.Dial(network, address)
 	return f, err
 }
 

@@ -55,7 +55,8 @@ func showNodes(ctx context.Context, a *app, want protocol.Health) (protocol.Clus
 			return s, nil
 		}
 		if !mesh.Sleep(ctx, pollInterval) {
-			return s, cmp.Or(a.ctx.Err(), err, error(protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the cluster, which is %s", healthSummary(&s))))
+			timedOut := protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the cluster, which is %s", healthSummary(&s))
+			return s, cmp.Or(a.ctx.Err(), err, error(timedOut))
 		}
 	}
 }

@@ -79,7 +79,7 @@ func StartCluster(ctx context.Context, program, dir string, stderr io.Writer) (*
 func (c *Cluster) start(ctx context.Context, name string, stderr io.Writer, program string, args ...string) error {
 	ctx, kill := context.WithCancel(ctx)
 	n := &node{name: name, kill: kill, ready: make(chan struct{}), exited: make(chan struct{})}
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := exec.CommandContext(ctx, program, args...) //nolint:gosec // the demo starts its own nodes
 	cmd.Stdout, cmd.Stderr = n, stderr
 	// The user's settings belong to another mesh.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "WAYBILL_") })
@@ -114,7 +114,7 @@ func (c *Cluster) Close() {
 
 // freeAddresses returns n distinct loopback addresses on which nothing listens.
 func freeAddresses(ctx context.Context, n int) (addresses []string, err error) {
-	for _, offset := range rand.Perm(portCount) {
+	for _, offset := range rand.Perm(portCount) { //nolint:gosec // choosing a free port needs no secure randomness
 		address := "127.0.0.1:" + strconv.Itoa(firstPort+offset)
 		var l net.Listener
 		if l, err = new(net.ListenConfig).Listen(ctx, "tcp", address); err == nil && l.Close() == nil {

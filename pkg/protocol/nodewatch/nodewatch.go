@@ -219,7 +219,8 @@ func (c *conn) ObserveInfo(body []byte) {
 // instead of measuring time, so that a pause of this process is not mistaken for a hung node.
 func (c *conn) check() {
 	w := c.watcher
-	if c.silent++; c.received.Swap(false) {
+	c.silent++
+	if c.received.Swap(false) {
 		c.silent = 0
 	}
 	w.mu.Lock()

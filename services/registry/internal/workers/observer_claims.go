@@ -62,7 +62,8 @@ func (c *observerClaims) claim(ctx context.Context, u *protocol.User, before, w 
 			return err
 		}
 		updated := maps.Clone(doc.Queues)
-		if maps.Copy(updated, wanted); maps.Equal(updated, doc.Queues) {
+		maps.Copy(updated, wanted)
+		if maps.Equal(updated, doc.Queues) {
 			return nil // replicas that start together do not contend for the record
 		}
 		doc.Queues = updated
@@ -102,7 +103,8 @@ func (d *claimsDoc) check(u *protocol.User, wanted map[string]int64) error {
 func (c *observerClaims) releaseUnused(ctx context.Context, doc *claimsDoc) error {
 	cutoff := time.Now().Add(-registerTimeout).Unix()
 	unused := maps.Clone(doc.Queues)
-	if maps.DeleteFunc(unused, func(_ string, claimed int64) bool { return claimed >= cutoff }); len(unused) == 0 {
+	maps.DeleteFunc(unused, func(_ string, claimed int64) bool { return claimed >= cutoff })
+	if len(unused) == 0 {
 		return nil
 	}
 	queues, err := c.inUse(ctx)
