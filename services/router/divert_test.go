@@ -116,12 +116,14 @@ func TestDivert_ResumesAfterCrash(t *testing.T) {
 func checkDiversionResumes(t *testing.T, frames []*jetstream.RawStreamMsg) (inside, whole bool) {
 	t.Helper()
 	f := newFixtureWithMaxPayload(t, smallFrames)
+	// The frames may record transfers that the new, empty DLQ has never received. The first instance
+	// of a stopped mesh refuses such logs, so the retry service starts before they are restored.
+	f.startSink("retry")
 	f.restoreLog(frames)
 	f.startRouter("b", withOneShard)
 	before := f.queue("r") // no DLQ service has started, so no dead letter has left the router yet
 	decided := before.Counters[protocol.CountDeadLettered] > 0
 	p := f.startWorker(queueOf("r"), withDivertPolicy)
-	f.startSink("retry")
 	f.startSink("dlq")
 	if !decided {
 		d := p.next()
