@@ -130,8 +130,11 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		}
 	}
 	d.closed.Committed(c.Tag)
-	if b, ok := c.Tag.(*shardhost.BatchTracker); ok {
-		b.Committed()
+	switch tag := c.Tag.(type) {
+	case *shardhost.BatchTracker:
+		tag.Committed()
+	case ownershipConfirmed:
+		tag()
 	}
 }
 
@@ -193,8 +196,23 @@ func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
 	return reply
 }
 
+// ownershipConfirmed is the tag of a record that is committed only to prove that the shard has no
+// newer owner. It is called after the commit.
+type ownershipConfirmed func()
+
+// handleExists reports a dead letter as missing only after a commit has succeeded. The router then
+// unblocks a FIFO group, and an instance that has not yet noticed a failover lacks the dead letters
+// that the new owner has received. Fencing makes its commit fail.
 func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQExistsRequest) (protocol.DLQExistsReply, error) {
-	return shardhost.Query(ctx, shard, func(d *dlqShard) protocol.DLQExistsReply { return d.exists(q) })
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(protocol.DLQExistsReply)) {
+		reply := d.exists(q)
+		if !slices.Contains(reply.Exists, false) {
+			respond(reply)
+			return
+		}
+		// Deleting an unused key changes nothing, and cannot exceed the size limit.
+		_ = d.ledger.PutMetadata("ownership-check", nil, ownershipConfirmed(func() { respond(reply) }))
+	})
 }
 
 // remove deletes a dead letter from all indexes.
