@@ -18,7 +18,10 @@ import (
 const (
 	// subjectChecked is answered by every instance, of any service, that has passed checkConsistency.
 	subjectChecked = protocol.SubjectLeases + "checked"
+	// checkedTimeout limits the wait for a reply before the check runs anyway, and recheckTimeout the wait
+	// before a failed check refuses the start. If nothing subscribes, NATS ends both waits at once.
 	checkedTimeout = time.Second
+	recheckTimeout = time.Minute
 )
 
 // checkConsistency returns a *ledger.CorruptionError if the mesh's ledgers disagree about the messages
@@ -28,15 +31,16 @@ const (
 // The check reads all ledger streams, so only the first instance of a stopped mesh runs it. The
 // returned subscription lets later instances skip it.
 func checkConsistency(ctx context.Context, o Options) (*nats.Subscription, error) {
-	isChecked := func() bool {
-		ctx, cancel := context.WithTimeout(ctx, checkedTimeout)
+	isChecked := func(timeout time.Duration) bool {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		_, err := o.Conn.RequestWithContext(ctx, subjectChecked, nil)
 		return err == nil
 	}
-	if o.AcceptLoss || !isChecked() {
-		// An instance that has started in the meantime may use streams that were not compared.
-		if err := compareLedgers(ctx, o); err != nil && (o.AcceptLoss || !isChecked()) {
+	if o.AcceptLoss || !isChecked(checkedTimeout) {
+		// A running instance may only have been slow to reply. One that has started in the meantime may
+		// use streams that were not compared.
+		if err := compareLedgers(ctx, o); err != nil && (o.AcceptLoss || !isChecked(recheckTimeout)) {
 			return nil, err
 		}
 	}
