@@ -81,7 +81,8 @@ type Closer[O any] interface {
 // an execution was closed, purged, deleted or reopened.
 func CloseExecutionRequest[O Closer[O]]() Request[O, protocol.CloseRequest, protocol.CloseReply] {
 	return Request[O, protocol.CloseRequest, protocol.CloseReply]{
-		Verb: protocol.VerbClose,
+		Verb:       protocol.VerbClose,
+		NeedsLease: true, // the registry deletes an execution for which no shard reports messages
 		Handle: func(ctx context.Context, shard *Shard[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
 			a, err := Await(ctx, shard, func(owner O, reply func(closeResult)) {
 				err := owner.Tombstones().Apply(q, func(r protocol.CloseReply) { reply(closeResult{reply: r}) })

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -17,6 +18,8 @@ import (
 type Request[O Owner[O], Q, R any] struct {
 	Verb   string
 	Handle func(ctx context.Context, shard *Shard[O], q Q) (R, error)
+	// NeedsLease makes Serve reply UNAVAILABLE while the shard may have a newer owner.
+	NeedsLease bool
 }
 
 const (
@@ -67,9 +70,11 @@ func Broadcast[O Owner[O], Q, R any](ctx context.Context, h *Host[O], req Reques
 
 // Serve subscribes to requests from other instances for a shard that is open on this instance.
 func Serve[O Owner[O], Q, R any](h *Host[O], shard *Shard[O], req Request[O, Q, R]) (*mesh.Subscription, error) {
-	return mesh.Serve(h.Mesh, "ledger-"+req.Verb, h.subjectOf(shard.Name(), req.Verb), func(ctx context.Context, q Q) (R, error) {
-		return req.Handle(ctx, shard, q)
-	})
+	handle := func(ctx context.Context, q Q) (R, error) { return req.Handle(ctx, shard, q) }
+	if req.NeedsLease {
+		handle = lease.RequireHeld(h.leases, shard.Name(), handle)
+	}
+	return mesh.Serve(h.Mesh, "ledger-"+req.Verb, h.subjectOf(shard.Name(), req.Verb), handle)
 }
 
 // Name returns the name of the service's i-th shard.

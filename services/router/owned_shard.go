@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -56,9 +57,9 @@ func (o *ownedShard) serve(index int) error {
 	return errors.Join(
 		o.subscribe("sync-worker", o.subject(protocol.VerbSyncWorker), o.SyncWorker),
 		serveVerb(o, protocol.VerbConfigure, o.Configure),
-		serveVerb(o, protocol.VerbClose, o.SetExecutionState),
+		serveVerb(o, protocol.VerbClose, lease.RequireHeld(o.host.env.Leases, o.Name(), o.SetExecutionState)),
 		serveVerb(o, protocol.VerbDeleteQueue, o.DeleteQueue),
-		serveVerb(o, protocol.VerbDefine, o.Define),
+		serveVerb(o, protocol.VerbDefine, lease.RequireHeld(o.host.env.Leases, o.Name(), o.Define)),
 		serveVerb(o, protocol.VerbValidate, o.Validate),
 		serveVerb(o, protocol.VerbAudit, o.Audit),
 		serveVerb(o, protocol.VerbAcceptLoss, o.AcceptLoss),
