@@ -29,7 +29,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{T: t, server: jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.SyncAlways = false })}
 	var err error
-	f.js, err = jetstream.New(jslogtest.Connect(t, f.server.ClientURL()))
+	f.js, err = jetstream.New(jslogtest.Connect(t, f.server.ClientURL()), jetstream.WithDefaultTimeout(meshtest.Timeout))
 	f.must(err)
 	return f
 }
@@ -93,7 +93,7 @@ func TestOpen_ConcurrentInstancesCreateOneMesh(t *testing.T) {
 		})
 	}
 	instances.Wait()
-	r, err := layout.Read(t.Context(), f.js)
+	r, err := layout.Read(meshtest.Context(t), f.js)
 	f.must(err)
 	if got := slices.Compact(ids); !slices.Equal(got, []string{r.ID}) || r.Replicas != 1 {
 		t.Errorf("got mesh ids %v and %d replicas, want only %s and 1", got, r.Replicas, r.ID)
@@ -116,12 +116,12 @@ func TestOpen_FixesShardCountAtFirstStartOfService(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.open(layout.Options{Service: "dlq"})
-	if _, err := layout.ShardCount(t.Context(), f.js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := layout.ShardCount(meshtest.Context(t), f.js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("before the first router: got %v, want NOT_FOUND", err)
 	}
 	for _, shards := range []int{5, 0, 5} {
 		f.open(layout.Options{Service: "router", Shards: shards})
-		if got, err := layout.ShardCount(t.Context(), f.js, "router"); got != 5 || err != nil {
+		if got, err := layout.ShardCount(meshtest.Context(t), f.js, "router"); got != 5 || err != nil {
 			t.Errorf("after a start with %d: got %d shards, %v, want 5", shards, got, err)
 		}
 	}

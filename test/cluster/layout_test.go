@@ -5,6 +5,7 @@ package cluster_test
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"net/url"
 	"regexp"
 	"strings"
@@ -31,8 +32,9 @@ func newStockServers(t *testing.T) *stockServers {
 	c := &stockServers{t: t}
 	var routes []*url.URL
 	for i := range 3 {
-		port := harness.FreePort(t)
-		routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprint("127.0.0.1:", port)})
+		address := harness.ReserveAddress(t) // a server may start long after its port was chosen
+		port := int(netip.MustParseAddrPort(address).Port())
+		routes = append(routes, &url.URL{Scheme: "nats", Host: address})
 		c.options = append(c.options, &server.Options{
 			ServerName: fmt.Sprint("n", i), Host: "127.0.0.1", Port: -1, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
 			JetStream: true, StoreDir: t.TempDir(), Cluster: server.ClusterOpts{Name: "stock", Host: "127.0.0.1", Port: port},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -39,10 +40,11 @@ func TestIdleMesh_UsesLittleTrafficAndCPU(t *testing.T) {
 
 	// A scrape requests the state of every stream. That is not idle traffic, so it is not counted.
 	cpu := m.Metric("process_cpu_seconds_total")
-	all.reset()
+	all.reset(t)
 	began := time.Now()
 	harness.Wait(t, length)
 	total, report := all.report(time.Since(began))
+	forbidden := all.matching(deliveryOrLogAccess)
 	used := (m.Metric("process_cpu_seconds_total") - cpu) / length.Seconds()
 	t.Logf("%.1f messages/s, %.1f %% of a core\n%s", total, 100*used, report)
 	if total > maxPerSec {
@@ -51,13 +53,19 @@ func TestIdleMesh_UsesLittleTrafficAndCPU(t *testing.T) {
 	if used > maxCPU {
 		t.Errorf("%.0f %% of a core", 100*used)
 	}
-	if all.saw("wb.v1.deliver.") || all.saw("wb.log.") || all.saw("$JS.API.STREAM.MSG.GET.") || all.saw("$JS.API.CONSUMER.MSG.NEXT.") {
-		t.Error("idle mesh delivered messages or accessed its log")
+	if len(forbidden) > 0 {
+		t.Errorf("got messages on %q, want no delivery and no access to a ledger's log", forbidden)
 	}
 }
 
+// deliveryOrLogAccess matches the subjects of deliveries, of commits, and of reads from ledger streams.
+var deliveryOrLogAccess = regexp.MustCompile(`^(wb\.v1\.deliver\.|wb\.log\.|` +
+	`\$JS\.API\.(DIRECT\.GET|STREAM\.MSG\.GET|CONSUMER\.CREATE|CONSUMER\.MSG\.NEXT)\.WAYBILL_(ROUTER|RETRY|DLQ)_)`)
+
 // trafficCounter counts all NATS messages by subject family.
 type trafficCounter struct {
+	nc *nats.Conn
+
 	mu    sync.Mutex
 	count map[string]int
 }
@@ -69,7 +77,7 @@ func countTraffic(t *testing.T, m *harness.Mesh) *trafficCounter {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	e := &trafficCounter{count: make(map[string]int)}
+	e := &trafficCounter{nc: nc, count: make(map[string]int)}
 	if _, err := nc.Subscribe(">", func(msg *nats.Msg) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
@@ -77,14 +85,18 @@ func countTraffic(t *testing.T, m *harness.Mesh) *trafficCounter {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if err := nc.Flush(); err != nil {
+	if err := nc.FlushTimeout(harness.Timeout); err != nil {
 		t.Fatal(err)
 	}
 	return e
 }
 
-// subjectFamily strips the parts of a subject that vary between messages of the same type.
+// subjectFamily strips the parts of a subject that vary between messages of the same type. It keeps
+// the subjects of the JetStream API whole, because they name the stream.
 func subjectFamily(subject string) string {
+	if strings.HasPrefix(subject, "$JS.API.") {
+		return subject
+	}
 	if strings.HasPrefix(subject, "_INBOX.") {
 		return "_INBOX.>"
 	}
@@ -92,7 +104,13 @@ func subjectFamily(subject string) string {
 	return strings.Join(parts[:min(len(parts), 4)], ".")
 }
 
-func (e *trafficCounter) reset() {
+// reset discards the messages so far, including those that the subscription has not handled yet.
+func (e *trafficCounter) reset(t *testing.T) {
+	t.Helper()
+	handled := make(chan struct{})
+	requireNoError(t, e.nc.FlushTimeout(harness.Timeout))
+	requireNoError(t, e.nc.Barrier(func() { close(handled) }))
+	harness.Receive(t, "the earlier messages to be counted", handled)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	clear(e.count)
@@ -110,13 +128,9 @@ func (e *trafficCounter) report(length time.Duration) (perSecond float64, table 
 	return perSecond, b.String()
 }
 
-func (e *trafficCounter) saw(prefix string) bool {
+// matching returns the subject families that were counted and match pattern.
+func (e *trafficCounter) matching(pattern *regexp.Regexp) []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for subject := range e.count {
-		if strings.HasPrefix(subject, prefix) {
-			return true
-		}
-	}
-	return false
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(e.count)), func(subject string) bool { return !pattern.MatchString(subject) })
 }

@@ -40,12 +40,12 @@ func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 				harness.Publish(t, c, client.Queue("e", "r"), "x")
 			}
 			m.Balanced()
-			nc, err := nats.Connect(m.URL)
+			nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout))
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer nc.Close()
-			js, err := jetstream.New(nc)
+			js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(harness.Timeout))
 			if err != nil {
 				t.Fatal(err)
 			}

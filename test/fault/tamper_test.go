@@ -193,7 +193,7 @@ func tamper(t *testing.T, url, service string, change func([]rawRecord) bool, wa
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	js, err := jetstream.New(nc)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -569,13 +569,14 @@ func TestRegister_BatchesConcurrentRoutes(t *testing.T) {
 			t.Errorf("%s: %v", route, err)
 		}
 	}
-	var last protocol.RegisterRequest
-	count := len(s.registrations)
-	for range count {
-		last = receive(t, s.registrations)
-	}
-	if count >= n/2 || len(last.Subscriptions) != n {
-		t.Errorf("got %d registrations for %d routes, the last with %d subscriptions", count, n, len(last.Subscriptions))
+	// The fake records a registration after its reply, so the last one may arrive after Work has returned.
+	count := 0
+	receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool {
+		count++
+		return len(h.Subscriptions) == n
+	})
+	if count >= n/2 {
+		t.Errorf("got %d registrations for %d routes, want fewer than %d", count, n, n/2)
 	}
 }
 

@@ -73,6 +73,14 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 			}
 		}
 	}
+	awaitTransferred := func(url string) {
+		t.Helper()
+		for _, c := range [][2]string{{"delayed ls", "run/later"}, {"dlq ls", "run/dead"}} {
+			harness.Await(t, c[0], func() bool {
+				return strings.Contains((&harness.Mesh{URL: url}).For(t).Run(strings.Fields(c[0])...).Stdout, c[1])
+			})
+		}
+	}
 	source, target := startNATS(t, ""), startNATS(t, maxBytesAccount)
 	startServices(t, []string{"--nats", source})
 	run(source, [][2]string{
@@ -80,14 +88,11 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 		{"work run/dead --exec false --max-retries 1 --count 1"}, {"execution close finished"},
 		{"queue define mails --concurrency 4"}, {"webhook add hook http://127.0.0.1:9/ --topic unused"},
 	}...)
+	awaitTransferred(source) // a worker exits before its outcome is committed
 	run(source, [2]string{"backup " + file})
 	run(target, [2]string{"restore " + file})
 	startServices(t, []string{"--nats", target})
-	for _, c := range [][2]string{{"delayed ls", "run/later"}, {"dlq ls", "run/dead"}} { // their transfer may have been unfinished
-		harness.Await(t, c[0], func() bool {
-			return strings.Contains((&harness.Mesh{URL: target}).For(t).Run(strings.Fields(c[0])...).Stdout, c[1])
-		})
-	}
+	awaitTransferred(target)
 	run(target, [][2]string{
 		{"work run/ready --count 1", "hello"}, {"execution ls", "finished"}, {"queue show mails", "mails"}, {"webhook ls", "hook"}, {"reconcile"},
 	}...)
