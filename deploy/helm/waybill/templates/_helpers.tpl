@@ -52,7 +52,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The probes of a container that serves HTTP. It listens only once the nodes have a quorum, so startup may be long. */}}
+{{/* The probes of a container that serves HTTP. A separate gateway listens only once the nodes have a quorum, so startup may be long. */}}
 {{- define "waybill.httpProbes" -}}
 startupProbe:
   httpGet: {path: /healthz, port: https, scheme: HTTPS}

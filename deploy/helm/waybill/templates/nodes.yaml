@@ -77,7 +77,7 @@ spec:
             {{- if $combined }}
             - {name: https, containerPort: 8000}
             {{- end }}
-          # /readyz covers the whole mesh, so one unready router or broker would remove every node from the Service.
+          # /readyz also fails while a remote broker is unavailable, which would remove every node from the Service.
           readinessProbe:
             exec: {command: [waybill, ready, --nats-only]}
             periodSeconds: 5
