@@ -33,8 +33,8 @@ type fakeCluster struct {
 	mu        sync.Mutex
 	announced map[string][]string // by node; a node without an entry refuses connections
 	hung      map[string]bool
-	open      map[string]net.Conn
-	login     string // the latest CONNECT line
+	open      map[string]chan<- string // the output of each node's latest connection
+	login     string                   // the latest CONNECT line
 	causes    []error
 }
 
@@ -42,7 +42,7 @@ func newFakeCluster(name string) *fakeCluster {
 	all := []string{nodeA, nodeB, nodeC}
 	return &fakeCluster{
 		name: name, announced: map[string][]string{nodeA: all, nodeB: all, nodeC: all},
-		hung: map[string]bool{}, open: map[string]net.Conn{},
+		hung: map[string]bool{}, open: map[string]chan<- string{},
 	}
 }
 
@@ -62,8 +62,9 @@ func (f *fakeCluster) Dial(_, address string) (net.Conn, error) {
 		return nil, errors.New("connection refused")
 	}
 	client, server := net.Pipe()
-	f.open[address] = server
-	go f.serve(address, server, f.info(address))
+	output := make(chan string, 1024)
+	f.open[address] = output
+	go f.serve(address, server, output, f.info(address))
 	return addressedConn{client, &net.UnixAddr{Name: address}}, nil
 }
 
@@ -71,7 +72,21 @@ func (f *fakeCluster) info(node string) string {
 	return fmt.Sprintf(`INFO {"proto":1,"max_payload":1048576,"cluster":%q,"connect_urls":["%s"]}`+"\r\n", f.name, strings.Join(f.announced[node], `","`))
 }
 
-func (f *fakeCluster) serve(node string, conn net.Conn, reply string) {
+// serve writes through output, which stands in for a socket's buffer. A pipe has none, so a direct write
+// would deadlock with a client that is writing while it holds the lock that its reader needs.
+func (f *fakeCluster) serve(node string, conn net.Conn, output chan string, reply string) {
+	closed := make(chan struct{})
+	defer close(closed)
+	go func() {
+		for {
+			select {
+			case text := <-output:
+				_, _ = io.WriteString(conn, text)
+			case <-closed:
+				return
+			}
+		}
+	}()
 	for lines := bufio.NewScanner(conn); ; {
 		f.mu.Lock()
 		hung := f.hung[node]
@@ -81,7 +96,7 @@ func (f *fakeCluster) serve(node string, conn net.Conn, reply string) {
 			return
 		}
 		if reply != "" {
-			_, _ = io.WriteString(conn, reply)
+			output <- reply
 		}
 		if !lines.Scan() {
 			return
@@ -103,7 +118,7 @@ func (f *fakeCluster) locked(do func()) {
 func (f *fakeCluster) announce(node string, addresses ...string) {
 	f.locked(func() {
 		f.announced[node] = addresses
-		_, _ = io.WriteString(f.open[node], f.info(node))
+		f.open[node] <- f.info(node)
 	})
 }
 
