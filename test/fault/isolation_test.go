@@ -109,6 +109,7 @@ func TestExecutions_ManyRunConcurrently(t *testing.T) {
 	m := harness.Start(t)
 	handled := make(chan struct{}, executions*routes*messages)
 	var starting errgroup.Group
+	starting.SetLimit(8) // under the race detector, 50 queued registrations can exceed the SDK's request timeout
 	for e := range executions {
 		c := m.Connect()
 		starting.Go(func() error { return workRoutes(t, c, fmt.Sprintf("run-%d", e), routes, handled) })
