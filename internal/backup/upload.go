@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
 const (
@@ -19,6 +20,9 @@ const (
 	// message, and abandons a restore if it takes 5 s to store one block.
 	uploadBlockSize = 16 << 10
 	uploadTimeout   = time.Minute // bounds one request
+
+	subscriptionTimeout  = 5 * time.Second // NATS abandons a restore that receives no chunk for this long
+	subscriptionInterval = 10 * time.Millisecond
 )
 
 // upload creates a stream through the restore API of JetStream. Unlike publishing, that preserves
@@ -40,6 +44,21 @@ func (send sendFunc) Write(chunk []byte) (int, error) {
 	return len(chunk), send(chunk)
 }
 
+// awaitingSubscription returns a sendFunc that resends a chunk which had no responders. In a cluster,
+// the reply that names the subject for the chunks can arrive before the server's subscription to that
+// subject has reached the other servers, because the two travel over different routes.
+func (send sendFunc) awaitingSubscription(ctx context.Context) sendFunc {
+	deadline := time.Now().Add(subscriptionTimeout)
+	return func(chunk []byte) error {
+		for {
+			err := send(chunk)
+			if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || !mesh.Sleep(ctx, subscriptionInterval) {
+				return err
+			}
+		}
+	}
+}
+
 // startUpload starts restoring a stream that holds the sequences from first to last. The upload ends
 // when ctx ends.
 func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConfig, first, last uint64) (*upload, error) {
@@ -53,10 +72,11 @@ func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConf
 	if err != nil {
 		return nil, err
 	}
-	u := &upload{last: last, send: func(chunk []byte) error {
+	send := sendFunc(func(chunk []byte) error {
 		_, err := restoreRequest(ctx, nc, subject, chunk)
 		return err
-	}}
+	})
+	u := &upload{last: last, send: send.awaitingSubscription(ctx)}
 	// Without concurrency, the compressor has no goroutines and need not be closed after a failure.
 	u.compressor = s2.NewWriter(u.send, s2.WriterConcurrency(1), s2.WriterBlockSize(uploadBlockSize))
 	u.archive = archive.NewWriter(u.compressor)
