@@ -119,13 +119,15 @@ soak-race:
 	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger
 	@$(MAKE) --no-print-directory test-chaos RACE_PROGRAMS=on
 
-# run-parts runs the targets $(1), $(2) at a time, and prints the result and duration of each.
-run-parts = report=$$(mktemp); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
-	status=$$?; echo; cat "$$report"; rm "$$report"; exit $$status
+# run-parts runs the targets $(1), $(2) at a time. It then repeats the first lines of each test failure,
+# and prints the result and duration of each target.
+run-parts = report=$$(mktemp -d); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
+	status=$$?; echo; awk -f test/failures.awk "$$report"/*.log; cat "$$report/results"; rm -r "$$report"; exit $$status
 
 timed/%:
-	@start=$$(date +%s); result=PASS; $(MAKE) --no-print-directory $* || result=FAIL; \
-	printf '%s  %-15s %4d s\n' $$result $* $$(($$(date +%s) - start)) >>'$(REPORT)'; [ $$result = PASS ]
+	@start=$$(date +%s); { $(MAKE) --no-print-directory $* 2>&1 && touch '$(REPORT)/$*.ok'; } | tee '$(REPORT)/$*.log'; \
+	result=PASS; [ -e '$(REPORT)/$*.ok' ] || result=FAIL; \
+	printf '%s  %-15s %4d s\n' $$result $* $$(($$(date +%s) - start)) >>'$(REPORT)/results'; [ $$result = PASS ]
 
 bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|pulsar, BENCH=--quick|--help)
 	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
