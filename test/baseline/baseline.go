@@ -1,0 +1,99 @@
+// Package baseline provides the source code of the release that the working tree must stay compatible
+// with. The file BASELINE in the repository root names that release in one line: VERSION COMMIT.
+package baseline
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+)
+
+const fileName = "BASELINE"
+
+var fileFormat = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40})\r?\n?$`)
+
+// Release is the baseline of a checkout.
+type Release struct {
+	Version string // such as 0.1.0
+	Commit  string // the full hash
+	Root    string // the absolute path of the checkout, which contains the file BASELINE
+}
+
+// Read returns the baseline of the checkout that contains the working directory.
+func Read() (Release, error) {
+	dir, err := os.Getwd()
+	if err != nil {
+		return Release{}, err
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		text, err := os.ReadFile(filepath.Join(dir, fileName))
+		if os.IsNotExist(err) {
+			continue
+		}
+		if err != nil {
+			return Release{}, err
+		}
+		match := fileFormat.FindSubmatch(text)
+		if match == nil {
+			return Release{}, fmt.Errorf("invalid %s %q: want one line with a version and a full commit hash", filepath.Join(dir, fileName), text)
+		}
+		return Release{Version: string(match[1]), Commit: string(match[2]), Root: dir}, nil
+	}
+	return Release{}, fmt.Errorf("no %s file in the working directory or its parents: run this inside a Waybill checkout", fileName)
+}
+
+// Export returns the directory bin/baseline/COMMIT, which holds the files of the baseline's commit.
+// The first call creates it, and fails if the checkout lacks the commit. Several processes may call
+// Export at the same time. Callers must not change the files.
+func Export(ctx context.Context) (dir string, err error) {
+	r, err := Read()
+	if err != nil {
+		return "", err
+	}
+	dir = filepath.Join(r.Root, "bin", "baseline", r.Commit)
+	if exists(dir) {
+		return dir, nil
+	}
+	files, err := r.archive(ctx)
+	if err != nil {
+		return "", err
+	}
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return "", err
+	}
+	partial, err := os.MkdirTemp(filepath.Dir(dir), "partial-")
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(partial)
+	if err := os.CopyFS(partial, files); err != nil {
+		return "", err
+	}
+	if err := os.Rename(partial, dir); err != nil && !exists(dir) { // another process may have been faster
+		return "", err
+	}
+	return dir, nil
+}
+
+func (r Release) archive(ctx context.Context) (*zip.Reader, error) {
+	// safe.directory lets git read a checkout that belongs to another user, as it often does in a container.
+	cmd := exec.CommandContext(ctx, "git", "-c", "safe.directory="+r.Root, "-C", r.Root, "archive", "--format=zip", "-0", r.Commit)
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	archive, err := cmd.Output()
+	if err != nil {
+		return nil, fmt.Errorf("failed to export the baseline %s (commit %s): %w: %s; this needs git and a clone with that commit, so run `git fetch --unshallow` in a shallow clone",
+			r.Version, r.Commit, err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	return zip.NewReader(bytes.NewReader(archive), int64(len(archive)))
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
