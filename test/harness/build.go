@@ -1,10 +1,12 @@
 package harness
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,53 +21,85 @@ const (
 	program = module + "cmd/waybill"
 )
 
-// Binary returns the path of the waybill program, building it if necessary. The build uses the race
-// detector if the tests do, unless WithoutRace was called.
-func Binary(t testing.TB) string {
-	t.Helper()
-	path, err := built()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
+// Build is one version of the programs. Each program is compiled when a test first uses it.
+//
+// The harness passes the same flags to every Build. A flag that the baseline lacks therefore belongs in
+// the arguments of the tests that need it, not in the harness.
+type Build struct {
+	// Version is the version that the programs report.
+	Version string
+
+	source string   // the root of the source tree; "" for the working tree
+	flags  []string // for go build
+
+	mu   sync.Mutex
+	dirs map[string]string // the directory of each compiled program, by import path
 }
 
-var (
-	builtMu  sync.Mutex
-	builtDir string
-)
+// Current is the working tree. It is built with the race detector if the tests are, unless WithoutRace
+// was called. Other builds never are.
+var Current = &Build{Version: "dev"}
+
+// Binary returns the path of the working tree's waybill program, building it if necessary.
+func Binary(t testing.TB) string {
+	t.Helper()
+	return Current.Binary(t)
+}
 
 // ServiceBinary is like Binary for a standalone service program.
 func ServiceBinary(t testing.TB, service string) string {
 	t.Helper()
-	dir, err := builtServices()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return filepath.Join(dir, "waybill-"+service)
+	return Current.ServiceBinary(t, service)
 }
 
-var built = sync.OnceValues(func() (string, error) {
-	dir, err := build(program)
-	return filepath.Join(dir, "waybill"), err
-})
+// Binary returns the path of the waybill program, building it if necessary.
+func (b *Build) Binary(t testing.TB) string {
+	t.Helper()
+	return filepath.Join(b.compile(t, nil, program), "waybill")
+}
 
-var builtServices = sync.OnceValues(func() (string, error) {
+// ServiceBinary is like Binary for a standalone service program.
+func (b *Build) ServiceBinary(t testing.TB, service string) string {
+	t.Helper()
 	programs := make([]string, 0, len(Services))
 	for _, service := range Services {
 		programs = append(programs, module+"services/"+service+"/cmd/waybill-"+service)
 	}
-	return build(programs...)
-})
+	return filepath.Join(b.compile(t, nil, programs...), "waybill-"+service)
+}
+
+// compile returns a directory that holds the programs, and builds them on the first call.
+func (b *Build) compile(t testing.TB, flags []string, programs ...string) string {
+	t.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.dirs[programs[0]] == "" {
+		dir, err := b.build(flags, programs)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if b.dirs == nil {
+			b.dirs = make(map[string]string)
+		}
+		b.dirs[programs[0]] = dir
+	}
+	return b.dirs[programs[0]]
+}
 
 // build builds programs in a directory under bin that all test packages share. It hard-links them
 // into a private directory, so that a rebuild by another package does not affect running tests.
 // removeBuilt deletes the private directory.
-func build(programs ...string) (dir string, err error) {
-	builtMu.Lock()
-	defer builtMu.Unlock()
-	shared, err := sharedDir()
+func (b *Build) build(flags, programs []string) (dir string, err error) {
+	name := b.Version
+	if b == Current && racePrograms {
+		name, flags = name+"-race", append(flags, "-race")
+	}
+	root, err := repositoryRoot()
 	if err != nil {
+		return "", err
+	}
+	shared := filepath.Join(root, "bin", "tests", name)
+	if err := os.MkdirAll(shared, 0o755); err != nil {
 		return "", err
 	}
 	lock, err := lockFile(filepath.Join(shared, "lock"))
@@ -73,45 +107,55 @@ func build(programs ...string) (dir string, err error) {
 		return "", err
 	}
 	defer lock.Close()
-	if builtDir == "" {
-		if builtDir, err = os.MkdirTemp(shared, "run-"); err != nil {
-			return "", err
-		}
+	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w -X main.version=" + b.Version, "-o", shared + string(filepath.Separator)}
+	cmd := exec.Command("go", slices.Concat(args, b.flags, flags, programs)...)
+	if b.source != "" {
+		cmd.Dir, cmd.Env = b.source, environment("GOWORK="+filepath.Join(b.source, "go.work"), "PWD="+b.source)
 	}
-	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w", "-o", shared + string(filepath.Separator)}
-	if racePrograms {
-		args = append(args, "-race")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("building version %s of %v: %w\n%s", b.Version, programs, err, out)
 	}
-	if out, err := exec.Command("go", append(args, programs...)...).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("building %v: %w\n%s", programs, err, out)
+	if dir, err = newPrivateDir(shared); err != nil {
+		return "", err
 	}
 	for _, p := range programs {
-		if err := os.Link(filepath.Join(shared, filepath.Base(p)), filepath.Join(builtDir, filepath.Base(p))); err != nil {
+		if err := os.Link(filepath.Join(shared, filepath.Base(p)), filepath.Join(dir, filepath.Base(p))); err != nil {
 			return "", err
 		}
 	}
-	return builtDir, nil
+	return dir, nil
 }
 
-// sharedDir returns the build directory shared by all test binaries. Race builds have their own.
-func sharedDir() (string, error) {
+// repositoryRoot returns the root directory of the working tree.
+func repositoryRoot() (string, error) {
 	module, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
 		return "", fmt.Errorf("failed to locate the test module: %w", err)
 	}
-	kind := "plain"
-	if racePrograms {
-		kind = "race"
-	}
-	dir := filepath.Join(filepath.Dir(strings.TrimSpace(string(module))), "..", "bin", "tests", kind)
-	return dir, os.MkdirAll(dir, 0o755)
+	return filepath.Dir(filepath.Dir(strings.TrimSpace(string(module)))), nil
 }
 
-func removeBuilt() error {
-	builtMu.Lock()
-	defer builtMu.Unlock()
-	if builtDir == "" {
-		return nil
+var (
+	privateMu   sync.Mutex
+	privateDirs []string
+)
+
+func newPrivateDir(parent string) (string, error) {
+	dir, err := os.MkdirTemp(parent, "run-")
+	if err != nil {
+		return "", err
 	}
-	return os.RemoveAll(builtDir)
+	privateMu.Lock()
+	defer privateMu.Unlock()
+	privateDirs = append(privateDirs, dir)
+	return dir, nil
+}
+
+func removeBuilt() (err error) {
+	privateMu.Lock()
+	defer privateMu.Unlock()
+	for _, dir := range privateDirs {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	return err
 }

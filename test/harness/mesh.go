@@ -76,18 +76,24 @@ func (m *Mesh) logStateOnFailure() {
 // to test startup failures.
 func Up(t testing.TB, data string, args ...string) *Process {
 	t.Helper()
-	return up(t, data, "127.0.0.1:0", "127.0.0.1:0", args)
+	return Current.Up(t, data, args...)
 }
 
-func up(t testing.TB, data, listen, web string, args []string) *Process {
+// Up is like the function Up for the program of b.
+func (b *Build) Up(t testing.TB, data string, args ...string) *Process {
 	t.Helper()
-	cmd := exec.Command(Binary(t), slices.Concat([]string{"up", "--data", data, "--listen", listen, "--http", web}, args)...)
+	return b.up(t, data, "127.0.0.1:0", "127.0.0.1:0", args)
+}
+
+func (b *Build) up(t testing.TB, data, listen, web string, args []string) *Process {
+	t.Helper()
+	cmd := exec.Command(b.Binary(t), slices.Concat([]string{"up", "--data", data, "--listen", listen, "--http", web}, args)...)
 	return spawn(t, "waybill up", cmd, nil)
 }
 
 func (m *Mesh) start(listen, web string) {
 	m.t.Helper()
-	m.process = up(m.t, m.Data, listen, web, m.args)
+	m.process = Current.up(m.t, m.Data, listen, web, m.args)
 	m.t.Cleanup(m.logStateOnFailure)
 	m.URL = m.process.AwaitOutput(natsURL)[0]
 	m.HTTP = m.process.AwaitOutput(httpURL)[0]
@@ -146,7 +152,7 @@ func (m *Mesh) Restart() {
 func (m *Mesh) StartAndKill(after time.Duration) {
 	m.t.Helper()
 	m.Exit(Timeout)
-	m.process = up(m.t, m.Data, strings.TrimPrefix(m.URL, "nats://"), strings.TrimPrefix(m.HTTP, "http://"), m.args)
+	m.process = Current.up(m.t, m.Data, strings.TrimPrefix(m.URL, "nats://"), strings.TrimPrefix(m.HTTP, "http://"), m.args)
 	Wait(m.t, after)
 	m.process.Kill()
 }
@@ -207,15 +213,22 @@ type CommandResult struct {
 // Run runs a CLI command against the mesh.
 func (m *Mesh) Run(args ...string) CommandResult {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
+	return Current.Run(m.t, m.URL, args...)
+}
+
+// Run runs a command of b's CLI against the mesh at url.
+func (b *Build) Run(t testing.TB, url string, args ...string) CommandResult {
+	t.Helper()
+	path := b.Binary(t)
+	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, Binary(m.t), args...)
-	cmd.Env = environment("WAYBILL_NATS=" + m.URL)
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Env = environment("WAYBILL_NATS=" + url)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	if _, ended := errors.AsType[*exec.ExitError](err); err != nil && !ended {
-		m.t.Fatalf("waybill %v: %v", args, err)
+		t.Fatalf("waybill %v: %v", args, err)
 	}
 	return CommandResult{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
 }
@@ -230,7 +243,13 @@ func (m *Mesh) For(t testing.TB) *Mesh {
 // Spawn starts a CLI command that runs until the test ends.
 func (m *Mesh) Spawn(args ...string) *Process {
 	m.t.Helper()
-	cmd := exec.Command(Binary(m.t), args...)
-	cmd.Env = environment("WAYBILL_NATS=" + m.URL)
-	return spawn(m.t, "waybill "+args[0], cmd, nil)
+	return Current.Spawn(m.t, m.URL, args...)
+}
+
+// Spawn starts a command of b's CLI against the mesh at url. It runs until the test ends.
+func (b *Build) Spawn(t testing.TB, url string, args ...string) *Process {
+	t.Helper()
+	cmd := exec.Command(b.Binary(t), args...)
+	cmd.Env = environment("WAYBILL_NATS=" + url)
+	return spawn(t, "waybill "+args[0], cmd, nil)
 }

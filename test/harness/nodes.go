@@ -18,7 +18,7 @@ type NodeOptions struct {
 	// Args are extra arguments for every node.
 	Args []string
 	// Configure is called for each node before any node starts. It may change the node's Name, Data,
-	// Peers, Args and Env.
+	// Peers, Args, Env and Build.
 	Configure func(*Node)
 	// Manual leaves the nodes stopped. The test calls Node.Start and then Nodes.AwaitReady.
 	Manual bool
@@ -55,6 +55,7 @@ type Node struct {
 	Peers         []string // HOST:PORT of each node that this node dials
 	Args          []string // extra arguments
 	Env           []string // extra environment variables, as NAME=VALUE
+	Build         *Build   // the version of the program; initially Current
 
 	cluster *Nodes
 	listen  string       // HOST:PORT for clients, behind the proxy if there is one
@@ -98,7 +99,7 @@ func (c *Nodes) newNode() *Node {
 	c.t.Helper()
 	return &Node{
 		Name: "n" + strconv.Itoa(len(c.All)+1), Data: filepath.Join(c.t.TempDir(), "data"), Args: slices.Clone(c.options.Args),
-		HTTP: "http://" + ReserveAddress(c.t), ClusterListen: ReserveAddress(c.t),
+		HTTP: "http://" + ReserveAddress(c.t), ClusterListen: ReserveAddress(c.t), Build: Current,
 		cluster: c, listen: ReserveAddress(c.t),
 	}
 }
@@ -174,7 +175,7 @@ func (n *Node) Start() {
 	if n.network != nil {
 		args = append(args, "--advertise", n.network.clients.Address(), "--cluster-advertise", n.network.deadEnd)
 	}
-	cmd := exec.Command(Binary(t), append(args, n.Args...)...)
+	cmd := exec.Command(n.Build.Binary(t), append(args, n.Args...)...)
 	cmd.Env = environment(n.Env...)
 	n.Process, n.stopped = spawn(t, n.Name, cmd, nil), false
 }

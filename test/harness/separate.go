@@ -23,6 +23,10 @@ var Services = []string{"registry", "retry", "dlq", "router", "gateway"}
 type Separate struct {
 	*Mesh
 
+	// Build is the version of the programs that Add and RestartNATS start. It is initially the version
+	// that created the mesh.
+	Build *Build
+
 	instances map[string]*Instance // by name
 }
 
@@ -30,6 +34,7 @@ type Separate struct {
 type Instance struct {
 	*Process
 	Name, Service string
+	Build         *Build // the version of the program; a change takes effect at the next Start
 
 	m    *Separate
 	args []string
@@ -45,7 +50,14 @@ func StartSeparate(t testing.TB, instances map[string]int) *Separate {
 // StartSeparateOn is like StartSeparate but uses the given data directory.
 func StartSeparateOn(t testing.TB, data string, instances map[string]int) *Separate {
 	t.Helper()
+	return Current.StartSeparate(t, data, instances)
+}
+
+// StartSeparate is like StartSeparateOn for the programs of b.
+func (b *Build) StartSeparate(t testing.TB, data string, instances map[string]int) *Separate {
+	t.Helper()
 	m := newSeparate(t, data)
+	m.Build = b
 	m.startNATS("127.0.0.1:0")
 	m.startServices(instances)
 	t.Cleanup(m.logStateOnFailure)
@@ -74,14 +86,14 @@ func (m *Separate) startServices(instances map[string]int) {
 }
 
 func newSeparate(t testing.TB, data string) *Separate {
-	m := &Separate{Mesh: &Mesh{Data: data, t: t}, instances: make(map[string]*Instance)}
+	m := &Separate{Mesh: &Mesh{Data: data, t: t}, Build: Current, instances: make(map[string]*Instance)}
 	m.instanceCount = m.running
 	return m
 }
 
 func (m *Separate) startNATS(listen string) {
 	m.t.Helper()
-	m.process = spawn(m.t, "waybill nats", exec.Command(Binary(m.t), "nats", "--data", m.Data, "--listen", listen), nil)
+	m.process = spawn(m.t, "waybill nats", exec.Command(m.Build.Binary(m.t), "nats", "--data", m.Data, "--listen", listen), nil)
 	m.URL = m.process.AwaitOutput(natsURL)[0]
 }
 
@@ -97,7 +109,7 @@ func (m *Separate) RestartNATS() {
 // Add starts an instance and does not wait until it is ready.
 func (m *Separate) Add(service, name string, args ...string) *Instance {
 	m.t.Helper()
-	i := &Instance{Name: name, Service: service, m: m, args: args}
+	i := &Instance{Name: name, Service: service, Build: m.Build, m: m, args: args}
 	i.Start()
 	m.instances[name] = i
 	return i
@@ -122,7 +134,7 @@ func (i *Instance) Start() {
 	if i.Service == "gateway" {
 		args = append(args, "--http", "127.0.0.1:0")
 	}
-	i.Process = spawn(i.m.t, i.Name, exec.Command(ServiceBinary(i.m.t, i.Service), append(args, i.args...)...), nil)
+	i.Process = spawn(i.m.t, i.Name, exec.Command(i.Build.ServiceBinary(i.m.t, i.Service), append(args, i.args...)...), nil)
 }
 
 // End sends SIGTERM and fails the test unless the instance exits cleanly.

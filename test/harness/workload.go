@@ -2,7 +2,6 @@ package harness
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -17,21 +16,21 @@ import (
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness/sdkclient"
 )
 
 // Workload sends messages through standard queues, FIFO queues, a topic and a named queue, with
 // retries, dead letters and redrives, and records what its clients observe.
 //
-// It has one client per NATS server. Each client publishes to every destination and handles every
-// queue. Publishes use the SDK's defaults: they have no deadline and no deduplication ID, and the
+// Publishes use the SDK's defaults: they have no deadline and no deduplication ID, and the
 // workload never repeats one.
 type Workload struct {
 	t       testing.TB
 	mesh    *Mesh
-	clients []*client.Client
+	clients []sdkclient.Client
 	streams []*publishStream
 
-	histories map[string]*history // by subscription
+	histories map[sdkclient.Target]*history // by subscription
 
 	mu        sync.Mutex
 	tolerated []interval // the times during which publishes may fail
@@ -44,13 +43,15 @@ type Workload struct {
 // publishStream is one client's sequence of publishes to one destination.
 type publishStream struct {
 	name      string
-	client    *client.Client
-	to        client.Destination
+	client    sdkclient.Client
+	to        sdkclient.Target
 	group     string
 	histories []*history // one per subscription that receives the messages
 
 	sent      atomic.Int64 // the number of the latest publish
 	completed atomic.Int64 // the highest number that a handler has acknowledged; written under Workload.mu
+	retried   atomic.Int64 // like completed, for messages that were acknowledged after a retry
+	redriven  atomic.Int64 // like completed, for messages that were acknowledged after a redrive
 }
 
 type failedPublish struct {
@@ -59,29 +60,59 @@ type failedPublish struct {
 }
 
 const (
-	workloadExecution = "workload"
-	workloadTopic     = "workload"
-	workloadQueues    = 3 // standard queues, and as many FIFO queues
-	redriveInterval   = 250 * time.Millisecond
+	scriptPeriod    = 40 // the outcomes of a stream's messages repeat after this many messages
+	workloadQueues  = 3  // standard queues, and as many FIFO queues
+	redriveInterval = 250 * time.Millisecond
 	// maxBacklog is the number of messages by which a stream's publisher may be ahead of its handlers. On
 	// an overloaded machine, the backlog of a FIFO group would otherwise grow for the whole test.
 	maxBacklog = 8
 )
 
 // StartWorkload starts a Workload that publishes up to rate messages per second in total. It
-// connects to each server in the mesh's URL.
+// has one client per server in the mesh's URL. Each client publishes to every destination and handles
+// every queue.
 func StartWorkload(t testing.TB, m *Mesh, rate int) *Workload {
 	t.Helper()
-	w := &Workload{t: t, mesh: m, histories: make(map[string]*history)}
+	w := &Workload{t: t, mesh: m, histories: make(map[sdkclient.Target]*history)}
 	urls := strings.Split(m.URL, ",")
 	for i := range urls {
-		c := Connect(t, strings.Join(slices.Concat(urls[i:], urls[:i]), ","), client.NATS(nats.DontRandomize()))
+		c := sdkclient.Local{SDK: Connect(t, strings.Join(slices.Concat(urls[i:], urls[:i]), ","), client.NATS(nats.DontRandomize()))}
 		w.clients = append(w.clients, c)
-		w.addStreams(c, "client"+strconv.Itoa(i+1))
+		w.addStreams(c, "client"+strconv.Itoa(i+1), "")
 	}
-	for _, c := range w.clients {
-		w.subscribe(c)
+	for i, c := range w.clients {
+		w.subscribe(c, "", i == 0)
 	}
+	w.start(rate)
+	return w
+}
+
+// StartMixedWorkload is like StartWorkload with one client per build, which runs that build's SDK in a
+// child process. Each client handles its own queues and publishes to those of all clients, so that
+// progress requires every pair of producer and worker to work.
+func StartMixedWorkload(t testing.TB, m *Mesh, rate int, builds ...*Build) *Workload {
+	t.Helper()
+	w := &Workload{t: t, mesh: m, histories: make(map[sdkclient.Target]*history)}
+	prefix := func(b *Build) string { return "sdk-" + strings.ReplaceAll(b.Version, ".", "-") + "-" }
+	for _, producer := range builds {
+		c := producer.connectSDK(t, m.URL)
+		w.clients = append(w.clients, c)
+		for _, worker := range builds {
+			w.addStreams(c, producer.Version, prefix(worker))
+		}
+	}
+	for i, c := range w.clients {
+		w.subscribe(c, prefix(builds[i]), true)
+	}
+	for i, s := range w.streams {
+		s.sent.Store(int64(i * 7 % scriptPeriod)) // the streams take turns at failing, which shortens Exercise
+	}
+	w.start(rate)
+	return w
+}
+
+func (w *Workload) start(rate int) {
+	t := w.t
 	publishing, stopPublishers := context.WithCancel(t.Context())
 	operating, stopOperator := context.WithCancel(t.Context())
 	w.stopPublishers, w.stopOperator = stopPublishers, stopOperator
@@ -90,15 +121,30 @@ func StartWorkload(t testing.TB, m *Mesh, rate int) *Workload {
 	}
 	w.operator.Go(func() { w.redrive(operating) })
 	t.Cleanup(func() { w.publishers.Wait(); w.operator.Wait() }) // t.Context has ended by then
-	return w
 }
 
-func standardRoute(i int) string { return "standard" + strconv.Itoa(i) }
-func fifoRoute(i int) string     { return "fifo" + strconv.Itoa(i) }
+// queueTargets returns the standard queues, FIFO queues and function whose names begin with prefix.
+func queueTargets(prefix string) (all []sdkclient.Target) {
+	for i := range workloadQueues {
+		all = append(all,
+			sdkclient.Target{Kind: sdkclient.Standard, Name: prefix + "standard" + strconv.Itoa(i)},
+			sdkclient.Target{Kind: sdkclient.FIFO, Name: prefix + "fifo" + strconv.Itoa(i)})
+	}
+	return append(all, sdkclient.Target{Kind: sdkclient.Jobs, Name: prefix + "jobs"})
+}
 
-func (w *Workload) addStreams(c *client.Client, name string) {
-	add := func(to client.Destination, group string, subscriptions ...string) {
-		s := &publishStream{name: name + "/" + subscriptions[0], client: c, to: to, group: group}
+// topicTargets returns the two subscriptions to the topic whose name begins with prefix.
+func topicTargets(prefix string) (group, observer sdkclient.Target) {
+	return sdkclient.Target{Kind: sdkclient.Group, Name: prefix + "topic"}, sdkclient.Target{Kind: sdkclient.Observer, Name: prefix + "topic"}
+}
+
+// addStreams adds a stream from the client to each destination whose name begins with prefix.
+func (w *Workload) addStreams(c sdkclient.Client, name, prefix string) {
+	add := func(subscriptions ...sdkclient.Target) {
+		s := &publishStream{name: name + "/" + subscriptions[0].Name, client: c, to: subscriptions[0]}
+		if s.to.Kind == sdkclient.FIFO {
+			s.group = name
+		}
 		for _, subscription := range subscriptions {
 			if w.histories[subscription] == nil {
 				w.histories[subscription] = newHistory()
@@ -107,43 +153,30 @@ func (w *Workload) addStreams(c *client.Client, name string) {
 		}
 		w.streams = append(w.streams, s)
 	}
-	for i := range workloadQueues {
-		add(client.Queue(workloadExecution, standardRoute(i)), "", standardRoute(i))
-		add(client.Queue(workloadExecution, fifoRoute(i)), name, fifoRoute(i))
+	for _, to := range queueTargets(prefix) {
+		add(to)
 	}
-	add(client.Topic(workloadTopic), "", "group", "observer")
-	add(client.Job("default", "default", "workload"), "", "jobs")
+	add(topicTargets(prefix))
 }
 
-func (w *Workload) subscribe(c *client.Client) {
+// subscribe makes the client handle the destinations whose names begin with prefix. Only one client can
+// be the topic's observer.
+func (w *Workload) subscribe(c sdkclient.Client, prefix string, isObserver bool) {
 	w.t.Helper()
-	ctx, backoff := w.t.Context(), client.Backoff(20*time.Millisecond)
-	for i := range workloadQueues {
-		Work(w.t, c, workloadExecution, standardRoute(i), w.handler(standardRoute(i)), backoff)
-		// A blocked group keeps its order across a redrive.
-		Work(w.t, c, workloadExecution, fifoRoute(i), w.handler(fifoRoute(i)), backoff, client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+	group, observer := topicTargets(prefix)
+	targets := append(queueTargets(prefix), group)
+	if isObserver {
+		targets = append(targets, observer)
 	}
-	_, err := c.Observe(ctx, workloadTopic, w.handler("group"), backoff, client.ConsumerGroup("group"), client.RetainForever())
-	if err == nil && c == w.clients[0] {
-		_, err = c.Observe(ctx, workloadTopic, w.handler("observer"), backoff, client.ObserverID("observer"), client.RetainForever())
-	}
-	if err == nil {
-		job := w.handler("jobs")
-		_, err = c.Handle(ctx, "default", "workload", func(ctx context.Context, _ []byte) ([]byte, error) {
-			return nil, job(ctx, client.JobFromContext(ctx))
-		})
-	}
-	if err != nil {
-		w.t.Fatal(err)
+	for _, to := range targets {
+		if err := c.Subscribe(w.t.Context(), to, w.handler(to)); err != nil {
+			w.t.Fatalf("failed to subscribe to %v: %v", to, err)
+		}
 	}
 }
 
 // publish sends the stream's messages one at a time until stop ends. It lets the last one finish.
 func (w *Workload) publish(stop context.Context, s *publishStream, every time.Duration) {
-	var opts []client.PublishOption
-	if s.group != "" {
-		opts = append(opts, client.MessageGroup(s.group))
-	}
 	for confirmed := int64(0); stop.Err() == nil; _ = pause(stop, every) {
 		if confirmed-s.completed.Load() >= maxBacklog {
 			continue
@@ -152,7 +185,7 @@ func (w *Workload) publish(stop context.Context, s *publishStream, every time.Du
 		for _, h := range s.histories {
 			h.begin(payload, s.group)
 		}
-		receipt, err := s.client.Publish(w.t.Context(), s.to, []byte(payload), opts...)
+		receipt, err := s.client.Publish(w.t.Context(), sdkclient.Message{To: s.to, Group: s.group, Data: []byte(payload)})
 		for _, h := range s.histories {
 			h.end(payload, receipt, err)
 		}
@@ -166,36 +199,47 @@ func (w *Workload) publish(stop context.Context, s *publishStream, every time.Du
 	}
 }
 
-var errScripted = errors.New("scripted failure")
-
 // handler returns the handler of a subscription. A message's number selects its outcomes, so a
 // redelivery has the same outcome. Every message is acknowledged after at most one redrive.
-func (w *Workload) handler(subscription string) client.Handler {
+func (w *Workload) handler(subscription sdkclient.Target) sdkclient.Handler {
 	h := w.histories[subscription]
-	return func(ctx context.Context, d *client.Delivery) error {
+	return func(ctx context.Context, d *client.Delivery) protocol.Outcome {
 		name, number, _ := strings.Cut(strings.Trim(string(d.Data), `"`), " ")
 		n, _ := strconv.ParseInt(number, 10, 64) // the history reports a foreign payload
+		outcome := protocol.Acknowledged
 		switch {
-		case n%10 == 2 && d.Attempt == 1, n%40 == 4 && d.Generation == 0:
-			h.handled(d, protocol.Failed)
-			return errScripted
-		case n%40 == 6 && d.Generation == 0:
-			h.handled(d, protocol.Rejected)
-			return client.Reject(errScripted)
+		case n%10 == 2 && d.Attempt == 1, n%scriptPeriod == 4 && d.Generation == 0:
+			outcome = protocol.Failed
+		case n%scriptPeriod == 6 && d.Generation == 0:
+			outcome = protocol.Rejected
 		case n%10 == 8: // keeps some deliveries in flight when a fault begins
-			if err := pause(ctx, 200*time.Millisecond); err != nil {
-				return err
+			if pause(ctx, 200*time.Millisecond) != nil {
+				return protocol.Cancelled
 			}
 		}
-		h.handled(d, protocol.Acknowledged)
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		for _, s := range w.streams {
-			if s.name == name && n > s.completed.Load() {
-				s.completed.Store(n)
-			}
+		h.handled(d, outcome)
+		if outcome == protocol.Acknowledged {
+			w.acknowledged(name, n, d)
 		}
-		return nil
+		return outcome
+	}
+}
+
+// acknowledged records the progress of the named stream after its message n was acknowledged.
+func (w *Workload) acknowledged(stream string, n int64, d *client.Delivery) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, s := range w.streams {
+		if s.name != stream {
+			continue
+		}
+		s.completed.Store(max(s.completed.Load(), n))
+		if d.Attempt > 1 {
+			s.retried.Store(max(s.retried.Load(), n))
+		}
+		if d.Generation > 0 {
+			s.redriven.Store(max(s.redriven.Load(), n))
+		}
 	}
 }
 
@@ -235,6 +279,28 @@ func (w *Workload) Progress() {
 	}
 }
 
+// Exercise is like Progress, but also waits until a new message has been retried and another has been
+// dead-lettered and redriven. These messages pass through the retry and dlq services.
+func (w *Workload) Exercise() {
+	w.t.Helper()
+	sent := make(map[*publishStream]int64)
+	for _, s := range w.streams {
+		if s.to.Kind != sdkclient.FIFO { // the router itself holds a FIFO message until its retry
+			sent[s] = s.sent.Load()
+		}
+	}
+	w.Progress()
+	var retried, redriven bool
+	if !poll(Timeout, func() bool {
+		for s, n := range sent {
+			retried, redriven = retried || s.retried.Load() > n, redriven || s.redriven.Load() > n
+		}
+		return retried && redriven
+	}) {
+		w.t.Fatalf("no progress for %v (retried: %t, redriven: %t); the mesh holds %+v", Timeout, retried, redriven, w.mesh.Queues(""))
+	}
+}
+
 // TolerateErrors calls outage and waits for Progress. Publishes may fail with UNAVAILABLE or TIMEOUT
 // during that time. At any other time, a failed publish fails the test.
 func (w *Workload) TolerateErrors(outage func()) {
@@ -262,7 +328,7 @@ func (w *Workload) Finish() {
 	w.operator.Wait()
 	var v AuditResult
 	for subscription, h := range w.histories {
-		w.report(subscription, h.check(&v))
+		w.report(fmt.Sprint(subscription), h.check(&v))
 	}
 	w.report("publish failed", w.unexpectedFailures())
 	w.t.Logf("%+v; %d failed publishes", v, len(w.failures))

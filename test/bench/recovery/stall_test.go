@@ -20,7 +20,8 @@ const (
 // BenchmarkStall measures the longest stall that SDK clients with default settings see when one part of
 // a three-node cluster fails. The victim leads the meta group and the lease and registry buckets, and
 // both clients are connected to it. With "embedded" it also owns a third of the shards. With "external",
-// two instances of each service run as separate processes.
+// two instances of each service run as separate processes. "rolling-upgrade" instead restarts all three
+// nodes in turn, from the baseline release to the working tree.
 func BenchmarkStall(b *testing.B) {
 	type node = harness.Node
 	for _, c := range []struct {
@@ -52,6 +53,13 @@ func BenchmarkStall(b *testing.B) {
 			})
 		}
 	}
+	b.Run("embedded/rolling-upgrade", func(b *testing.B) {
+		measureStall(b, plannedTarget, func(t testing.TB) (string, func()) {
+			harness.Binary(t) // compiling during the measurement would distort it
+			nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *node) { n.Build = harness.Baseline(t) }})
+			return nodes.URL, func() { nodes.Roll(harness.Current, func() {}) }
+		})
+	})
 	b.Run("external/service-crash", func(b *testing.B) {
 		measureStall(b, serviceTarget, func(t testing.TB) (string, func()) {
 			nodes := harness.StartNodes(t, harness.NodeOptions{NATSOnly: true})

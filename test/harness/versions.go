@@ -1,0 +1,194 @@
+package harness
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/baseline"
+	"github.com/waybill-mq/waybill/test/harness/sdkclient"
+)
+
+// Baseline returns the build of the release that the file BASELINE names. It fails the test if the
+// checkout lacks that commit.
+func Baseline(t testing.TB) *Build {
+	t.Helper()
+	b, err := baselineBuild()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+var baselineBuild = sync.OnceValues(func() (*Build, error) {
+	release, err := baseline.Read()
+	if err != nil {
+		return nil, err
+	}
+	source, err := baseline.Export(context.Background())
+	return &Build{Version: release.Version, source: source}, err
+})
+
+// Edit is a change to a source file of the working tree.
+type Edit struct {
+	File    string // relative to the repository root
+	Pattern string // a regular expression that must match exactly once
+	With    string // the replacement, in which ${0} is the match and ${1} its first group
+}
+
+// Patched returns a build of the working tree with the edits applied, which reports name as its
+// version and is usable until the test ends. The working tree is not changed. An edit that no longer
+// applies fails the test.
+func Patched(t testing.TB, name string, edits ...Edit) *Build {
+	t.Helper()
+	root, err := repositoryRoot()
+	must(t, err)
+	files := make(map[string]string)
+	for _, e := range edits {
+		original := filepath.Join(root, e.File)
+		text, err := os.ReadFile(cmp.Or(files[original], original))
+		must(t, err)
+		pattern := regexp.MustCompile(e.Pattern)
+		if n := len(pattern.FindAll(text, -1)); n != 1 {
+			t.Fatalf("the patch %s no longer applies: got %d matches of %q in %s, want 1; adapt the edit to the code", name, n, e.Pattern, e.File)
+		}
+		files[original] = filepath.Join(t.TempDir(), filepath.Base(original))
+		must(t, os.WriteFile(files[original], pattern.ReplaceAll(text, []byte(e.With)), 0o644))
+	}
+	return &Build{Version: name, flags: []string{overlayFlag(t, files)}}
+}
+
+// overlayFlag returns a flag that makes go build read the values of files in place of their keys. An
+// empty value removes the file.
+func overlayFlag(t testing.TB, files map[string]string) string {
+	t.Helper()
+	text, err := json.Marshal(map[string]any{"Replace": files})
+	must(t, err)
+	path := filepath.Join(t.TempDir(), "overlay.json")
+	must(t, os.WriteFile(path, text, 0o644))
+	return "-overlay=" + path
+}
+
+const sdkClientDir = "test/harness/sdkclient"
+
+// sdkProgram compiles the working tree's sdkclient program against the SDK of b. It returns the program
+// and the directory of that SDK's source.
+func (b *Build) sdkProgram(t testing.TB) (path, sdk string) {
+	t.Helper()
+	root, err := repositoryRoot()
+	must(t, err)
+	flags := []string{"-trimpath=false"} // the program reports the path of its SDK's source
+	if b.source != "" {
+		files := make(map[string]string)
+		for _, pattern := range []string{"*.go", "cmd/sdkclient/*.go"} {
+			replaced, _ := filepath.Glob(filepath.Join(b.source, sdkClientDir, pattern)) // the patterns are valid
+			for _, file := range replaced {
+				files[file] = ""
+			}
+			current, _ := filepath.Glob(filepath.Join(root, sdkClientDir, pattern))
+			for _, file := range current {
+				files[b.source+strings.TrimPrefix(file, root)] = file
+			}
+		}
+		flags = append(flags, overlayFlag(t, files))
+	}
+	dir := b.compile(t, flags, module+sdkClientDir+"/cmd/sdkclient")
+	return filepath.Join(dir, "sdkclient"), filepath.Join(cmp.Or(b.source, root), "pkg", "client")
+}
+
+// connectSDK returns a client that runs the SDK of b in a child process until the test ends.
+func (b *Build) connectSDK(t testing.TB, url string) sdkclient.Client {
+	t.Helper()
+	path, sdk := b.sdkProgram(t)
+	cmd := exec.Command(path, url)
+	requests, err := cmd.StdinPipe()
+	must(t, err)
+	replies, stdout, err := os.Pipe()
+	must(t, err)
+	var running sync.WaitGroup
+	t.Cleanup(func() { running.Wait(); replies.Close() }) // runs after the process was killed
+	spawn(t, "SDK "+b.Version, cmd, stdout)
+	stdout.Close()
+	remote := sdkclient.NewRemote(struct {
+		io.Reader
+		io.WriteCloser
+	}{replies, requests})
+	running.Go(func() { remote.Run(t.Context()) })
+	if file, err := remote.Source(t.Context()); err != nil || filepath.Dir(file) != sdk {
+		t.Fatalf("SDK %s: got source file %q (error: %v), want one in %s", b.Version, file, err, sdk)
+	}
+	return remote
+}
+
+// RequireVersions fails the test unless each running instance reports the version of its Build.
+func (m *Separate) RequireVersions() {
+	m.t.Helper()
+	want := make(map[string]string)
+	for _, i := range m.Instances() {
+		if !i.Ended() {
+			want[i.Service+" "+i.Name] = i.Build.Version
+		}
+	}
+	m.requireVersions(want)
+}
+
+// RequireVersions fails the test unless each service of each running node reports the version of the
+// node's Build.
+func (c *Nodes) RequireVersions() {
+	c.t.Helper()
+	want := make(map[string]string)
+	for _, n := range c.Running() {
+		for _, service := range Services {
+			want[service+" "+n.Name] = n.Build.Version
+		}
+	}
+	c.requireVersions(want)
+}
+
+// requireVersions compares the versions that the instances report with want, whose keys have the form
+// "SERVICE INSTANCE".
+func (m *Mesh) requireVersions(want map[string]string) {
+	m.t.Helper()
+	got := make(map[string]string)
+	Await(m.t, "every instance reports its version", func() bool {
+		for _, r := range gather[protocol.Ready](m, protocol.SubjectReady, protocol.Empty{}, requestTimeout, len(want)) {
+			got[r.Service+" "+r.Instance] = strings.TrimPrefix(r.Version, "0.0.0+") // the prefix of a version such as dev
+		}
+		return len(got) >= len(want)
+	})
+	if !maps.Equal(got, want) {
+		m.t.Fatalf("got versions %v, want %v", got, want)
+	}
+}
+
+// Roll restarts the nodes with the build b, one at a time, as an operator does in a rolling upgrade. It
+// calls restarted after each node, once the cluster can lose the next one.
+func (c *Nodes) Roll(b *Build, restarted func()) {
+	c.t.Helper()
+	b.Binary(c.t) // compile before a node is down
+	c.AwaitReplicated()
+	for _, n := range c.All {
+		n.Build = b
+		n.Restart()
+		c.AwaitReplicated()
+		c.RequireVersions()
+		restarted()
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,97 @@
+//go:build integration
+
+package skew_test
+
+import (
+	"crypto/rand"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// checkCLI uses the CLI of b to publish, consume and administer. It leaves no message in the mesh.
+func checkCLI(t *testing.T, b *harness.Build, url string) {
+	t.Helper()
+	name := "cli-" + rand.Text()
+	queue := name + "/tasks"
+	id := publish(t, b, url, "pub", "queue", queue, "payload", "--delay", "1h")
+	harness.Await(t, "delayed ls lists the message", func() bool { return strings.Contains(run(t, b, url, "delayed", "ls", queue, "--json"), id) })
+	expect(t, b, url, name, "queue", "ls", "--json")
+	expect(t, b, url, name, "execution", "ls", "--json")
+	run(t, b, url, "delayed", "release", id)
+	expect(t, b, url, "payload", "work", queue, "--count", "1")
+	expect(t, b, url, id, "history", id, "--json")
+	run(t, b, url, "execution", "close", name)
+	run(t, b, url, "queue", "define", name, "--max-retries", "7")
+	expect(t, b, url, name, "config", "show")
+	run(t, b, url, "queue", "rm", name)
+	expect(t, b, url, name, "audit", "ls", "--json")
+	expect(t, b, url, "standard0", "subscription", "ls", "--json")
+	expect(t, b, url, "observer", "observer", "ls", "--json")
+	expect(t, b, url, webhookName, "webhook", "ls", "--json")
+	expect(t, b, url, "builtin", "broker", "ls", "--json")
+	expect(t, b, url, "router", "stats", "--json")
+	for _, command := range []string{"ready", "worker ls", "dlq ls", "dlq redrive --all", "upgrade status"} {
+		run(t, b, url, strings.Fields(command)...)
+	}
+	backup := filepath.Join(t.TempDir(), "backup.tar.zst")
+	run(t, b, url, "backup", backup)
+	run(t, b, url, "restore", backup, "--verify")
+}
+
+const webhookName = "probe"
+
+// gatewayProbe sends traffic through a gateway, which an SDK workload does not use.
+type gatewayProbe struct {
+	t        *testing.T
+	received sync.Map // the payloads that the webhook has received
+}
+
+// newGatewayProbe adds a webhook with the CLI of b.
+func newGatewayProbe(t *testing.T, b *harness.Build, url string) *gatewayProbe {
+	t.Helper()
+	p := &gatewayProbe{t: t}
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		p.received.Store(string(body), true)
+	}))
+	t.Cleanup(receiver.Close)
+	run(t, b, url, "webhook", "add", webhookName, receiver.URL, "--queue", "gateway/hook")
+	return p
+}
+
+// check publishes a message over HTTP and waits until the webhook has received it. It then requests
+// listings, which the gateway collects from the instances of all services.
+func (p *gatewayProbe) check(gateway string) {
+	p.t.Helper()
+	payload := rand.Text()
+	p.request(http.MethodPost, gateway+"/api/v1/queues/gateway/hook/messages", payload, "message_id")
+	harness.Await(p.t, "the webhook receives the message", func() bool { _, ok := p.received.Load(payload); return ok })
+	for path, want := range map[string]string{
+		"/api/v1/queues": "/queue/gateway/hook", "/api/v1/subscriptions": "standard0", "/api/v1/webhooks": webhookName,
+		"/api/v1/dead-letters": "total", "/api/v1/delayed": "total", "/metrics": "waybill_",
+	} {
+		p.request(http.MethodGet, gateway+path, "", want)
+	}
+}
+
+func (p *gatewayProbe) request(method, url, body, want string) {
+	p.t.Helper()
+	request, err := http.NewRequestWithContext(p.t.Context(), method, url, strings.NewReader(body))
+	must(p.t, err)
+	request.Close = true // an idle connection would be reported as a goroutine leak
+	reply, err := http.DefaultClient.Do(request)
+	must(p.t, err)
+	defer reply.Body.Close()
+	got, err := io.ReadAll(reply.Body)
+	must(p.t, err)
+	if reply.StatusCode/100 != 2 || !strings.Contains(string(got), want) {
+		p.t.Fatalf("%s %s: got status %d and %s, want success and %q", method, url, reply.StatusCode, got, want)
+	}
+}

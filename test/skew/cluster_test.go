@@ -1,0 +1,32 @@
+//go:build integration
+
+package skew_test
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestCluster_UpgradesAndRollsBack(t *testing.T) {
+	t.Parallel()
+	old, next := harness.Baseline(t), buildUnderTest(t)
+	next.Binary(t) // compile before the load starts
+	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = old }})
+	nodes.RequireVersions()
+	workload := harness.StartMixedWorkload(t, nodes.Mesh, rate, old, next)
+	gateway := newGatewayProbe(t, old, nodes.URL)
+	check := func() {
+		workload.Exercise()
+		gateway.check(nodes.HTTP)
+		for _, cli := range []*harness.Build{old, next} {
+			harness.Await(t, "CLI "+cli.Version+" reports a healthy cluster", func() bool { return cli.Run(t, nodes.URL, "cluster", "status").Code == 0 })
+		}
+	}
+	check()
+	t.Log("upgrade")
+	nodes.Roll(next, check)
+	t.Log("rollback")
+	nodes.Roll(old, check)
+	workload.Finish()
+}

@@ -1,0 +1,96 @@
+//go:build integration
+
+package skew_test
+
+import (
+	"os"
+	"os/exec"
+	"regexp"
+	"testing"
+
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// mutantVariable names the mutant that the scenarios test in place of the working tree.
+const mutantVariable = "WAYBILL_SKEW_MUTANT"
+
+// mutant is a change that works in a mesh of its own version but breaks compatibility.
+type mutant struct {
+	edits   []harness.Edit
+	symptom string // a regular expression for the output of a scenario that detects the change
+}
+
+var mutants = map[string]mutant{
+	// The router sends this field to the retry service.
+	"renamed-field": {
+		edits: []harness.Edit{{
+			File: "pkg/protocol/retry.go", Pattern: `(?s)(type DecideItem struct \{.*?json:")attempt"`, With: `${1}attempt_number"`,
+		}},
+		symptom: `no progress for|violations`,
+	},
+	// Each new owner of a shard writes the record, whatever the mesh's format level.
+	"early-record-kind": {
+		edits: []harness.Edit{
+			{File: "internal/ledger/recovery.go", Pattern: `records := \[\]record\{\{kind: kindEpoch.*\n`, With: "${0}records = append(records, record{kind: 99})\n"},
+			{File: "internal/ledger/record.go", Pattern: `case KindSettle, KindDone, `, With: "${0}99, "},
+		},
+		symptom: `unknown record kind 99`,
+	},
+}
+
+// buildUnderTest returns the new side of the scenarios: the working tree, or a mutant of it.
+func buildUnderTest(t *testing.T) *harness.Build {
+	t.Helper()
+	name := os.Getenv(mutantVariable)
+	if name == "" {
+		return harness.Current
+	}
+	if mutants[name].edits == nil {
+		t.Fatalf("%s: no mutant is named %q", mutantVariable, name)
+	}
+	return harness.Patched(t, name, mutants[name].edits...)
+}
+
+// Only soak-skew compiles the patched builds. This test finds an outdated patch sooner.
+func TestPatches_StillApply(t *testing.T) {
+	for name, m := range mutants {
+		harness.Patched(t, name, m.edits...)
+	}
+}
+
+func TestSoakMutants_FailScenarios(t *testing.T) {
+	for name, m := range mutants {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			t.Run("works alone", func(t *testing.T) { checkAlone(t, harness.Patched(t, name, m.edits...)) })
+			for _, scenario := range []string{"TestServices_WorkInEveryMix", "TestCluster_UpgradesAndRollsBack"} {
+				t.Run(scenario, func(t *testing.T) {
+					t.Parallel()
+					cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+scenario+"$")
+					cmd.Env = append(os.Environ(), mutantVariable+"="+name)
+					output, err := cmd.CombinedOutput()
+					symptom := regexp.MustCompile(`.{0,200}(` + m.symptom + `).{0,200}`).Find(output)
+					if err == nil || symptom == nil {
+						t.Fatalf("got error %v, want a failure that matches %q:\n%s", err, m.symptom, output)
+					}
+					t.Logf("failed as required: %s", symptom)
+				})
+			}
+		})
+	}
+}
+
+// checkAlone checks that b works when it creates a mesh and reopens it, so that only the mix of versions
+// can make a scenario fail.
+func checkAlone(t *testing.T, b *harness.Build) {
+	t.Helper()
+	m := b.StartSeparate(t, t.TempDir(), map[string]int{"router": 2, "retry": 2, "dlq": 2})
+	workload := harness.StartMixedWorkload(t, m.Mesh, rate, b)
+	workload.Exercise()
+	for _, name := range []string{"router-1", "retry-1", "dlq-1"} {
+		m.Instance(name).End()
+	}
+	m.AwaitReady()
+	workload.Exercise()
+	workload.Finish()
+}
