@@ -53,7 +53,7 @@ type Published struct {
 // service has the RPC methods that a Remote calls. net/rpc requires an argument and a reply, so unused
 // ones are booleans.
 type service struct {
-	ctx        context.Context //nolint:containedctx // RPC methods receive no context
+	ctx        context.Context // of Serve; RPC methods receive no context
 	local      Local
 	deliveries chan Delivery
 
