@@ -15,13 +15,14 @@ import (
 const slowReplyTimeout = 6 * time.Second
 
 // Brokers returns the brokers of the mesh sorted by name, with the builtin broker first. If count
-// is true, it includes message counts summed over the shards of all routers.
+// is true, it includes message counts summed over the shards of all routers. If a shard does not
+// reply, no broker is reported as Counted.
 func (c *Client) Brokers(ctx context.Context, count bool) ([]protocol.BrokerInfo, error) {
 	timeout := time.Duration(0)
 	if count {
 		timeout = slowReplyTimeout
 	}
-	pages, err := mesh.GatherUntil(ctx, c.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: count}, timeout, protocol.AllShards)
+	pages, err := mesh.GatherUntil(ctx, c.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: count}, timeout, protocol.AllShards[protocol.BrokersPage])
 	if err != nil {
 		return nil, err
 	}
@@ -32,6 +33,11 @@ func (c *Client) Brokers(ctx context.Context, count bool) ([]protocol.BrokerInfo
 	for _, page := range pages {
 		for i := range page.Brokers {
 			all = mergeBroker(all, &page.Brokers[i])
+		}
+	}
+	if !protocol.AllShards(pages) {
+		for i := range all {
+			all[i].Counted = false
 		}
 	}
 	slices.SortFunc(all, func(a, b protocol.BrokerInfo) int {

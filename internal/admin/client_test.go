@@ -177,7 +177,7 @@ func TestBrokers_MergeRouters(t *testing.T) {
 
 func TestStats_ReportUncoveredShards(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: 3, Total: 4}})
+	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00", "router-01", "router-03"}, Total: 4}})
 	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "registry"})
 	all, missing, err := c.Stats(ctx)
 	noError(t, err)

@@ -93,7 +93,7 @@ func closedPart(ctx context.Context, c *Client, q protocol.ExecutionsRequest) ([
 }
 
 func executionCountsPart(page protocol.ExecutionCountsPage) part[ExecutionInfo] {
-	p := part[ExecutionInfo]{more: page.More, coverage: page.ShardCoverage}
+	p := part[ExecutionInfo]{ShardCoverage: page.ShardCoverage, more: page.More}
 	for _, c := range page.Executions {
 		p.items = append(p.items, ExecutionInfo{ExecutionCounts: c, State: protocol.ExecutionOpen})
 	}

@@ -27,9 +27,10 @@ func requestPage[Q, P any](ctx context.Context, list func(context.Context, Q) (P
 
 // part is one instance's contribution to a page, sorted by name.
 type part[T any] struct {
-	items    []T
-	more     bool
-	coverage protocol.ShardCoverage
+	protocol.ShardCoverage
+
+	items []T
+	more  bool
 }
 
 // source fetches the parts of a page from all instances of a service.
@@ -45,23 +46,13 @@ func gatherSource[P, T any](c *Client, service, subject string, q any, partOf fu
 		var parts []part[T]
 		_, err := mesh.GatherWhile(ctx, c.nc, subject, q, func(pages []P) time.Duration {
 			parts = append(parts, partOf(pages[len(pages)-1]))
-			if missing, _ := countMissingShards(parts); missing > 0 {
+			if !protocol.AllShards(parts) {
 				return slowReplyTimeout
 			}
 			return 0
 		})
 		return parts, err
 	}}
-}
-
-// countMissingShards returns how many of a service's shards no part covers, and the service's
-// total number of shards.
-func countMissingShards[T any](parts []part[T]) (missing, total int) {
-	covered := 0
-	for _, p := range parts {
-		covered, total = covered+p.coverage.Shards, max(total, p.coverage.Total)
-	}
-	return total - covered, total
 }
 
 // Missing describes the shards that did not reply in time. Their contents are neither listed nor

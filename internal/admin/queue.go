@@ -35,7 +35,7 @@ func (c *Client) Queues(ctx context.Context, q protocol.QueuesRequest) (QueuePag
 }
 
 func queuesOf(p protocol.QueuesPage) part[protocol.QueueInfo] {
-	return part[protocol.QueueInfo]{p.Queues, p.More, p.ShardCoverage}
+	return part[protocol.QueueInfo]{p.ShardCoverage, p.Queues, p.More}
 }
 
 // AllQueues returns all queues as a single page. A non-empty execution selects only the queues of

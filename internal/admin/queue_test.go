@@ -10,9 +10,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+var (
+	firstShard  = []string{"shard-00"}
+	secondShard = []string{"shard-01"}
+	bothShards  = []string{"shard-00", "shard-01"}
+)
+
 // serveQueues fakes an instance that owns some of its service's two shards. It returns at most two
 // queues per page. queues must be sorted.
-func serveQueues(t *testing.T, c *Client, subject string, shards int, queues ...protocol.QueueInfo) {
+func serveQueues(t *testing.T, c *Client, subject string, shards []string, queues ...protocol.QueueInfo) {
 	t.Helper()
 	meshtest.Respond(t, c.nc, subject, func(q protocol.QueuesRequest) (protocol.QueuesPage, error) {
 		page := protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: shards, Total: 2}}
@@ -32,9 +38,9 @@ func serveQueues(t *testing.T, c *Client, subject string, shards int, queues ...
 // serveMesh fakes complete services in which only the router has queues.
 func serveMesh(t *testing.T, c *Client, queues ...protocol.QueueInfo) {
 	t.Helper()
-	serveQueues(t, c, protocol.SubjectQueues, 2, queues...)
-	serveQueues(t, c, protocol.SubjectDelayedQueues, 2)
-	serveQueues(t, c, protocol.SubjectDLQQueues, 2)
+	serveQueues(t, c, protocol.SubjectQueues, bothShards, queues...)
+	serveQueues(t, c, protocol.SubjectDelayedQueues, bothShards)
+	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards)
 }
 
 // serveExecutions fakes services that each count one message in the open execution run.
@@ -46,7 +52,7 @@ func serveExecutions(t *testing.T, c *Client, closed ...protocol.Execution) {
 		protocol.SubjectDLQExecutions:    {Execution: "run", Queues: 1, Dead: 1},
 	} {
 		meshtest.Reply(t, c.nc, subject, protocol.ExecutionCountsPage{
-			Executions: []protocol.ExecutionCounts{counts}, ShardCoverage: protocol.ShardCoverage{Shards: 1, Total: 1},
+			Executions: []protocol.ExecutionCounts{counts}, ShardCoverage: protocol.ShardCoverage{Shards: firstShard, Total: 1},
 		})
 	}
 	meshtest.Reply(t, c.nc, protocol.SubjectExecutions, protocol.ExecutionsPage{Executions: closed})
@@ -55,10 +61,10 @@ func serveExecutions(t *testing.T, c *Client, closed ...protocol.Execution) {
 func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 	ctx, c := newClient(t)
 	type info = protocol.QueueInfo
-	serveQueues(t, c, protocol.SubjectQueues, 1, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
-	serveQueues(t, c, protocol.SubjectQueues, 1, info{Queue: "c", InFlight: 4})
-	serveQueues(t, c, protocol.SubjectDelayedQueues, 2, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
-	serveQueues(t, c, protocol.SubjectDLQQueues, 2, info{Queue: "a", Dead: 6})
+	serveQueues(t, c, protocol.SubjectQueues, firstShard, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
+	serveQueues(t, c, protocol.SubjectQueues, secondShard, info{Queue: "c", InFlight: 4})
+	serveQueues(t, c, protocol.SubjectDelayedQueues, bothShards, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
+	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards, info{Queue: "a", Dead: 6})
 
 	first, err := c.Queues(ctx, protocol.QueuesRequest{})
 	noError(t, err)
@@ -79,12 +85,12 @@ func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 
 func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
 	ctx, c := newClient(t)
-	serveQueues(t, c, protocol.SubjectQueues, 2)
-	serveQueues(t, c, protocol.SubjectDLQQueues, 2)
+	serveQueues(t, c, protocol.SubjectQueues, bothShards)
+	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards)
 	_, err := c.Queues(ctx, protocol.QueuesRequest{})
 	wantError(t, err, protocol.CodeUnavailable, "the retry service is unavailable")
 
-	serveQueues(t, c, protocol.SubjectDelayedQueues, 1)
+	serveQueues(t, c, protocol.SubjectDelayedQueues, firstShard)
 	var wg sync.WaitGroup // each call waits for slowReplyTimeout
 	wg.Go(func() {
 		page, err := c.Queues(ctx, protocol.QueuesRequest{})

@@ -47,9 +47,9 @@ func (c *Client) Ready(ctx context.Context, idle time.Duration) ([]protocol.Read
 
 // missingStats describes the shards that no reply covers.
 func missingStats(all []protocol.Stats) (missing Missing) {
-	services := map[string][]part[struct{}]{}
+	services := map[string][]protocol.ShardCoverage{}
 	for i := range all {
-		services[all[i].Service] = append(services[all[i].Service], part[struct{}]{coverage: all[i].ShardCoverage})
+		services[all[i].Service] = append(services[all[i].Service], all[i].ShardCoverage)
 	}
 	for _, service := range slices.Sorted(maps.Keys(services)) {
 		missing = append(missing, missingFrom(service, services[service])...)
@@ -57,11 +57,11 @@ func missingStats(all []protocol.Stats) (missing Missing) {
 	return missing
 }
 
-// missingFrom describes how many of a service's shards the replies in parts do not cover. It
+// missingFrom describes how many of a service's shards the replies do not cover. It
 // returns nil if they cover all.
-func missingFrom[T any](service string, parts []part[T]) Missing {
-	n, total := countMissingShards(parts)
-	if n <= 0 {
+func missingFrom[R protocol.ShardReply](service string, replies []R) Missing {
+	n, total := protocol.MissingShards(replies)
+	if n == 0 {
 		return nil
 	}
 	return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, total)}

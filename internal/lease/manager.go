@@ -363,18 +363,6 @@ func (m *Manager) LeaseState(name string) State {
 	}
 }
 
-// RequireHeld returns a handler that calls h only while m holds the lease on the named ledger, and
-// otherwise returns UNAVAILABLE. Use it if the requester acts on a reply that no commit confirms: after
-// a partition, the previous owner receives requests until it notices that its state is stale.
-func RequireHeld[Q, R any](m *Manager, name string, h func(context.Context, Q) (R, error)) func(context.Context, Q) (R, error) {
-	return func(ctx context.Context, q Q) (none R, _ error) {
-		if m.LeaseState(name) != Held {
-			return none, protocol.Errorf(protocol.CodeUnavailable, "the lease on shard %s has expired on this instance; retry to reach its current owner", name)
-		}
-		return h(ctx, q)
-	}
-}
-
 func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease }
 
 // Disrupted reports whether this instance has missed two renewals, or another instance two beacons. That

@@ -24,11 +24,12 @@ func (m *Manager) renew(ctx context.Context) error {
 		now     table
 		surplus []string
 		failed  map[string]bool
+		before  map[string]bool // the ledgers of this instance before the update; nil if the table was not read
 		began   time.Time
 	)
 	err := m.updateLeases(ctx, func(t *table) {
 		began = time.Now() // precedes the announcement and the write, from which the peers count the lease
-		failed = m.peers.expired(began, t.Instances)
+		failed, before = m.peers.expired(began, t.Instances), t.held(m.o.Instance)
 		m.beacon.send(t.renew(m.o.Instance, failed))
 		for _, name := range closed {
 			if t.Holders[name] == m.o.Instance {
@@ -43,11 +44,14 @@ func (m *Manager) renew(ctx context.Context) error {
 		}
 		now = *t
 	})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if before != nil { // even after an error, because a write without a confirmation may have been stored
+		m.markLost(before)
+	}
 	if err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	m.lastRenewal = began
 	for _, name := range closed {
 		delete(m.leaving, name)
@@ -61,6 +65,17 @@ func (m *Manager) renew(ctx context.Context) error {
 	m.others = m.peers.countAlive()
 	m.applyAssignments(&now, surplus)
 	return nil
+}
+
+// markLost marks the running ledgers that are not in held. Another instance may have written to them
+// and freed them again, which an idle ledger does not notice. They must be reopened even if this instance
+// acquires their leases again.
+func (m *Manager) markLost(held map[string]bool) {
+	for _, runners := range []map[string]*runner{m.runners, m.leaving} {
+		for name, s := range runners {
+			s.lost = s.lost || !held[name]
+		}
+	}
 }
 
 // closedLedgers returns the released ledgers that have closed, whose leases can now be freed.
@@ -93,13 +108,12 @@ func (m *Manager) activeLedgers() map[string]bool {
 }
 
 // applyAssignments opens the ledgers that t assigns to this instance, and releases those that are
-// assigned elsewhere or in surplus. A ledger that is still closing is not reopened until it has
+// assigned elsewhere, in surplus or lost. A ledger that is still closing is not reopened until it has
 // closed.
 func (m *Manager) applyAssignments(t *table, surplus []string) {
 	held := t.held(m.o.Instance)
-	m.held = held
 	for name, s := range m.runners {
-		if held[name] && !slices.Contains(surplus, name) {
+		if held[name] && !s.lost && !slices.Contains(surplus, name) {
 			continue
 		}
 		m.o.Logger.Info("releasing ledger", "shard", name, "holder", t.Holders[name])
@@ -107,12 +121,17 @@ func (m *Manager) applyAssignments(t *table, surplus []string) {
 		m.leaving[name] = s
 		delete(m.runners, name)
 	}
+	for name, s := range m.leaving {
+		if s.lost {
+			delete(held, name)
+		}
+	}
 	for name := range held {
 		if m.runners[name] == nil && m.leaving[name] == nil && !slices.Contains(surplus, name) {
 			m.runners[name] = newRunner(name, m.o, m.wakeUp)
 		}
 	}
-	m.orphans = nil
+	m.held, m.orphans = held, nil
 	for _, name := range m.all {
 		switch holder, ok := t.Holders[name]; {
 		case !ok:

@@ -25,6 +25,10 @@ type runner struct {
 	done      chan struct{} // closed when the runner exits
 	first     chan struct{} // closed once the ledger has been opened or found corrupt
 
+	// lost means that the lease ended while the ledger was open, so its state may be outdated. It is
+	// guarded by Manager.mu.
+	lost bool
+
 	mu      sync.Mutex
 	stopCtx context.Context // bounds the ledger's Stop
 	opened  Handle          // nil while the ledger is not open

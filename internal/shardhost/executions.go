@@ -10,15 +10,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Executions sums the message counts of the open shards' queues by execution (one run of a
+// Executions sums the message counts of the shards' queues by execution (one run of a
 // pipeline).
-func Executions[O Owner[O]](ctx context.Context, b *Set[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
-	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
+func Executions[O Owner[O]](ctx context.Context, shards []*Shard[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
+	found, covered, err := queryAll(ctx, shards, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
 	page := ByExecution(slices.Concat(found...), q)
-	page.Shards = len(found)
+	page.Shards = covered
 	return page, nil
 }
 
@@ -81,8 +81,7 @@ type Closer[O any] interface {
 // an execution was closed, purged, deleted or reopened.
 func CloseExecutionRequest[O Closer[O]]() Request[O, protocol.CloseRequest, protocol.CloseReply] {
 	return Request[O, protocol.CloseRequest, protocol.CloseReply]{
-		Verb:       protocol.VerbClose,
-		NeedsLease: true, // the registry deletes an execution for which no shard reports messages
+		Verb: protocol.VerbClose,
 		Handle: func(ctx context.Context, shard *Shard[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
 			a, err := Await(ctx, shard, func(owner O, reply func(closeResult)) {
 				err := owner.Tombstones().Apply(q, func(r protocol.CloseReply) { reply(closeResult{reply: r}) })

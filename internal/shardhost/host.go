@@ -299,12 +299,12 @@ func (h *Host[O]) addCommonEndpoints() error {
 		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
 		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service, h.leases.Total()).Find),
 		mesh.BroadcastEndpoint(h.Mesh, "executions", h.o.ExecutionsSubject, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-			page, err := Executions(ctx, &h.Owned, q, h.o.Fill)
+			page, err := Executions(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
 		}),
 		mesh.BroadcastEndpoint(h.Mesh, "queues", h.o.QueuesSubject, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-			page, err := Queues(ctx, &h.Owned, q, h.o.Fill)
+			page, err := Queues(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
 		}),
@@ -322,11 +322,12 @@ func (h *Host[O]) ready() protocol.Ready {
 	}
 }
 
+// stats includes the shards whose leases have expired, so that monitoring continues during an outage.
 func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
 	sum, err := Sum(ctx, &h.Owned)
 	overdue, errOverdue := h.maxOverdue(ctx)
 	return protocol.Stats{
-		ShardCoverage: protocol.ShardCoverage{Shards: sum.Ledgers, Total: h.leases.Total()},
+		ShardCoverage: protocol.ShardCoverage{Shards: sum.Shards, Total: h.leases.Total()},
 		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
 		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(),
 		Gauges: map[string]float64{
@@ -334,7 +335,7 @@ func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 			"messages_in_handover": float64(sum.InHandover),
 			"stored_bytes":         float64(sum.Bytes),
 			"queues":               float64(sum.Queues),
-			"shards":               float64(sum.Ledgers),
+			"shards":               float64(len(sum.Shards)),
 			"overdue_seconds":      overdue.Seconds(),
 		},
 	}, errors.Join(err, errOverdue)
@@ -345,6 +346,6 @@ func (h *Host[O]) maxOverdue(ctx context.Context) (time.Duration, error) {
 	if h.o.Overdue == nil {
 		return 0, nil
 	}
-	all, err := queryAll(ctx, &h.Owned, h.o.Overdue)
+	all, _, err := queryAll(ctx, h.Owned.All(), h.o.Overdue)
 	return slices.Max(append(all, 0)), err
 }

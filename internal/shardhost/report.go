@@ -17,34 +17,33 @@ import (
 
 const defaultQueues = 1000
 
-// queryAll runs f on every open shard. It skips a shard that closes in the meantime, because the
-// next owner reports it.
-func queryAll[R any, O Owner[O]](ctx context.Context, b *Set[O], f func(owner O) R) ([]R, error) {
-	var replies []R
-	for _, shard := range b.All() {
+// queryAll runs f on each shard, and returns the results and the names of the shards that they cover.
+// It skips a shard that closes in the meantime, because the next owner reports it.
+func queryAll[R any, O Owner[O]](ctx context.Context, shards []*Shard[O], f func(owner O) R) (replies []R, covered []string, _ error) {
+	for _, shard := range shards {
 		r, err := Query(ctx, shard, f)
 		switch {
 		case err == nil:
-			replies = append(replies, r)
+			replies, covered = append(replies, r), append(covered, shard.Name())
 		case ctx.Err() != nil:
-			return nil, err
+			return nil, nil, err
 		}
 	}
-	return replies, nil
+	return replies, covered, nil
 }
 
-// Queues lists the queues of the open shards that have messages or nonzero counters. For each queue
+// Queues lists the queues of the shards that have messages or nonzero counters. For each queue
 // it calls fill with idle, the number of messages that are not being transferred to another
 // service. fill stores idle in the field of info that the calling service reports, such as Delayed
 // or Dead.
-func Queues[O Owner[O]](ctx context.Context, b *Set[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
+func Queues[O Owner[O]](ctx context.Context, shards []*Shard[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
 	var page protocol.QueuesPage
-	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
+	found, covered, err := queryAll(ctx, shards, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
 	if err != nil {
 		return page, err
 	}
 	// Sort here to avoid blocking the shards' goroutines.
-	page.Shards, page.Queues = len(found), slices.Concat(found...)
+	page.Shards, page.Queues = covered, slices.Concat(found...)
 	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
 	page.Queues = mergeQueueInfos(page.Queues)
 	limit := q.Limit
@@ -133,14 +132,15 @@ func InExecution(queue, execution string) bool {
 // Totals holds sums over the open shards.
 type Totals struct {
 	Messages, InHandover, Bytes int64
-	Queues, Ledgers             int
+	Queues                      int
+	Shards                      []string
 	Counts                      Counts
 }
 
 // Sum returns the totals of the open shards.
 func Sum[O Owner[O]](ctx context.Context, b *Set[O]) (Totals, error) {
-	parts, err := queryAll(ctx, b, totalsOf[O])
-	sum := Totals{Ledgers: len(parts)}
+	parts, covered, err := queryAll(ctx, b.All(), totalsOf[O])
+	sum := Totals{Shards: covered}
 	for _, part := range parts {
 		sum.Messages += part.Messages
 		sum.InHandover += part.InHandover
@@ -171,7 +171,7 @@ func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load 
 		messages, bytes int64
 		load            protocol.ShardLoad
 	}
-	shards, err := queryAll(ctx, b, func(owner O) shard {
+	shards, _, err := queryAll(ctx, b.All(), func(owner O) shard {
 		l := owner.Ledger()
 		messages, bytes := l.Live()
 		return shard{l.Name(), messages, bytes, protocol.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues(), Publishers: l.LargestPublishers()}}

@@ -14,12 +14,10 @@ import (
 
 // Request describes a request to a shard's owner, which may be another instance. Its subject is
 // HostOptions.ShardSubject + <shard> + "." + Verb. Q and R are wire types, so fields may only be
-// added.
+// added. Handle is called only while the instance holds the shard's lease.
 type Request[O Owner[O], Q, R any] struct {
 	Verb   string
 	Handle func(ctx context.Context, shard *Shard[O], q Q) (R, error)
-	// NeedsLease makes Serve reply UNAVAILABLE while the shard may have a newer owner.
-	NeedsLease bool
 }
 
 const (
@@ -39,7 +37,7 @@ func SendRequest[O Owner[O], Q, R any](ctx context.Context, h *Host[O], name str
 	defer ticker.Stop()
 	for range maxRequestAttempts {
 		if shard := h.Owned.Get(name); shard != nil {
-			r, err = req.Handle(ctx, shard, q)
+			r, err = handlerOf(h, shard, req)(ctx, q)
 		} else {
 			r, err = mesh.Request[R](ctx, h.Conn, h.subjectOf(name, req.Verb), q)
 		}
@@ -70,11 +68,13 @@ func Broadcast[O Owner[O], Q, R any](ctx context.Context, h *Host[O], req Reques
 
 // Serve subscribes to requests from other instances for a shard that is open on this instance.
 func Serve[O Owner[O], Q, R any](h *Host[O], shard *Shard[O], req Request[O, Q, R]) (*mesh.Subscription, error) {
-	handle := func(ctx context.Context, q Q) (R, error) { return req.Handle(ctx, shard, q) }
-	if req.NeedsLease {
-		handle = lease.RequireHeld(h.leases, shard.Name(), handle)
-	}
-	return mesh.Serve(h.Mesh, "ledger-"+req.Verb, h.subjectOf(shard.Name(), req.Verb), handle)
+	return mesh.Serve(h.Mesh, "ledger-"+req.Verb, h.subjectOf(shard.Name(), req.Verb), handlerOf(h, shard, req))
+}
+
+// handlerOf returns the handler of req for an open shard. The handler returns UNAVAILABLE if the shard
+// may have a newer owner.
+func handlerOf[O Owner[O], Q, R any](h *Host[O], shard *Shard[O], req Request[O, Q, R]) func(context.Context, Q) (R, error) {
+	return lease.RequireHeld(h.leases, shard.Name(), func(ctx context.Context, q Q) (R, error) { return req.Handle(ctx, shard, q) })
 }
 
 // Name returns the name of the service's i-th shard.

@@ -77,21 +77,10 @@ type BrokersRequest struct {
 
 // BrokersPage is one router's reply to BrokersRequest.
 type BrokersPage struct {
-	Instance string `json:"instance"`
-	Revision uint64 `json:"revision"` // Placement.Revision
-	// Shards is the number of shards that the router owns, out of Total.
-	Shards  int          `json:"shards"`
-	Total   int          `json:"total"`
-	Brokers []BrokerInfo `json:"brokers"`
-}
-
-// AllShards reports whether pages together cover every router shard.
-func AllShards(pages []BrokersPage) bool {
-	shards := 0
-	for i := range pages {
-		shards += pages[i].Shards
-	}
-	return len(pages) > 0 && shards >= pages[0].Total
+	ShardCoverage
+	Instance string       `json:"instance"`
+	Revision uint64       `json:"revision"` // Placement.Revision
+	Brokers  []BrokerInfo `json:"brokers"`
 }
 
 // BrokerInfo describes a broker for operators.

@@ -4,7 +4,7 @@ import "time"
 
 // QueuesRequest lists up to Limit queues (default 1,000) in name order, starting after After. It
 // can select an execution, the subscribers of one Topic, the Subscribers of all topics, or one
-// Queue. Each instance replies for the shards that it owns.
+// Queue. Each instance replies for the shards whose leases it holds.
 type QueuesRequest struct {
 	Topic       string `json:"topic,omitempty"`
 	Subscribers bool   `json:"subscribers,omitempty"`
@@ -20,13 +20,6 @@ type QueuesPage struct {
 	Instance string      `json:"instance"`
 	Queues   []QueueInfo `json:"queues"`
 	More     bool        `json:"more,omitempty"`
-}
-
-// ShardCoverage gives the number of shards that an instance's reply covers. Callers use it to
-// detect incomplete results.
-type ShardCoverage struct {
-	Shards int `json:"shards,omitempty"`
-	Total  int `json:"total,omitempty"` // all shards of the service
 }
 
 // QueueInfo is one service's view of a queue. Counts from different services can be summed.

@@ -246,6 +246,10 @@ func (h *host) reportShards() (all []admin.ReportShard) {
 	return all
 }
 
+func (h *host) heldShards(ctx context.Context) []admin.ReportShard {
+	return lease.FilterHeld(ctx, h.env.Leases, h.reportShards())
+}
+
 func (h *host) processStats() admin.ProcessStats {
 	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
 }

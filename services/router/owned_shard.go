@@ -57,10 +57,9 @@ func (o *ownedShard) serve(index int) error {
 	return errors.Join(
 		o.subscribe("sync-worker", o.subject(protocol.VerbSyncWorker), o.SyncWorker),
 		serveVerb(o, protocol.VerbConfigure, o.Configure),
-		serveVerb(o, protocol.VerbClose, lease.RequireHeld(o.host.env.Leases, o.Name(), o.SetExecutionState)),
+		serveVerb(o, protocol.VerbClose, o.SetExecutionState),
 		serveVerb(o, protocol.VerbDeleteQueue, o.DeleteQueue),
-		serveVerb(o, protocol.VerbDefine, lease.RequireHeld(o.host.env.Leases, o.Name(), o.Define)),
-		serveVerb(o, protocol.VerbValidate, o.Validate),
+		serveVerb(o, protocol.VerbDefine, o.Define),
 		serveVerb(o, protocol.VerbAudit, o.Audit),
 		serveVerb(o, protocol.VerbAcceptLoss, o.AcceptLoss),
 		serveVerb(o, protocol.VerbEntry, o.EntryState),
@@ -71,6 +70,9 @@ func (o *ownedShard) serve(index int) error {
 		serveVerb(o, protocol.VerbBrokerHistory, remote.History),
 		serveVerb(o, shardhost.VerbPausedList, o.ListPaused),
 		serveVerb(o, shardhost.VerbPausedOp, o.ApplyToPaused),
+		// Validation must not wait for the lease, because the registry accepts subscriptions unchecked
+		// if it gets no reply.
+		o.track(mesh.Serve(o.host.mesh, protocol.VerbValidate+"-"+o.Name(), o.subject(protocol.VerbValidate), o.Validate)),
 		o.track(mesh.Serve(o.host.mesh, "revalidate-"+o.Name(), protocol.SubjectRevalidate+o.Name(), o.Revalidate)),
 		o.subscribe(probe.Name, probe.Subject, probe.Handle),
 	)
@@ -81,9 +83,10 @@ func (o *ownedShard) subject(verb string) string {
 	return protocol.SubjectRouterShard + o.Name() + "." + verb
 }
 
-// serveVerb subscribes h to the shard's requests for verb.
+// serveVerb subscribes h to the shard's requests for verb. h is called only while this router holds
+// the shard's lease.
 func serveVerb[Q, R any](o *ownedShard, verb string, h func(context.Context, Q) (R, error)) error {
-	return o.track(mesh.Serve(o.host.mesh, verb+"-"+o.Name(), o.subject(verb), h))
+	return o.track(mesh.Serve(o.host.mesh, verb+"-"+o.Name(), o.subject(verb), lease.RequireHeld(o.host.env.Leases, o.Name(), h)))
 }
 
 // subscribe subscribes to one of the shard's subjects. It uses no queue group, because a shard has

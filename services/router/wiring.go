@@ -69,7 +69,7 @@ func (s *Service) wire(context.Context) error {
 	})
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
-		Shards: h.reportShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
+		Shards: h.reportShards, HeldShards: h.heldShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{

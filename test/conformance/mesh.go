@@ -309,10 +309,10 @@ func (m *Mesh) awaitBalanced(t *testing.T) {
 			pages, err := mesh.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
 			open := 0
 			for _, page := range pages {
-				if page.Shards < page.Total/m.opts.Instances {
+				if len(page.Shards) < page.Total/m.opts.Instances {
 					return false
 				}
-				open += page.Shards
+				open += len(page.Shards)
 			}
 			return err == nil && allReplied(pages) && open == pages[0].Total
 		})

@@ -64,16 +64,6 @@ func isUnavailable(err error) bool {
 	return code == protocol.CodeUnavailable || code == protocol.CodeTimeout
 }
 
-// coversAllShards reports whether the pages from a service's instances together cover all of its
-// shards.
-func coversAllShards(pages ...protocol.QueuesPage) bool {
-	of, total := 0, 0
-	for _, p := range pages {
-		of, total = of+p.Shards, max(total, p.Total)
-	}
-	return of >= total
-}
-
 // Queue returns the state of a queue, summed over all services.
 func (m *Mesh) Queue(execution, route string) protocol.QueueInfo {
 	m.t.Helper()
@@ -118,7 +108,7 @@ func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
 			continue
 		}
 		for more := true; more; {
-			page := requestUntil(m, m.serviceQueues(subject), req, func(p protocol.QueuesPage) bool { return coversAllShards(p) })
+			page := requestUntil(m, m.serviceQueues(subject), req, func(p protocol.QueuesPage) bool { return len(p.Shards) == p.Total })
 			all = append(all, page.Queues...)
 			if more = page.More && len(page.Queues) > 0; more {
 				req.After = page.Queues[len(page.Queues)-1].Queue

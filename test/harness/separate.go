@@ -296,7 +296,8 @@ func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances
 		var pages []protocol.QueuesPage
 		Await(m.t, subject+" covers all shards", func() bool {
 			pages = gather[protocol.QueuesPage](m, subject, req, requestTimeout, instances)
-			return coversAllShards(pages...)
+			missing, _ := protocol.MissingShards(pages)
+			return missing == 0
 		})
 		for _, page := range pages {
 			for _, q := range page.Queues {

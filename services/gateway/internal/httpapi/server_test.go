@@ -88,7 +88,7 @@ func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 	a := newTestAPI(t)
 	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
-		meshtest.Reply(t, a.nc, subject, protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: 1, Total: 1}})
+		meshtest.Reply(t, a.nc, subject, protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"shard-00"}, Total: 1}})
 	}
 	for _, subject := range []string{protocol.SubjectDLQList, protocol.SubjectDelayedList, protocol.SubjectDLQRedrive, protocol.SubjectObservers, protocol.SubjectQueueRemove} {
 		meshtest.Reply(t, a.nc, subject, protocol.Empty{})

@@ -104,7 +104,7 @@ func (m *Manager) checkRetired(ctx context.Context, before, after *State, abando
 func (m *Manager) retirementBlocker(ctx context.Context, id string, placed uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	pages, err := mesh.GatherUntil(ctx, m.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: true, ID: id}, countStall, protocol.AllShards)
+	pages, err := mesh.GatherUntil(ctx, m.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: true, ID: id}, countStall, protocol.AllShards[protocol.BrokersPage])
 	if err != nil {
 		return "", err
 	}
@@ -132,7 +132,7 @@ func (m *Manager) retirementBlocker(ctx context.Context, id string, placed uint6
 	case sum.PendingOps > 0:
 		return "its queues are still being unbound from their topics, which takes a few seconds", nil
 	case !protocol.AllShards(pages):
-		return "some shards currently have no owner", nil
+		return "some router shards have no owner or did not reply", nil
 	}
 	return "", nil
 }

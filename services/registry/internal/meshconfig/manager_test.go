@@ -159,7 +159,7 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 		"counters":          {Counted: true, UnreconciledQueues: 1},
 		"unbound":           {Counted: true, PendingOps: 1},
 	} {
-		page, err := json.Marshal(protocol.BrokersPage{Revision: 2, Shards: 1, Total: 1, Brokers: []protocol.BrokerInfo{broker}})
+		page, err := json.Marshal(protocol.BrokersPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []protocol.BrokerInfo{broker}})
 		registrytest.NoError(t, err)
 		sub, err := env.Conn.Subscribe(protocol.SubjectBrokers, func(m *nats.Msg) { _ = m.Respond(page) })
 		registrytest.NoError(t, err)

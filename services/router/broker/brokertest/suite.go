@@ -177,13 +177,13 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 	return queues
 }
 
-// coverAllShards reports whether the instances that replied own all of their service's shards.
+// coverAllShards reports whether the replies cover each of their service's shards exactly once.
 func coverAllShards(pages []protocol.QueuesPage) bool {
 	shards := 0
 	for _, page := range pages {
-		shards += page.Shards
+		shards += len(page.Shards)
 	}
-	return len(pages) > 0 && shards == pages[0].Total
+	return protocol.AllShards(pages) && shards == pages[0].Total
 }
 
 func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {

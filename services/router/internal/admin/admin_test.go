@@ -154,6 +154,7 @@ func newFixture(t *testing.T) *fixture {
 		Outage: func() string { return "" },
 		Pool:   pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
 		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
+		HeldShards: func(context.Context) []ReportShard { return f.Shards() },
 		ShardCount: func() int { return 4 },
 		Process:    func() ProcessStats { return ProcessStats{Load: protocol.Load{Messages: 100}, Refused: 7} },
 	}
@@ -275,7 +276,7 @@ func TestListQueues_AddsRemoteDepthsAndMarksPartialCounts(t *testing.T) {
 	f := newFixture(t)
 	f.up.ready = 5
 	page, err := f.ListQueues(t.Context(), protocol.QueuesRequest{})
-	if err != nil || len(page.Queues) != 3 || page.More || page.Shards != 1 || page.Total != 4 {
+	if err != nil || len(page.Queues) != 3 || page.More || len(page.Shards) != 1 || page.Total != 4 {
 		t.Fatalf("got %+v and %v, want 3 queues from 1 of 4 shards", page, err)
 	}
 	if a, c := page.Queues[0], page.Queues[2]; a.Ready != 6 || a.Dead != 2 || a.Delayed != 1 || a.PartialReason != "" || c.PartialReason == "" {

@@ -13,15 +13,15 @@ import (
 )
 
 // ListBrokers returns the state of each broker and, if q.Count is set, its message counts. It
-// covers only the shards that this router owns.
+// covers only the shards whose leases this router holds.
 func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
+	s := &survey{r.HeldShards(ctx)}
 	p := r.Pool.Current()
-	page := protocol.BrokersPage{Instance: r.Instance, Revision: p.Revision, Total: r.ShardCount(), Brokers: []protocol.BrokerInfo{}}
-	remote, err := collect(r, func(shard ReportShard) ([]brokerpool.Queue, error) { return shard.RemoteQueues(ctx, anyQueue) })
+	page := protocol.BrokersPage{Instance: r.Instance, Revision: p.Revision, Brokers: []protocol.BrokerInfo{}}
+	remote, err := collect(s, func(shard ReportShard) ([]brokerpool.Queue, error) { return shard.RemoteQueues(ctx, anyQueue) })
 	if err != nil {
 		return page, err
 	}
-	page.Shards = len(remote)
 	if q.ID == "" || q.ID == builtin.Name {
 		page.Brokers = append(page.Brokers, builtinInfo(p))
 	}
@@ -30,7 +30,7 @@ func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 			continue
 		}
 		info := p.Describe(b)
-		pending, err := collect(r, func(shard ReportShard) (int64, error) { return shard.PendingOps(ctx, b.ID) })
+		pending, err := collect(s, func(shard ReportShard) (int64, error) { return shard.PendingOps(ctx, b.ID) })
 		if err != nil {
 			return page, err
 		}
@@ -41,10 +41,11 @@ func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 			countBrokerMessages(ctx, &info, remote)
 		}
 		if info.Counted && b.State == protocol.BrokerDraining && info.Stored() == 0 {
-			r.checkDrained(ctx, &info)
+			s.checkDrained(ctx, &info)
 		}
 		page.Brokers = append(page.Brokers, info)
 	}
+	page.ShardCoverage = r.coverage(s)
 	return page, nil
 }
 
@@ -90,8 +91,8 @@ func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
 
 // checkDrained adds to info the queues whose message counters indicate that the broker still holds
 // messages, although it reports none.
-func (r *Reports) checkDrained(ctx context.Context, info *protocol.BrokerInfo) {
-	for _, shard := range r.Shards() {
+func (s *survey) checkDrained(ctx context.Context, info *protocol.BrokerInfo) {
+	for _, shard := range s.shards {
 		if shard.CheckDrained(ctx, info) != nil {
 			info.Counted = false
 		}

@@ -45,19 +45,20 @@ func appearsEmpty(q protocol.QueueInfo) bool {
 }
 
 func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-	page := protocol.QueuesPage{Instance: r.Instance}
-	found, err := collect(r, func(shard ReportShard) ([]protocol.QueueInfo, error) { return shard.ListQueues(ctx, q) })
+	page, s := protocol.QueuesPage{Instance: r.Instance}, &survey{r.HeldShards(ctx)}
+	found, err := collect(s, func(shard ReportShard) ([]protocol.QueueInfo, error) { return shard.ListQueues(ctx, q) })
 	if err != nil {
 		return page, err
 	}
-	page.ShardCoverage, page.Queues = r.shardCoverage(len(found)), slices.Concat(found...)
+	page.Queues = slices.Concat(found...)
 	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
 	if limit := cmp.Or(max(q.Limit, 0), defaultQueueListLimit); len(page.Queues) > limit {
 		page.Queues, page.More = page.Queues[:limit:limit], true
 	}
-	if err := r.addRemoteDepths(ctx, page.Queues); err != nil {
+	if err := r.addRemoteDepths(ctx, s, page.Queues); err != nil {
 		return page, err
 	}
+	page.ShardCoverage = r.coverage(s)
 	for i := range page.Queues {
 		info := &page.Queues[i]
 		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
@@ -66,14 +67,9 @@ func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (
 	return page, nil
 }
 
-// shardCoverage reports how many of all shards a reply covers.
-func (r *Reports) shardCoverage(shards int) protocol.ShardCoverage {
-	return protocol.ShardCoverage{Shards: shards, Total: r.ShardCount()}
-}
-
 // addRemoteDepths adds the depths on remote brokers to queues. If a query fails, it records the
 // error in that queue's info.
-func (r *Reports) addRemoteDepths(ctx context.Context, queues []protocol.QueueInfo) error {
+func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []protocol.QueueInfo) error {
 	if !r.Pool.HasBrokers() || len(queues) == 0 {
 		return nil
 	}
@@ -81,7 +77,7 @@ func (r *Reports) addRemoteDepths(ctx context.Context, queues []protocol.QueueIn
 	for i := range queues {
 		at[queues[i].Queue] = &queues[i]
 	}
-	found, err := collect(r, func(shard ReportShard) ([]brokerpool.Queue, error) {
+	found, err := collect(s, func(shard ReportShard) ([]brokerpool.Queue, error) {
 		return shard.RemoteQueues(ctx, func(queue string) bool { return at[queue] != nil })
 	})
 	if err != nil {
@@ -114,7 +110,8 @@ func (r *Reports) addRemoteDepths(ctx context.Context, queues []protocol.QueueIn
 
 // ListExecutions returns the message counts of this router's shards by execution.
 func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-	found, err := collect(r, func(shard ReportShard) ([]protocol.QueueInfo, error) {
+	s := &survey{r.HeldShards(ctx)}
+	found, err := collect(s, func(shard ReportShard) ([]protocol.QueueInfo, error) {
 		return shard.ListQueues(ctx, protocol.QueuesRequest{})
 	})
 	if err != nil {
@@ -122,23 +119,23 @@ func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsReque
 	}
 	page := shardhost.ByExecution(slices.Concat(found...), q)
 	if r.Pool.HasBrokers() {
-		if page, err = r.addRemoteExecutionCounts(ctx, slices.Concat(found...), page); err != nil {
+		if page, err = r.addRemoteExecutionCounts(ctx, s, slices.Concat(found...), page); err != nil {
 			return page, err
 		}
 	}
-	page.Instance, page.ShardCoverage = r.Instance, r.shardCoverage(len(found))
+	page.Instance, page.ShardCoverage = r.Instance, r.coverage(s)
 	return page, nil
 }
 
 // addRemoteExecutionCounts returns page with the messages on remote brokers added to its
 // executions.
-func (r *Reports) addRemoteExecutionCounts(ctx context.Context, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
+func (r *Reports) addRemoteExecutionCounts(ctx context.Context, s *survey, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
 	listed := make(map[string]bool, len(page.Executions))
 	for i := range page.Executions {
 		listed[page.Executions[i].Execution] = true
 	}
 	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
-	if err := r.addRemoteDepths(ctx, queues); err != nil {
+	if err := r.addRemoteDepths(ctx, s, queues); err != nil {
 		return page, err
 	}
 	more := page.More

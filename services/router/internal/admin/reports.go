@@ -26,6 +26,7 @@ const (
 // ReportShard is a shard's contribution to the reports. Its methods return publish.ErrShardMoving if
 // the shard has closed.
 type ReportShard interface {
+	Name() string
 	// ListQueues describes the queues that match r, without their messages on remote brokers.
 	ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error)
 	// RemoteQueues returns snapshots of the matching queues on remote brokers.
@@ -55,8 +56,11 @@ type Reports struct {
 	Pool              *brokerpool.Pool
 	Depths            *brokerpool.DepthCache
 	Limits            *limits.Enforcer
-	// Shards returns the shards that this router owns.
+	// Shards returns the shards that are open on this router. Some may already have a newer owner.
 	Shards func() []ReportShard
+	// HeldShards returns the open shards whose leases this router holds, after waiting for an overdue
+	// renewal. Listings use it, because callers conclude from them that a queue or broker is empty.
+	HeldShards func(ctx context.Context) []ReportShard
 	// Outage returns the reason that this router cannot store messages, or "".
 	Outage func() string
 	// ShardCount returns the number of router shards in the mesh.
@@ -72,20 +76,36 @@ type ProcessStats struct {
 	Superseded, Refused uint64
 }
 
-// collect calls f for each shard and returns the results. It omits a shard that closes meanwhile,
-// because the next owner reports on it.
-func collect[R any](r *Reports, f func(shard ReportShard) (R, error)) ([]R, error) {
-	var all []R
-	for _, shard := range r.Shards() {
+// survey is the set of shards that one reply covers. A shard that closes between two queries for the
+// reply leaves the set, because its results are incomplete. The next owner reports on it.
+type survey struct{ shards []ReportShard }
+
+// collect calls f for each shard of s and returns the results. It removes closed shards from s.
+func collect[R any](s *survey, f func(shard ReportShard) (R, error)) ([]R, error) {
+	var (
+		all  []R
+		open []ReportShard
+	)
+	for _, shard := range s.shards {
 		result, err := f(shard)
 		switch {
 		case err == nil:
-			all = append(all, result)
+			all, open = append(all, result), append(open, shard)
 		case err != publish.ErrShardMoving: //nolint:errorlint // errors.Is matches any error with the same code
 			return nil, err
 		}
 	}
+	s.shards = open
 	return all, nil
+}
+
+// coverage names the shards of s. Call it after the last query for a reply.
+func (r *Reports) coverage(s *survey) protocol.ShardCoverage {
+	c := protocol.ShardCoverage{Total: r.ShardCount()}
+	for _, shard := range s.shards {
+		c.Shards = append(c.Shards, shard.Name())
+	}
+	return c
 }
 
 // ShardInfo returns the number of router shards and this router's current time.
@@ -97,7 +117,7 @@ func (r *Reports) ShardInfo(context.Context, protocol.Empty) (protocol.ShardInfo
 // validates the placement without activating it.
 func (r *Reports) Prepare(ctx context.Context, p protocol.Placement) (protocol.PrepareReply, error) {
 	duplicates, err := r.Pool.Prepare(ctx, p, func(ctx context.Context, built *brokerpool.Placement) error {
-		_, err := collect(r, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
+		_, err := collect(&survey{r.Shards()}, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
 		return err
 	})
 	return protocol.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
@@ -110,7 +130,7 @@ func (r *Reports) RunDepthRefresh(ctx context.Context) {
 			r.Depths.Refresh(ctx, r.Clock, nil)
 			return
 		}
-		targets, err := collect(r, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
+		targets, err := collect(&survey{r.Shards()}, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
 		if err == nil {
 			r.Depths.Refresh(ctx, r.Clock, slices.Concat(targets...))
 		}

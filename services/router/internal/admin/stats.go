@@ -11,9 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
-// Stats returns the router's counters and gauges, summed over the shards that it owns.
+// Stats returns the router's counters and gauges, summed over its open shards. It includes those whose
+// leases have expired, so that monitoring continues during an outage.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
-	found, err := collect(r, func(shard ReportShard) (report.Totals, error) { return shard.Totals(ctx) })
+	s := &survey{r.Shards()}
+	found, err := collect(s, func(shard ReportShard) (report.Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
 		return protocol.Stats{}, err
 	}
@@ -25,7 +27,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	sum.Counters.All[ledger.Superseded] += process.Superseded
 	sum.Counters.All[ledger.Refused] += process.Refused
 	stats := protocol.Stats{
-		ShardCoverage: r.shardCoverage(len(found)),
+		ShardCoverage: r.coverage(s),
 		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
 		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
 		Gauges: map[string]float64{
