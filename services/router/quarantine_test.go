@@ -23,17 +23,18 @@ func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
 	first := p.next()
 
 	// A suspect is a message that may be crashing workers, and a worker runs only one at a time.
-	// Router b announces once that it gave this worker a suspect, and then dies. The announcement
-	// reserves the worker for 3 s.
+	// Router b announces that it gave this worker a suspect, and that the delivery has ended. The worker
+	// stays reserved for another 3 s.
 	announced := time.Now()
 	f.must(f.nc.Publish(subject, []byte(p.record.ID+" b")))
+	f.must(f.nc.Publish(subject, []byte(p.record.ID+" b ended")))
 	f.queue("r") // a round trip through router a
 	p.reply(first, protocol.Pending)
 	suspect := p.next()
 	if waited := time.Since(announced); waited < 3*time.Second {
 		t.Errorf("suspect delivered %v after another router's reservation, want at least 3s", waited)
 	}
-	for _, want := range []string{"b", "a", "a"} { // router a announces its own reservation and then renews it
+	for _, want := range []string{"b", "b ended", "a", "a"} { // router a announces its own reservation and then renews it
 		m, err := announcements.NextMsg(testTimeout)
 		f.must(err)
 		if got := strings.TrimPrefix(string(m.Data), p.record.ID+" "); got != want {

@@ -248,7 +248,8 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
 	f.Queues.Of(running).HoldForRecovery(running)
 	f.Queues.Of(idle).HoldForRecovery(idle)
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, WorkersKnown: func() bool { return true }}
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	f.Queues.MarkWorkersLoaded()
 	rec.Begin()
 	rec.Tick()
 	rec.Tick()
@@ -273,6 +274,66 @@ func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
 		f.dispatch()
 	}
 	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 2)
+}
+
+// A new shard receives the registered workers one by one. A worker that it has not received yet may be
+// running a recovered message.
+func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	f.Queues.Of(e).HoldForRecovery(e)
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec.Begin()
+	rec.HandleReport("w", f.Clock.Now, reportOf(t))
+	rec.Tick()
+	shardtest.Equal(t, "deliveries while workers are missing", f.Deliveries(), "")
+	f.Queues.MarkWorkersLoaded()
+	rec.Tick()
+	shardtest.Equal(t, "deliveries once all workers are known", f.Deliveries(), "m>w")
+}
+
+// runQuarantine advances the clock by d and returns the number of deliveries in that time.
+func (f *fixture) runQuarantine(d time.Duration) (deliveries int) {
+	for range d / time.Second {
+		f.Advance(time.Second)
+		f.quarantine.Tick()
+		deliveries += len(f.dispatch())
+	}
+	return deliveries
+}
+
+// The router of another shard delivers a suspect to the worker and fails. No router renews its
+// reservation until that shard has a new owner.
+func TestQuarantine_ReservationOutlastsFailover(t *testing.T) {
+	const longestFailover = 15 * time.Second
+	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	f.worker.Suspect.Renew(f.Clock.Now)
+	f.Enqueue("q", 0, "suspect").WorkerLost = protocol.SuspectThreshold
+	shardtest.Equal(t, "deliveries during the failover", f.runQuarantine(longestFailover), 0)
+	shardtest.Equal(t, "deliveries after the reservation has expired", f.runQuarantine(longestFailover), 1)
+}
+
+func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	var announced []string
+	f.quarantine.Instance, f.quarantine.Send = "a", func(_ string, data []byte) error {
+		announced = append(announced, string(data))
+		return nil
+	}
+	running, waiting := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "waiting")
+	for _, e := range []*broker.Entry{running, waiting} {
+		e.WorkerLost = protocol.SuspectThreshold
+		f.Queues.Of(e).HoldForRecovery(e)
+	}
+	f.Queues.MarkWorkersLoaded()
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec.Begin()
+	rec.HandleReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	rec.Tick()
+	shardtest.Equal(t, "deliveries beside the recovered suspect", f.runQuarantine(30*time.Second), 0)
+	f.reply(&nats.Msg{Reply: f.tokenOf(running)}, protocol.Acknowledged)
+	shardtest.Equal(t, "deliveries after its outcome", f.runQuarantine(time.Second), 1)
+	shardtest.Equal(t, "announcements", fmt.Sprintf("%q", slices.Compact(announced)), `["w a" "w a ended" "w a"]`)
 }
 
 func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {

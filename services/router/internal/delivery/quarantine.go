@@ -48,7 +48,12 @@ func (qt *Quarantine) track(e *broker.Entry, w *workers.Worker) {
 	}
 	qt.inFlight[e] = w
 	w.Suspect.Renew(qt.Clock.Now)
-	if err := qt.Send(workers.SubjectSuspect, []byte(w.ID+" "+qt.Instance)); err != nil {
+	qt.announce(w, "")
+}
+
+// announce publishes the state of w's reservation. suffix is empty or workers.SuspectEnded.
+func (qt *Quarantine) announce(w *workers.Worker, suffix string) {
+	if err := qt.Send(workers.SubjectSuspect, []byte(w.ID+" "+qt.Instance+suffix)); err != nil {
 		qt.Log.Debug("failed to announce delivery of a message suspected of crashing workers", "worker", w.ID, "error", err)
 	}
 }
@@ -60,6 +65,7 @@ func (qt *Quarantine) Tick() {
 		if d, ok := DeliveryOf(e); !ok || d.stage != stageRunning && d.stage != stageOverdue {
 			delete(qt.inFlight, e)
 			w.Suspect.Release(qt.Clock.Now)
+			qt.announce(w, workers.SuspectEnded)
 			qt.retryAt = qt.Clock.Now
 		} else if qt.Clock.Now >= qt.renewAt {
 			qt.track(e, w)

@@ -23,8 +23,6 @@ type Recovery struct {
 	Queues  *queue.Table
 	Jobs    *queue.JobRouter
 	Auditor *Auditor
-	// WorkersKnown reports whether the workers have been read from the registry.
-	WorkersKnown func() bool
 
 	active   bool
 	deadline int64 // when recovery stops waiting for workers
@@ -73,7 +71,7 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 		return true
 	}
 	polled := rec.Jobs.WorkersOf(q)
-	all := len(polled) > 0 && rec.WorkersKnown()
+	all := len(polled) > 0 && rec.Queues.WorkersLoaded
 	for _, w := range polled {
 		if rec.reported[w] {
 			continue

@@ -12,15 +12,24 @@ import (
 
 // SubjectSuspect carries "<worker id> <router instance>" while that router has a suspect in flight
 // to that worker. A suspect is a message that may be crashing workers, because several were lost
-// while handling it.
+// while handling it. When the delivery ends, the router sends the same text followed by SuspectEnded.
 const SubjectSuspect = protocol.SubjectEvent + "router.suspect"
+
+// SuspectEnded is the suffix of a message on SubjectSuspect that ends a reservation.
+const SuspectEnded = " ended"
 
 // Intervals of suspect reservations, in nanoseconds.
 const (
 	SuspectRenewal = int64(time.Second)            // between renewals of a reservation
 	SuspectPoll    = int64(100 * time.Millisecond) // mean time between retries of a deferred suspect
 
-	suspectReservation = 3 * SuspectRenewal
+	// suspectReservation is how long a reservation lasts without a renewal. The worker keeps running
+	// the suspect if the router fails, so this must exceed the time that the shard's next owner takes
+	// to recover the delivery.
+	suspectReservation = int64(20 * time.Second)
+	// suspectHandoff is how long other routers wait after a reservation has ended. Meanwhile the router
+	// that held it can deliver its next suspect without competing with them.
+	suspectHandoff = 3 * SuspectRenewal
 )
 
 // SuspectSlot limits a worker to one suspect across all shards. A reservation
@@ -42,13 +51,18 @@ func (s *SuspectSlot) Reserve(now int64) bool {
 // Renew extends the reservation, or takes the slot if it is free.
 func (s *SuspectSlot) Renew(now int64) { s.until.Store(now + suspectReservation) }
 
-// Release frees the slot.
-func (s *SuspectSlot) Release(now int64) { s.until.Store(now) }
+// Release frees the slot at the given time.
+func (s *SuspectSlot) Release(at int64) { s.until.Store(at) }
 
-// handleSuspect applies another router's reservation.
+// handleSuspect renews or ends another router's reservation.
 func (c *Cache) handleSuspect(m *nats.Msg) {
-	id, instance, _ := strings.Cut(string(m.Data), " ")
-	if w := c.Worker(id); w != nil && instance != c.opts.Instance {
+	id, rest, _ := strings.Cut(string(m.Data), " ")
+	instance, ended := strings.CutSuffix(rest, SuspectEnded)
+	switch w := c.Worker(id); {
+	case w == nil || instance == c.opts.Instance:
+	case ended:
+		w.Suspect.Release(c.opts.Clock.Now() + suspectHandoff)
+	default:
 		w.Suspect.Renew(c.opts.Clock.Now())
 	}
 }

@@ -274,6 +274,19 @@ func TestSuspectSlot_HoldsOneReservation(t *testing.T) {
 	expect("released", 2*suspectReservation, true)
 }
 
+func TestWorkerCache_AppliesReservationsOfOtherRouters(t *testing.T) {
+	for text, want := range map[string]int64{"w other": suspectReservation, "w ended": suspectReservation, "w other ended": suspectHandoff} {
+		synctest.Test(t, func(t *testing.T) {
+			v, _ := newTestView(nil)
+			v.Workers.apply(protocol.Worker{ID: "w"})
+			v.Workers.handleSuspect(&nats.Msg{Data: []byte(text)})
+			if got := v.Workers.Worker("w").Suspect.until.Load() - v.Workers.opts.Clock.Now(); got != want {
+				t.Errorf("%q: reserved for %v, want %v", text, time.Duration(got), time.Duration(want))
+			}
+		})
+	}
+}
+
 func TestRefresher_RetriesSoonAfterFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
