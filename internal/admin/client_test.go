@@ -175,6 +175,16 @@ func TestBrokers_MergeRouters(t *testing.T) {
 	})
 }
 
+func TestBrokers_AreNotCountedIfShardIsMissing(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Reply(t, c.nc, protocol.SubjectBrokers, protocol.BrokersPage{
+		ShardCoverage: protocol.ShardCoverage{Shards: firstShard, Total: 2}, Brokers: []protocol.BrokerInfo{{ID: "b", Counted: true}},
+	})
+	all, err := c.Brokers(ctx, false) // waits only briefly for further replies
+	noError(t, err)
+	equal(t, "brokers", all, []protocol.BrokerInfo{{ID: "b"}})
+}
+
 func TestStats_ReportUncoveredShards(t *testing.T) {
 	ctx, c := newClient(t)
 	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00", "router-01", "router-03"}, Total: 4}})

@@ -266,6 +266,25 @@ func TestManager_FailsOverAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
+// While an instance was frozen, another one took over its ledgers, wrote to them and stopped. The first
+// instance then finds the leases free, but the state of its open ledgers is outdated.
+func TestManager_ReopensLedgersAfterRegainingLostLeases(t *testing.T) {
+	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
+	m := f.mustStart(nc, "a")
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	kv, err := js.KeyValue(testContext(t), shardmap.LeaseBucket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(kv.Delete(testContext(t), "router"), nc.Publish(protocol.SubjectLeases+"router", nil)); err != nil {
+		t.Fatal(err)
+	}
+	f.until("the ledger is reopened", func() bool { return f.timesOpened("router-03") == 2 && m.LeaseState("router-03") == lease.Held })
+}
+
 func TestManager_RestartReclaimsImmediately(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
 	nc := connectLeaseServer(t, server)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -17,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -142,6 +144,38 @@ func TestHost_ReportsSumOfShards(t *testing.T) {
 	wantEqual(t, "gauges", stats.Gauges, map[string]float64{
 		"messages_dead": 3, "messages_in_handover": 0, "stored_bytes": 6, "queues": 3, "shards": 2, "overdue_seconds": 0,
 	})
+}
+
+// A shard stays open on a frozen or partitioned instance after its lease has passed to another one.
+func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
+	t.Parallel()
+	const name = "dlq-02" // not assigned to the instance
+	m, ctx := shardhosttest.Start(t), meshtest.Context(t)
+	h := startHost(t, m)
+	js, err := jetstream.New(m.Conn)
+	must(t, err)
+	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: "STALE", Subjects: []string{shardmap.Subject("dlq", name)}, AllowDirect: true})
+	must(t, err)
+	stale, err := h.Owned.Open(ctx, ledger.Options{Conn: m.Conn, Stream: "STALE", Name: name, Owner: "stale"}, &owner{})
+	must(t, err)
+	defer func() { must(t, stale.Stop(ctx)) }()
+	must(t, errors.Join(h.ServeShard(ctx, stale), h.Mesh.Flush(ctx)))
+	store(t, stale, "/queue/e/a", "1")
+
+	held := protocol.ShardCoverage{Shards: []string{"dlq-00", "dlq-01"}, Total: 2}
+	queues := request[protocol.QueuesPage](t, m, protocol.SubjectDLQQueues, protocol.QueuesRequest{})
+	wantEqual(t, "coverage of queues", queues.ShardCoverage, held)
+	wantEqual(t, "queues", len(queues.Queues), 0)
+	executions := request[protocol.ExecutionCountsPage](t, m, protocol.SubjectDLQExecutions, protocol.ExecutionsRequest{})
+	wantEqual(t, "coverage of executions", executions.ShardCoverage, held)
+	for _, verb := range []string{nameRequest.Verb, protocol.VerbAudit} {
+		_, err := mesh.Request[json.RawMessage](ctx, m.Conn, protocol.SubjectDLQShard+name+"."+verb, protocol.Empty{})
+		wantEqual(t, verb+" request is refused", protocol.CodeOf(err) == protocol.CodeUnavailable && !mesh.IsNoResponders(err), true)
+	}
+	brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // ends the retries
+	defer cancel()
+	_, err = shardhost.SendRequest(brief, h, name, nameRequest, protocol.Empty{})
+	wantEqual(t, "request from the same instance", protocol.CodeOf(err), protocol.CodeUnavailable)
 }
 
 func TestHost_IsReadyOnceRouterHasStarted(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -170,6 +171,21 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 			}
 		}
 		registrytest.NoError(t, sub.Unsubscribe())
+	}
+}
+
+func TestRetirementBlocker_RequiresReplyForEachShard(t *testing.T) {
+	env := registrytest.New(t)
+	m := newManager(t, env, Options{})
+	for range 2 { // the previous and the current owner of one shard
+		meshtest.Reply(t, env.Conn, protocol.SubjectBrokers, protocol.BrokersPage{
+			ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []protocol.BrokerInfo{{Counted: true}},
+		})
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // ends the wait for the other shard
+	defer cancel()
+	if got, err := m.retirementBlocker(ctx, "id", 0); got == "" && err == nil {
+		t.Error("the broker can be retired, want a blocker because router-01 did not reply")
 	}
 }
 

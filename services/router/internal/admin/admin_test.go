@@ -315,6 +315,40 @@ func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
 	}
 }
 
+// closingShard closes after its first query.
+type closingShard struct{ *fakeShard }
+
+func (s closingShard) ListQueues(ctx context.Context, q protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+	defer func() { s.err = publish.ErrShardMoving }()
+	return s.fakeShard.ListQueues(ctx, q)
+}
+
+func (s closingShard) RemoteQueues(ctx context.Context, match func(string) bool) ([]brokerpool.Queue, error) {
+	defer func() { s.err = publish.ErrShardMoving }()
+	return s.fakeShard.RemoteQueues(ctx, match)
+}
+
+func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
+	for name, held := range map[string]func(*fakeShard) []ReportShard{
+		"lease not held": func(*fakeShard) []ReportShard { return nil },
+		"closing shard": func(s *fakeShard) []ReportShard {
+			return []ReportShard{closingShard{&fakeShard{infos: []protocol.QueueInfo{{Queue: "/queue/e/r"}}, queues: s.queues}}}
+		},
+	} {
+		f := newFixture(t)
+		f.HeldShards = func(context.Context) []ReportShard { return held(f.shard) }
+		queues, errQueues := f.ListQueues(t.Context(), protocol.QueuesRequest{})
+		executions, errExecutions := f.ListExecutions(t.Context(), protocol.ExecutionsRequest{})
+		brokers, errBrokers := f.ListBrokers(t.Context(), protocol.BrokersRequest{Count: true})
+		if err := errors.Join(errQueues, errExecutions, errBrokers); err != nil {
+			t.Fatal(err)
+		}
+		if len(queues.Shards)+len(executions.Shards)+len(brokers.Shards) > 0 {
+			t.Errorf("%s: queues cover %v, executions %v and brokers %v, want no shards", name, queues.Shards, executions.Shards, brokers.Shards)
+		}
+	}
+}
+
 func TestStats_CombinesLedgersAndBrokers(t *testing.T) {
 	f := newFixture(t)
 	f.shard.totals = report.Totals{InFlight: 1, InHandover: 2, Remote: report.RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
