@@ -193,8 +193,9 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
         storage-leaves:
           list-mode: lax
-          files: ["${base-path}/internal/{jslog,jswait,layout,message,pbwire,shardmap}/*.go", "!$test"]
+          files: ["${base-path}/internal/{format,jslog,jswait,layout,message,pbwire,shardmap}/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/internal/format$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/kvdoc$
             - github.com/waybill-mq/waybill/internal/layout$
@@ -207,6 +208,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/internal/ledger/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/internal/format$
             - github.com/waybill-mq/waybill/internal/jslog$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/mesh$
@@ -218,6 +220,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/internal/{lease,tombstone}/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/internal/format$
             - github.com/waybill-mq/waybill/internal/jslog$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/kvdoc$

@@ -7,8 +7,9 @@ info:
   license: {name: Apache-2.0}
   description: |
     The NATS protocol for publishing to a Waybill mesh and running workers. Later versions only add fields, so clients
-    must ignore unknown fields. Error replies use the ErrorBody schema. Operations are described from the client's point
-    of view: `send` means that the client sends the message.
+    must ignore unknown fields. The mesh refuses a request with a field that it does not know. Error replies use the
+    ErrorBody schema. Operations are described from the client's point of view: `send` means that the client sends the
+    message.
 
     The addresses are those of a mesh without authentication. An authenticated user inserts `user.<name>.` after
     `wb.v1.` in most of them; see "Authenticated clients" in protocol.md.

@@ -53,6 +53,8 @@ func targetOf(request any) string {
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
 	case protocol.BackupRequest:
 		return pairs("all", true)
+	case protocol.FinalizeRequest:
+		return pairs("format", "mesh")
 	case StartupEdit:
 		return pairs("config", "mesh", "startup", true)
 	case protocol.UserAddRequest:
@@ -100,6 +102,8 @@ func outcomeOf(reply any) string {
 		return pairs("discarded", r.Discarded, "dead_letters", r.DeadLetters)
 	case protocol.AcceptLossReply:
 		return pairs("missing", r.Missing, "unverified", r.Unverified)
+	case protocol.FinalizeReply:
+		return pairs("previous_level", r.PreviousLevel, "level", r.Level)
 	case protocol.Execution:
 		return pairs("state", r.State, "remaining", r.Remaining)
 	case protocol.Webhook:

@@ -64,11 +64,12 @@ var samples = map[string]struct {
 		protocol.User{},
 		"user=u role=worker executions=a,b", "",
 	},
-	protocol.SubjectUserRotate:    {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
-	protocol.SubjectUserLimits:    {protocol.UserLimitsRequest{Name: "u", Limits: protocol.Limits{"workers": 10, "queues": 0}}, protocol.User{}, "user=u limits=queues:0,workers:10", ""},
-	protocol.SubjectUserRemove:    {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
-	protocol.SubjectClusterRemove: {protocol.NodeRemoveRequest{Node: "u"}, protocol.Empty{}, "node=u", ""},
-	protocol.SubjectBackupBegin:   {protocol.BackupRequest{}, protocol.Empty{}, "all=true", ""},
+	protocol.SubjectUserRotate:      {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
+	protocol.SubjectUserLimits:      {protocol.UserLimitsRequest{Name: "u", Limits: protocol.Limits{"workers": 10, "queues": 0}}, protocol.User{}, "user=u limits=queues:0,workers:10", ""},
+	protocol.SubjectUserRemove:      {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
+	protocol.SubjectUpgradeFinalize: {protocol.FinalizeRequest{}, protocol.FinalizeReply{PreviousLevel: 1, Level: 2}, "format=mesh", "previous_level=1 level=2"},
+	protocol.SubjectClusterRemove:   {protocol.NodeRemoveRequest{Node: "u"}, protocol.Empty{}, "node=u", ""},
+	protocol.SubjectBackupBegin:     {protocol.BackupRequest{}, protocol.Empty{}, "all=true", ""},
 }
 
 func function(id string) string { return protocol.FunctionSubject("*", id) }

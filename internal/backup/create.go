@@ -109,6 +109,9 @@ func (o CreateOptions) write(ctx context.Context, nc *nats.Conn, out io.Writer) 
 		return nil, err
 	}
 	m := &p.Manifest
+	if err := m.checkLevel("the mesh"); err != nil {
+		return nil, err
+	}
 	if m.Format != formatVersion {
 		return nil, protocol.Errorf(protocol.CodeUnsupported, "the mesh uses backup format %d, but this program uses %d: run waybill %s", m.Format, formatVersion, m.Version)
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -99,7 +100,8 @@ type File struct {
 }
 
 // Open opens a backup file and verifies all of it. It returns NOT_FOUND if the file does not exist,
-// INVALID_ARGS if it is truncated, altered or not a backup, and UNSUPPORTED if its format is newer.
+// INVALID_ARGS if it is truncated, altered or not a backup, and UNSUPPORTED if this build does not support
+// its file format or the format level of its mesh.
 func Open(ctx context.Context, name string, progress Progress) (*File, error) {
 	content, err := os.Open(name)
 	if errors.Is(err, os.ErrNotExist) {
@@ -146,10 +148,23 @@ func (f *File) verify(ctx context.Context, progress Progress) error {
 	} else if err != nil {
 		return f.invalid(fmt.Errorf("invalid manifest: %w", err))
 	}
+	if err := f.Manifest.checkLevel(f.content.Name()); err != nil {
+		return err
+	}
 	if err := cmp.Or(flaw, found.check(&f.Manifest)); err != nil {
 		return f.invalid(err)
 	}
 	return nil
+}
+
+// checkLevel returns UNSUPPORTED if this build does not support the format level of the manifest's mesh.
+// subject names the data in the error.
+func (m *Manifest) checkLevel(subject string) error {
+	if m.Mesh == nil {
+		return nil // the inventory reports this
+	}
+	m.Mesh.Level = cmp.Or(m.Mesh.Level, format.First)
+	return format.Current().Check(subject, m.Mesh.Level)
 }
 
 func (f *File) invalid(cause error) error {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -75,6 +76,14 @@ func TestOpen_RefusesAnyChange(t *testing.T) {
 func TestOpen_RefusesNewerFormat(t *testing.T) {
 	t.Parallel()
 	_, err := openContent(t, t.TempDir(), sampleFile(t, func(_ *fileWriter, m *Manifest) { m.Format++ }))
+	wantCode(t, err, protocol.CodeUnsupported)
+}
+
+func TestOpen_RefusesNewerLevel(t *testing.T) {
+	t.Parallel()
+	_, err := openContent(t, t.TempDir(), sampleFile(t, func(_ *fileWriter, m *Manifest) {
+		m.Mesh.Level, m.Streams[0].Name = format.Newest+1, "KV_OF_A_NEWER_VERSION"
+	}))
 	wantCode(t, err, protocol.CodeUnsupported)
 }
 

@@ -156,7 +156,7 @@ func isReplaced(s *layout.Store) bool { return isCopied(s) && s.Name != usersStr
 const usersStream = "KV_" + layout.UsersBucket
 
 // replaceRecord deletes the streams of the target's record, which are empty or left over from an
-// interrupted restore, and then records the backup's shard counts.
+// interrupted restore, and then records the backup's format level and shard counts.
 func (r *restorer) replaceRecord(ctx context.Context) error {
 	for _, store := range r.record.Stores() {
 		if !isReplaced(&store) {
@@ -167,6 +167,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 		}
 	}
 	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
+	r.record.Level, r.record.Finalizing = r.manifest.Mesh.Level, 0
 	for name, s := range r.manifest.Mesh.Services {
 		r.record.Services[name] = layout.Service{Shards: s.Shards} // on disk, even if the original was in memory
 	}

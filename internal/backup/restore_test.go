@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/layout"
@@ -224,5 +225,18 @@ func TestCreate_ReplacesFileOnlyOnRequestAndSuccess(t *testing.T) {
 	must(t, err)
 	if info, _ := os.Stat(name); info.Mode() != 0o600 {
 		t.Errorf("got mode %v, want 0600", info.Mode())
+	}
+}
+
+func TestRestore_KeepsLevelOfBackup(t *testing.T) {
+	t.Parallel()
+	f, target := createFile(t, startSource(t).Conn(), ignoreProgress), startJetStream(t)
+	want := format.Newest + 1 // differs from the level of a new mesh
+	f.Manifest.Mesh.Level = want
+	must(t, restore(meshtest.Context(t), f, target, ignoreProgress))
+	r, err := layout.Read(meshtest.Context(t), target)
+	must(t, err)
+	if r.Level != want {
+		t.Errorf("got level %d, want %d", r.Level, want)
 	}
 }

@@ -28,7 +28,7 @@ type Manifest struct {
 	Secured bool `json:"secured"`
 	// MaxPayload is the max_payload of the mesh's NATS server, in bytes.
 	MaxPayload int64 `json:"max_payload"`
-	// Mesh holds the mesh's id and shard counts.
+	// Mesh holds the mesh's id, format level and shard counts.
 	Mesh    *layout.Record `json:"mesh"`
 	Streams []Stream       `json:"streams"`
 }

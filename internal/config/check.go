@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -37,6 +38,25 @@ type Result struct {
 	Config   protocol.Config
 	Problems []Problem
 	Warnings []Problem
+
+	gated []gatedKey
+}
+
+// gatedKey is a key that a document sets and that has a Key.Feature.
+type gatedKey struct {
+	path    string
+	feature format.Feature
+}
+
+// RequireFeatures returns UNSUPPORTED if the document sets a key that needs a higher format level than
+// the mesh has, unless the stored document sets it too.
+func (r *Result) RequireFeatures(g *format.Gate, stored *Result) error {
+	for _, k := range r.gated {
+		if err := g.Require(k.feature); err != nil && !slices.Contains(stored.gated, k) {
+			return protocol.Errorf(protocol.CodeOf(err), "cannot set key %s: %s", k.path, errorMessage(err))
+		}
+	}
+	return nil
 }
 
 // Err returns an error that lists the problems not in before, or nil if there are none. Its code is
@@ -74,10 +94,12 @@ func (r *Result) WarningTexts() []string {
 }
 
 // Check validates a document and applies the defaults.
-func Check(d Document) *Result {
+func Check(d Document) *Result { return checkAgainst(Keys(), d) }
+
+func checkAgainst(keys []Key, d Document) *Result {
 	c := &checker{}
-	result := c.section(Keys(), "", map[string]any(d))
-	r := &Result{Problems: c.problems, Warnings: c.warnings}
+	result := c.section(keys, "", map[string]any(d))
+	r := &Result{Problems: c.problems, Warnings: c.warnings, gated: c.gated}
 	data, err := json.Marshal(result)
 	if err == nil {
 		err = json.Unmarshal(data, &r.Config)
@@ -116,6 +138,7 @@ func (r *Result) hasProblemUnder(at string) bool {
 // checker validates a document against a table of keys.
 type checker struct {
 	problems, warnings []Problem
+	gated              []gatedKey
 	// applySetters enables calls to Key.Set. Keys with a Set function are always omitted from the
 	// result.
 	applySetters bool
@@ -149,6 +172,9 @@ func (c *checker) checkKnown(keys []Key, at string, given map[string]any) map[st
 		}
 		if !isSet && (c.skipDefaults || k.Set != nil) {
 			continue
+		}
+		if isSet && k.Feature != "" {
+			c.gated = append(c.gated, gatedKey{join(at, k.Name), k.Feature})
 		}
 		value = c.value(k, join(at, k.Name), value, isSet)
 		if inner, isMap := value.(map[string]any); isMap && len(inner) == 0 && c.skipDefaults {

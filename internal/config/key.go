@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/waybill-mq/waybill/internal/format"
 )
 
 // Kind is the type of a key's value.
@@ -30,6 +32,9 @@ type Key struct {
 	Default any
 	// Required means that the key must be set whenever its parent is.
 	Required bool
+	// Feature, if set, must be enabled by the mesh's format level before the key may be stored. Every mesh
+	// key that was added after format.First needs one, because an older instance would ignore the key.
+	Feature format.Feature
 	// Secret means that the value may contain credentials. It is never printed unmasked.
 	Secret bool
 	// Min and Max are the inclusive bounds of a Number.

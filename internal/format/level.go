@@ -7,3 +7,6 @@ const (
 	// Oldest is the lowest level of a mesh that this build can join.
 	Oldest Level = 1
 )
+
+// features lists every feature that needs a level above First. Declare a Feature constant for each row.
+var features = []Requirement{}

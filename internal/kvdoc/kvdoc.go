@@ -1,28 +1,36 @@
 // Package kvdoc encodes the JSON records that services store in KV buckets so that different
-// versions of a service can share them. Unknown fields survive a rewrite, and each record names the
-// lowest version that may rewrite it.
+// versions of a service can share them. Unknown top-level fields survive a rewrite, but unknown fields
+// of nested objects do not. Each record names the format level that a build needs to use it.
 package kvdoc
 
 import (
 	"encoding/json"
 	"maps"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Version is the current writer version. Increase it only if an older writer would corrupt the
-// meaning of a newer record.
-const Version = 1
-
 // Header is embedded in every record.
 type Header struct {
-	// MinWriter is the lowest Version that may rewrite the record.
-	MinWriter int `json:"min_writer"`
+	// MinWriter is the format level that a build must support to read or rewrite the record.
+	MinWriter format.Level `json:"min_writer"`
 	// unknown holds the fields that the record's type does not define.
 	unknown map[string]json.RawMessage
 }
 
 func (h *Header) header() *Header { return h }
+
+// Require is like g.Require for a feature that stores something in this record. If the feature is
+// enabled, it also raises MinWriter, so that an older build refuses the record instead of ignoring or
+// dropping the feature's fields.
+func (h *Header) Require(g *format.Gate, f format.Feature) error {
+	if err := g.Require(f); err != nil {
+		return err
+	}
+	h.MinWriter = max(h.MinWriter, g.Level())
+	return nil
+}
 
 // UnknownFields returns the decoded fields that the record's type does not define.
 func (h *Header) UnknownFields() map[string]json.RawMessage { return h.unknown }
@@ -35,13 +43,13 @@ type Record interface{ header() *Header }
 
 // Unmarshal decodes a record. It returns UNSUPPORTED if this version may not rewrite it.
 func Unmarshal(data []byte, r Record) error {
-	if err := json.Unmarshal(data, r); err != nil {
-		return protocol.Errorf(protocol.CodeInternal, "failed to decode stored record: %v", err)
-	}
+	err := json.Unmarshal(data, r)
 	h := r.header()
-	if h.MinWriter > Version {
-		return protocol.Errorf(protocol.CodeUnsupported,
-			"stored record was written by a newer version of Waybill (record format %d, supported format %d); run that version", h.MinWriter, Version)
+	if h.MinWriter > format.Newest { // takes precedence, because a field of a newer record may have another type
+		return format.Current().Check("a stored record", h.MinWriter)
+	}
+	if err != nil {
+		return protocol.Errorf(protocol.CodeInternal, "failed to decode stored record: %v", err)
 	}
 	h.unknown = nil
 	if err := json.Unmarshal(data, &h.unknown); err != nil {
@@ -58,7 +66,7 @@ func Unmarshal(data []byte, r Record) error {
 // Marshal encodes a record, including the unknown fields that it was decoded with.
 func Marshal(r Record) ([]byte, error) {
 	h := r.header()
-	h.MinWriter = max(h.MinWriter, Version)
+	h.MinWriter = max(h.MinWriter, format.First)
 	if len(h.unknown) == 0 {
 		return json.Marshal(r)
 	}

@@ -3,6 +3,7 @@ package kvdoc_test
 import (
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -33,11 +34,32 @@ func TestMarshal_SetsMinWriter(t *testing.T) {
 
 func TestUnmarshal_RejectsNewerOrMalformedRecord(t *testing.T) {
 	for data, code := range map[string]protocol.Code{
-		`{"min_writer":2,"name":"a"}`: protocol.CodeUnsupported,
-		`{"min_writer":`:              protocol.CodeInternal,
+		`{"min_writer":99,"name":"a"}`:   protocol.CodeUnsupported,
+		`{"min_writer":99,"name":["a"]}`: protocol.CodeUnsupported,
+		`{"min_writer":`:                 protocol.CodeInternal,
 	} {
 		if err := kvdoc.Unmarshal([]byte(data), &testRecord{}); protocol.CodeOf(err) != code {
 			t.Errorf("%s: got %v, want %s", data, err, code)
 		}
+	}
+}
+
+func TestRequire_RaisesMinWriterOnceEnabled(t *testing.T) {
+	next := format.Newest + 1
+	gate := format.NewGate(format.Build{Oldest: format.Newest, Newest: next, Features: []format.Requirement{{Feature: "new", Level: next}}})
+	var r testRecord
+	if err := r.Require(gate, "new"); protocol.CodeOf(err) != protocol.CodeUnsupported || r.MinWriter != 0 {
+		t.Errorf("before finalizing: got %v and min_writer %d, want UNSUPPORTED and 0", err, r.MinWriter)
+	}
+	gate.Set(next)
+	if err := r.Require(gate, "new"); err != nil {
+		t.Fatal(err)
+	}
+	data, err := kvdoc.Marshal(&r)
+	if err == nil {
+		err = kvdoc.Unmarshal(data, &testRecord{})
+	}
+	if protocol.CodeOf(err) != protocol.CodeUnsupported {
+		t.Errorf("reading %s with the older build: got %v, want UNSUPPORTED", data, err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -42,8 +43,8 @@ type Options struct {
 // instances may call it concurrently.
 //
 // Open waits until ctx ends while JetStream has no leader or quorum. It returns INVALID_ARGS for a
-// count that is out of range, UNSUPPORTED for data in an earlier layout, and CONFLICT if o or a
-// store contradicts the record or if a store has been lost.
+// count that is out of range, UNSUPPORTED for data in an earlier layout or at a format level that this
+// build does not support, and CONFLICT if o or a store contradicts the record or if a store has been lost.
 func Open(ctx context.Context, js jetstream.JetStream, o Options) (*Record, error) {
 	if err := cmp.Or(CheckReplicas(o.Replicas), CheckShards(o.Shards)); err != nil {
 		return nil, err
@@ -85,6 +86,9 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 		r, err = o.createRecord(ctx)
 	}
 	if err != nil {
+		return nil, err
+	}
+	if err := format.Current().Check("the mesh", r.Level); err != nil {
 		return nil, err
 	}
 	if err := r.checkDeployment(o.js.Conn(), o.Replicas); err != nil {
@@ -199,6 +203,7 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 			return protocol.Errorf(protocol.CodeConflict, "stream %s was not created by Waybill: its metadata %s is %q, want a number of shards", name, metaShards, config.Metadata[metaShards])
 		}
 		o.Logger.Warn("rebuilding the lost mesh record because the loss was accepted", "stream", name, "shards", shards, "replicas", config.Replicas)
+		r.Level = format.Oldest // the lost level is unknown, and a rebuild must not finalize an upgrade
 		r.Replicas, r.Services[service] = config.Replicas, Service{Shards: shards, Memory: config.Storage == jetstream.MemoryStorage}
 	}
 	return nil

@@ -1,6 +1,6 @@
 // Package layout records how a mesh (one Waybill deployment) stores its data in JetStream: the
-// number of replicas and each service's number of shards. It creates every stream and KV bucket of
-// the mesh from that record, and refuses stores that contradict it.
+// format level, the number of replicas and each service's number of shards. It creates every stream
+// and KV bucket of the mesh from that record, and refuses stores that contradict it.
 package layout
 
 import (
@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -40,6 +41,11 @@ type Record struct {
 	// StorageID identifies the NATS deployment that stores the mesh. Unlike ID, it differs between a
 	// mesh and a copy that was restored from its backup.
 	StorageID string `json:"storage_id"`
+	// Level is the format level at which the instances write. Only `waybill upgrade finalize` raises it.
+	Level format.Level `json:"level"`
+	// Finalizing is the level that `waybill upgrade finalize` is about to set, or 0. An instance that does
+	// not support that level resets it to 0.
+	Finalizing format.Level `json:"finalizing,omitempty"`
 	// Replicas is the number of NATS servers that hold a copy of each store.
 	Replicas int `json:"replicas"`
 	// Cluster names the NATS cluster on which the mesh was created. It is empty for a single server.
@@ -91,7 +97,7 @@ func New(nc *nats.Conn, replicas int) (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Record{ID: nuid.Next(), StorageID: nuid.Next(), Replicas: 1, Cluster: cluster, Services: map[string]Service{}}
+	r := &Record{ID: nuid.Next(), StorageID: nuid.Next(), Level: format.Newest, Replicas: 1, Cluster: cluster, Services: map[string]Service{}}
 	switch {
 	case cluster != "":
 		r.Replicas = cmp.Or(replicas, clusterReplicas)
@@ -122,7 +128,7 @@ func Read(ctx context.Context, js jetstream.JetStream) (*Record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the mesh record: %w", err)
 	}
-	r := &Record{Services: map[string]Service{}}
+	r := &Record{Level: format.First, Services: map[string]Service{}}
 	if err := kvdoc.Unmarshal(entry.Value(), r); err != nil {
 		return nil, err
 	}

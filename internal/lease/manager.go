@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -67,6 +68,9 @@ type Options struct {
 	// Memory creates the streams, if they do not exist, with memory storage. Their contents are then
 	// lost when NATS stops.
 	Memory bool
+	// Gate provides the mesh's format level, which is stored in the lease table so that an older instance
+	// cannot acquire a lease. If it is nil, the level is format.Oldest.
+	Gate   *format.Gate
 	Logger *slog.Logger // nil discards logs
 }
 
@@ -196,7 +200,7 @@ func (m *Manager) awaitOpen(ctx context.Context) error {
 			_, reasons := m.Ready()
 			return protocol.Errorf(protocol.CodeUnavailable, "timed out opening ledgers (the shards' message logs): %v", reasons)
 		}
-		if _, err := s.status(); isCorruption(err) {
+		if _, err := s.status(); isUnreadable(err) {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -490,4 +491,20 @@ func TestManager_RenewsWhileStreamIsUnavailable(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.until("the first instance has renewed and owns all ledgers", func() bool { return len(a.Owned()) == 8 })
+}
+
+// An instance that was frozen during `waybill upgrade finalize` may renew before it reads the new level.
+func TestManager_CannotLeaseAfterLevelWasRaised(t *testing.T) {
+	nc := connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
+	o := lease.Options{Conn: nc, Service: "dlq", Ledgers: 2, Instance: "new", Lease: longLease, Open: newFakes(t).Open, Gate: format.NewGate(format.Current())}
+	o.Gate.Set(format.Newest + 1)
+	newer := lease.NewManager(o)
+	defer newer.Stop(testContext(t))
+	_ = newer.Start(testContext(t)) // this build cannot read back the table that it has written
+	o.Instance, o.Gate = "old", nil
+	older := lease.NewManager(o)
+	defer older.Stop(testContext(t))
+	if err := older.Start(testContext(t)); protocol.CodeOf(err) != protocol.CodeUnsupported || len(older.Owned()) > 0 {
+		t.Errorf("got %v and the shards %v, want UNSUPPORTED and none", err, older.Owned())
+	}
 }

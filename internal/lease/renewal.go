@@ -180,6 +180,7 @@ func (m *Manager) read(ctx context.Context, t *table) (revision uint64, err erro
 
 // write stores the lease table if its revision is unchanged.
 func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
+	t.MinWriter = max(t.MinWriter, m.o.Gate.Level())
 	data, err := kvdoc.Marshal(t)
 	if err != nil {
 		return err

@@ -89,7 +89,7 @@ func (s *runner) run(ctx context.Context) {
 			return
 		}
 		s.set(nil, err)
-		if isCorruption(err) {
+		if isUnreadable(err) {
 			first()
 		}
 		if time.Since(opened) > stableOpenTime {
@@ -144,7 +144,7 @@ func newReopenBackoff() backoff.BackOff {
 // taken the ledger over (ledger.ErrStale), the delay spans at least two heartbeats, which show
 // whether this instance still holds the lease.
 func (s *runner) retryDelay(delays backoff.BackOff, err error) time.Duration {
-	if isCorruption(err) {
+	if isUnreadable(err) {
 		return corruptionRetryDelay
 	}
 	d := delays.NextBackOff()
@@ -154,7 +154,8 @@ func (s *runner) retryDelay(delays backoff.BackOff, err error) time.Duration {
 	return d
 }
 
-func isCorruption(err error) bool {
+// isUnreadable reports whether a log is corrupt or was written by a newer version. A retry cannot fix either.
+func isUnreadable(err error) bool {
 	var corruption *ledger.CorruptionError
-	return errors.As(err, &corruption)
+	return errors.As(err, &corruption) || errors.Is(err, ledger.ErrNewerFormat)
 }

@@ -1,12 +1,18 @@
 package lease
 
 import (
+	"context"
+	"errors"
 	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 // table assigns a service's ledgers (one log per shard) to instances. It is a single record that
@@ -25,6 +31,21 @@ type table struct {
 
 type holder struct {
 	Heartbeat uint64 `json:"heartbeat"`
+}
+
+// Instances returns the sorted names in a service's lease table. An instance that has crashed or is frozen
+// stays listed until another instance of the service finds its lease expired.
+func Instances(ctx context.Context, js jetstream.JetStream, service string) ([]string, error) {
+	entry, err := jswait.GetFromLeader(ctx, js.Conn(), shardmap.LeaseBucket, service)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	var t table
+	err = kvdoc.Unmarshal(entry.Value(), &t)
+	return slices.Sorted(maps.Keys(t.Instances)), err
 }
 
 // renew removes the expired instances, frees their ledgers, and returns the new heartbeat of self. The

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -25,6 +26,8 @@ type Ledger struct {
 	store store
 	owner hooks
 	log   *slog.Logger
+	gate  *format.Gate
+	kinds *[256]kindInfo // tests replace the table
 
 	bodies     *BodyCache
 	stage      *stage
@@ -85,7 +88,7 @@ func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) -
 func newLedger(o *Options, s *state, st store, e env, owner hooks) *Ledger {
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
-	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, bodies: o.BodyCache, stage: staged}
+	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
 	l.compaction = compaction{state: s, env: e, fetcher: reads, log: o.Logger}
 	l.relay = relay{
 		name: o.Name, state: s, stage: staged, env: e, store: st, fetcher: reads, bodies: o.BodyCache, log: o.Logger,

@@ -109,7 +109,7 @@ type step struct {
 
 // Scan reads the frames of a range and passes them, in batches, to visit. read must return
 // consecutive frames from the given sequence on, or none at the end. Scan returns ErrIncomplete if
-// frames are missing, and otherwise the first error of read or visit.
+// frames are missing, ErrNewerFormat if a newer version wrote them, and otherwise the first error of read or visit.
 func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), visit func([]jslog.Message) error) error {
 	c.ranges = append(c.ranges, r)
 	seen := uint64(0)
@@ -124,7 +124,9 @@ func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), vis
 		from = frames[len(frames)-1].Seq + 1
 		frames = slices.DeleteFunc(frames, func(m jslog.Message) bool { return m.Seq > r.End })
 		for i := range frames {
-			c.addFrame(&r, frames[i].Seq, frames[i].Data)
+			if err := c.addFrame(&r, frames[i].Seq, frames[i].Data); errors.Is(err, ErrNewerFormat) {
+				return fmt.Errorf("sequence %d: %w", frames[i].Seq, err)
+			}
 		}
 		seen += uint64(len(frames))
 		if err := visit(frames); err != nil {
@@ -137,12 +139,12 @@ func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), vis
 	return nil
 }
 
-// addFrame ignores an unreadable frame. It leaves a gap in its ledger's ordinals, which matters only
-// if the ledger still needs that part of its log.
-func (c *Cut) addFrame(r *Range, seq uint64, data []byte) {
+// addFrame returns an error for an unreadable frame. A damaged frame leaves a gap in its ledger's
+// ordinals, which matters only if the ledger still needs that part of its log.
+func (c *Cut) addFrame(r *Range, seq uint64, data []byte) error {
 	h, records, err := decodeFrame(data)
 	if err != nil {
-		return
+		return err
 	}
 	if c.logs == nil {
 		c.logs, c.pairs = map[string]*logSummary{}, map[pairID]*pair{}
@@ -159,8 +161,13 @@ func (c *Cut) addFrame(r *Range, seq uint64, data []byte) {
 	if seq <= r.Start {
 		log.needed = h.lowWatermark
 	}
-	_ = eachRecord(records, func(_ uint32, raw []byte) error { // opening the ledger reports a malformed record
-		switch rec, ok := decodeHandoverRecord(raw); {
+	return eachRecord(records, func(_ uint32, raw []byte) error {
+		if f := pbwire.NewReader(raw); f.Next() && f.Num == 1 {
+			if _, err := decodeKind(&f); err != nil {
+				return err
+			}
+		}
+		switch rec, ok := decodeHandoverRecord(raw); { // opening the ledger reports a malformed record
 		case !ok:
 		case seq <= r.Start:
 			c.summarize(h.ledger, &rec)

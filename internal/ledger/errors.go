@@ -3,10 +3,17 @@ package ledger
 import (
 	"errors"
 	"fmt"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // ErrStale is the error with which a ledger closes after another owner has opened it.
 var ErrStale = errors.New("ledger: fenced by a newer owner")
+
+// ErrNewerFormat is wrapped by the error for a log that has a frame of a higher format level or a record
+// of an unknown kind. Such a log is intact, so Options.AcceptLoss does not apply.
+var ErrNewerFormat = protocol.Errorf(protocol.CodeUnsupported,
+	"the message log was written by a newer version of Waybill and is intact: run the newer version")
 
 // errStopped is the cancellation cause of a closed ledger's context.
 var errStopped = errors.New("ledger: stopped")

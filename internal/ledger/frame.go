@@ -7,12 +7,12 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 const (
-	frameVersion = 1
-	fieldRecord  = 15
+	fieldRecord = 15
 	// headroom is the number of bytes reserved for the frame header in front of the encoded
 	// records.
 	headroom = 320
@@ -26,6 +26,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Ordinals number a ledger's records consecutively across frames. An accept record, which stores a
 // message, uses one ordinal per destination queue.
 type header struct {
+	level           format.Level // the mesh's format level when the frame was written; 0 is encoded as format.First
 	ledger          string
 	epoch           uint64
 	first           uint64 // ordinal of the first record
@@ -42,7 +43,7 @@ const crcBytes = 5
 func appendFrameHeader(b []byte, h *header) []byte {
 	b = protowire.AppendTag(b, 1, protowire.Fixed32Type)
 	b = append(b, 0, 0, 0, 0)
-	b = pbwire.AppendUint(b, 2, frameVersion)
+	b = pbwire.AppendUint(b, 2, uint64(max(h.level, format.First)))
 	b = pbwire.AppendString(b, 3, h.ledger)
 	b = pbwire.AppendUint(b, 4, h.epoch)
 	b = pbwire.AppendUint(b, 5, h.first)
@@ -59,7 +60,8 @@ func sealFrame(frame []byte) []byte {
 	return frame
 }
 
-// decodeFrame verifies a frame and returns its header and encoded records.
+// decodeFrame verifies a frame and returns its header and encoded records. Its error wraps
+// ErrNewerFormat if the frame has a higher format level than this build.
 func decodeFrame(b []byte) (h header, records []byte, err error) {
 	if len(b) < crcBytes || b[0] != 1<<3|byte(protowire.Fixed32Type) {
 		return h, nil, fmt.Errorf("not a frame of the log: the data does not start with a checksum field")
@@ -67,28 +69,30 @@ func decodeFrame(b []byte) (h header, records []byte, err error) {
 	if sum := crc32.Checksum(b[crcBytes:], castagnoli); sum != binary.LittleEndian.Uint32(b[1:]) {
 		return h, nil, fmt.Errorf("frame checksum mismatch")
 	}
-	var version uint64
 	f := pbwire.NewReader(b[crcBytes:])
 	for rest := f.Rest; f.Next(); rest = f.Rest {
 		if f.Num == fieldRecord {
 			records = rest
 			break
 		}
-		h.decode(&f, &version)
+		h.decode(&f)
+		if h.level > format.Newest { // the remaining fields may have another encoding
+			return h, nil, fmt.Errorf("frame of format level %d: %w", h.level, ErrNewerFormat)
+		}
 	}
 	if f.Err != nil {
 		return h, nil, f.Err
 	}
-	if version != frameVersion {
-		return h, nil, fmt.Errorf("unsupported frame format version %d, want %d: open the ledger with a later version of Waybill", version, frameVersion)
+	if h.level < format.First {
+		return h, nil, fmt.Errorf("frame has no format level")
 	}
 	return h, records, nil
 }
 
-func (h *header) decode(f *pbwire.Reader, version *uint64) {
+func (h *header) decode(f *pbwire.Reader) {
 	switch f.Num {
 	case 2:
-		*version = f.Uint()
+		h.level = format.Level(f.Uint32())
 	case 3:
 		h.ledger = string(f.Slice())
 	case 4:

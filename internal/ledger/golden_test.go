@@ -2,12 +2,13 @@ package ledger
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -189,15 +190,15 @@ func TestDecodeFrame_DetectsBitFlips(t *testing.T) {
 
 func TestDecodeFrame_RejectsNewerFormat(t *testing.T) {
 	for name, b := range map[string][]byte{
-		"a frame":  sealFrame(append(appendFrameHeader(nil, &header{ledger: "a"}), 0x10, 2)),
+		"a frame":  sealFrame(append(appendFrameHeader(nil, &header{ledger: "a"}), 0x10, byte(format.Newest+1))),
 		"a record": sealFrame(append(appendFrameHeader(nil, &header{ledger: "a"}), appendRecord(nil, &record{kind: 99})...)),
 	} {
 		_, records, err := decodeFrame(b)
 		if err == nil {
 			_, err = decodeRecords(nil, records, message.NoIntern)
 		}
-		if err == nil || !strings.Contains(err.Error(), "later") {
-			t.Errorf("%s of a later version: got %v, want an error that recommends a later version", name, err)
+		if !errors.Is(err, ErrNewerFormat) {
+			t.Errorf("%s of a later version: got %v, want ErrNewerFormat", name, err)
 		}
 	}
 }

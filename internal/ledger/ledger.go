@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -104,6 +105,9 @@ type Options struct {
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
 	AcceptLoss bool
+	// Gate provides the mesh's format level, which is stored in every commit and determines the record
+	// kinds that may be written. If it is nil, the level is format.Oldest.
+	Gate *format.Gate
 	// Logger receives the log records, to which the ledger adds its name. If it is nil, they are
 	// discarded.
 	Logger *slog.Logger
@@ -180,3 +184,19 @@ const (
 	kindCounters Kind = 19
 	kindDedup    Kind = 20
 )
+
+// kindInfo describes a record kind.
+type kindInfo struct {
+	known bool
+	// feature must be enabled before Ledger.stageRecord accepts the kind. Every kind that was added after
+	// format.First needs one, because earlier builds cannot open a log that contains it.
+	feature format.Feature
+}
+
+// kinds lists the record kinds that this build reads.
+var kinds = [256]kindInfo{
+	kindEpoch: {known: true}, KindAccept: {known: true}, kindRewrite: {known: true}, KindUpdate: {known: true},
+	KindDecide: {known: true}, KindSettle: {known: true}, KindDone: {known: true}, KindMetadata: {known: true},
+	kindCounts: {known: true}, kindBarrier: {known: true}, kindDeleteQueue: {known: true}, kindSecret: {known: true},
+	kindSender: {known: true}, kindReceiver: {known: true}, kindCounters: {known: true}, kindDedup: {known: true},
+}

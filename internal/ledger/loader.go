@@ -140,5 +140,5 @@ func (l *loader) handleMissingFrames(list []*loadRequest) {
 
 func (l *loader) isStale(newest jslog.Frame) bool {
 	h, _, err := decodeFrame(newest.Data)
-	return err == nil && h.epoch > l.state.epoch
+	return err == nil && h.epoch > l.state.epoch || errors.Is(err, ErrNewerFormat)
 }

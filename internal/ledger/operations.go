@@ -149,7 +149,16 @@ func (l *Ledger) PutMetadata(key string, value []byte, tag any) error {
 	if n := len(key) + len(value); n > MaxMetadataSize {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "metadata entry of %d bytes exceeds the limit of %d bytes", n, MaxMetadataSize)
 	}
-	l.stage.addRecord(&record{kind: KindMetadata, name: key, value: bytes.Clone(value)}, tag)
+	return l.stageRecord(&record{kind: KindMetadata, name: key, value: bytes.Clone(value)}, tag)
+}
+
+// stageRecord stages r, or returns UNSUPPORTED if its kind needs a higher format level than the mesh has.
+// Operations that add a record kind must stage it with this method.
+func (l *Ledger) stageRecord(r *record, tag any) error {
+	if err := l.gate.Require(l.kinds[r.kind].feature); err != nil {
+		return err
+	}
+	l.stage.addRecord(r, tag)
 	return nil
 }
 

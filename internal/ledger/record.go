@@ -201,7 +201,7 @@ func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
 	for f.Next() {
 		switch f.Num {
 		case 1:
-			r.kind = Kind(f.Uint32())
+			r.kind, err = decodeKind(&f)
 		case 2:
 			r.raw = f.Slice()
 			r.Summary, err = message.DecodeSummary(r.raw)
@@ -319,8 +319,16 @@ func decodeCounters(f *pbwire.Reader) *counters {
 	return c
 }
 
-// check rejects a record that is incomplete or of an unknown kind. Replay cannot continue past such
-// a record.
+// decodeKind decodes a record's kind. Its error wraps ErrNewerFormat if this build does not know the kind.
+func decodeKind(f *pbwire.Reader) (Kind, error) {
+	n := f.Uint()
+	if n >= uint64(len(kinds)) || n > 0 && !kinds[n].known {
+		return 0, fmt.Errorf("unknown record kind %d: %w", n, ErrNewerFormat)
+	}
+	return Kind(n), nil
+}
+
+// check rejects an incomplete record. Replay cannot continue past such a record.
 func (r *record) check() error {
 	switch r.kind {
 	case KindAccept, kindRewrite:
@@ -341,9 +349,9 @@ func (r *record) check() error {
 		if r.meta == nil {
 			return fmt.Errorf("log record that updates or transfers a message lacks the delivery state")
 		}
-	case KindSettle, KindDone, KindMetadata, kindEpoch, kindBarrier, kindDeleteQueue, kindSender, kindReceiver:
-	default:
-		return fmt.Errorf("unknown record kind %d: open the ledger with a later version of Waybill", r.kind)
+	case 0:
+		return fmt.Errorf("log record has no kind")
+	default: // the other kinds have no required fields
 	}
 	return nil
 }

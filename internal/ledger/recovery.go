@@ -276,7 +276,11 @@ func (t *recovery) checkContinuity(h *header, seq uint64) error {
 	return nil
 }
 
+// unreadable returns the error for a frame that cannot be decoded, or nil if its loss is accepted.
 func (t *recovery) unreadable(s jslog.Frame, cause error) error {
+	if errors.Is(cause, ErrNewerFormat) {
+		return fmt.Errorf("cannot open ledger %s at stream sequence %d: %w", t.ledger, s.Seq, cause)
+	}
 	d := &CorruptionError{Ledger: t.ledger, Seq: s.Seq, First: t.nextOrdinal, Detail: cause.Error()}
 	d.Last = d.First
 	if h, _, err := decodeFrame(s.Data); err == nil && h.count > 0 {
@@ -318,6 +322,9 @@ func (t *recovery) acquire(ctx context.Context) error {
 		newest, err := t.newest(ctx)
 		if err != nil && (!t.acceptLoss || !errors.Is(err, jslog.ErrUnreadable)) {
 			return err
+		}
+		if _, _, err := decodeFrame(newest.Data); errors.Is(err, ErrNewerFormat) { // committed after the replay
+			return t.unreadable(newest, err)
 		}
 		if t.isOwnEpochRecord(newest) {
 			return t.readTo(ctx, t.state.seq+1, newest.Seq)
@@ -384,7 +391,7 @@ func (t *recovery) header(newest jslog.Frame) (h header, expected uint64) {
 	if newest.Seq > 0 {
 		if old, _, err := decodeFrame(newest.Data); err == nil {
 			return header{
-				ledger: t.ledger, epoch: old.epoch + 1, first: old.next() + t.ordinalGap, time: max(old.time, now),
+				level: old.level, ledger: t.ledger, epoch: old.epoch + 1, first: old.next() + t.ordinalGap, time: max(old.time, now),
 				lowWatermark: old.lowWatermark, lowWatermarkSeq: old.lowWatermarkSeq, live: old.live,
 			}, newest.Seq
 		}

@@ -144,7 +144,7 @@ func (r *resolver) classify(newest jslog.Frame) (commitResult, error) {
 		}
 	}
 	h, _, err := decodeFrame(newest.Data)
-	if err == nil && h.epoch > r.epoch {
+	if err == nil && h.epoch > r.epoch || errors.Is(err, ErrNewerFormat) {
 		return commitResult{err: ErrStale}, nil
 	}
 	return commitResult{}, errUnresolved

@@ -40,8 +40,9 @@ type Running[E any] struct {
 // needed, fences the previous owner so that its writes are rejected, and starts the ledger's
 // goroutine. It returns after Owner.Opened has returned. The stream must exist.
 //
-// Open returns a *CorruptionError if records are missing or unreadable. It retries failed NATS
-// requests until ctx ends and then returns the context's error.
+// Open returns a *CorruptionError if records are missing or unreadable, and an error that wraps
+// ErrNewerFormat if a newer version wrote them. It retries failed NATS requests
+// until ctx ends and then returns the context's error.
 func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {

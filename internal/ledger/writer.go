@@ -161,7 +161,7 @@ func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 // nextHeader returns the header for the frame that follows the applied state.
 func (l *Ledger) nextHeader() header {
 	h := header{
-		ledger: l.name, epoch: l.epoch, first: l.last + 1,
+		level: l.gate.Level(), ledger: l.name, epoch: l.epoch, first: l.last + 1,
 		time: max(l.time, l.env.now().UnixNano()), live: uint64(l.weight),
 	}
 	if f := l.frames.lowWatermark(); f != nil {

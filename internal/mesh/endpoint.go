@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -25,27 +26,27 @@ const maxConcurrent = 256
 // Endpoint serves JSON requests on subject, load-balanced across the service's instances.
 //
 // A coded error from h is returned to the requester with its code. Any other error or a panic
-// becomes INTERNAL. Malformed JSON yields INVALID_ARGS, unknown fields are ignored, and an empty
-// body is a zero Q. If the subject's access.Rule has an Action, each request is recorded in the
-// audit log before the reply is sent.
+// becomes INTERNAL. Malformed JSON yields INVALID_ARGS, and an empty body is a zero Q. An unknown
+// field yields UNSUPPORTED if users may send the request, and is ignored if only services do. If the
+// subject's access.Rule has an Action, each request is recorded in the audit log before the reply is sent.
 //
 // Each request runs in its own goroutine, at most 256 at a time and 32 for one user. Stop waits for
 // these goroutines and cancels their context when its own context ends.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, handler[Q, R]{decodeRequest, h})
+	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, handler[Q, R]{decoderFor(subject), h})
 	return err
 }
 
 // BroadcastEndpoint is like Endpoint, but every instance receives and replies to each request.
 func BroadcastEndpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, &Subscription{name: name, subject: subject}, handler[Q, R]{decodeRequest, h})
+	_, err := endpoint(s, &Subscription{name: name, subject: subject}, handler[Q, R]{decoderFor(subject), h})
 	return err
 }
 
 // Serve is like BroadcastEndpoint for a resource that only this instance currently owns, such as a
 // shard. The endpoint lasts until it is drained or the service stops.
 func Serve[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
-	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, handler[Q, R]{decodeRequest, h})
+	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, handler[Q, R]{decoderFor(subject), h})
 }
 
 // FunctionEndpoint is like Endpoint for the built-in function with the given namespace and id. It
@@ -137,6 +138,34 @@ func (h handler[Q, R]) handle(ctx context.Context, body []byte) (q Q, r R, err e
 	bindActor(ctx, &q)
 	r, err = h.serve(ctx, q)
 	return q, r, err
+}
+
+// decoderFor returns the decoder for the requests on subject. A request from a user may carry a setting
+// of a newer version, such as a filter of a bulk deletion, which must not be ignored. The requests with
+// which a worker maintains its deliveries have no settings.
+func decoderFor(subject string) func(body []byte, into any) error {
+	if _, fromUsers := access.RuleFor(subject); !fromUsers || subject == protocol.SubjectDeregister || strings.HasPrefix(subject, protocol.SubjectRevalidate) {
+		return decodeRequest
+	}
+	return decodeKnownFields
+}
+
+// decodeKnownFields is like decodeRequest, but returns UNSUPPORTED for an unknown field.
+func decodeKnownFields(body []byte, into any) error {
+	if !json.Valid(body) {
+		return decodeRequest(body, into)
+	}
+	d := json.NewDecoder(bytes.NewReader(body))
+	d.DisallowUnknownFields()
+	err := d.Decode(into)
+	if err == nil {
+		return nil
+	}
+	if field, unknown := strings.CutPrefix(err.Error(), unknownFieldPrefix); unknown {
+		return protocol.Errorf(protocol.CodeUnsupported, "the request has the field %.100s, which this version of Waybill does not know, and nothing was changed: "+
+			"check its spelling, remove it, or upgrade the mesh (see `waybill upgrade status`)", field)
+	}
+	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
 }
 
 // decodeRequest decodes a JSON request. It ignores unknown fields and accepts an empty body.

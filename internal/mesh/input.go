@@ -10,6 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+// unknownFieldPrefix starts the text of a json.Decoder's error for an unknown field, which has no type.
+const unknownFieldPrefix = "json: unknown field "
+
 // ReadInput decodes input, the arguments of a call to the function named id, and stores the result
 // in into. The input must be a JSON object without unknown fields; empty input counts as an empty
 // object. Invalid input yields INVALID_ARGS.
@@ -27,7 +30,7 @@ func ReadInput(id string, input []byte, into any) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid input for %s: must be a single JSON object", id)
 	}
 	typeErr, isType := errors.AsType[*json.UnmarshalTypeError](err)
-	switch field, unknown := strings.CutPrefix(err.Error(), "json: unknown field "); {
+	switch field, unknown := strings.CutPrefix(err.Error(), unknownFieldPrefix); {
 	case unknown:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "%s has no argument %.100s; remove it or check its spelling", id, field)
 	case isType && typeErr.Field == "":

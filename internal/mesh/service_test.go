@@ -398,3 +398,24 @@ func TestStop_SucceedsOnClosedConnection(t *testing.T) {
 		t.Error("NewService succeeded on a closed connection")
 	}
 }
+
+func TestEndpoint_RefusesUnknownFieldOnlyFromUsers(t *testing.T) {
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	s := mustService(t, nc, "router")
+	for subject, want := range map[string]protocol.Code{
+		protocol.SubjectDLQDiscard: protocol.CodeUnsupported, protocol.SubjectRegister: protocol.CodeUnsupported,
+		protocol.SubjectDeregister: "", protocol.SubjectRevalidate + "router-00": "", protocol.SubjectDecide: "",
+	} {
+		if err := mesh.Endpoint(s, subject, subject, double); err != nil {
+			t.Fatal(err)
+		}
+		_, err := mesh.Request[testReply](meshtest.Context(t), nc, subject, map[string]any{"n": 1, "older_than_ms": 5})
+		if protocol.CodeOf(err) != want || err != nil && !strings.Contains(err.Error(), `"older_than_ms"`) {
+			t.Errorf("%s: got %v, want code %q and the field's name", subject, err, want)
+		}
+		// The reply has the field n, which protocol.Empty does not know.
+		if _, err := mesh.Request[protocol.Empty](meshtest.Context(t), nc, subject, testRequest{N: 1}); err != nil {
+			t.Errorf("%s: got %v for a reply with an unknown field, want no error", subject, err)
+		}
+	}
+}

@@ -44,18 +44,23 @@ func readIdentity(dir string) (*identity, error) {
 
 // write stores the identity in dir, atomically and durably.
 func (id *identity) write(dir string) error {
-	file := filepath.Join(dir, identityFile)
 	data, err := json.Marshal(id)
 	if err == nil {
-		err = writeSynced(file+".tmp", data)
-	}
-	if err == nil {
-		err = errors.Join(os.Rename(file+".tmp", file), syncPaths(dir))
+		err = replaceFile(dir, identityFile, data)
 	}
 	if err != nil {
 		return fmt.Errorf("failed to store the identity of the cluster node: %w", err)
 	}
 	return nil
+}
+
+// replaceFile writes the named file in dir, atomically and durably.
+func replaceFile(dir, name string, data []byte) error {
+	file := filepath.Join(dir, name)
+	if err := writeSynced(file+".tmp", data); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(file+".tmp", file), syncPaths(dir))
 }
 
 // checkIdentity returns the identity of the cluster node that o starts, or nil for a single node. It

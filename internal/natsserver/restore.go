@@ -9,10 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -47,7 +50,9 @@ func Restore(ctx context.Context, dir string, secured bool, log *slog.Logger, fi
 	s.release = func() error { return nil }
 	nc, err := nats.Connect("", nats.InProcessServer(s.InProcess()))
 	if err == nil {
-		err = fill(nc)
+		if err = fill(nc); err == nil {
+			err = recordRestoredLevel(ctx, nc, dir)
+		}
 		nc.Close()
 	}
 	if err := errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err != nil {
@@ -62,6 +67,22 @@ func Restore(ctx context.Context, dir string, secured bool, log *slog.Logger, fi
 	return errors.Join(os.Remove(filepath.Join(dir, incompleteFile)), syncPaths(dir))
 }
 
+// recordRestoredLevel copies the format level of the restored mesh, if there is one, to dir.
+func recordRestoredLevel(ctx context.Context, nc *nats.Conn, dir string) error {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return err
+	}
+	r, err := layout.Read(ctx, js)
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return writeLevel(dir, r.Level)
+}
+
 // restoreLeftovers returns the entries of dir that an unfinished Restore has created. It returns
 // CONFLICT if dir has any other content.
 func restoreLeftovers(dir string) (leftovers []string, err error) {
@@ -73,7 +94,7 @@ func restoreLeftovers(dir string) (leftovers []string, err error) {
 	for _, e := range entries {
 		switch name := e.Name(); {
 		case name == "lock" || name == "lost+found" || name == incompleteFile:
-		case unfinished && (name == "jetstream" || name == "server-name" || name == securedFile):
+		case unfinished && (name == "jetstream" || name == "server-name" || name == securedFile || strings.HasPrefix(name, levelFile)):
 			leftovers = append(leftovers, filepath.Join(dir, name))
 		default:
 			return nil, protocol.Errorf(protocol.CodeConflict, "%s is not empty (it contains %s), and nothing was changed: restore into a new directory, or move this one away", dir, name)

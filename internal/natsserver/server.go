@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/natslogin"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -99,7 +100,9 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
-	guard       *routeGuard // nil unless the server is a cluster node
+	level       *upgrade.Member // nil until the server has started
+	unsupported chan error      // receives the error if the mesh's format level is not supported
+	guard       *routeGuard     // nil unless the server is a cluster node
 
 	stopBackground context.CancelFunc
 	background     sync.WaitGroup // records the high-water marks, or a cluster node's storage id
@@ -107,7 +110,8 @@ type Server struct {
 
 // Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
 // holder's PID, if another process has locked the data directory; a *StoreError, without modifying
-// any file, if the store is damaged; FORBIDDEN if Host is not allowed or the store requires Users;
+// any file, if the store is damaged; UNSUPPORTED, without modifying any file, if this build does not
+// support the store's format level; FORBIDDEN if Host is not allowed or the store requires Users;
 // UNAVAILABLE if the address is in use; and ctx's error if ctx ends first.
 //
 // A cluster node also waits for quorum, without a time limit. Start then returns INVALID_ARGS for
@@ -123,6 +127,10 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		return nil, err
 	}
 	o.StoreDir = cmp.Or(o.StoreDir, o.DataDir)
+	level, err := checkLevel(o.StoreDir) // before locking, which rewrites the lock file
+	if err != nil {
+		return nil, err
+	}
 	release, err := lockBoth(o.DataDir, o.StoreDir)
 	if err != nil {
 		return nil, err
@@ -140,6 +148,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	}
 	if err == nil {
 		err = s.startAgent(o)
+	}
+	if err == nil {
+		err = s.followLevel(o, level)
 	}
 	switch {
 	case err != nil:
@@ -319,6 +330,9 @@ func listenError(cause string) error {
 
 // shutDown closes all connections and the store.
 func (s *Server) shutDown() {
+	if s.level != nil {
+		_ = s.level.Stop(context.Background()) // never fails
+	}
 	if s.login != nil {
 		s.login.Stop()
 	}

@@ -57,13 +57,16 @@ var ErrStore = protocol.Errorf(protocol.CodeUnavailable, "NATS disabled its stor
 const storeCheckInterval = 500 * time.Millisecond
 
 // Watch blocks until the server disables its store, which is permanent, and then returns ErrStore.
-// It returns nil when stopping is closed.
+// It returns UNSUPPORTED if the mesh's format level is raised beyond this version's, and nil when
+// stopping is closed.
 func (s *Server) Watch(stopping <-chan struct{}) error {
 	t := time.NewTicker(storeCheckInterval)
 	defer t.Stop()
 	for s.IsWritable() {
 		select {
 		case <-t.C:
+		case err := <-s.unsupported:
+			return err
 		case <-stopping:
 			return nil
 		}

@@ -13,12 +13,14 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -84,6 +86,7 @@ type Host[O Owner[O]] struct {
 	Conn *nats.Conn
 
 	o      HostOptions[O]
+	gate   *format.Gate
 	bodies *ledger.BodyCache
 	leases *lease.Manager
 	loads  *ledger.LoadReporter
@@ -119,7 +122,7 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, o.Logger)
-	return &Host[O]{o: o, bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
+	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS, opens this instance's share of the shards and starts serving requests. It
@@ -159,6 +162,13 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	if err != nil {
 		return err
 	}
+	member, err := upgrade.Join(ctx, h.Conn, upgrade.Options{
+		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Gate: h.gate, OnUnsupported: h.finish, AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+	})
+	if err != nil {
+		return err
+	}
+	h.stop.Add("format level", member.Stop)
 	h.Mesh, err = mesh.NewService(h.Conn, mesh.ServiceOptions{
 		Name: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Logger: h.o.Logger,
 	})
@@ -205,17 +215,22 @@ func (h *Host[O]) Stop(ctx context.Context) error {
 		}
 	}
 	err := h.stop.Stop(ctx)
+	h.finish(err)
+	return err
+}
+
+func (h *Host[O]) finish(err error) {
 	h.end.Do(func() {
 		h.err = err
 		close(h.done)
 	})
-	return err
 }
 
-// Done returns a channel that is closed when the host has stopped.
+// Done returns a channel that is closed when the host has stopped, or must be stopped because the mesh's
+// format level was raised beyond this version's.
 func (h *Host[O]) Done() <-chan struct{} { return h.done }
 
-// Err returns the result of Stop. It must only be called after Done is closed.
+// Err returns the error with which Done was closed. It must only be called after Done is closed.
 func (h *Host[O]) Err() error { return h.err }
 
 // Total returns the number of the service's shards across all instances.
@@ -247,11 +262,11 @@ func ledgerConnOptions(o mesh.ConnectOptions) mesh.ConnectOptions {
 func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 	return lease.NewManager(lease.Options{
 		Conn: conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
-		AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Logger: h.o.Logger,
+		AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Gate: h.gate, Logger: h.o.Logger,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
 				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
-				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err

@@ -60,6 +60,7 @@ var documents = []any{
 	protocol.User{}, protocol.Restrictions{}, protocol.Credential{}, protocol.UserList{}, protocol.UserAddRequest{}, protocol.UserRotateRequest{}, protocol.UserLimitsRequest{}, protocol.UserRemoveRequest{},
 	protocol.ConfigHistoryRequest{}, protocol.ConfigHistory{},
 	protocol.AuditLogRequest{}, protocol.AuditLogPage{}, protocol.AuditLogEntry{},
+	protocol.UpgradeStatus{}, protocol.UpgradeInstance{}, protocol.UpgradeFeature{}, protocol.FinalizeRequest{}, protocol.FinalizeReply{},
 	protocol.BackupRequest{}, protocol.NodeRemoveRequest{}, protocol.ClusterStatus{}, protocol.ClusterNode{}, protocol.ClusterStore{}, protocol.Replica{}, protocol.ClusterInstance{},
 	protocol.Broker{}, protocol.Route{}, protocol.Placement{}, protocol.PlacedBroker{}, protocol.PrepareReply{}, protocol.DuplicateBroker{}, protocol.ShardCoverage{}, protocol.BrokersRequest{}, protocol.BrokersPage{}, protocol.BrokerInfo{}, protocol.BrokerStats{},
 }

@@ -17,6 +17,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
@@ -167,6 +169,13 @@ func (s *Service) start(ctx context.Context) error {
 	if err := s.o.checkAuth(nc, s.log); err != nil {
 		return err
 	}
+	member, err := upgrade.Join(ctx, nc, upgrade.Options{
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: format.NewGate(format.Current()), OnUnsupported: s.finish, Logger: s.log,
+	})
+	if err != nil {
+		return err
+	}
+	s.stop.Add("format level", member.Stop)
 	sdk, err := s.connectClient(ctx)
 	if err != nil {
 		return err
@@ -337,7 +346,8 @@ func (s *Service) finish(err error) {
 	})
 }
 
-// Done returns a channel that is closed after Stop or when the HTTP server fails.
+// Done returns a channel that is closed after Stop, when the HTTP server fails, or when the mesh's format
+// level was raised beyond this version's.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.

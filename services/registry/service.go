@@ -20,8 +20,11 @@ import (
 	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -89,6 +92,8 @@ type Service struct {
 	auditLog   *auditlog.Log
 	accounts   *accounts.Manager
 	cluster    *cluster.Inspector
+	upgrades   *upgrade.Coordinator
+	gate       *format.Gate
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -116,7 +121,7 @@ func New(o Options) (*Service, error) {
 	if err := checked.Err(); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, done: make(chan struct{})}, nil
+	return &Service{o: o, log: log, gate: format.NewGate(format.Current()), done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS, reads all records and begins serving requests. If NATS is not reachable
@@ -135,6 +140,13 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
+	member, err := upgrade.Join(ctx, nc, upgrade.Options{
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: s.gate, OnUnsupported: s.finish, Logger: s.log,
+	})
+	if err != nil {
+		return err
+	}
+	s.stop.Add("format level", member.Stop)
 	if err := s.createComponents(ctx, nc); err != nil {
 		return err
 	}
@@ -175,9 +187,10 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		return err
 	}
 	s.cluster = cluster.NewInspector(js)
+	s.upgrades = upgrade.NewCoordinator(js, lease.Instances)
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
+		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline, Gate: s.gate,
 		Subscriptions: func() []protocol.Subscription { return s.workers.Subscriptions() }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{
@@ -239,6 +252,8 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
 		mesh.Endpoint(service, "cluster-remove", protocol.SubjectClusterRemove, s.cluster.Remove),
+		mesh.Endpoint(service, "upgrade-status", protocol.SubjectUpgradeStatus, s.upgrades.Status),
+		mesh.Endpoint(service, "upgrade-finalize", protocol.SubjectUpgradeFinalize, s.upgrades.Finalize),
 		mesh.BroadcastEndpoint(service, "cluster-status", protocol.SubjectClusterStatus, s.cluster.Status),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
@@ -250,14 +265,20 @@ func (s *Service) serve(service *mesh.Service) error {
 // Stop finishes pending requests and disconnects. It waits at most until ctx ends. Repeated calls
 // wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
-	s.once.Do(func() {
-		s.err = s.stop.Stop(ctx)
-		close(s.done)
-	})
-	return s.err
+	err := s.stop.Stop(ctx)
+	s.finish(err)
+	return err
 }
 
-// Done returns a channel that is closed when the service has stopped.
+func (s *Service) finish(err error) {
+	s.once.Do(func() {
+		s.err = err
+		close(s.done)
+	})
+}
+
+// Done returns a channel that is closed when the service has stopped, or must be stopped because the
+// mesh's format level was raised beyond this version's.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.

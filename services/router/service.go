@@ -15,10 +15,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -94,6 +96,7 @@ type Limits = limits.Limits
 
 // Service is a router instance.
 type Service struct {
+	gate *format.Gate
 	opts Options
 	log  *slog.Logger
 
@@ -128,7 +131,7 @@ func New(o Options) (*Service, error) {
 	if o.newBroker == nil {
 		o.newBroker = drivers.WithSecrets(o.BrokerSecrets)
 	}
-	return &Service{opts: o, log: o.Logger.With("service", serviceName), done: make(chan struct{})}, nil
+	return &Service{opts: o, gate: format.NewGate(format.Current()), log: o.Logger.With("service", serviceName), done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS, reads the mesh configuration from the registry, acquires this router's
@@ -142,7 +145,7 @@ func (s *Service) Start(ctx context.Context) (err error) {
 			err = errors.Join(err, s.Stop(ctx))
 		}
 	}()
-	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.wire, s.loadConfig, s.acquireShards, s.startBackground, s.serve} {
+	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.join, s.wire, s.loadConfig, s.acquireShards, s.startBackground, s.serve} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -184,6 +187,17 @@ func (s *Service) connect(ctx context.Context) error {
 	return nil
 }
 
+// join advertises this router's version and follows the mesh's format level.
+func (s *Service) join(ctx context.Context) error {
+	member, err := upgrade.Join(ctx, s.conn, upgrade.Options{
+		Service: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Gate: s.gate, OnUnsupported: s.finish, AcceptLoss: s.opts.AcceptLoss, Logger: s.log,
+	})
+	if err == nil {
+		s.lifecycle.Add("format level", member.Stop)
+	}
+	return err
+}
+
 // closeConn flushes and closes nc.
 func closeConn(nc *nats.Conn) error {
 	if nc.IsConnected() {
@@ -202,14 +216,19 @@ func closeConn(nc *nats.Conn) error {
 // one.
 func (s *Service) Stop(ctx context.Context) error {
 	err := s.lifecycle.Stop(ctx)
+	s.finish(err)
+	return err
+}
+
+func (s *Service) finish(err error) {
 	s.stopOnce.Do(func() {
 		s.err = err
 		close(s.done)
 	})
-	return err
 }
 
-// Done returns a channel that is closed when the router has stopped.
+// Done returns a channel that is closed when the router has stopped, or must be stopped because the
+// mesh's format level was raised beyond this version's.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
 // Err returns the error with which the router stopped. Call it only after Done is closed.

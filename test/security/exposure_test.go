@@ -75,7 +75,10 @@ func viewerReplies(t *testing.T, viewer conn, live []string, id string) map[stri
 	if len(history.Histories) != 1 {
 		t.Fatalf("got the histories %+v, want one", history.Histories)
 	}
-	bodies := []string{"{}", fmt.Sprintf(`{"message_id": %q, "key": %d, "queue": "/queue/a/tasks", "effective": true}`, id, history.Histories[0].Key)}
+	bodies := []string{ // an endpoint refuses a field that it does not know
+		"{}", fmt.Sprintf(`{"message_id": %q}`, id), fmt.Sprintf(`{"key": %d}`, history.Histories[0].Key),
+		`{"queue": "/queue/a/tasks"}`, `{"effective": true}`, `{"queue": "/queue/a/tasks", "effective": true}`,
+	}
 	replies := map[string]string{}
 	for _, pattern := range endpoints[viewers] {
 		for _, subject := range within(live, pattern) {

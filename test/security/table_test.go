@@ -39,7 +39,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.registry.define", "wb.v1.fn.*.queue::define",
 	},
 	viewers: {
-		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status",
+		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status", "wb.v1.upgrade.status",
 		"wb.v1.registry.workers", "wb.v1.registry.subscriptions", "wb.v1.registry.functions", "wb.v1.registry.policy",
 		"wb.v1.registry.observers", "wb.v1.registry.config", "wb.v1.registry.config.history", "wb.v1.registry.definitions",
 		"wb.v1.registry.executions",
@@ -62,11 +62,11 @@ var endpoints = map[audience][]string{
 	admins: {
 		"wb.v1.registry.config.change", "wb.v1.registry.backup.begin", "wb.v1.registry.backup.read", "wb.v1.cluster.remove",
 		"wb.v1.registry.users", "wb.v1.registry.user.add", "wb.v1.registry.user.rotate", "wb.v1.registry.user.remove",
-		"wb.v1.registry.user.limits",
+		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize",
 	},
 	internal: {
 		"wb.v1.router.prepare", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
-		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict",
+		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.upgrade.report",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure", "wb.v1.router.shard.*.close",

@@ -75,6 +75,7 @@ type commands struct {
 	Backup       backupCmd       `cmd:"" group:"manage" help:"Write a consistent backup of a running mesh to a file."`
 	Restore      restoreCmd      `cmd:"" group:"manage" help:"Verify a backup and restore it into an empty mesh."`
 	Cluster      clusterCmd      `cmd:"" group:"manage" help:"Inspect the cluster and remove nodes."`
+	Upgrade      upgradeCmd      `cmd:"" group:"manage" help:"Show the running versions and finalize an upgrade."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
 	Ready     readyCmd     `cmd:"" group:"monitor" help:"Check whether the mesh or one node is ready."`

@@ -260,7 +260,10 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	m.stop.Add("services", m.drain)
 	m.watching.Go(m.watchStore)
 	m.probes.setReason("the stores are being opened; a new mesh needs a running node for each replica")
-	return m.openLayout(ctx)
+	if err := m.openLayout(ctx); err != nil {
+		return err
+	}
+	return m.nats.RecordLevel(ctx)
 }
 
 // openLayout creates the mesh's record and shared stores, or compares the options with them. In a

@@ -100,7 +100,7 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 		edit.after = edit.before
 		return edit, nil
 	}
-	if err := edit.after.result.Err(edit.before.result.Unknown()...); err != nil {
+	if err := m.checkKeys(edit.before, edit.after); err != nil {
 		return edit, err
 	}
 	if err := edit.recordCreators(e.creator); err != nil {
@@ -120,6 +120,15 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	}
 	err = m.checkDefinitions(ctx, &edit, e.purge)
 	return edit, err
+}
+
+// checkKeys returns an error if after has an invalid key, adds an unknown key, or sets a key that needs a
+// higher format level than the mesh has.
+func (m *Manager) checkKeys(before, after *State) error {
+	if err := after.result.Err(before.result.Unknown()...); err != nil {
+		return err
+	}
+	return after.result.RequireFeatures(m.o.Gate, before.result)
 }
 
 // checkOffline rejects edits that require other services to be running.

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -32,6 +33,8 @@ type Options struct {
 	Subscriptions func() []protocol.Subscription
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
+	// Gate decides which keys the mesh's format level allows. If it is nil, the level is format.Oldest.
+	Gate *format.Gate
 }
 
 // Manager reads, caches and edits the configuration. It is safe for concurrent use.

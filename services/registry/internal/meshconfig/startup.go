@@ -57,7 +57,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	now.set = now.set.Merge(m.o.Startup.Change)
 	m.warnIgnoredSeed(&now)
 	before, after := newState(doc), newState(&now)
-	if err := after.result.Err(before.result.Unknown()...); err != nil {
+	if err := m.checkKeys(before, after); err != nil {
 		return err
 	}
 	if err := m.checkStore(ctx, before, after); err != nil {

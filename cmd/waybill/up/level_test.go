@@ -1,0 +1,130 @@
+package up_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/dlq"
+	"github.com/waybill-mq/waybill/services/gateway"
+	"github.com/waybill-mq/waybill/services/registry"
+	"github.com/waybill-mq/waybill/services/retry"
+	"github.com/waybill-mq/waybill/services/router"
+)
+
+func requireNil(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantTooOld(t *testing.T, what string, err error) {
+	t.Helper()
+	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "written by a newer version") {
+		t.Errorf("%s: got %v, want UNSUPPORTED because a newer version wrote the data", what, err)
+	}
+}
+
+// raiseLevel stores the next format level, as the finalization of a newer version does.
+func raiseLevel(t *testing.T, url string) jetstream.JetStream {
+	t.Helper()
+	nc, err := nats.Connect(url, nats.Timeout(meshtest.Timeout))
+	requireNil(t, err)
+	t.Cleanup(nc.Close)
+	js, err := jetstream.New(nc)
+	requireNil(t, err)
+	r, err := layout.Open(meshtest.Context(t), js, layout.Options{})
+	requireNil(t, err)
+	r.Level = format.Newest + 1
+	requireNil(t, layout.Write(meshtest.Context(t), js, r))
+	return js
+}
+
+// hashTree returns the hash and modification time of everything in dir.
+func hashTree(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	all := map[string]string{}
+	requireNil(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		var data []byte
+		if err == nil && !info.IsDir() {
+			data, err = os.ReadFile(path)
+		}
+		if err == nil {
+			all[path] = fmt.Sprint(sha256.Sum256(data), info.ModTime())
+		}
+		return err
+	}))
+	return all
+}
+
+func TestMesh_StopsAtNewerLevelAndThenChangesNoFile(t *testing.T) {
+	m := mustStart(t, up.Options{Shards: 1})
+	js := raiseLevel(t, m.NATS())
+	// The request makes every instance read the level now, instead of within 10 s.
+	_, err := mesh.Request[protocol.UpgradeStatus](meshtest.Context(t), js.Conn(), protocol.SubjectUpgradeStatus, protocol.Empty{})
+	requireNil(t, err)
+	meshtest.Eventually(t, "the level in the data directory", func() bool {
+		text, _ := os.ReadFile(filepath.Join(m.Data(), "format-level"))
+		return string(text) == fmt.Sprintln(format.Newest+1)
+	})
+	<-m.Failed()
+	wantTooOld(t, "running mesh", m.Err())
+	requireNil(t, m.Stop(context.Background()))
+
+	before := hashTree(t, m.Data())
+	o := up.Options{Data: m.Data(), Listen: "127.0.0.1:0", HTTP: ":0", AcceptLoss: true}
+	_, err = up.Start(t.Context(), o)
+	wantTooOld(t, "Start", err)
+	_, err = up.StartNATS(t.Context(), o)
+	wantTooOld(t, "StartNATS", err)
+	_, err = up.StartConfiguration(t.Context(), o)
+	wantTooOld(t, "StartConfiguration", err)
+	if after := hashTree(t, m.Data()); !maps.Equal(before, after) {
+		t.Errorf("got the files %v, want %v", after, before)
+	}
+}
+
+func TestServices_RefuseNewerLevelWithoutWriting(t *testing.T) {
+	url := meshtest.Server(t).URL()
+	js := raiseLevel(t, url)
+	sequences := func() map[string]uint64 {
+		all, list := map[string]uint64{}, js.ListStreams(meshtest.Context(t))
+		for info := range list.Info() {
+			all[info.Config.Name] = info.State.LastSeq
+		}
+		requireNil(t, list.Err())
+		return all
+	}
+	before, o := sequences(), mesh.ConnectOptions{URL: url}
+	type starter interface{ Start(context.Context) error }
+	for name, create := range map[string]func() (starter, error){
+		"router":   func() (starter, error) { return router.New(router.Options{Mesh: o, AcceptLoss: true}) },
+		"retry":    func() (starter, error) { return retry.New(retry.Options{Mesh: o, AcceptLoss: true}) },
+		"dlq":      func() (starter, error) { return dlq.New(dlq.Options{Mesh: o, AcceptLoss: true}) },
+		"registry": func() (starter, error) { return registry.New(registry.Options{Mesh: o}) },
+		"gateway":  func() (starter, error) { return gateway.New(gateway.Options{Mesh: o, Listen: "127.0.0.1:0"}) },
+	} {
+		s, err := create()
+		requireNil(t, err)
+		wantTooOld(t, name, s.Start(meshtest.Context(t)))
+	}
+	if after := sequences(); !maps.Equal(before, after) {
+		t.Errorf("got the last sequences %v, want %v", after, before)
+	}
+}
