@@ -49,17 +49,18 @@ suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'A
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-deploy    = $(1) ./test/deploy
+suite-skew      = $(1) ./test/skew -skip TestSoak
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
+INTEGRATION := $(addprefix test-,cluster skew rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
-SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race
 
 .DEFAULT_GOAL := help
-.PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build run run-cluster test test-all test-extended soak baseline bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -112,6 +113,9 @@ $(SOAK_PARTS): soak-%:
 soak-cluster:
 	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
 
+soak-skew:
+	$(SOAKTEST) ./test/skew
+
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults
 
@@ -135,6 +139,11 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
 	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
+
+baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.1.0, COMMIT=HEAD)
+	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.1.0'; exit 2; }
+	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && echo "$(VERSION) $$commit" | tee BASELINE
+	$(GOTEST) -tags integration ./test/skew -run TestSavedData -update
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)

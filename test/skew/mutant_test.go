@@ -32,7 +32,7 @@ var mutants = map[string]mutant{
 	"early-record-kind": {
 		edits: []harness.Edit{
 			{File: "internal/ledger/recovery.go", Pattern: `records := \[\]record\{\{kind: kindEpoch.*\n`, With: "${0}records = append(records, record{kind: 99})\n"},
-			{File: "internal/ledger/record.go", Pattern: `case KindSettle, KindDone, `, With: "${0}99, "},
+			{File: "internal/ledger/ledger.go", Pattern: `var kinds = .*\n`, With: "${0}99: {known: true},\n"},
 		},
 		symptom: `unknown record kind 99`,
 	},
@@ -56,6 +56,7 @@ func TestPatches_StillApply(t *testing.T) {
 	for name, m := range mutants {
 		harness.Patched(t, name, m.edits...)
 	}
+	harness.Patched(t, "next-level", nextLevel...)
 }
 
 func TestSoakMutants_FailScenarios(t *testing.T) {

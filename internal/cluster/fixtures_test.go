@@ -1,0 +1,13 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/cluster", map[string]any{
+		"report": report{},
+	})
+}

@@ -1,0 +1,18 @@
+package dlq
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/dlq", map[string]any{
+		"sort_keys_request": sortKeysRequest{},
+		"sort_keys_reply":   sortKeysReply{},
+		"read_request":      readRequest{},
+		"read_reply":        readReply{},
+		"show_request":      showRequest{},
+		"show_reply":        showReply{},
+	})
+}

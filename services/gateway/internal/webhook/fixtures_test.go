@@ -1,0 +1,13 @@
+package webhook
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/webhook", map[string]any{
+		"record": record{},
+	})
+}

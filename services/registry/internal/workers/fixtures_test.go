@@ -1,0 +1,16 @@
+package workers
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/workers", map[string]any{
+		"worker_doc":     workerDoc{},
+		"policy_doc":     policyDoc{},
+		"claims_doc":     claimsDoc{},
+		"id_reservation": idReservation{},
+	})
+}

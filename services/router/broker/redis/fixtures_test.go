@@ -1,0 +1,13 @@
+package redis
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/redis", map[string]any{
+		"envelope": envelope{},
+	})
+}

@@ -1,0 +1,14 @@
+package remote
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/remote", map[string]any{
+		"retry_state":  retryState{},
+		"queue_record": queueRecord{},
+	})
+}

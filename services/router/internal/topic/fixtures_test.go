@@ -1,0 +1,13 @@
+package topic
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/topic", map[string]any{
+		"binding": binding{},
+	})
+}
