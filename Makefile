@@ -2,6 +2,8 @@
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+# The service that `make release` releases alone. The default is to release everything.
+SERVICE ?=
 # Directories that `make run` processes. The default is two directories of the Go source tree.
 ARGS    ?=
 # Flags for `make bench`, such as --quick or --help.
@@ -49,17 +51,19 @@ suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'A
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-deploy    = $(1) ./test/deploy
+# These tests only run other programs and type-check source code, which the race detector would slow down.
+suite-release   = $(1) -race=false ./test/release -skip TestMakeRelease
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy)
+INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy release)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
-SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster $(SOAK_FAULTS) soak-race soak-release
 
 .DEFAULT_GOAL := help
-.PHONY: help build run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build install release run run-cluster test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -68,6 +72,13 @@ help: ## List the targets
 
 build: ## Build every binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ $(MAINS)
+
+install: ## Install every binary into GOBIN (by default ~/go/bin)
+	$(GO) install -ldflags '$(LDFLAGS)' $(MAINS)
+
+# VERSION must be given: its default, which describes the commit, is not passed on.
+release: ## Build modules and archives into dist/ (VERSION=0.1.0, optionally SERVICE=router)
+	@$(GO) run ./test/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
 
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
@@ -114,6 +125,9 @@ soak-cluster:
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults
+
+soak-release:
+	$(SOAKTEST) ./test/release -run TestMakeRelease
 
 soak-race:
 	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger
@@ -162,5 +176,5 @@ tidy: ## Update go.mod, go.sum and go.work.sum after a change of dependencies
 tidy-check:
 	@for module in $(MODULES); do (cd $$module && GOWORK=off $(GO) mod tidy -diff) || { echo "$$module is not tidy (run make tidy)"; exit 1; }; done
 
-clean: ## Remove bin/
-	rm -rf bin
+clean: ## Remove bin/ and dist/
+	rm -rf bin dist

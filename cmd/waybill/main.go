@@ -5,8 +5,9 @@ import (
 	"os"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/cli"
+	"github.com/waybill-mq/waybill/internal/daemon"
 )
 
-var version = "dev" // set by the build
+var version string // set by the build
 
-func main() { os.Exit(cli.Main(version)) }
+func main() { os.Exit(cli.Main(daemon.Version(version))) }

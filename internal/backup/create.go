@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"time"
 
@@ -91,6 +92,9 @@ func (o CreateOptions) createOnce(ctx context.Context, nc *nats.Conn, name strin
 	}
 	if err != nil {
 		return nil, err
+	}
+	if runtime.GOOS == "windows" { // Windows cannot sync a directory
+		return m, nil
 	}
 	return m, syncPath(dir)
 }

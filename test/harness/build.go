@@ -12,6 +12,7 @@ import (
 	// These imports make a change to the programs invalidate cached test results.
 	_ "github.com/waybill-mq/waybill/cmd/waybill/cli"
 	_ "github.com/waybill-mq/waybill/internal/daemon"
+	"github.com/waybill-mq/waybill/test/toolcache"
 )
 
 const (
@@ -68,7 +69,7 @@ func build(programs ...string) (dir string, err error) {
 	if err != nil {
 		return "", err
 	}
-	lock, err := lockFile(filepath.Join(shared, "lock"))
+	lock, err := toolcache.Lock(filepath.Join(shared, "lock"))
 	if err != nil {
 		return "", err
 	}

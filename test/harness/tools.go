@@ -1,17 +1,15 @@
 package harness
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
+
+	"github.com/waybill-mq/waybill/test/toolcache"
 )
 
 // Python returns the interpreter of a virtual environment with the given packages (NAME==VERSION).
@@ -54,52 +52,11 @@ func NodeModules(t testing.TB, packages ...string) string {
 // machine that needs the directory calls fill.
 func installed(t testing.TB, kind string, packages []string, fill func(dir string) error) string {
 	t.Helper()
-	dir, err := install(kind, packages, fill)
+	dir, err := toolcache.Install(kind, packages, fill)
 	if err != nil {
 		t.Fatalf("failed to install %s with %s, which this test needs: %v", kind, strings.Join(packages, ", "), err)
 	}
 	return dir
-}
-
-func install(kind string, packages []string, fill func(dir string) error) (dir string, err error) {
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return "", err
-	}
-	root := filepath.Join(cache, "waybill-tests")
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		return "", err
-	}
-	lock, err := lockFile(filepath.Join(root, "lock"))
-	if err != nil {
-		return "", err
-	}
-	defer lock.Close()
-	sum := sha256.Sum256([]byte(strings.Join(packages, "\n")))
-	dir = filepath.Join(root, kind+"-"+hex.EncodeToString(sum[:6]))
-	complete := filepath.Join(dir, "complete")
-	if _, err := os.Stat(complete); err == nil {
-		return dir, nil
-	}
-	if err := os.RemoveAll(dir); err != nil {
-		return "", err
-	}
-	if err := fill(dir); err != nil {
-		return "", err
-	}
-	return dir, os.WriteFile(complete, nil, 0o600)
-}
-
-// lockFile opens a file and locks it exclusively until it is closed.
-func lockFile(path string) (*os.File, error) {
-	lock, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return lock, nil
 }
 
 // installMissingCommands installs the package of each command that is not in PATH.
@@ -166,14 +123,9 @@ func Promtool(t testing.TB) string {
 // conda-forge package (NAME=VERSION) once, into the user's cache directory.
 func CondaProgram(t testing.TB, command, condaPackage string) string {
 	t.Helper()
-	if path, err := exec.LookPath(command); err == nil {
-		return path
+	path, err := toolcache.Program{Command: command, Conda: condaPackage}.Path(t.Context())
+	if err != nil {
+		t.Fatal(err)
 	}
-	dir := installed(t, command, []string{condaPackage}, func(dir string) error {
-		if _, err := exec.LookPath("micromamba"); err != nil {
-			return fmt.Errorf("put %s in PATH, or micromamba to install it: %w", command, err)
-		}
-		return runAll(exec.Command("micromamba", "create", "--yes", "--quiet", "--prefix", dir, "--channel", "conda-forge", condaPackage))
-	})
-	return filepath.Join(dir, "bin", command)
+	return path
 }

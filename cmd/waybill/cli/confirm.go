@@ -1,15 +1,11 @@
 package cli
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
-	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 var errDeclined = errors.New("not confirmed; nothing was changed")
@@ -60,24 +56,4 @@ func (f *confirmFlag) confirm(a *app, d deletion) error {
 		return errDeclined
 	}
 	return nil
-}
-
-// readLine reads a line from a terminal. It polls for input because a signal, such as Ctrl-C,
-// cancels ctx but does not interrupt a blocked read.
-func readLine(ctx context.Context, tty *os.File) (string, error) {
-	const pollInterval = 100 * time.Millisecond
-	fd := int(tty.Fd())
-	for ctx.Err() == nil {
-		var readable unix.FdSet
-		readable.Set(fd)
-		timeout := unix.NsecToTimeval(pollInterval.Nanoseconds())
-		n, err := unix.Select(fd+1, &readable, nil, nil, &timeout)
-		if err != nil && !errors.Is(err, unix.EINTR) {
-			return "", err
-		}
-		if n > 0 {
-			return bufio.NewReader(tty).ReadString('\n')
-		}
-	}
-	return "", ctx.Err()
 }

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -25,6 +24,9 @@ const (
 	// killDelay is the time between SIGTERM and SIGKILL for a canceled command.
 	killDelay = 2 * time.Second
 )
+
+// shellCommand is the value of an --exec flag. On Windows, its Validate method rejects the flag.
+type shellCommand string
 
 // execHandler handles each message by running a shell command.
 type execHandler struct {
@@ -82,14 +84,8 @@ func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdou
 	cmd.Stdout = stdout
 	cmd.Stderr = io.MultiWriter(tail, &lockedWriter{mu: &c.mu, w: c.stderr})
 	cmd.Env = slices.Concat(environWithoutLogin(), env, tracing.Environment(ctx))
-	// Signal the whole process group, so that the command's children exit too.
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = killDelay
-	err = cmd.Run()
-	if ctx.Err() != nil && cmd.Process != nil {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails harmlessly if the group has exited
-	}
-	return exitError(ctx, err, tail)
+	return exitError(ctx, cmd.Run(), tail)
 }
 
 // exitError converts the result of running a command to a handler error.

@@ -13,7 +13,7 @@ import (
 
 type serveCmd struct {
 	Function     string        `arg:"" help:"Id under which a worker serves the function, such as text::upper."`
-	Exec         string        `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. The outcome of each job is reported on stderr. By default the input is printed and returned." placeholder:"COMMAND"`
+	Exec         shellCommand  `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. The outcome of each job is reported on stderr. By default the input is printed and returned." placeholder:"COMMAND"`
 	Namespace    string        `default:"default" help:"Namespace that qualifies the function id and this worker's name." placeholder:"NAMESPACE"`
 	Concurrency  int           `default:"10" help:"Maximum number of concurrent calls, and of concurrent jobs per queue. Default 10."`
 	Name         string        `help:"Name of this worker in listings. Default host/waybill." placeholder:"NAME"`
@@ -46,7 +46,7 @@ func (c *serveCmd) handler(a *app) client.FunctionHandler {
 			return input, err
 		}
 	}
-	child := &execHandler{command: c.Exec, stderr: a.stderr}
+	child := &execHandler{command: string(c.Exec), stderr: a.stderr}
 	return func(ctx context.Context, input []byte) ([]byte, error) {
 		env := []string{"WAYBILL_FUNCTION=" + c.Function, "WAYBILL_NAMESPACE=" + c.Namespace}
 		job := client.JobFromContext(ctx)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
@@ -87,8 +88,10 @@ type Options struct {
 	// AwaitRestore, if not nil, delays the services until NATS holds a mesh, which waybill restore must
 	// supply. It is called with the NATS URL if Start has to wait.
 	AwaitRestore func(url string)
-	Version      string
-	Logger       *slog.Logger // nil discards the log
+	// Version is the version that the services report. The default is the version of this module, or
+	// "dev" in a build from a checkout.
+	Version string
+	Logger  *slog.Logger // nil discards the log
 }
 
 func (o Options) withDefaults() Options {
@@ -99,7 +102,7 @@ func (o Options) withDefaults() Options {
 		o.HTTP = net.JoinHostPort(host, strconv.Itoa(port)) // an empty host means loopback
 	}
 	o.Drain = cmp.Or(o.Drain, DefaultDrain)
-	o.Version = cmp.Or(o.Version, "dev")
+	o.Version = daemon.Version(o.Version)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway"
 )
 
-var version = "dev" // set by the build
+var version string // set by the build
 
 type flags struct {
 	daemon.Flags
@@ -33,6 +33,7 @@ type flags struct {
 }
 
 func main() {
+	version = daemon.Version(version)
 	var f flags
 	kong.Parse(&f, kong.Name("waybill-gateway"), kong.Description("Serve the HTTP API, health checks and metrics, and deliver webhooks."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("gateway", version, &f.Flags, os.Stderr, f.service))

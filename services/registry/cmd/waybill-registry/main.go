@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-var version = "dev" // set by the build
+var version string // set by the build
 
 type flags struct {
 	daemon.Flags
@@ -28,6 +28,7 @@ type flags struct {
 }
 
 func main() {
+	version = daemon.Version(version)
 	var f flags
 	kong.Parse(&f, kong.Name("waybill-registry"), kong.Description("Track workers and their subscriptions, and store the mesh's configuration."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("registry", version, &f.Flags, os.Stderr, f.service))

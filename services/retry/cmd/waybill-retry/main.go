@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/services/retry"
 )
 
-var version = "dev" // set by the build
+var version string // set by the build
 
 type flags struct {
 	daemon.Flags
@@ -21,6 +21,7 @@ type flags struct {
 }
 
 func main() {
+	version = daemon.Version(version)
 	var f flags
 	kong.Parse(&f, kong.Name("waybill-retry"), kong.Description("Schedule retries and store delayed messages until they are due."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("retry", version, &f.Flags, os.Stderr, f.service))

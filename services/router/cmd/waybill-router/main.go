@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-var version = "dev" // set by the build
+var version string // set by the build
 
 type flags struct {
 	daemon.Flags
@@ -26,6 +26,7 @@ type flags struct {
 }
 
 func main() {
+	version = daemon.Version(version)
 	var f flags
 	kong.Parse(&f, kong.Name("waybill-router"), kong.Description("Accept publishes, deliver messages to workers and settle them."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("router", version, &f.Flags, os.Stderr, f.service))

@@ -1,3 +1,5 @@
+//go:build unix
+
 package cli
 
 import (
@@ -17,6 +19,7 @@ const (
 
 // supervisedShell returns a command that runs script in its own process group. If
 // this process dies before it calls release, a supervisor process kills the group.
+// Canceling ctx sends SIGTERM to the group, and release then kills what remains of it.
 //
 // The supervisor waits on a pipe, which the kernel closes even after SIGKILL.
 // Pdeathsig is not an alternative: macOS lacks it, and it misses grandchildren.
@@ -37,7 +40,12 @@ func supervisedShell(ctx context.Context, script string) (cmd *exec.Cmd, release
 	cmd = exec.CommandContext(ctx, "sh", "-c", supervisedPrefix+script) //nolint:gosec // the operator's own command
 	cmd.ExtraFiles = []*os.File{writer}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// Signal the whole process group, so that the command's children exit too.
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	return cmd, func() {
+		if ctx.Err() != nil && cmd.Process != nil {
+			_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails harmlessly if the group has exited
+		}
 		_ = supervisor.Process.Kill()
 		_ = supervisor.Wait() // the error only reports the kill above
 		_ = writer.Close()

@@ -1,0 +1,80 @@
+# Started by hand; see docs/development/releasing.md. A tag cannot trigger this workflow, because the tags are its output.
+name: Release
+
+on:
+  workflow_dispatch:
+    inputs:
+      version:
+        description: Version, such as 0.1.0
+        type: string
+        required: true
+      service:
+        description: Service to release alone, such as router. Leave empty to release everything.
+        type: string
+      publish:
+        description: Push the tags and create a GitHub release. This cannot be undone.
+        type: boolean
+        default: false
+
+permissions:
+  contents: read
+
+concurrency: release
+
+jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make release
+        env:
+          VERSION: ${{ inputs.version }}
+          SERVICE: ${{ inputs.service }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+
+  publish:
+    if: inputs.publish
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    defaults:
+      run:
+        shell: bash # enables pipefail
+    env:
+      GH_TOKEN: ${{ github.token }}
+      VERSION: ${{ inputs.version }}
+      MODULE: ${{ inputs.service && format('services/{0}', inputs.service) || 'cmd/waybill' }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist
+      - name: Push the tags
+        run: git bundle unbundle dist/tags.bundle | tr ' ' ':' | xargs git push --atomic origin
+      - name: Create the GitHub release
+        run: |
+          flags=(--verify-tag --title "${MODULE##*/} $VERSION" --notes "See CHANGELOG.md.")
+          if [[ $VERSION == *-* ]]; then flags+=(--prerelease); fi
+          if [[ $MODULE != cmd/waybill ]]; then flags+=(--latest=false); fi
+          gh release create "$MODULE/v$VERSION" "${flags[@]}" dist/archives/*

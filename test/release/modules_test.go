@@ -1,0 +1,196 @@
+//go:build integration
+
+package main
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/test/toolcache"
+)
+
+// testVersion starts every version that the tests put into the user's module cache.
+const testVersion = "0.0.0-test"
+
+// programs maps the name of each released program to its package, without modulePrefix.
+var programs = map[string]string{
+	"waybill":          "cmd/waybill",
+	"waybill-dlq":      "services/dlq/cmd/waybill-dlq",
+	"waybill-gateway":  "services/gateway/cmd/waybill-gateway",
+	"waybill-registry": "services/registry/cmd/waybill-registry",
+	"waybill-retry":    "services/retry/cmd/waybill-retry",
+	"waybill-router":   "services/router/cmd/waybill-router",
+}
+
+func TestModules_WorkOutsideRepository(t *testing.T) {
+	s, env := serveModules(t, "")
+	t.Run("Tidy", func(t *testing.T) { checkTidy(t, s, env) })
+	for name, pkg := range programs {
+		t.Run("Install/"+name, func(t *testing.T) {
+			dir := t.TempDir()
+			run(t, dir, append(slices.Clip(env), "GOBIN="+dir), "go", "install", "-ldflags=-s -w", modulePrefix+pkg+"@latest")
+			checkVersion(t, filepath.Join(dir, name), s.version)
+		})
+	}
+	for _, c := range []struct{ name, pkg, want string }{
+		{"sdk", "pkg/client", "canceled: true"},
+		{"embed", "cmd/waybill/up", `"version":"` + s.version + `"`},
+	} {
+		t.Run("Get/"+c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			run(t, dir, env, "go", "mod", "init", "example.com/user")
+			run(t, dir, env, "go", "get", modulePrefix+c.pkg)
+			must(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", c.name))))
+			if got := run(t, dir, env, "go", "run", "."); !strings.Contains(got, c.want) {
+				t.Errorf("got output %q, want it to contain %q", got, c.want)
+			}
+		})
+	}
+}
+
+func TestModules_ServiceAloneNeedsNoOtherRelease(t *testing.T) {
+	s, env := serveModules(t, "retry")
+	checkTidy(t, s, env)
+	// With -n, go downloads the modules and resolves every package, but compiles nothing.
+	run(t, t.TempDir(), env, "go", "install", "-n", modulePrefix+programs["waybill-retry"]+"@v"+s.version)
+}
+
+// The go command computes a module's checksum from its tag. It must match the prepared go.sum files.
+func TestTags_ResolveToPreparedModules(t *testing.T) {
+	t.Parallel()
+	checkout, origin := newCheckout(t), t.TempDir()
+	before := repositoryState(t, checkout)
+	s, err := prepare(t, checkout, "0.1.0", "")
+	must(t, err)
+	if got := repositoryState(t, checkout); got != before {
+		t.Errorf("the release changed the repository: got\n%s\nwant\n%s", got, before)
+	}
+	runGit(t, origin, "init", "--quiet", "--bare")
+	// This is the command that releasing.md and the release workflow use.
+	run(t, checkout, nil, "sh", "-ec", `git bundle unbundle "$0"/tags.bundle | tr ' ' ':' | xargs git push --atomic "$1"`, s.dist, origin)
+	if got, want := runGit(t, origin, "rev-parse", "pkg/v0.1.0^"), runGit(t, checkout, "rev-parse", "HEAD"); got != want {
+		t.Errorf("got the parent commit %s, want %s", got, want)
+	}
+	env := []string{
+		"GOPROXY=direct", "GOSUMDB=off", "GOWORK=off", "GOFLAGS=-modcacherw", "GOMODCACHE=" + t.TempDir(), "GIT_ALLOW_PROTOCOL=file",
+		"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://" + origin + ".insteadOf", "GIT_CONFIG_VALUE_0=https://" + strings.TrimSuffix(modulePrefix, "/"),
+	}
+	for _, m := range s.modules {
+		got := run(t, t.TempDir(), env, "go", "mod", "download", "-json", m.String())
+		for _, line := range s.prepared[m.Path].sums {
+			if want := strings.Fields(line)[2]; !strings.Contains(got, want) {
+				t.Errorf("%s: got %s, want the checksum %s", m, got, want)
+			}
+		}
+	}
+}
+
+func TestRelease_RefusesUnreleasableCheckout(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, goMod, want string
+		isCommitted       bool
+	}{
+		{"dirty", "", "uncommitted changes", false},
+		{"replace", "replace example.com/a => ../a", "replaces example.com/a", true},
+		{"sibling", "require " + modulePrefix + "test v0.0.0", "requires " + modulePrefix + "test", true},
+	} {
+		dir := t.TempDir()
+		runGit(t, dir, "init", "--quiet")
+		writeFile(t, filepath.Join(dir, "dist", "previous"), "")
+		writeFile(t, filepath.Join(dir, "services", "router", "go.mod"), "")
+		writeFile(t, filepath.Join(dir, "pkg", "go.mod"), "module "+modulePrefix+"pkg\n"+c.goMod+"\n")
+		if c.isCommitted {
+			commitAll(t, dir)
+		}
+		if err := release(t.Context(), dir, "0.1.0", "", io.Discard); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want an error containing %q", c.name, err, c.want)
+		}
+		if _, err := os.Stat(filepath.Join(dir, "dist", "previous")); err != nil {
+			t.Errorf("%s: got %v, want dist/ unchanged", c.name, err)
+		}
+	}
+}
+
+func checkVersion(t *testing.T, program, want string) {
+	t.Helper()
+	got := run(t, ".", nil, program, "--version")
+	if got != want && !strings.HasPrefix(got, "waybill "+want+",") {
+		t.Errorf("%s --version: got %q, want %s", program, got, want)
+	}
+}
+
+// checkTidy lets the go command verify each prepared go.mod and go.sum.
+func checkTidy(t *testing.T, s *stage, env []string) {
+	t.Helper()
+	for _, m := range s.modules {
+		run(t, filepath.Join(s.source, moduleDir(m)), env, "go", "mod", "tidy", "-diff")
+	}
+}
+
+// serveModules prepares the working tree's modules, and returns the environment in which the go command
+// downloads them from a file proxy.
+//
+// The go command must use the user's module cache, because the build cache identifies a compiled
+// dependency by its directory. The test therefore removes its versions from that cache when it ends.
+func serveModules(t *testing.T, service string) (*stage, []string) {
+	t.Helper()
+	checkout := newCheckout(t)
+	// The go command assumes that a version never changes, so each tree needs its own version.
+	s, err := prepare(t, checkout, testVersion+".g"+runGit(t, checkout, "rev-parse", "--short=12", "HEAD^{tree}"), service)
+	must(t, err)
+	env, err := s.goEnv(t.Context())
+	must(t, err)
+
+	locks, err := toolcache.Install("release-locks", nil, func(dir string) error { return os.Mkdir(dir, 0o755) })
+	must(t, err)
+	lock, err := toolcache.Lock(filepath.Join(locks, "modcache"))
+	must(t, err)
+	modCache := run(t, ".", nil, "go", "env", "GOMODCACHE")
+	purge := func() error {
+		return errors.Join(removeTestVersions(filepath.Join(modCache, modulePrefix)), removeTestVersions(filepath.Join(modCache, "cache", "download", modulePrefix)))
+	}
+	t.Cleanup(func() { must(t, errors.Join(purge(), lock.Close())) })
+	must(t, purge()) // an earlier run may have been killed
+	// Waybill compiles faster without inlining. The dependencies keep their default flags and come from the build cache.
+	return s, append(env, "GOSUMDB=off", "GOFLAGS=-buildvcs=false -modcacherw -gcflags="+modulePrefix+"...=-l")
+}
+
+// removeTestVersions removes every trace of testVersion from a directory of the module cache.
+func removeTestVersions(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, entry := range entries {
+		name := filepath.Join(dir, entry.Name())
+		switch {
+		case strings.Contains(entry.Name(), "v"+testVersion):
+			err = errors.Join(err, os.RemoveAll(name))
+		case entry.Name() == "list":
+			err = errors.Join(err, removeTestLines(name))
+		case entry.IsDir() && strings.LastIndex(entry.Name(), "@") <= 0: // not the files of another version
+			err = errors.Join(err, removeTestVersions(name))
+		}
+	}
+	_ = os.Remove(dir) // succeeds only if the directory is empty
+	return err
+}
+
+func removeTestLines(name string) error {
+	text, err := os.ReadFile(name)
+	if err != nil {
+		return err
+	}
+	lines := slices.DeleteFunc(slices.Collect(strings.Lines(string(text))), func(line string) bool { return strings.Contains(line, testVersion) })
+	if len(lines) == 0 {
+		return os.Remove(name)
+	}
+	return os.WriteFile(name, []byte(strings.Join(lines, "")), 0o644)
+}
