@@ -51,8 +51,8 @@ suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'A
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-deploy    = $(1) ./test/deploy
-# These tests only run other programs and type-check source code, which the race detector would slow down.
-suite-release   = $(1) -race=false ./test/release -skip TestMakeRelease
+# These tests only compile and type-check code, which is faster without the race detector and with fewer garbage collections.
+suite-release   = GOGC=400 $(1) -race=false ./test/release -skip TestMakeRelease
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 INTEGRATION := $(addprefix test-,cluster rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy release)

@@ -154,12 +154,14 @@ func serveModules(t *testing.T, service string) (*stage, []string) {
 	must(t, err)
 	modCache := run(t, ".", nil, "go", "env", "GOMODCACHE")
 	purge := func() error {
-		return errors.Join(removeTestVersions(filepath.Join(modCache, modulePrefix)), removeTestVersions(filepath.Join(modCache, "cache", "download", modulePrefix)))
+		owner := filepath.Join(modulePrefix, "..")
+		return errors.Join(removeTestVersions(filepath.Join(modCache, owner)), removeTestVersions(filepath.Join(modCache, "cache", "download", owner)))
 	}
 	t.Cleanup(func() { must(t, errors.Join(purge(), lock.Close())) })
 	must(t, purge()) // an earlier run may have been killed
-	// Waybill compiles faster without inlining. The dependencies keep their default flags and come from the build cache.
-	return s, append(env, "GOSUMDB=off", "GOFLAGS=-buildvcs=false -modcacherw -gcflags="+modulePrefix+"...=-l")
+	// Waybill compiles faster without optimization and debug information. The dependencies keep their default
+	// flags, so they come from the build cache.
+	return s, append(env, "GOSUMDB=off", "GOFLAGS=-buildvcs=false -modcacherw '-gcflags="+modulePrefix+"...=-N -l -dwarf=false'")
 }
 
 // removeTestVersions removes every trace of testVersion from a directory of the module cache.
