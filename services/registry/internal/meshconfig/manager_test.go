@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -159,7 +160,7 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 		"counters":          {Counted: true, UnreconciledQueues: 1},
 		"unbound":           {Counted: true, PendingOps: 1},
 	} {
-		page, err := json.Marshal(protocol.BrokersPage{Revision: 2, Shards: 1, Total: 1, Brokers: []protocol.BrokerInfo{broker}})
+		page, err := json.Marshal(protocol.BrokersPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []protocol.BrokerInfo{broker}})
 		registrytest.NoError(t, err)
 		sub, err := env.Conn.Subscribe(protocol.SubjectBrokers, func(m *nats.Msg) { _ = m.Respond(page) })
 		registrytest.NoError(t, err)
@@ -170,6 +171,21 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 			}
 		}
 		registrytest.NoError(t, sub.Unsubscribe())
+	}
+}
+
+func TestRetirementBlocker_RequiresReplyForEachShard(t *testing.T) {
+	env := registrytest.New(t)
+	m := newManager(t, env, Options{})
+	for range 2 { // the previous and the current owner of one shard
+		meshtest.Reply(t, env.Conn, protocol.SubjectBrokers, protocol.BrokersPage{
+			ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []protocol.BrokerInfo{{Counted: true}},
+		})
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // ends the wait for the other shard
+	defer cancel()
+	if got, err := m.retirementBlocker(ctx, "id", 0); got == "" && err == nil {
+		t.Error("the broker can be retired, want a blocker because router-01 did not reply")
 	}
 }
 
