@@ -136,7 +136,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	}
 	s.release = release
 	if err = s.serveSpace(); err == nil && o.Cluster != nil {
-		s.system, err = s.connect(s.systemLogin)
+		if s.system, err = s.connect(s.systemLogin); err == nil {
+			err = s.announceSync(o)
+		}
 	}
 	if err == nil {
 		err = s.startAgent(o)

@@ -11,8 +11,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
-// Space returns the disk space and the sync mode of the store. Where the operating
-// system does not report disk space, the disk counts as unlimited.
+// intervalSyncSubject is the subject in the system account to which a cluster node subscribes if it
+// syncs at an interval. Nothing is published to it. NATS propagates subscriptions to all connected
+// nodes and drops those of a lost node, so a node knows its peers' sync modes without a request.
+const intervalSyncSubject = "waybill.sync.interval"
+
+// Space returns the disk space and the sync mode of the store. A cluster node reports fsync only if
+// all connected nodes sync every write. Where the operating system does not report disk space, the
+// disk counts as unlimited.
 func (s *Server) Space() (protocol.DiskSpace, error) {
 	free, total, err := diskSpace(s.dir)
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -20,10 +26,20 @@ func (s *Server) Space() (protocol.DiskSpace, error) {
 	}
 	space := protocol.DiskSpace{Free: free, Total: total, Sync: protocol.DurabilityInterval}
 	space.Used = int64(s.nats.GlobalAccount().JetStreamUsage().Store)
-	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways {
+	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways && !s.nats.SystemAccount().SubscriptionInterest(intervalSyncSubject) {
 		space.Sync = protocol.DurabilityFsync
 	}
 	return space, err
+}
+
+// announceSync lets the other nodes of the cluster detect that this node syncs at an interval, if it
+// does.
+func (s *Server) announceSync(o Options) error {
+	if o.SyncInterval == 0 {
+		return nil
+	}
+	_, err := s.system.SubscribeSync(intervalSyncSubject)
+	return errors.Join(err, s.system.FlushTimeout(time.Minute))
 }
 
 // IsWritable reports whether the server can still store messages. After a disk write fails, the

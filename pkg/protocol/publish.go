@@ -18,8 +18,9 @@ type PublishAck struct {
 	MessageID string `json:"message_id"` // for a duplicate, the ID of the original
 	Broker    string `json:"broker"`
 	// Durability describes the weakest stored copy at the time of the reply: fsync
-	// (synced to disk), replicated (written by several servers), interval (written,
-	// not known to be synced), memory, or none (stored nowhere).
+	// (synced to disk; in a cluster, on a majority of the replicas), replicated (written by
+	// several servers, not known to be synced), interval (written, not known to be synced),
+	// memory, or none (stored nowhere).
 	Durability string `json:"durability"`
 	// Listeners is the number of topic subscriptions or queue consumers at the time of the publish.
 	Listeners int `json:"listeners"`

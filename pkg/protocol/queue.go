@@ -138,7 +138,8 @@ type DiskSpace struct {
 	Total int64 `json:"total"`
 	// Used is the size of the mesh's streams.
 	Used int64 `json:"used,omitempty"`
-	// Sync is DurabilityFsync or DurabilityInterval, or empty if the sync mode is unknown.
+	// Sync is DurabilityFsync or DurabilityInterval, or empty if the sync mode is unknown. In a cluster,
+	// it is DurabilityFsync only if all connected nodes sync every write.
 	Sync string `json:"sync,omitempty"`
 }
 

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -47,6 +49,7 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 	c.AwaitReady()
 	sdk := harness.Connect(t, n2.URL)
 	harness.Publish(t, sdk, client.Queue("run", "work"), "kept")
+	awaitDurability(t, sdk, protocol.DurabilityFsync)
 
 	twin := c.Add()
 	twin.Name = n2.Name
@@ -72,9 +75,11 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 	n3.Start()
 	c.AwaitReady()
 	n1.Wipe()
+	n1.Args = append(n1.Args, "--sync", "2m")
 	n1.Start()
 	c.AwaitReady()
 	awaitCurrentReplicas(t, n1)
+	awaitDurability(t, harness.Connect(t, n2.URL), protocol.DurabilityReplicated)
 	deliveries, _ := harness.WorkManually(t, harness.Connect(t, n1.URL), "run", "work")
 	d := harness.Receive(t, "the message", deliveries)
 	d.End <- nil
@@ -83,6 +88,20 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 	}
 
 	checkHungPeerIsDropped(t, n1, n3)
+}
+
+// awaitDurability waits until the receipts of queues on many shards, and thus of all nodes, report want.
+func awaitDurability(t *testing.T, sdk *client.Client, want string) {
+	t.Helper()
+	for i := range 16 {
+		harness.Await(t, "the durability "+want, func() bool {
+			receipt, err := sdk.Publish(t.Context(), client.Queue("receipts-"+strconv.Itoa(i), "work"), nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return receipt.Durability == want
+		})
+	}
 }
 
 // Both clusters have the same node names, as a cluster and its restored copy do.

@@ -30,10 +30,15 @@ func (o Options) checkClusterStorage() error {
 
 // Durability describes the guarantee for acknowledged publishes that are stored in NATS files.
 func (o Options) Durability() string {
-	if o.IsClustered() {
-		return "on a majority of the replicas, " + o.Sync.String()
+	const replicated = "publishes are on a majority of the replicas before they are acknowledged"
+	switch {
+	case !o.IsClustered():
+		return o.Sync.String()
+	case o.Sync == 0:
+		return replicated + ", and on their disks (fsync) unless another node sets a --sync interval"
+	default:
+		return replicated + ", and on this node's disk within " + time.Duration(o.Sync).String() + ": a power failure may lose the most recent ones"
 	}
-	return o.Sync.String()
 }
 
 // publicHost returns the host of o.Advertise instead of a wildcard listen host. The nodes of a cluster

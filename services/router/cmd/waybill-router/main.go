@@ -18,7 +18,7 @@ var version string // set by the build
 type flags struct {
 	daemon.Flags
 	daemon.LedgerFlags
-	Durability    string           `default:"auto" enum:"auto,fsync" help:"Durability that the router reports for stored messages. Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
+	Durability    string           `default:"auto" enum:"auto,fsync" help:"Durability that the router reports for stored messages. Set to fsync if every server of an external NATS runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
 	MaxPayload    int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
 	BrokerSecrets string           `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
 	Limit         limits           `embed:"" prefix:"limit-"`

@@ -104,12 +104,14 @@ func TestStorageMonitor_ReportsDurability(t *testing.T) {
 		stream                   lease.StreamStorage
 		declared, reported, want string
 	}{
-		"unknown":          {want: interval},
-		"declared":         {declared: fsync, want: fsync},
-		"reported":         {reported: fsync, want: fsync},
-		"declared wrongly": {declared: fsync, reported: interval, want: interval},
-		"replicated":       {stream: lease.StreamStorage{Replicas: 3}, want: protocol.DurabilityReplicated},
-		"in memory":        {stream: lease.StreamStorage{Memory: true, Replicas: 3}, reported: fsync, want: protocol.DurabilityMemory},
+		"unknown":           {want: interval},
+		"declared":          {declared: fsync, want: fsync},
+		"reported":          {reported: fsync, want: fsync},
+		"declared wrongly":  {declared: fsync, reported: interval, want: interval},
+		"replicated":        {stream: lease.StreamStorage{Replicas: 3}, want: protocol.DurabilityReplicated},
+		"synced replicas":   {stream: lease.StreamStorage{Replicas: 3}, reported: fsync, want: fsync},
+		"declared replicas": {stream: lease.StreamStorage{Replicas: 3}, declared: fsync, want: fsync},
+		"in memory":         {stream: lease.StreamStorage{Memory: true, Replicas: 3}, reported: fsync, want: protocol.DurabilityMemory},
 	} {
 		f := newStorageFixture(c.declared)
 		f.stream, f.space.Sync = c.stream, c.reported

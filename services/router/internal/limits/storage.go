@@ -115,16 +115,16 @@ func (m *StorageMonitor) apply(measured protocol.DiskSpace) {
 	}
 }
 
-// streamDurability returns the durability of a commit to a stream. syncMode is the
-// server's sync mode, or empty if it is unknown.
+// streamDurability returns the durability of a commit to a stream. syncMode is the weakest
+// sync mode of the servers, or empty if it is unknown.
 func streamDurability(stream lease.StreamStorage, syncMode string) string {
 	switch {
 	case stream.Memory:
 		return protocol.DurabilityMemory
-	case stream.Replicas > 1:
-		return protocol.DurabilityReplicated
 	case syncMode == protocol.DurabilityFsync:
 		return protocol.DurabilityFsync
+	case stream.Replicas > 1:
+		return protocol.DurabilityReplicated
 	default:
 		return protocol.DurabilityInterval
 	}
