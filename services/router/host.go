@@ -260,8 +260,6 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	if !h.view.Workers.Loaded() {
 		notReady = append(notReady, "workers have not been loaded from the registry")
 	}
-	unavailable, warnings := h.env.Brokers.Current().UnavailableBrokers()
-	notReady = append(notReady, unavailable...)
 	if !h.view.Definitions.Loaded() {
 		notReady = append(notReady, "queue definitions have not been loaded from the registry")
 	}
@@ -269,7 +267,7 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
 	return protocol.Ready{
-		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings,
-		Version: h.version, Shards: h.env.Leases.Owned(),
+		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady,
+		Warnings: h.env.Brokers.Current().UnavailableBrokers(), Version: h.version, Shards: h.env.Leases.Owned(),
 	}, nil
 }

@@ -207,7 +207,7 @@ func (d *delayProbe) finish() {
 	}
 }
 
-// readinessError returns the status and body of /readyz, or "" if the mesh is ready.
+// readinessError returns the status and body of /readyz, or "" if the mesh and its brokers are ready.
 func readinessError(t *testing.T, m *harness.Mesh) string {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, m.HTTP+"/readyz", http.NoBody)
@@ -224,7 +224,7 @@ func readinessError(t *testing.T, m *harness.Mesh) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if answer.StatusCode == http.StatusOK {
+	if answer.StatusCode == http.StatusOK && !strings.Contains(string(text), harness.BrokerOutage) {
 		return ""
 	}
 	return strconv.Itoa(answer.StatusCode) + " " + string(text)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net/http"
 	"os/exec"
@@ -99,7 +100,10 @@ func (m *Mesh) start(listen, web string) {
 	})
 }
 
-// Ready reports whether /readyz returns 200.
+// BrokerOutage is part of the readiness warning about an unavailable active broker.
+const BrokerOutage = " is active and unavailable"
+
+// Ready reports whether /readyz returns 200 and warns of no unavailable active broker.
 func (m *Mesh) Ready() bool {
 	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Second)
 	defer cancel()
@@ -111,8 +115,9 @@ func (m *Mesh) Ready() bool {
 	if err != nil {
 		return false
 	}
-	reply.Body.Close()
-	return reply.StatusCode == http.StatusOK
+	defer reply.Body.Close()
+	text, err := io.ReadAll(reply.Body)
+	return err == nil && reply.StatusCode == http.StatusOK && !strings.Contains(string(text), BrokerOutage)
 }
 
 // httpClient disables keep-alives, because idle connections would be reported as goroutine leaks.

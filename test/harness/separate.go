@@ -236,8 +236,8 @@ func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
 	replies := gather[protocol.Ready](m.Mesh, protocol.SubjectReady, protocol.Empty{}, idleTimeout, m.totalInstances())
 	ready := make(map[string]bool)
 	for _, a := range replies {
-		if !a.Ready {
-			return a.Instance + ": " + strings.Join(a.NotReady, ", ")
+		if reasons := strings.Join(slices.Concat(a.NotReady, a.Warnings), ", "); !a.Ready || strings.Contains(reasons, BrokerOutage) {
+			return a.Instance + ": " + reasons
 		}
 		ready[a.Instance] = true
 	}

@@ -198,8 +198,8 @@ func (p *fixture) slowObserver() {
 	p.mesh.Balanced()
 }
 
-// brokerKilled checks that publishes and readiness fail during a Redis outage and recover
-// afterward.
+// brokerKilled checks that publishes fail during a Redis outage and recover afterward. The mesh stays
+// ready, with a warning, because it still serves the builtin broker.
 func (p *fixture) brokerKilled() {
 	got := make(chan string, 64)
 	p.observe("alive", "a", func(_ context.Context, d *client.Delivery) error {
@@ -211,7 +211,10 @@ func (p *fixture) brokerKilled() {
 		_, err := p.client.Publish(p.Context(), client.Topic("alive"), []byte("lost"))
 		return protocol.CodeOf(err) == protocol.CodeUnavailable && strings.Contains(err.Error(), p.server.Address())
 	})
-	harness.Await(p, "the mesh to report not ready", func() bool { return !p.mesh.Ready() })
+	harness.Await(p, "the mesh to report the outage", func() bool { return !p.mesh.Ready() })
+	if r := p.mesh.Run("ready"); r.Code != 0 || !strings.Contains(r.Stderr, harness.BrokerOutage) {
+		p.Errorf("waybill ready: got %+v, want success with a warning", r)
+	}
 	p.server.Start(p)
 	harness.Await(p, "deliveries to resume", func() bool {
 		if _, err := p.client.Publish(p.Context(), client.Topic("alive"), []byte("again")); err != nil {

@@ -36,7 +36,7 @@ func (c *readyCmd) Run(a *app) error {
 	}
 }
 
-// check returns nil if the mesh is ready, or an error with the reasons.
+// check returns an error with the reasons if the mesh is not ready. Otherwise it prints any warnings.
 func (c *readyCmd) check(a *app) error {
 	nc, err := a.connect()
 	if err != nil {
@@ -61,6 +61,11 @@ func (c *readyCmd) check(a *app) error {
 	}
 	if len(reasons) > 0 {
 		return protocol.Errorf(protocol.CodeUnavailable, "not ready:\n  %s", strings.Join(reasons, "\n  "))
+	}
+	for _, r := range replies {
+		for _, warning := range r.Warnings {
+			a.hintf("warning: %s %s: %s", r.Service, r.Instance, warning)
+		}
 	}
 	return nil
 }

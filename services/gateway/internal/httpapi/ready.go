@@ -20,7 +20,7 @@ type Readiness struct {
 	Ready bool `json:"ready"`
 	// NotReady lists the reasons why the mesh is not ready.
 	NotReady []string `json:"not_ready"`
-	// Warnings lists problems that do not affect readiness, such as an unreachable draining broker.
+	// Warnings lists problems that do not affect readiness, such as an unavailable remote broker.
 	Warnings []string `json:"warnings,omitempty"`
 	// Services lists the instances that responded.
 	Services []protocol.Ready `json:"services"`

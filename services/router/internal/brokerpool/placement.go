@@ -102,17 +102,13 @@ func (p *Placement) RoutesTo(id string) (patterns []string) {
 // catchAllPattern stands for the queues that match no route.
 const catchAllPattern = "**"
 
-// UnavailableBrokers describes the unavailable brokers. Active brokers make the router not ready;
-// the others only produce warnings.
-func (p *Placement) UnavailableBrokers() (notReady, warnings []string) {
+// UnavailableBrokers returns a warning for each unavailable broker. An outage does not make the router
+// unready: it affects all routers at once, and they still serve the queues of the other brokers.
+func (p *Placement) UnavailableBrokers() (warnings []string) {
 	for _, b := range p.Brokers {
-		switch reason := p.Describe(b).UnavailableReason; {
-		case reason == "":
-		case b.State == protocol.BrokerActive:
-			notReady = append(notReady, reason)
-		default:
+		if reason := p.Describe(b).UnavailableReason; reason != "" {
 			warnings = append(warnings, "broker "+b.Name+" is "+string(b.State)+" and unavailable: "+reason)
 		}
 	}
-	return notReady, warnings
+	return warnings
 }

@@ -128,9 +128,9 @@ func TestRun_ConnectsPendingBrokerOnceItIsBack(t *testing.T) {
 		}
 		<-time.After(time.Minute)
 		before := pool.Current()
-		notReady, warnings := before.UnavailableBrokers()
-		if since := before.Describe(b).Since; pool.HasBrokers() || len(notReady) != 0 || len(warnings) != 1 || !since.Equal(start) {
-			t.Errorf("got not ready %q and warnings %q since %v, want only a warning since %v", notReady, warnings, since, start)
+		warnings := before.UnavailableBrokers()
+		if since := before.Describe(b).Since; pool.HasBrokers() || len(warnings) != 1 || !since.Equal(start) {
+			t.Errorf("got warnings %q since %v, want one since %v", warnings, since, start)
 		}
 		server.down.Store(false)
 		<-time.After(2 * brokerRetryDelay)
@@ -150,9 +150,9 @@ func TestRun_ReportsOutageOfActiveBroker(t *testing.T) {
 		server.down.Store(true)
 		want := time.Now().Add(brokerMaintenanceInterval)
 		<-time.After(time.Minute)
-		notReady, _ := pool.Current().UnavailableBrokers()
-		if since := pool.Current().Describe(b).Since; len(notReady) != 1 || !since.Equal(want) {
-			t.Errorf("got not ready %q since %v, want one reason since %v", notReady, since, want)
+		warnings := pool.Current().UnavailableBrokers()
+		if since := pool.Current().Describe(b).Since; len(warnings) != 1 || !since.Equal(want) {
+			t.Errorf("got warnings %q since %v, want one since %v", warnings, since, want)
 		}
 	})
 }
