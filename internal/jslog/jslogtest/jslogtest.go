@@ -4,7 +4,6 @@ package jslogtest
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/url"
 	"testing"
 	"time"
@@ -97,40 +96,22 @@ func MakeStream(t testing.TB, nc *nats.Conn) jetstream.Stream {
 	return s
 }
 
-// RunCluster starts three servers.
+// RunCluster starts three servers. Each binds a free cluster port and dials the servers before it.
 func RunCluster(t *testing.T, change ...func(*server.Options)) []*server.Server {
 	t.Helper()
-	routes := make([]*url.URL, 0, 3)
-	ports := make([]int, 0, 3)
-	for range 3 {
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		addr, ok := l.Addr().(*net.TCPAddr)
-		_ = l.Close()
-		if !ok {
-			t.Fatalf("got listener address %T, want *net.TCPAddr", l.Addr())
-		}
-		ports = append(ports, addr.Port)
-		routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", addr.Port)})
-	}
-	servers := make([]*server.Server, 3)
+	// JetStream takes the cluster's size from the number of routes, so the servers that have not
+	// started are listed with ports on which nothing listens.
+	addresses := []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}
+	servers := make([]*server.Server, len(addresses))
 	for i := range servers {
-		o := &server.Options{
-			ServerName: fmt.Sprint("n", i), Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: t.TempDir(), NoSigs: true, NoLog: true,
-			SyncAlways: true, Cluster: server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: ports[i]}, Routes: routes, MaxPayload: 8 << 20,
+		join := func(o *server.Options) {
+			o.ServerName, o.Cluster = fmt.Sprint("n", i), server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: server.RANDOM_PORT}
+			for _, address := range addresses {
+				o.Routes = append(o.Routes, &url.URL{Scheme: "nats", Host: address})
+			}
 		}
-		for _, f := range change {
-			f(o)
-		}
-		s, err := server.NewServer(o)
-		if err != nil {
-			t.Fatal(err)
-		}
-		s.Start()
-		t.Cleanup(func() { StopServer(s) })
-		servers[i] = s
+		servers[i] = RunServer(t, t.TempDir(), append([]func(*server.Options){join}, change...)...)
+		addresses[i] = servers[i].ClusterAddr().String()
 	}
 	return servers
 }
