@@ -158,7 +158,7 @@ func (o Options) configureCluster(so *server.Options, clientPort int) {
 	}
 	so.Cluster.Host, so.Cluster.Port = splitAddress(c.Listen)
 	so.LameDuckGracePeriod, so.LameDuckDuration = lameDuckGrace, lameDuckDuration
-	so.ReconnectErrorReports = routeErrorReports
+	so.ConnectErrorReports, so.ReconnectErrorReports = routeErrorReports, routeErrorReports
 	for _, peer := range c.Peers {
 		so.Routes = append(so.Routes, &url.URL{Scheme: "nats-route", Host: peer})
 	}

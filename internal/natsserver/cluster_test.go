@@ -3,6 +3,7 @@ package natsserver_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -20,16 +21,23 @@ func nodeOptions(dir string) natsserver.Options {
 	return natsserver.Options{DataDir: dir, Port: -1, Name: "n1", Cluster: &natsserver.Cluster{Listen: "127.0.0.1:6222", Peers: []string{"127.0.0.1:1", "127.0.0.1:2"}}}
 }
 
-// startUntilWaiting starts a cluster node on a free port, and interrupts it when it waits for quorum.
+// startUntilWaiting starts a cluster node on a free port, and interrupts it when it waits for quorum
+// and o.OnWait, if set, has returned.
 func startUntilWaiting(t *testing.T, o natsserver.Options) {
 	t.Helper()
+	onWait := o.OnWait
 	for {
 		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 		check(t, err)
 		o.Cluster.Listen = l.Addr().String()
 		check(t, l.Close())
 		ctx, cancel := context.WithCancel(t.Context())
-		o.OnWait = func(string) { cancel() }
+		o.OnWait = func(reason string) {
+			if onWait != nil && ctx.Err() == nil {
+				onWait(reason)
+			}
+			cancel()
+		}
 		_, err = natsserver.Start(ctx, o)
 		cancel()
 		if err != nil && strings.Contains(err.Error(), "address already in use") { // another process took the port
@@ -74,6 +82,30 @@ func TestCluster_RejectsInvalidSettings(t *testing.T) {
 		change(&o)
 		checkRefused(t, o, protocol.CodeInvalidArgs, want)
 	}
+}
+
+// peerEntries is a log destination that passes on the entries about failed connections to peers.
+type peerEntries chan string
+
+func (p peerEntries) Write(entry []byte) (int, error) {
+	if text := string(entry); strings.Contains(text, "dial tcp") {
+		select {
+		case p <- text:
+		default:
+		}
+	}
+	return len(entry), nil
+}
+
+func TestCluster_PeerThatHasNotStartedIsNoError(t *testing.T) {
+	o, entries := nodeOptions(t.TempDir()), make(peerEntries, 1)
+	o.Logger = slog.New(slog.NewTextHandler(entries, nil))
+	o.OnWait = func(string) {
+		if got := <-entries; !strings.Contains(got, `level=INFO msg="peer is unreachable"`) {
+			t.Errorf("got %q, want the unreachable peer at the level INFO", got)
+		}
+	}
+	startUntilWaiting(t, o)
 }
 
 func TestCluster_RequiresMutualTLS(t *testing.T) {

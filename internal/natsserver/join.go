@@ -95,7 +95,7 @@ func (s *Server) checkQuorum() error {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "no quorum: this node is connected to %d of its peers and has not caught up with a leader; "+
-		"most nodes must be running and reachable, with the same auth and cluster_tls settings", s.nats.NumRemotes())
+		"most nodes (all nodes, if the cluster is new) must be running and reachable, with the same auth and cluster_tls settings", s.nats.NumRemotes())
 }
 
 // join waits for quorum and then, if clients must log in, admits the users.

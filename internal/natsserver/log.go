@@ -36,6 +36,14 @@ const writeErrorMarker = "critical write error"
 // duplicateNameFormat is the message that the server logs when a node with its own name connects.
 const duplicateNameFormat = "Remote server has a duplicate name"
 
+// routeErrorFormat begins the message that the server logs when it cannot reach a peer. Its first
+// argument is the number of the attempt.
+const routeErrorFormat = "Error trying to connect to route"
+
+// newReplicaFormat begins the warning that the server logs when it copies a stream to a new replica,
+// as it does after every restore and node replacement.
+const newReplicaFormat = "Catchup for stream '%s > %s' resetting first sequence"
+
 // clientMarker appears in every message about one client, which can cause such messages at will.
 // The server even includes the client's name and input in the format string.
 const clientMarker = " - cid:"
@@ -61,6 +69,15 @@ func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, form
 func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
 
 func (l *logger) Errorf(format string, v ...any) {
+	// Nodes start in any order and restart one at a time, so only a lasting failure is a warning.
+	if strings.HasPrefix(format, routeErrorFormat) && len(v) == 2 {
+		level := slog.LevelWarn
+		if v[0] == 1 {
+			level = slog.LevelInfo
+		}
+		l.log.Log(context.Background(), level, "peer is unreachable", "attempts", v[0], "error", v[1])
+		return
+	}
 	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {
 		l.unwritable.Store(true)
 	}
@@ -84,7 +101,7 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		return
 	}
 	log, text := l.log, fmt.Sprintf(format, v...)
-	if slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
+	if strings.HasPrefix(format, newReplicaFormat) || slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
 		level = slog.LevelDebug
 	}
 	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
