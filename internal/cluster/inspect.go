@@ -91,6 +91,9 @@ type streamInfo struct {
 	Config struct {
 		Metadata map[string]string `json:"metadata"`
 	} `json:"config"`
+	State struct {
+		LastSeq uint64 `json:"last_seq"`
+	} `json:"state"`
 	Cluster struct {
 		Leader   string     `json:"leader"`
 		Replicas []peerInfo `json:"replicas"` // without the server that responded, if there is a leader

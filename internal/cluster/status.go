@@ -16,7 +16,8 @@ const (
 	// second. JetStream itself reports a hung server as online for minutes.
 	maxSilence = 3 * time.Second
 	// maxLag is the number of writes that a current replica may lack. Under load, the slowest replica
-	// always lacks a few, because a write needs only a majority.
+	// always lacks a few, because a write needs only a majority. A replica that lacks more writes than
+	// its stream has ever stored is new and empty, and so is never current.
 	maxLag = 64
 	// versionKey is the stream metadata in which the responding server reports its version.
 	versionKey = "_nats.ver"
@@ -129,7 +130,7 @@ func replicasOf(info *streamInfo, leader string, nodes map[string]protocol.Clust
 			continue
 		case !isKnown, node.State == protocol.NodeOffline:
 			r.State = protocol.ReplicaOffline
-		case leader != "" && p.isResponsive() && (p.Current || p.Lag > 0 && p.Lag <= maxLag):
+		case leader != "" && p.isResponsive() && (p.Current || p.Lag > 0 && p.Lag <= min(maxLag, info.State.LastSeq)):
 			r.State = protocol.ReplicaCurrent
 		}
 		replicas = append(replicas, r)

@@ -13,7 +13,7 @@ import (
 func newObservation() *observation {
 	names := []string{"n1", "n2", "n3"}
 	info := new(streamInfo)
-	info.Cluster.Leader = "n1"
+	info.Cluster.Leader, info.State.LastSeq = "n1", 1000
 	o := &observation{
 		stores:  []protocol.ClusterStore{{Name: "S", Service: "router", Shards: 2, WantReplicas: 3}},
 		streams: []*streamInfo{info}, connected: protocol.ClusterNode{Name: "n1", State: protocol.NodeOnline}, hasMetaLeader: true,
@@ -39,6 +39,7 @@ func TestStatus_AssessesHealth(t *testing.T) {
 	}{
 		"normal lag under load": {func(_ *observation, p *peerInfo) { p.Current, p.Lag = false, maxLag }, healthy, ""},
 		"large lag":             {func(_ *observation, p *peerInfo) { p.Current, p.Lag = false, maxLag+1 }, degraded, "node n3 is lagging in 1 of 1 stores"},
+		"empty replica":         {func(o *observation, p *peerInfo) { p.Current, p.Lag, o.streams[0].State.LastSeq = false, 8, 5 }, degraded, "node n3 is lagging"},
 		"replica not joined":    {func(_ *observation, p *peerInfo) { p.Current = false }, degraded, "node n3 is lagging in 1 of 1 stores"},
 		"hung node":             {func(o *observation, _ *peerInfo) { o.agents = o.agents[:2] }, degraded, "node n3 is offline"},
 		"stopping node":         {func(o *observation, _ *peerInfo) { o.agents[2].Node.State = protocol.NodeStopping }, degraded, "node n3 is stopping"},
