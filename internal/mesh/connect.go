@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -76,9 +77,18 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 			return nil, explained
 		}
 		if !Sleep(retrying, reconnectDelay(attempt)) {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (check that it is running)", o.address(), redact.Error(err, o.URL))
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (%s)", o.address(), redact.Error(err, o.URL), connectAdvice(err))
 		}
 	}
+}
+
+// connectAdvice returns the remedy for a failed connection attempt.
+func connectAdvice(err error) string {
+	// The NATS client returns this untyped error if the server sends a ping before it answers the login.
+	if strings.Contains(err.Error(), "expected 'PONG', got 'PING'") {
+		return "it is running but has not answered the login; a node of a secured cluster does so only with a quorum, so check its log"
+	}
+	return "check that it is running"
 }
 
 func (o ConnectOptions) address() string {

@@ -2,8 +2,10 @@ package mesh_test
 
 import (
 	"context"
+	"io"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -28,6 +30,27 @@ func TestConnect_ErrorNamesUnreachableServer(t *testing.T) {
 	_, err = mesh.Connect(ctx, mesh.ConnectOptions{URL: "nats://" + address})
 	if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), address) {
 		t.Errorf("got %v, want UNAVAILABLE naming %s", err, address)
+	}
+}
+
+func TestConnect_ErrorExplainsUnansweredLogin(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer l.Close()
+	serving.Go(func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			_, _ = io.WriteString(conn, "INFO {}\r\nPING\r\n")
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+		}
+	})
+	_, err = mesh.Connect(t.Context(), mesh.ConnectOptions{URL: "nats://" + l.Addr().String(), Timeout: time.Nanosecond})
+	if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "quorum") {
+		t.Errorf("got %v, want UNAVAILABLE with the missing quorum as a cause", err)
 	}
 }
 

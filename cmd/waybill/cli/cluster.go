@@ -42,7 +42,7 @@ func clusterStatus(a *app) (protocol.ClusterStatus, error) {
 		s, err := ac.ClusterStatus(ctx)
 		if mesh.IsNoResponders(err) || protocol.CodeOf(err) == protocol.CodeTimeout {
 			err = protocol.Errorf(protocol.CodeUnavailable, "NATS is running, but no registry responded\n"+
-				"  next: services do not start without a quorum, so start a majority of the nodes; the log of a waiting node or service gives the reason")
+				"  next: services do not start without a quorum, so start a majority of the nodes, or all nodes of a new cluster; the log of a waiting node or service gives the reason")
 		}
 		return s, err
 	})

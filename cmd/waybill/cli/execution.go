@@ -29,6 +29,10 @@ func (c *executionLsCmd) list(a *app) error {
 	all := page.Executions
 	defer printMissing(a, page.Missing)
 	return a.show(all, func() {
+		if len(all) == 0 && len(page.Missing) > 0 {
+			a.printf("no executions on the shards that responded")
+			return
+		}
 		if len(all) == 0 {
 			a.printf("no executions yet; create one with %s", a.command("pub queue EXECUTION/ROUTE PAYLOAD"))
 			return

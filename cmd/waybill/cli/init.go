@@ -119,6 +119,7 @@ func (c *initCmd) printClusterSteps(a *app, r initResult) {
 		a.printf("\nOn %s:\n  %s up --config %s --name n%d --cluster-listen 0.0.0.0:%s --peers %s --cluster-advertise %s --advertise %s", host, programName(), shellQuote(r.Config),
 			i+1, clusterPort, shellQuote(strings.Join(peers, ",")), shellQuote(peers[i]), shellQuote(net.JoinHostPort(host, port)))
 	}
+	a.printf("\nThe cluster forms once all nodes in --peers are running, so leave out any that you plan to add later.")
 }
 
 func printFirstSteps(a *app, r initResult) {

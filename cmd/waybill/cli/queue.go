@@ -47,6 +47,10 @@ func (c *queueLsCmd) list(a *app) error {
 	}
 	defer printMissing(a, page.Missing)
 	return a.show(queues, func() {
+		if len(queues) == 0 && len(page.Missing) > 0 {
+			a.printf("no queues on the shards that responded")
+			return
+		}
 		if len(queues) == 0 && c.Queue != "" {
 			a.printf("no queues to list for %q", c.Queue)
 			return

@@ -264,7 +264,8 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 }
 
 // openLayout creates the mesh's record and shared stores, or compares the options with them. In a
-// cluster, it waits for a majority of the nodes. With Options.AwaitRestore, it also waits for a restore.
+// cluster, it waits for a majority of the nodes, or for all nodes if the cluster is new. With
+// Options.AwaitRestore, it also waits for a restore.
 func (m *Mesh) openLayout(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		js, err := jetstream.New(nc)
