@@ -21,6 +21,7 @@ const (
 func TestHelm_EveryModeLintsAndRestrictsItsPods(t *testing.T) {
 	for _, values := range []string{
 		"mode=combined", "mode=separate", "mode=separate," + externalNATS, "mode=separate,externalNATS.url=nats://nats:4222", "nodes.replicas=1",
+		"mode=separate,services.router.replicas=0", // as during a restore
 		"nodes.replicas=5,nodes.antiAffinity=preferred,nodes.storageClass=ssd,nodes.args={--sync=2m},image.pullSecrets={pull},env[0].name=A,env[0].value=b",
 	} {
 		output(t, helm(t, values, "lint", "--strict"))
@@ -69,6 +70,7 @@ func TestHelm_RefusesInvalidValues(t *testing.T) {
 		"image.registry=":                         "image.registry is required",
 		"image.tag=":                              "image.tag is required",
 		"nodes.replicas=2":                        "replicas",
+		"env[0].name=A,env[0].value=true":         "want string",
 		"nodes.replica=3":                         "replica",
 		"services.router.tag=v2":                  "services.router requires mode=separate",
 		"externalNATS.url=nats://nats:4222":       "externalNATS.url requires mode=separate",

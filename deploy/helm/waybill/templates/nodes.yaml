@@ -16,7 +16,7 @@ metadata:
 spec:
   replicas: {{ $nodes.replicas }}
   serviceName: {{ .Release.Name }}-nodes
-  # No node becomes ready before a majority is running.
+  # No node becomes ready before a majority is running, or all nodes of a new cluster.
   podManagementPolicy: Parallel
   # Gives a restarted node's replicas time to catch up before an update stops the next node.
   minReadySeconds: 30
@@ -77,7 +77,7 @@ spec:
             {{- if $combined }}
             - {name: https, containerPort: 8000}
             {{- end }}
-          # /readyz also fails while a remote broker is unavailable, which would remove every node from the Service.
+          # /readyz also fails while any shard has no owner, which would remove every node from the Service.
           readinessProbe:
             exec: {command: [waybill, ready, --nats-only]}
             periodSeconds: 5
