@@ -71,27 +71,42 @@ func newGatewayProbe(t *testing.T, b *harness.Build, url string) *gatewayProbe {
 func (p *gatewayProbe) check(gateway string) {
 	p.t.Helper()
 	payload := rand.Text()
-	p.request(http.MethodPost, gateway+"/api/v1/queues/gateway/hook/messages", payload, "message_id")
+	p.expect(p.request(http.MethodPost, gateway+"/api/v1/queues/gateway/hook/messages", payload), "message_id")
 	harness.Await(p.t, "the webhook receives the message", func() bool { _, ok := p.received.Load(payload); return ok })
 	for path, want := range map[string]string{
 		"/api/v1/queues": "/queue/gateway/hook", "/api/v1/subscriptions": "standard0", "/api/v1/webhooks": webhookName,
 		"/api/v1/dead-letters": "total", "/api/v1/delayed": "total", "/metrics": "waybill_",
 	} {
-		p.request(http.MethodGet, gateway+path, "", want)
+		var r reply
+		harness.Await(p.t, path+" is available", func() bool { // unlike a publish, a listing can fail while a shard moves
+			r = p.request(http.MethodGet, gateway+path, "")
+			return r.status != http.StatusServiceUnavailable && r.status != http.StatusGatewayTimeout
+		})
+		p.expect(r, want)
 	}
 }
 
-func (p *gatewayProbe) request(method, url, body, want string) {
+type reply struct {
+	url, body string
+	status    int
+}
+
+func (p *gatewayProbe) request(method, url, body string) reply {
 	p.t.Helper()
 	request, err := http.NewRequestWithContext(p.t.Context(), method, url, strings.NewReader(body))
 	must(p.t, err)
 	request.Close = true // an idle connection would be reported as a goroutine leak
-	reply, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	must(p.t, err)
-	defer reply.Body.Close()
-	got, err := io.ReadAll(reply.Body)
+	defer response.Body.Close()
+	got, err := io.ReadAll(response.Body)
 	must(p.t, err)
-	if reply.StatusCode/100 != 2 || !strings.Contains(string(got), want) {
-		p.t.Fatalf("%s %s: got status %d and %s, want success and %q", method, url, reply.StatusCode, got, want)
+	return reply{url: url, body: string(got), status: response.StatusCode}
+}
+
+func (p *gatewayProbe) expect(r reply, want string) {
+	p.t.Helper()
+	if r.status/100 != 2 || !strings.Contains(r.body, want) {
+		p.t.Fatalf("got %+v, want success and %q", r, want)
 	}
 }

@@ -47,7 +47,7 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 
 	expect(t, b, url, "activation_timeout_ms: 12345", "config", "show")
 	expect(t, b, url, "session", "queue", "show", "turns", "--json")
-	expect(t, b, url, "http://127.0.0.1:9/hook", "webhook", "show", "hook", "--json")
+	expect(t, b, url, "https://hook.invalid/saved", "webhook", "show", "hook", "--json")
 	expect(t, b, url, "orders::observer:billing", "observer", "ls", "--json")
 	expect(t, b, url, "queue.define", "audit", "ls", "--json")
 	expect(t, b, url, "rejected", "dlq", "ls", "saved/dead", "--json")
@@ -117,7 +117,7 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	do := func(command string, args ...string) { run(t, b, url, append(strings.Fields(command), args...)...) }
 
 	do("user add worker --role worker --dir", dir)
-	do("webhook add hook http://127.0.0.1:9/hook --queue saved/hook")
+	do("webhook add hook https://hook.invalid/saved --queue saved/hook")
 	do("pub queue saved/ready ready-1 --header x-saved=header --dedup-id first")
 	do("pub queue saved/ready ready-2")
 	do("pub queue saved/fifo settled")
