@@ -48,7 +48,7 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	expect(t, b, url, "activation_timeout_ms: 12345", "config", "show")
 	expect(t, b, url, "session", "queue", "show", "turns", "--json")
 	expect(t, b, url, "https://hook.invalid/saved", "webhook", "show", "hook", "--json")
-	expect(t, b, url, "orders::observer:billing", "observer", "ls", "--json")
+	expect(t, b, url, "orders::observer:worker:billing", "observer", "ls", "--json")
 	expect(t, b, url, "queue.define", "audit", "ls", "--json")
 	expect(t, b, url, "rejected", "dlq", "ls", "saved/dead", "--json")
 	if result := b.Run(t, url, "pub", "queue", "closed/ready", "late"); !strings.Contains(result.Stderr, "EXECUTION_CLOSED") {
@@ -143,7 +143,7 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	t.Setenv("NATS_NKEY", filepath.Join(dir, "admin.nk"))
 	harness.Await(t, "both subscribers are bound", func() bool {
 		queues := run(t, b, url, "queue", "ls", "--json")
-		return strings.Contains(queues, "orders::observer:billing") && strings.Contains(queues, "orders::@mailers")
+		return strings.Contains(queues, "orders::observer:worker:billing") && strings.Contains(queues, "orders::@mailers")
 	})
 	do("pub topic orders event-1")
 	do("pub topic orders event-2")
