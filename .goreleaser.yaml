@@ -17,7 +17,6 @@ builds:
     goarch: [amd64, arm64]
     flags: [-trimpath]
     ldflags: ["-s -w -X main.version={{ .Version }}"]
-    mod_timestamp: "{{ .CommitTimestamp }}"
   - <<: *build
     id: waybill-router
     binary: waybill-router
@@ -55,7 +54,7 @@ archives:
     id: waybill
     ids: [waybill]
     name_template: "{{ .Binary }}_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
-    builds_info: &info {owner: root, group: root, mtime: "{{ .CommitDate }}"}
+    builds_info: &info {owner: root, group: root}
     files: [{src: LICENSE, info: *info}]
   - {<<: *archive, id: waybill-router, ids: [waybill-router]}
   - {<<: *archive, id: waybill-retry, ids: [waybill-retry]}
