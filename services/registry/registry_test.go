@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -889,7 +890,8 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
 	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: "open"})
 	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "open"})
-	if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {
+	// Copy only the streams, because the running server replaces its high-water file at any time.
+	if err := os.CopyFS(filepath.Join(crashed, "jetstream", "$G"), os.DirFS(filepath.Join(dir, "jetstream", "$G"))); err != nil {
 		t.Fatal(err)
 	}
 	second, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: crashed, Port: -1})
