@@ -236,8 +236,8 @@ func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
 	replies := gather[protocol.Ready](m.Mesh, protocol.SubjectReady, protocol.Empty{}, idleTimeout, m.totalInstances())
 	ready := make(map[string]bool)
 	for _, a := range replies {
-		if !a.Ready {
-			return a.Instance + ": " + strings.Join(a.NotReady, ", ")
+		if reasons := strings.Join(slices.Concat(a.NotReady, a.Warnings), ", "); !a.Ready || strings.Contains(reasons, BrokerOutage) {
+			return a.Instance + ": " + reasons
 		}
 		ready[a.Instance] = true
 	}
@@ -296,7 +296,8 @@ func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances
 		var pages []protocol.QueuesPage
 		Await(m.t, subject+" covers all shards", func() bool {
 			pages = gather[protocol.QueuesPage](m, subject, req, requestTimeout, instances)
-			return coversAllShards(pages...)
+			missing, _ := protocol.MissingShards(pages)
+			return missing == 0
 		})
 		for _, page := range pages {
 			for _, q := range page.Queues {

@@ -154,6 +154,7 @@ func newFixture(t *testing.T) *fixture {
 		Outage: func() string { return "" },
 		Pool:   pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
 		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
+		HeldShards: func(context.Context) []ReportShard { return f.Shards() },
 		ShardCount: func() int { return 4 },
 		Process:    func() ProcessStats { return ProcessStats{Load: protocol.Load{Messages: 100}, Refused: 7} },
 	}
@@ -275,7 +276,7 @@ func TestListQueues_AddsRemoteDepthsAndMarksPartialCounts(t *testing.T) {
 	f := newFixture(t)
 	f.up.ready = 5
 	page, err := f.ListQueues(t.Context(), protocol.QueuesRequest{})
-	if err != nil || len(page.Queues) != 3 || page.More || page.Shards != 1 || page.Total != 4 {
+	if err != nil || len(page.Queues) != 3 || page.More || len(page.Shards) != 1 || page.Total != 4 {
 		t.Fatalf("got %+v and %v, want 3 queues from 1 of 4 shards", page, err)
 	}
 	if a, c := page.Queues[0], page.Queues[2]; a.Ready != 6 || a.Dead != 2 || a.Delayed != 1 || a.PartialReason != "" || c.PartialReason == "" {
@@ -311,6 +312,40 @@ func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
 	}
 	if got := list("down"); got.Counted || got.UnavailableReason == "" {
 		t.Errorf("unreachable: got %+v, want a reason and no counts", got)
+	}
+}
+
+// closingShard closes after its first query.
+type closingShard struct{ *fakeShard }
+
+func (s closingShard) ListQueues(ctx context.Context, q protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+	defer func() { s.err = publish.ErrShardMoving }()
+	return s.fakeShard.ListQueues(ctx, q)
+}
+
+func (s closingShard) RemoteQueues(ctx context.Context, match func(string) bool) ([]brokerpool.Queue, error) {
+	defer func() { s.err = publish.ErrShardMoving }()
+	return s.fakeShard.RemoteQueues(ctx, match)
+}
+
+func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
+	for name, held := range map[string]func(*fakeShard) []ReportShard{
+		"lease not held": func(*fakeShard) []ReportShard { return nil },
+		"closing shard": func(s *fakeShard) []ReportShard {
+			return []ReportShard{closingShard{&fakeShard{infos: []protocol.QueueInfo{{Queue: "/queue/e/r"}}, queues: s.queues}}}
+		},
+	} {
+		f := newFixture(t)
+		f.HeldShards = func(context.Context) []ReportShard { return held(f.shard) }
+		queues, errQueues := f.ListQueues(t.Context(), protocol.QueuesRequest{})
+		executions, errExecutions := f.ListExecutions(t.Context(), protocol.ExecutionsRequest{})
+		brokers, errBrokers := f.ListBrokers(t.Context(), protocol.BrokersRequest{Count: true})
+		if err := errors.Join(errQueues, errExecutions, errBrokers); err != nil {
+			t.Fatal(err)
+		}
+		if len(queues.Shards)+len(executions.Shards)+len(brokers.Shards) > 0 {
+			t.Errorf("%s: queues cover %v, executions %v and brokers %v, want no shards", name, queues.Shards, executions.Shards, brokers.Shards)
+		}
 	}
 }
 
