@@ -9,8 +9,8 @@ import (
 )
 
 type upgradeCmd struct {
-	Status   upgradeStatusCmd   `cmd:"" help:"Show each instance's version and the features that are not enabled yet."`
-	Finalize upgradeFinalizeCmd `cmd:"" help:"Enable the new version's features, after which a rollback is not possible."`
+	Status   upgradeStatusCmd   `cmd:"" help:"Show the instances' versions and the pending features."`
+	Finalize upgradeFinalizeCmd `cmd:"" help:"Enable the new features and end the rollback period."`
 }
 
 type upgradeStatusCmd struct{}
