@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"time"
 
@@ -92,6 +93,9 @@ func (o CreateOptions) createOnce(ctx context.Context, nc *nats.Conn, name strin
 	if err != nil {
 		return nil, err
 	}
+	if runtime.GOOS == "windows" { // Windows cannot sync a directory
+		return m, nil
+	}
 	return m, syncPath(dir)
 }
 
@@ -109,6 +113,9 @@ func (o CreateOptions) write(ctx context.Context, nc *nats.Conn, out io.Writer) 
 		return nil, err
 	}
 	m := &p.Manifest
+	if err := m.checkLevel("the mesh"); err != nil {
+		return nil, err
+	}
 	if m.Format != formatVersion {
 		return nil, protocol.Errorf(protocol.CodeUnsupported, "the mesh uses backup format %d, but this program uses %d: run waybill %s", m.Format, formatVersion, m.Version)
 	}
