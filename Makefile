@@ -16,8 +16,8 @@ SOAK    ?= 1m
 TIMEOUT ?= 29m
 # Extra flags for `go test`, such as -v.
 TESTFLAGS ?=
-# The suites of `make test-all` use the race detector, which needs a C compiler.
-# RACE= disables it for all of them except test-race.
+# Most suites of `make test-all` use the race detector, which needs a C compiler.
+# RACE= disables it for all of them except test-race, and RACE=-race enables it for all.
 RACE    ?= -race
 # Set to "on" to also race-check the programs that the integration suites start. That makes them much slower.
 RACE_PROGRAMS ?= off
@@ -51,17 +51,19 @@ suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'A
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-deploy    = $(1) ./test/deploy
-# These tests only compile and type-check code, which is faster without the race detector and with fewer garbage collections.
-suite-release   = GOGC=400 $(1) -race=false ./test/release -skip TestMakeRelease
+# These tests mostly compile and type-check code, which is faster with fewer garbage collections.
+suite-release   = GOGC=400 nice env $(1) -race=false ./test/release -skip TestMakeRelease
 suite-skew      = $(1) ./test/skew -skip TestSoak
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,cluster skew rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats security deploy release)
-EXTENDED    := test-race $(INTEGRATION) lint
+# test-extended starts the suites in this order. The cluster suite needs most of two cores, so it runs
+# next to lint and the release suite, which have a low priority. The others follow, longest first.
+EXTENDED    := test-cluster lint $(addprefix test-,release race rabbitmq artemis brokers pulsar chaos security skew scale redis contracts deploy languages stocknats)
+INTEGRATION := $(filter-out lint test-race,$(EXTENDED))
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
-SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race soak-release
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
 .PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
@@ -100,12 +102,15 @@ test-all: test ## Run test, then test-extended
 	@$(MAKE) --no-print-directory test-extended
 
 # At most two suites run at once: a broker that is starved of CPU misses its heartbeats.
-test-extended: ## Run lint and the race, chaos, cluster, scale, broker, language and contract suites
+test-extended: ## Run lint, the race detector and the integration suites
 	@$(call run-parts,$(EXTENDED),2)
 
-# These tests are slow under the race detector and repeat code that others cover there (the two-instance
-# conformance run, the ledger's fault tests). `make test` runs them without it, and soak-race with it.
-SLOW_UNDER_RACE := '^(TestBuiltin|TestSimulation)$$'
+# The race detector makes a conformance run several times slower, so test-all race-checks only those on
+# builtin, Artemis and Redis. It runs the following tests and suites without the detector, and soak runs
+# them with it.
+SLOW_UNDER_RACE  := '^(TestBuiltin_TwoInstances|TestSimulation)$$'
+SOAK_RACE_SUITES := $(addprefix test-,rabbitmq brokers pulsar security)
+$(SOAK_RACE_SUITES): RACE =
 
 test-race:
 	$(GOTEST) -race -p 1 -skip $(SLOW_UNDER_RACE) $(PATTERNS)
@@ -137,6 +142,9 @@ soak-race:
 	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger
 	@$(MAKE) --no-print-directory test-chaos RACE_PROGRAMS=on
 
+soak-race-suites:
+	@$(MAKE) --no-print-directory -k $(SOAK_RACE_SUITES) RACE=-race
+
 # run-parts runs the targets $(1), $(2) at a time. It then repeats the first lines of each test failure,
 # and prints the result and duration of each target.
 run-parts = report=$$(mktemp -d); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
@@ -162,7 +170,7 @@ baseline: ## Make a commit the release that later changes must stay compatible w
 	$(GOTEST) -tags integration ./test/skew -run TestSavedData -update
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
-	@$(LINT) run --allow-parallel-runners $(PATTERNS)
+	@nice $(LINT) run --allow-parallel-runners $(PATTERNS)
 
 vet: ## Run go vet (lint includes its checks)
 	@$(GO) vet -tags integration $(PATTERNS)
