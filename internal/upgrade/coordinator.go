@@ -29,6 +29,7 @@ const (
 // any number of them may run concurrently.
 type Coordinator struct {
 	js          jetstream.JetStream
+	newest      format.Level
 	leased      LeaseLister
 	idle, known time.Duration
 }
@@ -36,9 +37,10 @@ type Coordinator struct {
 // LeaseLister returns the instances in the lease table of a service with shards.
 type LeaseLister func(ctx context.Context, js jetstream.JetStream, service string) ([]string, error)
 
-// NewCoordinator returns a Coordinator for the mesh in the account of js.
-func NewCoordinator(js jetstream.JetStream, leased LeaseLister) *Coordinator {
-	return &Coordinator{js: js, leased: leased, idle: idleTimeout, known: knownTimeout}
+// NewCoordinator returns a Coordinator for the mesh in the account of js. It never raises the level above
+// newest, which is the highest level of its own program.
+func NewCoordinator(js jetstream.JetStream, newest format.Level, leased LeaseLister) *Coordinator {
+	return &Coordinator{js: js, newest: newest, leased: leased, idle: idleTimeout, known: knownTimeout}
 }
 
 // Status lists the instances. It takes about 1 s, or 3 s if an instance does not reply. It returns
@@ -66,10 +68,13 @@ func (c *Coordinator) Finalize(ctx context.Context, _ protocol.FinalizeRequest) 
 		if err != nil || s.TargetLevel == s.Level {
 			return reply, err
 		}
+		target := format.Level(s.TargetLevel)
+		if len(s.Blockers) == 0 && target > c.newest { // this program's own report came too late
+			s.Blockers = []string{fmt.Sprintf("the registry that received the request supports at most level %d (upgrade or stop it)", c.newest)}
+		}
 		if len(s.Blockers) > 0 {
 			return reply, protocol.Errorf(protocol.CodeConflict, "cannot raise the format level from %d to %d: %s", s.Level, s.TargetLevel, strings.Join(s.Blockers, "; "))
 		}
-		target := format.Level(s.TargetLevel)
 		if r.Finalizing == target {
 			r.Level, r.Finalizing = target, 0
 		} else {

@@ -72,6 +72,8 @@ type Member struct {
 	sub    *nats.Subscription
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
+	// responding is held while a request for a report is served, so that Stop can wait for it.
+	responding sync.Mutex
 
 	mu       sync.Mutex
 	revision uint64 // of the newest mesh record that was applied
@@ -117,10 +119,13 @@ func Join(ctx context.Context, nc *nats.Conn, o Options) (*Member, error) {
 	return m, nil
 }
 
-// Stop ends the Member. It always returns nil, and has the signature of a mesh.Lifecycle cleanup.
+// Stop ends the Member and waits for the callbacks in its Options. It always returns nil, and has the
+// signature of a mesh.Lifecycle cleanup.
 func (m *Member) Stop(context.Context) error {
 	_ = m.sub.Unsubscribe() // fails only if the connection is closed
 	m.cancel()
+	m.responding.Lock()
+	defer m.responding.Unlock()
 	m.tasks.Wait()
 	return nil
 }
@@ -184,6 +189,11 @@ func (m *Member) apply(r *layout.Record) error {
 }
 
 func (m *Member) respond(ctx context.Context, msg *nats.Msg) {
+	m.responding.Lock()
+	defer m.responding.Unlock()
+	if ctx.Err() != nil {
+		return
+	}
 	var q reportRequest
 	if json.Unmarshal(msg.Data, &q) == nil && q.Level > m.o.Gate.Level() {
 		m.poll(ctx)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,7 +51,7 @@ func newFixture(t *testing.T) *fixture {
 	js, err := jetstream.New(jslogtest.Connect(t, s.ClientURL()))
 	f := &fixture{T: t, js: js}
 	f.must(err)
-	f.c = upgrade.NewCoordinator(js, func(_ context.Context, _ jetstream.JetStream, service string) ([]string, error) {
+	f.c = upgrade.NewCoordinator(js, next, func(_ context.Context, _ jetstream.JetStream, service string) ([]string, error) {
 		if service != "router" {
 			return nil, nil
 		}
@@ -156,6 +157,17 @@ func TestFinalize_RefusesWhileKnownInstanceIsSilent(t *testing.T) {
 	f.wantRefusal("router frozen did not reply", "router offline did not reply")
 }
 
+// The older registry that serves the request has missed its own report.
+func TestFinalize_RefusesLevelAboveItsOwn(t *testing.T) {
+	f := newFixture(t)
+	f.join("a", newBuild)
+	f.c = upgrade.NewCoordinator(f.js, current, func(_ context.Context, _ jetstream.JetStream, service string) ([]string, error) {
+		return map[string][]string{"router": f.leased}[service], nil
+	})
+	f.c.SetTimeouts(time.Millisecond, meshtest.Timeout)
+	f.wantRefusal("the registry that received the request")
+}
+
 // The older instance starts just before the level is written, and the Coordinator misses its reply.
 func TestFinalize_IsCanceledByStartingOlderInstance(t *testing.T) {
 	f := newFixture(t)
@@ -184,5 +196,30 @@ func TestMember_ReportsLevelRaisedInItsAbsence(t *testing.T) {
 	f.must(err)
 	if err := <-old.unsupported; protocol.CodeOf(err) != protocol.CodeUnsupported || old.gate.Level() != current {
 		t.Errorf("got %v at level %d, want UNSUPPORTED at level %d", err, old.gate.Level(), current)
+	}
+}
+
+// A node's callbacks use its NATS server and data directory, which it releases after Stop.
+func TestMember_StopWaitsForReport(t *testing.T) {
+	f := newFixture(t)
+	nc := f.js.Conn()
+	entered, stopping := make(chan struct{}), make(chan struct{})
+	var finished atomic.Bool
+	m, err := upgrade.Start(nc, upgrade.Options{Gate: format.NewGate(oldBuild), OnUnsupported: func(error) {}, Peers: func() []string {
+		close(entered)
+		<-stopping
+		for range 10 { // gives a Stop that does not wait the time to return
+			nc.Flush()
+		}
+		finished.Store(true)
+		return nil
+	}})
+	f.must(err)
+	f.must(nc.PublishRequest("wb.v1.upgrade.report", nc.NewInbox(), nil))
+	<-entered
+	close(stopping)
+	f.must(m.Stop(t.Context()))
+	if !finished.Load() {
+		t.Error("Stop returned during a callback, want it to wait")
 	}
 }

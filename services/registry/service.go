@@ -187,7 +187,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		return err
 	}
 	s.cluster = cluster.NewInspector(js)
-	s.upgrades = upgrade.NewCoordinator(js, lease.Instances)
+	s.upgrades = upgrade.NewCoordinator(js, format.Newest, lease.Instances)
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline, Gate: s.gate,
