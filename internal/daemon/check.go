@@ -35,6 +35,9 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 		}
 		detail = fmt.Sprintf("; %s is waiting for: %s", a.Instance, strings.Join(a.NotReady, ", "))
 	}
+	if detail == "" && protocol.CodeOf(err) == protocol.CodeTimeout { // NATS discards the request if the login may not use the plain subject
+		return protocol.Errorf(protocol.CodeTimeout, "no instance replied to the readiness request within %v: on a secured mesh, run --check with a login of the role service, such as service.nk", f.Wait)
+	}
 	if detail == "" && err != nil {
 		return err
 	}
