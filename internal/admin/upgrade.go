@@ -12,8 +12,8 @@ func (c *Client) UpgradeStatus(ctx context.Context, q protocol.Empty) (protocol.
 	return mesh.Query[protocol.UpgradeStatus](ctx, c.nc, protocol.SubjectUpgradeStatus, q)
 }
 
-// FinalizeUpgrade raises the mesh's format level to the one that all instances support. It is
-// idempotent. It returns CONFLICT while an instance is older than another or does not reply.
+// FinalizeUpgrade raises the mesh's format level to the highest one that a running instance supports. It
+// is idempotent. It returns CONFLICT if another instance does not support that level or does not reply.
 func (c *Client) FinalizeUpgrade(ctx context.Context, q protocol.FinalizeRequest) (protocol.FinalizeReply, error) {
 	return mesh.Request[protocol.FinalizeReply](ctx, c.nc, protocol.SubjectUpgradeFinalize, q)
 }

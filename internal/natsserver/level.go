@@ -41,8 +41,8 @@ func writeLevel(dir string, level format.Level) error {
 	return replaceFile(dir, levelFile, fmt.Appendf(nil, "%d\n", level))
 }
 
-// followLevel starts listing this server in `waybill upgrade status`, and copying the mesh's level to
-// the store directory, which has the level recorded so far.
+// followLevel makes this server appear in `waybill upgrade status`, and copies the mesh's format level
+// to the store directory whenever it differs from the level that is recorded there.
 func (s *Server) followLevel(o Options, recorded format.Level) (err error) {
 	s.unsupported = make(chan error, 1)
 	s.level, err = upgrade.Start(s.conn, upgrade.Options{

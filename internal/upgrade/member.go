@@ -65,7 +65,8 @@ type Options struct {
 	Logger     *slog.Logger // nil discards logs
 }
 
-// Member advertises an instance's version and follows the mesh's format level.
+// Member reports an instance's version to `waybill upgrade status`, and keeps the instance's format.Gate at
+// the mesh's format level.
 type Member struct {
 	o      Options
 	js     jetstream.JetStream

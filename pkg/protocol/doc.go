@@ -4,8 +4,8 @@
 // In this documentation, "A → B" means that a request of type A receives a reply of type B, or an
 // error body that [ParseErrorBody] decodes. Fields whose names end in Ms are in milliseconds.
 //
-// The protocol is versioned by subject prefix (wb.v1.) and changes only by adding fields. Readers
-// ignore unknown fields, and preserve them when they rewrite a stored record. The fixtures in
-// testdata/wire/v1 are never changed after a release, so tests verify that later versions can read
-// what earlier ones wrote.
+// The protocol is versioned by subject prefix (wb.v1.) and changes only by adding fields. Clients must
+// ignore unknown fields in replies, events and deliveries. The mesh refuses a client's request that has
+// an unknown field, so omit the fields that you do not use. The fixtures in testdata/wire are never
+// changed after a release, so tests verify that later versions can read what earlier ones wrote.
 package protocol

@@ -162,7 +162,7 @@ var details = map[string]string{
 	"broker drain":        "The broker's backlog is still delivered.",
 	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, start it with an empty data directory instead.",
 	"upgrade status":      "The format level is a number that describes everything that the services store or exchange. LEVEL is the level at which an instance writes, and SUPPORTS lists the levels at which it can run. The last line is the next step.",
-	"upgrade finalize":    "Raises the mesh's format level to the one that all instances support. Fails while an instance is older than the others or does not reply, and changes nothing if the mesh has that level. Take a backup first, because versions that do not support the new level refuse to start.",
+	"upgrade finalize":    "Raises the mesh's format level to the highest one that a running instance supports, and changes nothing if the mesh has that level. Fails if another instance does not support that level or does not reply. Take a backup first, because versions that do not support the new level refuse to start.",
 	"cluster status":      "The last line is the result: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":        "Does not need a running mesh.",
