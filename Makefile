@@ -53,12 +53,13 @@ suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -
 suite-deploy    = $(1) ./test/deploy
 # These tests mostly compile and type-check code, which is faster with fewer garbage collections.
 suite-release   = GOGC=400 nice env $(1) -race=false ./test/release -skip TestMakeRelease
-suite-skew      = $(1) ./test/skew -skip TestSoak
+# The code under test runs in other processes, so the race detector would find nothing.
+suite-skew      = $(1) -race=false ./test/skew -skip TestSoak
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-# test-extended starts the suites in this order. The cluster suite needs most of two cores, so it runs
-# next to lint and the release suite, which have a low priority. The others follow, longest first.
-EXTENDED    := test-cluster lint $(addprefix test-,release race rabbitmq artemis brokers pulsar chaos security skew scale redis contracts deploy languages stocknats)
+# test-extended starts the suites in this order. The cluster and skew suites need most of two cores, so
+# they run next to lint and the release suite, which have a low priority. The others follow, longest first.
+EXTENDED    := test-cluster lint $(addprefix test-,release skew race rabbitmq artemis brokers pulsar chaos security scale redis contracts deploy languages stocknats)
 INTEGRATION := $(filter-out lint test-race,$(EXTENDED))
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.

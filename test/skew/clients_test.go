@@ -37,7 +37,7 @@ func checkCLI(t *testing.T, b *harness.Build, url string) {
 	expect(t, b, url, webhookName, "webhook", "ls", "--json")
 	expect(t, b, url, "builtin", "broker", "ls", "--json")
 	expect(t, b, url, "router", "stats", "--json")
-	for _, command := range []string{"ready", "worker ls", "dlq ls", "dlq redrive --all", "upgrade status"} {
+	for _, command := range []string{"ready --wait 1m", "worker ls", "dlq ls", "dlq redrive --all", "upgrade status"} {
 		run(t, b, url, strings.Fields(command)...)
 	}
 	backup := filepath.Join(t.TempDir(), "backup.tar.zst")

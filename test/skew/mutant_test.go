@@ -59,10 +59,10 @@ func TestPatches_StillApply(t *testing.T) {
 	harness.Patched(t, "next-level", nextLevel...)
 }
 
+// The mutants run one at a time. Two cores cannot serve four meshes, and a starved mesh fails for the wrong reason.
 func TestSoakMutants_FailScenarios(t *testing.T) {
 	for name, m := range mutants {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			t.Run("works alone", func(t *testing.T) { checkAlone(t, harness.Patched(t, name, m.edits...)) })
 			for _, scenario := range []string{"TestServices_WorkInEveryMix", "TestCluster_UpgradesAndRollsBack"} {
 				t.Run(scenario, func(t *testing.T) {
