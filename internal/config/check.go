@@ -149,8 +149,8 @@ type checker struct {
 	partial bool
 }
 
-func (c *checker) errorf(at, format string, args ...any) {
-	c.problems = append(c.problems, Problem{Key: at, Text: fmt.Sprintf(format, args...)})
+func (c *checker) errorf(at, text string, args ...any) {
+	c.problems = append(c.problems, Problem{Key: at, Text: fmt.Sprintf(text, args...)})
 }
 
 // section validates a section and returns it with defaults applied.

@@ -107,7 +107,10 @@ func checkProgram(t *testing.T, archive, name, platform, version string) *debug.
 func checkSBOM(t *testing.T, document []byte, program *debug.BuildInfo, sdkVersion string) {
 	t.Helper()
 	var sbom struct {
-		Packages []struct{ Name, VersionInfo string }
+		Packages []struct {
+			Name        string `json:"name"`
+			VersionInfo string `json:"versionInfo"`
+		} `json:"packages"`
 	}
 	must(t, json.Unmarshal(document, &sbom))
 	got := map[string]string{}

@@ -72,7 +72,8 @@ func prepare(t *testing.T, checkout, version, service string) (*stage, error) {
 	p, err := newPlan(checkout, version, service)
 	must(t, err)
 	s := &stage{plan: p, source: t.TempDir(), dist: t.TempDir()}
-	return s, s.prepareModules(t.Context(), checkout)
+	err = s.prepareModules(t.Context(), checkout)
+	return s, err
 }
 
 // repositoryState describes the refs, objects and files of a repository, apart from ignored files.

@@ -15,7 +15,7 @@ import (
 )
 
 // This check takes seconds, whereas compiling the dependencies for another system takes minutes.
-func TestPrograms_TypeCheckOnOtherSystems(t *testing.T) {
+func TestPrograms_TypeCheckOnOtherSystems(t *testing.T) { //nolint:tparallel // the second subtest extends the patterns of the first
 	t.Parallel()
 	patterns := []string{"./pkg/...", "./cmd/waybill"}
 	t.Run("windows", func(t *testing.T) { typeCheck(t, root, []string{"GOOS=windows", "GOARCH=amd64"}, patterns...) })
@@ -44,7 +44,7 @@ func typeCheck(t *testing.T, dir string, env []string, patterns ...string) map[s
 			ImportMap       map[string]string
 			DepOnly         bool
 		}
-		must(t, list.Decode(&p))
+		must(t, list.Decode(&p)) //nolint:musttag // go list prints Go field names
 		if all[p.ImportPath] != nil {
 			continue
 		}

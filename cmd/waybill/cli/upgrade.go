@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"strconv"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -31,11 +32,11 @@ func printUpgrade(a *app, s *protocol.UpgradeStatus) {
 			instances.row(i.Service, i.Instance, "no reply", "-", "-")
 			continue
 		}
-		supports := fmt.Sprint(i.NewestLevel)
+		supports := strconv.Itoa(i.NewestLevel)
 		if i.OldestLevel < i.NewestLevel {
 			supports = fmt.Sprintf("%d to %d", i.OldestLevel, i.NewestLevel)
 		}
-		instances.row(i.Service, i.Instance, cmp.Or(i.Version, "-"), fmt.Sprint(i.Level), supports)
+		instances.row(i.Service, i.Instance, cmp.Or(i.Version, "-"), strconv.Itoa(i.Level), supports)
 	}
 	instances.write(a.stdout)
 	a.printf("")
