@@ -16,17 +16,25 @@ const mutantVariable = "WAYBILL_SKEW_MUTANT"
 
 // mutant is a change that works in a mesh of its own version but breaks compatibility.
 type mutant struct {
-	edits   []harness.Edit
-	symptom string // a regular expression for the output of a scenario that detects the change
+	edits     []harness.Edit
+	scenarios []string // the tests that must fail
+	symptom   string   // a regular expression for the output of each of them
 }
 
+const (
+	servicesScenario = "TestServices_WorkInEveryMix"
+	clusterScenario  = "TestCluster_UpgradesAndRollsBack"
+)
+
 var mutants = map[string]mutant{
-	// The router sends this field to the retry service.
+	// The router sends this field to the retry service. The cluster scenario does not detect the change:
+	// each node runs both services, so every router also reaches a retry instance of its own version.
 	"renamed-field": {
 		edits: []harness.Edit{{
 			File: "pkg/protocol/retry.go", Pattern: `(?s)(type DecideItem struct \{.*?json:")attempt"`, With: `${1}attempt_number"`,
 		}},
-		symptom: `no progress for|violations`,
+		scenarios: []string{servicesScenario},
+		symptom:   `no progress for|violations`,
 	},
 	// Each new owner of a shard writes the record, whatever the mesh's format level.
 	"early-record-kind": {
@@ -34,7 +42,8 @@ var mutants = map[string]mutant{
 			{File: "internal/ledger/recovery.go", Pattern: `records := \[\]record\{\{kind: kindEpoch.*\n`, With: "${0}records = append(records, record{kind: 99})\n"},
 			{File: "internal/ledger/ledger.go", Pattern: `var kinds = .*\n`, With: "${0}99: {known: true},\n"},
 		},
-		symptom: `unknown record kind 99`,
+		scenarios: []string{servicesScenario, clusterScenario},
+		symptom:   `unknown record kind 99`,
 	},
 }
 
@@ -64,7 +73,7 @@ func TestSoakMutants_FailScenarios(t *testing.T) {
 	for name, m := range mutants {
 		t.Run(name, func(t *testing.T) {
 			t.Run("works alone", func(t *testing.T) { checkAlone(t, harness.Patched(t, name, m.edits...)) })
-			for _, scenario := range []string{"TestServices_WorkInEveryMix", "TestCluster_UpgradesAndRollsBack"} {
+			for _, scenario := range m.scenarios {
 				t.Run(scenario, func(t *testing.T) {
 					t.Parallel()
 					cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+scenario+"$")
