@@ -3,10 +3,25 @@ package format
 // The format levels of this build. docs/reference/compatibility.md describes how to add a level.
 const (
 	// Newest is the highest level that this build reads and writes. A new mesh starts at this level.
-	Newest Level = 1
+	Newest Level = 2
 	// Oldest is the lowest level of a mesh that this build can join.
 	Oldest Level = 1
 )
 
+// The features of level 2.
+const (
+	DLQTriage    Feature = "dlq-triage"
+	Tasks        Feature = "tasks"
+	DLQEdit      Feature = "dlq-edit"
+	DLQRetention Feature = "dlq-retention"
+	QueueControl Feature = "queue-control"
+)
+
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
-var features = []Requirement{}
+var features = []Requirement{
+	{DLQTriage, 2, "Group dead letters by cause, search them and export them"},
+	{Tasks, 2, "Redrive and discard dead letters in background tasks"},
+	{DLQEdit, 2, "Edit and import dead letters"},
+	{DLQRetention, 2, "Limit the age and size of dead letters"},
+	{QueueControl, 2, "Pause, peek at and purge queues, and cancel messages"},
+}

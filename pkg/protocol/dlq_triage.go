@@ -1,0 +1,100 @@
+package protocol
+
+import (
+	"encoding/json"
+	"time"
+)
+
+// DLQSelector selects dead letters. A dead letter must satisfy every field that is set, so the zero
+// value selects all of them. At most one of Queue, Topic and Execution may be set.
+type DLQSelector struct {
+	// MessageIDs selects the dead letters of these messages, at most 1,000.
+	MessageIDs []string `json:"message_ids,omitempty"`
+	Queue      string   `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
+	Topic      string   `json:"topic,omitempty"` // all subscribers of the topic
+	Execution  string   `json:"execution,omitempty"`
+	// Cause is the ID of a DLQCause.
+	Cause string `json:"cause,omitempty"`
+	// Error selects dead letters whose error contains this text, ignoring case.
+	Error string `json:"error,omitempty"`
+	// Search selects dead letters whose payload, or one of whose header values, contains this text.
+	Search string `json:"search,omitempty"`
+	// Since (inclusive) and Until (exclusive) limit the time of the last failure.
+	Since time.Time `json:"since,omitzero"`
+	Until time.Time `json:"until,omitzero"`
+	// Filter is a filter in the language of package filter. The root "input" is the payload, and
+	// "metadata.headers" has the first value of each header under its lowercase name.
+	Filter json.RawMessage `json:"filter,omitempty"`
+}
+
+// DLQSearchRequest reads one page of the dead letters that match a selector.
+type DLQSearchRequest struct {
+	Selector DLQSelector `json:"selector,omitzero"`
+	After    string      `json:"after,omitempty"` // DLQSearchPage.Next of the previous page
+	Limit    int         `json:"limit,omitempty"` // default 50, at most 1,000
+	// Full includes the headers and payload of each dead letter.
+	Full bool `json:"full,omitempty"`
+}
+
+// DLQSearchPage is the reply to DLQSearchRequest. The work and size of one page are bounded, so a
+// page may be short or even empty although more dead letters match. The search is complete when
+// Next is empty.
+type DLQSearchPage struct {
+	DeadLetters []DeadLetter `json:"dead_letters"`
+	Next        string       `json:"next,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be searched, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+}
+
+// DLQCausesRequest groups the dead letters that match a selector by cause.
+type DLQCausesRequest struct {
+	Selector DLQSelector `json:"selector,omitzero"`
+	Limit    int         `json:"limit,omitempty"` // maximum number of causes; default 50, at most 200
+}
+
+// DLQCausesReply is the reply to DLQCausesRequest.
+type DLQCausesReply struct {
+	Causes []DLQCause `json:"causes"` // most frequent first
+	// Total is the number of matching dead letters, including those of omitted causes.
+	Total int64 `json:"total"`
+	// OmittedCauses is the number of causes that exceeded the limit.
+	OmittedCauses int64 `json:"omitted_causes,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be searched, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+}
+
+// DLQCause is a group of dead letters that have the same reason and the same normalized error.
+type DLQCause struct {
+	// ID is a short hash of Reason and Pattern. It is the same on every mesh.
+	ID     string `json:"id"`
+	Reason Reason `json:"reason"`
+	// Pattern is the error with placeholders for its variable parts, such as ids and timestamps.
+	Pattern   string    `json:"pattern"`
+	Count     int64     `json:"count"`
+	FirstSeen time.Time `json:"first_seen"` // earliest last failure
+	LastSeen  time.Time `json:"last_seen"`  // latest last failure
+	// Queues holds the names of up to five queues with such dead letters.
+	Queues []string `json:"queues"`
+	// Sample is one of the dead letters, without headers and payload.
+	Sample DeadLetter `json:"sample"`
+}
+
+// DLQApplyRequest redrives or discards one batch of the dead letters that match a selector. It is
+// sent between services; clients start a Task instead. A dead letter is affected by at most one of
+// several concurrent requests, and a request may be repeated after a failure.
+type DLQApplyRequest struct {
+	Action   string      `json:"action"` // "redrive" or "discard"
+	Selector DLQSelector `json:"selector,omitzero"`
+	After    string      `json:"after,omitempty"` // DLQApplyReply.Next of the previous batch
+	Limit    int         `json:"limit"`           // maximum number of dead letters to affect
+	Actor    string      `json:"actor,omitempty"`
+}
+
+// DLQApplyReply is the reply to DLQApplyRequest. The work of one batch is bounded, so Count may be
+// below the limit although more dead letters match. The operation is complete when Next is empty.
+type DLQApplyReply struct {
+	Count int64 `json:"count"`
+	// Refused is the number of dead letters that were not redriven because their executions are closed.
+	Refused int64  `json:"refused,omitempty"`
+	Next    string `json:"next,omitempty"`
+}
