@@ -57,6 +57,8 @@ type DeadLetter struct {
 	// Truncated reports that Payload is only a prefix of the SizeBytes bytes. This happens if a
 	// program other than Waybill wrote a message to the broker that is too large for a reply.
 	Truncated bool `json:"truncated,omitempty"`
+	// Cause is the ID of the dead letter's DLQCause.
+	Cause string `json:"cause,omitempty"`
 }
 
 // DLQExistsRequest checks which of the given dead letters a DLQ shard holds. It is sent to

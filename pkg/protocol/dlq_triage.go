@@ -34,6 +34,9 @@ type DLQSearchRequest struct {
 	Limit    int         `json:"limit,omitempty"` // default 50, at most 1,000
 	// Full includes the headers and payload of each dead letter.
 	Full bool `json:"full,omitempty"`
+	// Unordered reads one shard after another instead of merging them by failure time, which is faster
+	// for reading all matches. It must be the same for every page.
+	Unordered bool `json:"unordered,omitempty"`
 }
 
 // DLQSearchPage is the reply to DLQSearchRequest. The work and size of one page are bounded, so a
@@ -50,6 +53,7 @@ type DLQSearchPage struct {
 type DLQCausesRequest struct {
 	Selector DLQSelector `json:"selector,omitzero"`
 	Limit    int         `json:"limit,omitempty"` // maximum number of causes; default 50, at most 200
+	After    string      `json:"after,omitempty"` // DLQCausesReply.Next of the previous reply
 }
 
 // DLQCausesReply is the reply to DLQCausesRequest.
@@ -57,8 +61,12 @@ type DLQCausesReply struct {
 	Causes []DLQCause `json:"causes"` // most frequent first
 	// Total is the number of matching dead letters, including those of omitted causes.
 	Total int64 `json:"total"`
-	// OmittedCauses is the number of causes that exceeded the limit.
+	// OmittedCauses is the number of causes that exceeded the limit. It is an estimate if a shard has
+	// more than 200 causes.
 	OmittedCauses int64 `json:"omitted_causes,omitempty"`
+	// Next is set if the reply covers only some of the dead letters, because the selector requires
+	// reading them. Repeat the request with this cursor and add up the replies.
+	Next string `json:"next,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be searched, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
@@ -75,7 +83,7 @@ type DLQCause struct {
 	LastSeen  time.Time `json:"last_seen"`  // latest last failure
 	// Queues holds the names of up to five queues with such dead letters.
 	Queues []string `json:"queues"`
-	// Sample is one of the dead letters, without headers and payload.
+	// Sample is one of the dead letters, without headers and payload, and with at most 1 KiB of its error.
 	Sample DeadLetter `json:"sample"`
 }
 

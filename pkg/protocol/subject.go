@@ -110,6 +110,8 @@ const (
 	SubjectDLQQueues  = Prefix + "dlq.queues"  // every DLQ instance: QueuesRequest → QueuesPage with Dead counts
 	SubjectDLQList    = Prefix + "dlq.list"    // DLQListRequest → DLQPage
 	SubjectDLQShow    = Prefix + "dlq.show"    // DLQShowRequest → DeadLetter
+	SubjectDLQSearch  = Prefix + "dlq.search"  // DLQSearchRequest → DLQSearchPage
+	SubjectDLQCauses  = Prefix + "dlq.causes"  // DLQCausesRequest → DLQCausesReply
 	SubjectDLQRedrive = Prefix + "dlq.redrive" // DLQOpRequest → DLQOpReply
 	SubjectDLQDiscard = Prefix + "dlq.discard" // DLQOpRequest → DLQOpReply
 

@@ -20,7 +20,7 @@ type auditLsCmd struct {
 }
 
 func (c *auditLsCmd) Run(a *app) error {
-	since, err := parseSince(c.Since, time.Now())
+	since, err := parseTimeFlag("--since", c.Since, time.Now())
 	if err := cmp.Or(err, checkLimit(c.Limit)); err != nil {
 		return err
 	}
@@ -31,15 +31,15 @@ func (c *auditLsCmd) Run(a *app) error {
 	return a.show(page, func() { reportAuditLog(a, &page) })
 }
 
-// parseSince returns the time that a --since flag selects, or the zero time if text is empty.
-func parseSince(text string, now time.Time) (time.Time, error) {
+// parseTimeFlag returns the time that a flag such as --since selects, or the zero time if text is empty.
+func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 	if d, err := time.ParseDuration(text); err == nil && d > 0 {
 		return now.Add(-d), nil
 	}
 	if at, err := time.Parse(time.RFC3339, text); err == nil || text == "" {
 		return at, nil
 	}
-	return time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --since %.64q: must be a positive duration such as 24h, or a time such as 2026-01-31T09:00:00Z", text)
+	return time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be a positive duration such as 24h, or a time such as 2026-01-31T09:00:00Z", flag, text)
 }
 
 func reportAuditLog(a *app, page *protocol.AuditLogPage) {

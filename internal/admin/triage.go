@@ -1,0 +1,59 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// ResolveSelector validates a selector whose queue and topic are in any form that an operator may
+// type, and returns it with the names that the services expect. See QueueName.
+func ResolveSelector(s protocol.DLQSelector) (protocol.DLQSelector, error) {
+	var queueErr, topicErr error
+	if s.Queue != "" {
+		s.Queue, queueErr = QueueName(s.Queue)
+	}
+	if s.Topic != "" {
+		s.Topic, topicErr = scope.Topic(s.Topic)
+	}
+	_, err := triage.Compile(s)
+	return s, cmp.Or(queueErr, topicErr, err)
+}
+
+// SourceOf returns the queue, topic or execution that a selector is limited to.
+func SourceOf(s protocol.DLQSelector) Source {
+	return Source{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}
+}
+
+// DeadLetterCauses groups all dead letters that match a selector by cause. If the selector has an
+// error text, a search text or a filter, the services read the dead letters in several requests.
+func (c *Client) DeadLetterCauses(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+	reply, err := triage.CollectCauses(ctx, q, func(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+		return queryTriage[protocol.DLQCausesReply](ctx, c, protocol.SubjectDLQCauses, q)
+	})
+	if err == nil && reply.Total == 0 && len(reply.UnavailableBrokers) == 0 {
+		err = c.CheckExists(ctx, SourceOf(q.Selector))
+	}
+	return reply, err
+}
+
+// SearchDeadLetters returns one page of the dead letters that match a selector, oldest first. The page
+// may be empty although more dead letters match; the search is complete when its Next is empty.
+func (c *Client) SearchDeadLetters(ctx context.Context, q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
+	page, err := queryTriage[protocol.DLQSearchPage](ctx, c, protocol.SubjectDLQSearch, q)
+	if err == nil && q.After+page.Next == "" && len(page.DeadLetters)+len(page.UnavailableBrokers) == 0 {
+		err = c.CheckExists(ctx, SourceOf(q.Selector))
+	}
+	return page, err
+}
+
+// queryTriage sends one search or causes request, within the time limit of a page.
+func queryTriage[R any](ctx context.Context, c *Client, subject string, q any) (R, error) {
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
+	defer cancel()
+	return mesh.Query[R](ctx, c.nc, subject, q)
+}

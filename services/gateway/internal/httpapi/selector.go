@@ -1,0 +1,30 @@
+package httpapi
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// SelectorQuery holds the query parameters that select dead letters. A request body has a
+// protocol.DLQSelector instead, which must be passed to admin.ResolveSelector.
+type SelectorQuery struct {
+	Source
+
+	MessageIDs []string  `query:"message_ids" doc:"Select these messages: at most 1,000 ids, separated by commas."`
+	Cause      string    `query:"cause" doc:"Select one cause, by its id from /dead-letters/causes."`
+	Error      string    `query:"error" doc:"Select dead letters whose error contains this text, ignoring case."`
+	Search     string    `query:"search" doc:"Select dead letters whose payload or a header value contains this exact text."`
+	Since      time.Time `query:"since" doc:"Select dead letters that last failed at or after this time."`
+	Until      time.Time `query:"until" doc:"Select dead letters that last failed before this time."`
+	Filter     string    `query:"filter" doc:"Select dead letters that match this JSON filter on input (the payload) and metadata.headers."`
+}
+
+// selector validates the parameters and returns the selector with canonical names.
+func (q *SelectorQuery) selector() (protocol.DLQSelector, error) {
+	return admin.ResolveSelector(protocol.DLQSelector{
+		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
+		Cause: q.Cause, Error: q.Error, Search: q.Search, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
+	})
+}
