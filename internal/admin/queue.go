@@ -96,6 +96,7 @@ func addQueue(sum, q *protocol.QueueInfo) {
 	sum.InFlight += q.InFlight
 	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
+	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
 	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
 	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes

@@ -266,6 +266,11 @@ func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
 	return t.spans, t.lastFailure
 }
 
+// ReturnedAt returns when another ledger transferred the entry to this one for immediate delivery, in
+// Unix nanoseconds. It returns 0 for any other entry. The time is that of the commit, so it is also 0
+// after a replay that starts behind that commit because of compaction.
+func (l *Ledger) ReturnedAt(e *Entry) int64 { return l.returned[e.Key] }
+
 // Message returns the entry's message if it is cached, and nil otherwise. Use Load to read an
 // uncached message.
 func (l *Ledger) Message(e *Entry) *message.Message { return e.cachedMessage() }

@@ -27,6 +27,7 @@ type state struct {
 	extras       map[Key][]byte     // Meta.Extra of entries that have it
 	histories    map[Key][]byte     // Meta.History of undecided entries
 	traced       map[Key]traceState // entries that have Meta.Spans
+	returned     map[Key]int64      // see Ledger.ReturnedAt
 	queues       map[string]*Queue
 	publishers   publishers
 	metadata     map[string]*metadataEntry
@@ -67,6 +68,7 @@ func newState() *state {
 		extras:     map[Key][]byte{},
 		histories:  map[Key][]byte{},
 		traced:     map[Key]traceState{},
+		returned:   map[Key]int64{},
 		queues:     map[string]*Queue{},
 		publishers: publishers{},
 		metadata:   map[string]*metadataEntry{},
@@ -155,6 +157,9 @@ func (s *state) accept(r *record) {
 			e.Queue.Counters[Published]++
 		} else {
 			e.Queue.Counters[HandoversReceived]++
+			if e.Due == 0 {
+				s.returned[e.Key] = s.time
+			}
 		}
 		s.pinCounters(e.Queue)
 	}
@@ -316,6 +321,7 @@ func (s *state) remove(e *Entry) {
 	e.Queue.Bytes -= int64(e.Size)
 	delete(s.entries, e.Key)
 	delete(s.extras, e.Key)
+	delete(s.returned, e.Key)
 	delete(s.histories, e.Key)
 	s.untrace(e)
 	s.messages--

@@ -64,21 +64,36 @@ func HistoryOf(m *Message, meta *Meta) (events []Event, omitted uint64) {
 
 // LastEvent returns the newest event of a message and reports whether there is one.
 func LastEvent(m *Message, meta *Meta) (Event, bool) {
-	history := meta.History
-	if len(history) == 0 {
-		history = m.History
-	}
-	var last []byte
-	for f := pbwire.NewReader(history); f.Next(); {
-		if f.Num == 1 {
-			last = f.Slice()
-		}
-	}
+	last := lastEncodedEvent(m, meta)
 	if last == nil {
 		return Event{}, false
 	}
 	e, err := decodeEvent(last)
 	return e, err == nil
+}
+
+// LastEventTime returns Event.At of the newest event of a message, or 0 if there is none. It does not
+// allocate.
+func LastEventTime(m *Message, meta *Meta) int64 {
+	for f := pbwire.NewReader(lastEncodedEvent(m, meta)); f.Next(); {
+		if f.Num == 2 {
+			return int64(f.Uint())
+		}
+	}
+	return 0
+}
+
+func lastEncodedEvent(m *Message, meta *Meta) (last []byte) {
+	history := meta.History
+	if len(history) == 0 {
+		history = m.History
+	}
+	for f := pbwire.NewReader(history); f.Next(); {
+		if f.Num == 1 {
+			last = f.Slice()
+		}
+	}
+	return last
 }
 
 // JoinHistories concatenates two encoded histories, keeping at most MaxEvents events. It does not

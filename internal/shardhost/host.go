@@ -339,12 +339,12 @@ func (h *Host[O]) ready() protocol.Ready {
 
 // stats includes the shards whose leases have expired, so that monitoring continues during an outage.
 func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
-	sum, err := Sum(ctx, &h.Owned)
+	sum, err := Sum(ctx, &h.Owned, h.o.Fill)
 	overdue, errOverdue := h.maxOverdue(ctx)
 	return protocol.Stats{
 		ShardCoverage: protocol.ShardCoverage{Shards: sum.Shards, Total: h.leases.Total()},
 		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
-		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(),
+		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(), Depths: sum.Depths.ByRoute(),
 		Gauges: map[string]float64{
 			h.o.Gauge:              float64(sum.Messages - sum.InHandover),
 			"messages_in_handover": float64(sum.InHandover),

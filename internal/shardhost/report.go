@@ -135,11 +135,12 @@ type Totals struct {
 	Queues                      int
 	Shards                      []string
 	Counts                      Counts
+	Depths                      Depths
 }
 
-// Sum returns the totals of the open shards.
-func Sum[O Owner[O]](ctx context.Context, b *Set[O]) (Totals, error) {
-	parts, covered, err := queryAll(ctx, b.All(), totalsOf[O])
+// Sum returns the totals of the open shards. It calls fill for each queue, as Queues does.
+func Sum[O Owner[O]](ctx context.Context, b *Set[O], fill func(info *protocol.QueueInfo, idle int64)) (Totals, error) {
+	parts, covered, err := queryAll(ctx, b.All(), func(owner O) Totals { return totalsOf(owner, fill) })
 	sum := Totals{Shards: covered}
 	for _, part := range parts {
 		sum.Messages += part.Messages
@@ -147,17 +148,21 @@ func Sum[O Owner[O]](ctx context.Context, b *Set[O]) (Totals, error) {
 		sum.Bytes += part.Bytes
 		sum.Queues += part.Queues
 		sum.Counts.Add(&part.Counts)
+		sum.Depths.Merge(part.Depths)
 	}
 	return sum, err
 }
 
-func totalsOf[O Owner[O]](owner O) Totals {
+func totalsOf[O Owner[O]](owner O, fill func(info *protocol.QueueInfo, idle int64)) Totals {
 	t := Totals{Counts: LedgerCounts(owner.Ledger())}
 	t.Messages, t.Bytes = owner.Ledger().Live()
 	for q := range owner.Ledger().Queues() {
 		t.InHandover += owner.InHandover(q)
 		if q.Live > 0 {
 			t.Queues++
+			var info protocol.QueueInfo
+			fill(&info, q.Live-owner.InHandover(q))
+			t.Depths.Add(q.Name, protocol.RouteDepth{Delayed: info.Delayed, Dead: info.Dead})
 		}
 	}
 	return t

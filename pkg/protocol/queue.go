@@ -39,6 +39,10 @@ type QueueInfo struct {
 	Delayed       int64     `json:"delayed"`   // awaiting a retry or scheduled time
 	Dead          int64     `json:"dead"`
 	InHandover    int64     `json:"in_handover"` // being transferred to another service
+	// OldestReadyMs is how long the oldest ready message has been ready: since it was published, became
+	// due or was redriven. It is an estimate for messages that are still on a remote broker, and 0 if
+	// no message is ready. To combine replies, use the maximum.
+	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
 	// PartialReason is set if a broker that holds messages of the queue is unavailable. Ready,
 	// Delayed and Dead then count only the messages stored in the mesh.
 	PartialReason string `json:"partial_reason,omitempty"`
@@ -109,9 +113,36 @@ type Stats struct {
 	// (a queue's name within an execution), <topic>::observer:<id>, <topic>::@<group> or
 	// <topic>::listen. Routes beyond MaxStatsRoutes are summed under OtherRoutes.
 	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
+	// Depths holds the current state of the instance's queues, with the same keys as Routes. It is nil
+	// if the instance stores no messages or has version 0.1.0.
+	Depths map[string]RouteDepth `json:"depths,omitzero"`
 	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
 	// included in Gauges.
 	Brokers map[string]BrokerStats `json:"brokers,omitempty"`
+}
+
+// RouteDepth is one service's view of the queues that share a key in Stats.Routes. The fields sum
+// those of QueueInfo, but use the last polled depths of remote brokers.
+type RouteDepth struct {
+	Ready     int64 `json:"ready,omitempty"`
+	InFlight  int64 `json:"in_flight,omitempty"`
+	Delayed   int64 `json:"delayed,omitempty"`
+	Dead      int64 `json:"dead,omitempty"`
+	Consumers int64 `json:"consumers,omitempty"`
+	// PausedQueues is the number of paused queues, and PausedReady the part of Ready that is in them.
+	PausedQueues int64 `json:"paused_queues,omitempty"`
+	PausedReady  int64 `json:"paused_ready,omitempty"`
+	// OldestReadyMs is the maximum over the queues that are not paused.
+	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
+}
+
+// Add returns the combined state of the queues of d and other.
+func (d RouteDepth) Add(other RouteDepth) RouteDepth {
+	return RouteDepth{
+		Ready: d.Ready + other.Ready, InFlight: d.InFlight + other.InFlight, Delayed: d.Delayed + other.Delayed, Dead: d.Dead + other.Dead,
+		Consumers: d.Consumers + other.Consumers, PausedQueues: d.PausedQueues + other.PausedQueues, PausedReady: d.PausedReady + other.PausedReady,
+		OldestReadyMs: max(d.OldestReadyMs, other.OldestReadyMs),
+	}
 }
 
 const (

@@ -100,6 +100,9 @@ const (
 	SubjectPrepare = Prefix + "router.prepare" // every router: Placement → PrepareReply
 	SubjectBrokers = Prefix + "router.brokers" // every router: BrokersRequest → BrokersPage
 
+	// SubjectLatencies returns every router's latency histograms to a gateway. The replies are internal.
+	SubjectLatencies = Prefix + "router.latencies"
+
 	SubjectDecide        = Prefix + "retry.decide" // DecideRequest → DecideReply
 	SubjectDelayedQueues = Prefix + "retry.queues" // every retry instance: QueuesRequest → QueuesPage with Delayed counts
 

@@ -63,6 +63,9 @@ func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (
 		info := &page.Queues[i]
 		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
 		info.Topic = scope.SubscribedTopic(info.Queue)
+		if info.Ready == 0 && info.PartialReason == "" {
+			info.OldestReadyMs = 0 // the estimate is from an earlier poll
+		}
 	}
 	return page, nil
 }

@@ -29,7 +29,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	stats := protocol.Stats{
 		ShardCoverage: r.coverage(s),
 		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
-		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
+		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(), Depths: sum.Depths.ByRoute(),
 		Gauges: map[string]float64{
 			"shards":                   float64(len(found)),
 			"queues":                   float64(sum.Queues),

@@ -32,6 +32,8 @@ type DepthSample struct {
 	// messages were ready. It is 0 if none were ready.
 	settled      uint64
 	StalledSince int64
+	// BacklogSince is the time (clock.Clock) since which every poll has found ready messages, or 0.
+	BacklogSince int64
 }
 
 // Get returns the sample of a queue on a broker, or the zero value if there is none yet.
@@ -90,12 +92,12 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 
 // advance returns the sample that follows this one, given a newly polled depth.
 func (sample DepthSample) advance(depth driver.Depth, settled uint64, now int64) DepthSample {
-	since := int64(0)
+	next := DepthSample{Depth: depth, Fresh: true, settled: settled}
 	if depth.Ready > 0 {
-		since = now
+		next.StalledSince, next.BacklogSince = now, cmp.Or(sample.BacklogSince, now)
 		if sample.settled == settled {
-			since = cmp.Or(sample.StalledSince, now)
+			next.StalledSince = cmp.Or(sample.StalledSince, now)
 		}
 	}
-	return DepthSample{Depth: depth, Fresh: true, settled: settled, StalledSince: since}
+	return next
 }

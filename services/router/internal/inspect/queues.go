@@ -88,8 +88,7 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 	if q.IsFIFO() {
 		i.Type, i.Groups, i.HeldGroups, i.BlockedGroups = q.GroupCounts()
 	}
-	remote := int64(q.RemoteEntryCount())
-	i.Ready = max(0, remote-i.InFlight)
+	i.Ready, i.OldestReadyMs = readyCount(q), in.oldestReady(q).Milliseconds()
 	if in.Queues.Owns(q) && in.Stores.IsOnRemote(q.Name) {
 		i.Counters = ledger.PublicCounters(in.Queues.Counters(q.Name))
 	} else if q.Stored != nil {
@@ -97,10 +96,30 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 	}
 	in.Bindings.Describe(q, &i)
 	if q.Stored != nil {
-		i.Ready = max(0, q.Stored.Live+remote-q.InHandover-i.InFlight)
 		i.Bytes = q.Stored.Bytes
 	}
 	return i
+}
+
+// readyCount returns the number of q's messages that the shard holds and that are neither in flight nor
+// in a handover.
+func readyCount(q *queue.Queue) int64 {
+	n := int64(q.RemoteEntryCount() - q.InFlight)
+	if q.Stored != nil {
+		n += q.Stored.Live - q.InHandover
+	}
+	return max(0, n)
+}
+
+// oldestReady returns how long q's oldest message has been ready, in the shard or on a remote broker.
+func (in *Inspector) oldestReady(q *queue.Queue) time.Duration {
+	oldest := q.OldestReady()
+	for _, r := range in.Stores.Remotes {
+		if since := in.DepthCache.Get(r.ID, q.Name).BacklogSince; since > 0 {
+			oldest = max(oldest, q.EstimateRemoteAge(in.Clock.Now, since))
+		}
+	}
+	return oldest
 }
 
 // DescribeEntry returns the delivery state of the message with the given key.

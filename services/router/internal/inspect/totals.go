@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
@@ -17,7 +18,7 @@ import (
 // Totals returns the sums over the shard's queues.
 func (in *Inspector) Totals() report.Totals {
 	t := report.Totals{InFlight: in.Tracker.InFlightCount(), Counters: in.LedgerCounts(), Remote: in.sumRemoteTotals()}
-	t.Stalled = t.Remote.Stalled
+	t.Stalled, t.Depths = t.Remote.Stalled, in.depths()
 	for at := range in.Ledger.Queues() {
 		if scope.IsDiagnostic(at.Name) {
 			continue
@@ -40,6 +41,30 @@ func (in *Inspector) Totals() report.Totals {
 		}
 	}
 	return t
+}
+
+// depths returns the state of the shard's queues by route.
+func (in *Inspector) depths() shardhost.Depths {
+	all := shardhost.Depths{}
+	for name, q := range in.Queues.All() {
+		all.Add(name, protocol.RouteDepth{
+			Ready: readyCount(q), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers)), OldestReadyMs: in.oldestReady(q).Milliseconds(),
+		})
+	}
+	for _, r := range in.Stores.Remotes {
+		if r.Detaching { // a broker's old connection is counted through its new one
+			continue
+		}
+		for name := range r.Store.Queues() {
+			sample := in.DepthCache.Get(r.ID, name)
+			d := protocol.RouteDepth{Ready: sample.Ready, Delayed: sample.Delayed, Dead: sample.Dead}
+			if sample.BacklogSince > 0 && in.Queues.Lookup(name) == nil {
+				d.OldestReadyMs = time.Duration(in.Clock.Now - sample.BacklogSince).Milliseconds()
+			}
+			all.Add(name, d)
+		}
+	}
+	return all
 }
 
 // addQueueTotals adds one queue to t. live is the number of its messages in the ledger. q is nil if

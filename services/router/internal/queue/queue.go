@@ -66,6 +66,8 @@ type Queue struct {
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
 
+	lastDispatch lastDispatch
+
 	nextInRound *Queue
 }
 

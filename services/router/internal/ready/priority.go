@@ -58,6 +58,14 @@ func (pq *PriorityQueue) Peek() *broker.Entry {
 	return pq.base.Peek()
 }
 
+// Heads calls f for the first entry of each priority. f receives nil if no entry has priority 0.
+func (pq *PriorityQueue) Heads(f func(*broker.Entry)) {
+	for _, level := range pq.levels.Get() {
+		f(level.Peek())
+	}
+	f(pq.base.Peek())
+}
+
 // Pop removes and returns the next entry, or nil.
 func (pq *PriorityQueue) Pop() *broker.Entry {
 	if len(pq.levels.Get()) == 0 {

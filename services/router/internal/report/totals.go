@@ -11,6 +11,7 @@ import (
 type Totals struct {
 	InFlight         int64
 	Counters         shardhost.Counts
+	Depths           shardhost.Depths
 	Queues           int
 	WithoutConsumers int // queues with messages and no consumer
 	InHandover       int64
@@ -30,6 +31,7 @@ func (t *Totals) AddBacklog(u protocol.Usage) {
 // Merge adds the totals of another shard.
 func (t *Totals) Merge(o *Totals) {
 	t.Counters.Add(&o.Counters)
+	t.Depths.Merge(o.Depths)
 	t.Queues += o.Queues
 	t.InFlight += o.InFlight
 	t.InHandover += o.InHandover

@@ -151,6 +151,9 @@ func (*Ledger) PublisherUsage(uint32) protocol.Usage { return protocol.Usage{} }
 // Usage returns no usage.
 func (*Ledger) Usage(int64) protocol.Usage { return protocol.Usage{} }
 
+// ReturnedAt reports that no entry was transferred from another ledger.
+func (*Ledger) ReturnedAt(*ledger.Entry) int64 { return 0 }
+
 // TraceState reports that no entry is traced.
 func (*Ledger) TraceState(*ledger.Entry) (spans string, lastFailure int64) { return "", 0 }
 

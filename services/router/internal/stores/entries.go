@@ -1,11 +1,14 @@
 package stores
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -73,6 +76,24 @@ func (ss *Set) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
 	}
 	meta := ss.Of(e).Meta(e)
 	return meta.Spans, meta.LastFailure
+}
+
+// ReadySince returns when e became deliverable, in Unix nanoseconds: when it was published, became due
+// or was redriven. m is e's message, or nil if the body is not in memory.
+func (ss *Set) ReadySince(e *broker.Entry, m *broker.Message) int64 {
+	if m == nil { // the id of a published message holds its publish time in milliseconds
+		return max(e.Due, cmp.Or(ss.Ledger.ReturnedAt(e), time.Unix(e.ID.Time().UnixTime()).UnixNano()))
+	}
+	since := max(e.Due, m.PublishedAt)
+	switch {
+	case !IsRemote(e):
+		return max(since, ss.Ledger.ReturnedAt(e))
+	case e.Due == 0 && (e.Generation > 0 || e.Attempt > 1): // redriven, or released before its due time
+		meta := ss.Of(e).Meta(e)
+		return max(since, message.LastEventTime(m, &meta))
+	default:
+		return since
+	}
 }
 
 // LiveHistories returns the histories of the received remote entries with the given id.

@@ -1,0 +1,67 @@
+package queue
+
+import (
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// OldestReady returns how long the oldest of the queue's entries that wait for delivery has been
+// ready, or 0 if there is none. Every list of entries is in arrival order, so only its head is examined.
+func (q *Queue) OldestReady() time.Duration {
+	tb := q.table
+	if tb == nil {
+		return 0
+	}
+	oldest := tb.Clock.Wall
+	visit := func(e *broker.Entry) {
+		if e != nil {
+			oldest = min(oldest, tb.Stores.ReadySince(e, tb.Stores.Of(e).Message(e)))
+		}
+	}
+	q.ready.Heads(visit)
+	for _, list := range q.filtering.Get().deferred {
+		list.Heads(visit)
+	}
+	if q.Jobs != nil {
+		for _, list := range q.Jobs.byFunction {
+			list.Heads(visit)
+		}
+	}
+	for _, g := range q.groups {
+		visit(g.pending.Peek())
+	}
+	if q.IsRecovering() {
+		visit(q.recovering.Edit().Peek())
+	}
+	for _, e := range slices.Concat(tb.suspects[q], q.parked.Get()) {
+		visit(e)
+	}
+	return time.Duration(tb.Clock.Wall - oldest)
+}
+
+// lastDispatch describes the latest delivery from a queue.
+type lastDispatch struct {
+	at     int64 // a clock.Clock value
+	waited time.Duration
+}
+
+// RecordDispatch records that e, whose message is m, is being delivered. It returns how long e has
+// been ready.
+func (q *Queue) RecordDispatch(e *broker.Entry, m *broker.Message) time.Duration {
+	now := q.table.Clock
+	q.lastDispatch = lastDispatch{at: now.Now, waited: time.Duration(max(0, now.Wall-q.table.Stores.ReadySince(e, m)))}
+	return q.lastDispatch.waited
+}
+
+// EstimateRemoteAge estimates how long the first message on a remote broker has been ready, because
+// brokers cannot report that without delivering it. backlogSince is the clock.Clock value since which
+// every poll has found ready messages there. If a message was delivered during that period, the next
+// one is assumed to be as old.
+func (q *Queue) EstimateRemoteAge(now, backlogSince int64) time.Duration {
+	if last := q.lastDispatch; last.at >= backlogSince {
+		return last.waited + time.Duration(now-last.at)
+	}
+	return time.Duration(now - backlogSince)
+}
