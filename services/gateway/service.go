@@ -51,6 +51,9 @@ const DefaultListen = "127.0.0.1:8000"
 // message counters with the stored messages to detect loss.
 const DefaultReconcile = 5 * time.Minute
 
+// DefaultMetricsRoutes is the default number of routes that have their own series in /metrics.
+const DefaultMetricsRoutes = 500
+
 // tracerName is the instrumentation scope of the gateway's spans.
 const tracerName = "github.com/waybill-mq/waybill/services/gateway"
 
@@ -85,6 +88,9 @@ type Options struct {
 	// Reconcile is the interval between background reconciliations for /metrics. A negative value
 	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
+	// MetricsRoutes is the number of routes that have their own series in /metrics, at most
+	// protocol.MaxStatsRoutes. The others share one. The default is DefaultMetricsRoutes.
+	MetricsRoutes int
 	// Drain is how long Stop waits for active webhook calls before it cancels them and requeues
 	// their messages. The default is client.DefaultDrainTimeout.
 	Drain time.Duration
@@ -115,12 +121,13 @@ type Service struct {
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, INVALID_ARGS if Listen or AllowedHosts is malformed, and FORBIDDEN if Listen is
-// not a loopback address and neither Auth with TLS nor Insecure is set.
+// subject token, INVALID_ARGS if Listen, AllowedHosts or MetricsRoutes is invalid, and FORBIDDEN if
+// Listen is not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
 	o.Reconcile = cmp.Or(o.Reconcile, DefaultReconcile)
+	o.MetricsRoutes = cmp.Or(o.MetricsRoutes, DefaultMetricsRoutes)
 	o.Drain = cmp.Or(o.Drain, client.DefaultDrainTimeout)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	if o.Logger == nil {
@@ -130,6 +137,9 @@ func New(o Options) (*Service, error) {
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, log)
 	if err := scope.CheckToken(o.Instance); err != nil {
 		return nil, err
+	}
+	if o.MetricsRoutes < 1 || o.MetricsRoutes > protocol.MaxStatsRoutes {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --metrics-routes %d: use 1 to %d", o.MetricsRoutes, protocol.MaxStatsRoutes)
 	}
 	host, _, err := net.SplitHostPort(o.Listen)
 	if err != nil {
@@ -202,7 +212,7 @@ func (s *Service) start(ctx context.Context) error {
 		s.log.Info("webhooks do not use HTTP_PROXY or HTTPS_PROXY, because their target addresses are checked when connecting")
 	}
 	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
-	collector := metrics.NewCollector(nc, reconciler, s.log)
+	collector := metrics.NewCollector(nc, reconciler, s.o.MetricsRoutes, s.log)
 	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
 
 	s.background("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain

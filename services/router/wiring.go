@@ -12,6 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -41,7 +42,7 @@ func (s *Service) wire(context.Context) error {
 	env := &shard.Env{
 		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
-		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
+		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets), Latencies: latency.NewRecorder(),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
 	}
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
@@ -196,6 +197,9 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.BroadcastEndpoint(s.mesh, "executions", protocol.SubjectRouterExecutions, reports.ListExecutions),
 		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
 		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, reports.Stats),
+		mesh.BroadcastEndpoint(s.mesh, "latencies", protocol.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
+			return s.host.env.Latencies.Report(), nil
+		}),
 	)
 	if err != nil {
 		return err

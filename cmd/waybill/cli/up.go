@@ -36,6 +36,7 @@ type upCmd struct {
 	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
 	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
 	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
+	MetricsRoutes         int           `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
 	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	AwaitRestore          bool          `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
@@ -135,6 +136,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	overrideList(&o.WebhookAllow, c.WebhookAllow)
 	overrideList(&o.WebhookDeny, c.WebhookDeny)
 	overrideList(&o.AllowedHosts, c.AllowedHosts)
+	override(&o.MetricsRoutes, c.MetricsRoutes)
 	override(&o.Replicas, c.Replicas)
 	override(&o.Shards, c.Shards)
 	override(&o.Drain, c.DrainTimeout)

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway"
 )
 
 // ReadConfig updates o from the configuration file at path, if path is not empty, and then from the
@@ -82,6 +83,11 @@ func keys(o *Options, dir string) []config.Key {
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
 		path("broker_secrets", "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", &o.BrokerSecrets),
+		{
+			Name: "metrics_routes", Kind: config.Number, Default: int64(gateway.DefaultMetricsRoutes), Min: 1, Max: protocol.MaxStatsRoutes,
+			Doc: "Number of routes that get their own series in /metrics. The others are summed.",
+			Set: typedSetter(func(value int64) error { o.MetricsRoutes = int(value); return nil }),
+		},
 		{
 			Name: "replicas", Kind: config.Number, Default: int64(0), Max: layout.MaxReplicas,
 			Doc: "Number of nodes that store a copy of the data, fixed when the mesh is created. 0 selects the stored value, initially 3 in a cluster and 1 otherwise.",

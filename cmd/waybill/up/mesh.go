@@ -336,7 +336,7 @@ func (m *Mesh) http() (service, error) {
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
-		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close,
+		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close, MetricsRoutes: m.o.MetricsRoutes,
 	}
 	if m.tls != nil {
 		o.TLS = m.tls.ServerConfig()

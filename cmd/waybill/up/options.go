@@ -57,6 +57,8 @@ type Options struct {
 	Insecure bool
 	// AllowedHosts lists the hosts that HTTP requests may name; see gateway.Options.
 	AllowedHosts []string
+	// MetricsRoutes is the number of routes that have their own series in /metrics; see gateway.Options.
+	MetricsRoutes int
 	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call; see
 	// gateway.Options.
 	WebhookAllow, WebhookDeny []string

@@ -19,6 +19,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/latency"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,7 +34,9 @@ type Collector struct {
 	reconciler   *Reconciler
 	webhookCalls *prometheus.CounterVec
 
-	routes   routeNames
+	routes    *routeNames
+	latencies *latency.Totals
+
 	mu       sync.Mutex
 	counters map[series]*monotonicCounter
 }
@@ -47,10 +51,11 @@ const gatherTimeout = 3 * time.Second
 const maxScrapes = 8
 
 // NewCollector returns a collector that queries the services over nc and includes the last result
-// of reconciler.
-func NewCollector(nc *nats.Conn, reconciler *Reconciler, log *slog.Logger) *Collector {
+// of reconciler. At most maxRoutes routes get their own series.
+func NewCollector(nc *nats.Conn, reconciler *Reconciler, maxRoutes int, log *slog.Logger) *Collector {
+	routes := newRouteNames(maxRoutes)
 	return &Collector{
-		nc: nc, admin: admin.New(nc), log: log, reconciler: reconciler,
+		nc: nc, admin: admin.New(nc), log: log, reconciler: reconciler, routes: routes, latencies: latency.NewTotals(routes.label),
 		webhookCalls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "waybill_webhook_calls_total",
 			Help: "Webhook calls since this gateway started, by result.",
@@ -65,6 +70,7 @@ func (c *Collector) Handler() http.Handler {
 	registry.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		MaxRequestsInFlight: maxScrapes,
+		EnableOpenMetrics:   true,                     // the classic text format has no exemplars
 		ErrorHandling:       promhttp.ContinueOnError, // an invalid series must not hide the others
 		ErrorLog:            slog.NewLogLogger(c.log.Handler(), slog.LevelWarn),
 	})
@@ -113,13 +119,18 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	var cluster sync.WaitGroup
 	cluster.Go(func() { c.collectCluster(out) })
 	defer cluster.Wait()
-	all, ready := c.gather()
+	all, ready, reports := c.gather()
 	instances, counters, gauges := sum(all)
 	for service, n := range instances {
 		out <- prometheus.MustNewConstMetric(instancesDesc, prometheus.GaugeValue, n, service)
 		out <- prometheus.MustNewConstMetric(readyDesc, prometheus.GaugeValue, ready[service], service)
 	}
-	maps.Copy(counters, c.routes.add(all))
+	routeCounters, depths := c.routes.sum(all)
+	emitDepths(out, depths, all)
+	for s, h := range c.latencies.Add(reports) {
+		c.emitHistogram(out, s, &h)
+	}
+	maps.Copy(counters, routeCounters)
 	for s, value := range counters {
 		emit(out, s, prometheus.CounterValue, float64(c.monotonicValue(s, value, time.Now())))
 	}
@@ -134,8 +145,9 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// gather concurrently requests the statistics and readiness of all instances.
-func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64) {
+// gather concurrently requests the statistics and readiness of all instances, and the routers' histograms.
+// Routers of version 0.1.0 have no histograms and do not reply.
+func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, reports []latency.Report) {
 	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -151,12 +163,18 @@ func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64) 
 			c.log.Warn("failed to collect readiness from some services", "error", err)
 		}
 	})
+	wg.Go(func() {
+		var err error
+		if reports, err = mesh.Gather[latency.Report](ctx, c.nc, protocol.SubjectLatencies, protocol.Empty{}, 0); err != nil {
+			c.log.Warn("failed to collect latencies from some routers", "error", err)
+		}
+	})
 	stats, missing, err := c.admin.Stats(ctx)
 	if err = cmp.Or(err, missing.Err()); err != nil {
 		c.log.Warn("failed to collect statistics from some services", "error", err)
 	}
 	wg.Wait()
-	return stats, ready
+	return stats, ready, reports
 }
 
 // sum aggregates the statistics by service. Gauges in seconds and ratios use the maximum; all other

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -22,6 +23,11 @@ import (
 func TestMain(m *testing.M) { meshtest.Main(m) }
 
 var discard = slog.New(slog.DiscardHandler)
+
+const (
+	maxRoutes = 3
+	traceID   = "0af7651916cd43dd8448eb211c80319c"
+)
 
 // newTestCollector returns a collector for a mesh whose instances reply with stats and whose
 // reconciliations return r.
@@ -39,11 +45,17 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 			{Node: "n1", State: protocol.ReplicaCurrent}, {Node: "n2", State: protocol.ReplicaOffline, Lag: 7},
 		}}},
 	})
+	recorder := latency.NewRecorder()
+	route := recorder.Route("/queue/e/parse")
+	route.Publish.Observe(0, 0, "")
+	route.Queue.Observe(2*time.Hour, 0, "")
+	route.Handler.Observe(30*time.Millisecond, 1500e6, "00-"+traceID+"-b7ad6b7169203331-01")
+	meshtest.Reply(t, nc, protocol.SubjectLatencies, recorder.Report())
 	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
 	if _, err := reconciler.Reconcile(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return NewCollector(nc, reconciler, discard)
+	return NewCollector(nc, reconciler, maxRoutes, discard)
 }
 
 func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
@@ -89,7 +101,7 @@ func TestHandler_AggregatesInstances(t *testing.T) {
 }
 
 func TestMonotonicValue_HidesOnlyTemporaryDecreases(t *testing.T) {
-	c, start := NewCollector(nil, nil, discard), time.Now()
+	c, start := NewCollector(nil, nil, maxRoutes, discard), time.Now()
 	for _, step := range []struct {
 		after       time.Duration
 		value, want uint64
@@ -103,17 +115,66 @@ func TestMonotonicValue_HidesOnlyTemporaryDecreases(t *testing.T) {
 }
 
 func TestRouteNames_LimitCardinality(t *testing.T) {
-	var names routeNames
-	routes := map[string]map[string]uint64{}
+	names := newRouteNames(maxRoutes)
+	routes := map[string]map[string]uint64{protocol.OtherRoutes: {"n": 10}}
 	for i := range maxRoutes {
 		routes["r"+strconv.Itoa(i)] = map[string]uint64{"n": 1}
 	}
-	names.add([]protocol.Stats{{Routes: routes}})
+	names.sum([]protocol.Stats{{Routes: routes}})
 	routes["a"], routes["b"] = map[string]uint64{"n": 2}, map[string]uint64{"n": 3}
-	sums := names.add([]protocol.Stats{{Routes: routes}})
-	if other := sums[series{route: protocol.OtherRoutes, name: "n"}]; len(sums) != maxRoutes+1 || other != 5 {
-		t.Errorf("got %d series with %d under other routes, want %d with 5", len(sums), other, maxRoutes+1)
+	sums, depths := names.sum([]protocol.Stats{{Routes: routes, Depths: map[string]protocol.RouteDepth{
+		"a": {Ready: 1, OldestReadyMs: 9}, "c": {Ready: 2, OldestReadyMs: 4},
+	}}})
+	if other := sums[series{route: protocol.OtherRoutes, name: "n"}]; len(sums) != maxRoutes+1 || other != 15 {
+		t.Errorf("got %d series with %d under other routes, want %d with 15", len(sums), other, maxRoutes+1)
 	}
+	if want := (protocol.RouteDepth{Ready: 3, OldestReadyMs: 9}); len(depths) != maxRoutes+1 || depths[protocol.OtherRoutes] != want {
+		t.Errorf("got depths %+v, want %d with %+v under other routes", depths, maxRoutes+1, want)
+	}
+}
+
+// scrapeAs returns the response to a request for /metrics with the given Accept header.
+func scrapeAs(t *testing.T, c *Collector, accept string) string {
+	t.Helper()
+	response, request := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody)
+	request.Header.Set("Accept", accept)
+	c.Handler().ServeHTTP(response, request)
+	return response.Body.String()
+}
+
+func wantRouteSamples(t *testing.T, got string, samples ...string) {
+	t.Helper()
+	for _, want := range samples {
+		if !strings.Contains(got, "\nwaybill_route_"+want+"\n") {
+			t.Errorf("want waybill_route_%s, got\n%s", want, got)
+		}
+	}
+}
+
+func TestHandler_ExportsZeroDepthsOnlyIfKnown(t *testing.T) {
+	instance := func(service, shard string, depths map[string]protocol.RouteDepth) protocol.Stats {
+		return protocol.Stats{Service: service, ShardCoverage: protocol.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths}
+	}
+	got := scrapeAs(t, newTestCollector(t, admin.Reconciliation{},
+		instance("router", "0", map[string]protocol.RouteDepth{"a": {Ready: 2, OldestReadyMs: 1500, Dead: 1}}),
+		instance("router", "1", map[string]protocol.RouteDepth{"a": {Ready: 3, OldestReadyMs: 700}, "b": {}}),
+		instance("retry", "0", map[string]protocol.RouteDepth{}), instance("retry", "1", map[string]protocol.RouteDepth{}),
+		instance("dlq", "0", map[string]protocol.RouteDepth{"a": {Dead: 4}}), instance("dlq", "1", nil), // version 0.1.0
+	), "")
+	wantRouteSamples(t, got, `messages_ready{route="a"} 5`, `oldest_ready_seconds{route="a"} 1.5`, `messages_dead{route="a"} 5`,
+		`messages_ready{route="b"} 0`, `messages_delayed{route="b"} 0`)
+	if strings.Contains(got, `messages_dead{route="b"}`) {
+		t.Errorf("want no dead letter count for b, got\n%s", got)
+	}
+}
+
+func TestHandler_ExportsExemplarsInOpenMetrics(t *testing.T) {
+	c := newTestCollector(t, admin.Reconciliation{})
+	wantRouteSamples(t, scrapeAs(t, c, "application/openmetrics-text; version=1.0.0"),
+		`handler_duration_seconds_bucket{route="parse",le="0.05"} 1 # {trace_id="`+traceID+`"} 0.03 1.5`)
+	wantRouteSamples(t, scrapeAs(t, c, ""),
+		`handler_duration_seconds_bucket{route="parse",le="0.025"} 0`, `handler_duration_seconds_bucket{route="parse",le="0.05"} 1`,
+		`queue_duration_seconds_bucket{route="parse",le="3600"} 0`, `queue_duration_seconds_count{route="parse"} 1`, `queue_duration_seconds_sum{route="parse"} 7200`)
 }
 
 func TestReconciler_SerializesRunsAndKeepsLastSuccess(t *testing.T) {

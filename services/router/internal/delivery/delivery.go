@@ -3,12 +3,16 @@
 package delivery
 
 import (
+	"time"
+
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
@@ -35,6 +39,9 @@ type Delivery struct {
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
 	span trace.Span // nil if the message is not traced
+
+	handlerTime *latency.Histogram // nil if the start is unknown, because a previous owner of the shard sent the delivery
+	traceparent string             // empty unless the message is sampled
 }
 
 // Stage is the progress of a delivery.
@@ -110,6 +117,20 @@ func (d *Delivery) RecordFailure(meta *message.Meta) {
 	}
 	if d.errorText == "" && d.Outcome != protocol.Failed && d.Outcome != protocol.Rejected {
 		meta.Error = "the outcome was " + string(d.Outcome)
+	}
+}
+
+// observeDispatch records the queue time of the delivery, whose message is m.
+func (d *Delivery) observeDispatch(m *broker.Message, now *clock.Tick) {
+	route := d.Queue.Latencies()
+	d.handlerTime, d.traceparent = &route.Handler, latency.Traceparent(m.Headers)
+	route.Queue.Observe(d.Queue.RecordDispatch(d.Entry, m), now.Wall, d.traceparent)
+}
+
+// observeOutcome records the handler time of a delivery that has ended.
+func (d *Delivery) observeOutcome(now *clock.Tick) {
+	if d.handlerTime != nil {
+		d.handlerTime.Observe(time.Duration(now.Now-d.Started), now.Wall, d.traceparent)
 	}
 }
 

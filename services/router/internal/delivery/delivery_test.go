@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -402,4 +403,46 @@ func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
 	f.Advance(2 * auditMargin)
 	f.auditor.applyReport("mallory/w", f.Clock.Now, reportOf(t))
 	shardtest.Equal(t, "in flight at the other worker", f.worker.InFlight.Load(), 1)
+}
+
+func TestLatencies_MeasureQueueAndHandlerTime(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 4})
+	for range 4 {
+		f.Enqueue("q", 0, "m")
+	}
+	f.Advance(3 * time.Second)
+	sent := f.dispatch()
+	f.Advance(time.Second)
+	f.reply(&sent[0], protocol.Acknowledged)
+	f.reply(&sent[0], protocol.Acknowledged) // superseded
+	f.reply(&sent[1], protocol.Failed)
+	f.reply(&sent[2], protocol.Cancelled)
+	f.tracker.HandleWorkerLost(f.worker)
+	got := f.Queues.Latencies.Report().Routes["q"]
+	shardtest.Equal(t, "total queue time", got[latency.Queue].SumMicros, 4*3e6)
+	shardtest.Equal(t, "total handler time", got[latency.Handler].SumMicros, 2*1e6)
+}
+
+func TestLatencies_DoNotAllocate(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	e := f.Enqueue("q", 0, "m")
+	m := f.Builtin.Messages[e]
+	m.Headers = map[string][]string{protocol.HeaderTraceparent: {"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}}
+	d := f.tracker.newDelivery(e, f.Queues.Of(e))
+	shardtest.Equal(t, "allocations", testing.AllocsPerRun(100, func() {
+		d.observeDispatch(m, &f.Clock)
+		d.observeOutcome(&f.Clock)
+	}), 0)
+}
+
+func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
+	f.Advance(time.Hour)
+	before := f.Clock.Now - int64(time.Second)
+	shardtest.Equal(t, "age without deliveries", q.EstimateRemoteAge(f.Clock.Now, before), time.Second)
+	f.dispatch()
+	f.Advance(time.Minute)
+	shardtest.Equal(t, "age after a delivery from the backlog", q.EstimateRemoteAge(f.Clock.Now, before), time.Hour+time.Minute)
+	shardtest.Equal(t, "age of a later backlog", q.EstimateRemoteAge(f.Clock.Now, f.Clock.Now-int64(time.Second)), time.Second)
 }

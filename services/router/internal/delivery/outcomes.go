@@ -130,6 +130,7 @@ func (oc *Outcomes) settleAcknowledged(e *broker.Entry, w *workers.Worker) {
 		d.Consumer.ResetBackoff()
 		d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
 		d.endSpan(protocol.Acknowledged, "")
+		d.observeOutcome(oc.Clock)
 		oc.Tracker.releaseCapacity(d)
 		oc.Tracker.Free(e)
 	} else {

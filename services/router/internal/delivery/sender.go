@@ -59,7 +59,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 		return
 	}
 	d := sn.Tracker.start(e, c.Source, c)
-	d.Queue.RecordDispatch(e, m)
+	d.observeDispatch(m, sn.Clock)
 	sn.unflushed += int(e.Size)
 	if d.Consumer.FrameSubject != "" {
 		sn.addToFrame(d, m)

@@ -143,6 +143,9 @@ func (tr *Tracker) fail(d *Delivery, outcome protocol.Outcome, text string) {
 	if d.Consumer != nil {
 		d.duration = tr.Clock.Now - d.Started
 	}
+	if outcome != protocol.WorkerLost { // its duration is the time until the loss was detected
+		d.observeOutcome(tr.Clock)
+	}
 	d.Queue.Deciding++
 	tr.unrecorded.Add(1)
 	tr.OnFailed(d)

@@ -34,6 +34,63 @@ func TestListQueues_OmitsUnusedQueues(t *testing.T) {
 	}
 }
 
+func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
+	oldest := func(f *shardtest.Fixture) int64 {
+		return newInspector(f).ListQueues(protocol.QueuesRequest{Queue: "q"})[0].OldestReadyMs
+	}
+	t.Run("in flight", func(t *testing.T) {
+		f := shardtest.New(t)
+		f.Subscribe("w", protocol.Subscription{Queue: "q"})
+		f.Enqueue("q", 0, "a")
+		f.Advance(time.Minute)
+		shardtest.Equal(t, "age before the delivery", oldest(f), 60_000)
+		f.Deliveries()
+		shardtest.Equal(t, "age after the delivery", oldest(f), 0)
+	})
+	t.Run("behind a higher priority", func(t *testing.T) {
+		f := shardtest.New(t)
+		options := protocol.QueueOptions{UpdatedAt: time.Unix(1, 0)}
+		options.MaxPriority = 9
+		f.Subscribe("w", protocol.Subscription{Queue: "q", QueueOptions: options})
+		f.Enqueue("q", 0, "low")
+		f.Advance(time.Minute)
+		high := f.NewEntry(f.Builtin, "q", 0, "high")
+		high.Priority = 5
+		f.Queues.Of(high).Add(high)
+		shardtest.Equal(t, "age", oldest(f), 60_000)
+		shardtest.Equal(t, "deliveries", f.Deliveries(), "high>w")
+	})
+	t.Run("behind its FIFO group", func(t *testing.T) {
+		f := shardtest.New(t)
+		f.Subscribe("w", shardtest.FIFO("q", ""))
+		f.Enqueue("q", 1, "a")
+		f.Advance(time.Minute)
+		f.Enqueue("q", 1, "b")
+		f.Deliveries()
+		f.Advance(time.Second)
+		shardtest.Equal(t, "age", oldest(f), 1000)
+	})
+	t.Run("after a delay", func(t *testing.T) {
+		f := shardtest.New(t)
+		f.Enqueue("q", 0, "a").Due = f.Clock.Wall + int64(time.Hour)
+		f.Advance(time.Hour + time.Second)
+		shardtest.Equal(t, "age", oldest(f), 1000)
+	})
+}
+
+func TestTotals_SumDepthsOverExecutions(t *testing.T) {
+	f := shardtest.New(t)
+	f.Subscribe("w", protocol.Subscription{Queue: "/queue/a/parse"})
+	for _, name := range []string{"/queue/a/parse", "/queue/b/parse", "/queue/a/parse"} {
+		f.Enqueue(name, 0, "m")
+		f.Advance(time.Second)
+	}
+	f.Deliveries()
+	got := newInspector(f).Totals().Depths
+	shardtest.Equal(t, "routes", len(got), 1)
+	shardtest.Equal(t, "depth", got["parse"], protocol.RouteDepth{Ready: 2, InFlight: 1, Consumers: 1, OldestReadyMs: 2000})
+}
+
 func TestDescribeEntry_ReportsState(t *testing.T) {
 	f := shardtest.New(t)
 	paused, decided := f.NewEntry(f.Builtin, "q", 0, ""), f.NewEntry(f.Builtin, "q", 0, "")

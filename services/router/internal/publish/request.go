@@ -8,6 +8,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -49,16 +50,29 @@ type Route struct {
 	ShardState any
 
 	spanDestination *tracing.Destination // created on first use
+	latencies       *latency.Route       // looked up on first use
+}
+
+// fullName returns the full name of the route's queue or topic.
+func (r *Route) fullName() string {
+	if r.Topic != "" {
+		return scope.TopicPrefix + r.Topic
+	}
+	return r.Queue
+}
+
+// Latencies returns the route's histograms in all. It must be called on the shard's goroutine.
+func (r *Route) Latencies(all *latency.Recorder) *latency.Route {
+	if r.latencies == nil {
+		r.latencies = all.Route(r.fullName())
+	}
+	return r.latencies
 }
 
 // Destination returns the route's destination for spans.
 func (r *Route) Destination() *tracing.Destination {
 	if r.spanDestination == nil {
-		name := r.Queue
-		if r.Topic != "" {
-			name = scope.TopicPrefix + r.Topic
-		}
-		r.spanDestination = tracing.NewDestination(name)
+		r.spanDestination = tracing.NewDestination(r.fullName())
 	}
 	return r.spanDestination
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -53,6 +54,14 @@ func (q *Queue) RecordDispatch(e *broker.Entry, m *broker.Message) time.Duration
 	now := q.table.Clock
 	q.lastDispatch = lastDispatch{at: now.Now, waited: time.Duration(max(0, now.Wall-q.table.Stores.ReadySince(e, m)))}
 	return q.lastDispatch.waited
+}
+
+// Latencies returns the histograms of the queue's route.
+func (q *Queue) Latencies() *latency.Route {
+	if q.latencies == nil {
+		q.latencies = q.table.Latencies.Route(q.Name)
+	}
+	return q.latencies
 }
 
 // EstimateRemoteAge estimates how long the first message on a remote broker has been ready, because

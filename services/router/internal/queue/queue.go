@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -52,6 +53,7 @@ type Queue struct {
 
 	counts          *counterDeltas       // changes since the last flush; nil if there are none
 	spanDestination *tracing.Destination // created on first use
+	latencies       *latency.Route       // looked up on first use
 
 	// The following fields apply to the queue of a topic subscriber.
 	Topic string

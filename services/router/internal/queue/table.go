@@ -7,6 +7,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -36,6 +37,8 @@ type Table struct {
 	Log    *slog.Logger
 	Ledger Ledger
 	Stores *stores.Set
+	// Latencies holds the histograms of all shards of the router.
+	Latencies *latency.Recorder
 	// Settings returns the deployment-wide configuration, such as the default delivery timeout of
 	// topic subscribers.
 	Settings func() protocol.Settings

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -29,6 +30,7 @@ type Env struct {
 	Clock       clock.Clock
 	Tracer      *tracing.Tracer // nil if tracing is disabled
 	Replier     *publish.Replier
+	Latencies   *latency.Recorder
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker

@@ -59,6 +59,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 // Tick runs the shard's timers, dispatches messages and returns the time of the next tick.
 func (sh *shard) Tick(now time.Time) time.Time {
 	sh.setTime(now)
+	sh.receipts.ObserveLatencies(sh.clock.Wall)
 	sh.tracker.Expire()
 	sh.backlog.ResumeDue()
 	sh.consumers.Tick()

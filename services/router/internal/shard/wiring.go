@@ -41,6 +41,7 @@ func (sh *shard) wireQueues() {
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
 		OnCreated: sh.tombstones.TrackQueue, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
 		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries,
+		Latencies: sh.env.Latencies,
 	}
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
@@ -163,6 +164,7 @@ func (sh *shard) wireRequests() {
 	}
 	sh.receipts = staging.Receipts{
 		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,
+		Latencies: sh.env.Latencies,
 	}
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -75,6 +76,7 @@ func New(t *testing.T) *Fixture {
 		OnCreated: func(string) {}, UnblockGroups: func(string) {}, OnPolicyChanged: ignore, ApplyBlocks: ignore,
 		MustPark:    func(*queue.Queue, *broker.Entry) bool { return false },
 		Outstanding: func(*queue.Queue) []*broker.Entry { return nil },
+		Latencies:   latency.NewRecorder(),
 	}
 	f.Backlog = queue.Backlog{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues}
 	f.Consumers = queue.Consumers{Clock: &f.Clock, Queues: &f.Queues, UpdateDemand: ignore, OnConsumerAttached: ignore, OnConsumerDetached: ignore}

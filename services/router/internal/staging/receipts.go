@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -22,14 +24,37 @@ type Receipts struct {
 	Send func(subject string, data []byte) error
 	// BuiltinDurability returns the durability level of messages on the builtin broker.
 	BuiltinDurability func(queue string) string
+	Latencies         *latency.Recorder
 
 	buffer []byte
+	stored []storedPublish // see ObserveLatencies
+}
+
+// storedPublish is a publish whose latency has not been recorded yet.
+type storedPublish struct {
+	histogram   *latency.Histogram
+	arrived     int64 // Unix nanoseconds
+	traceparent string
+}
+
+// ObserveLatencies records the latencies of the publishes that were stored since its last call. The shard's
+// clock is out of date when a commit completes, so the shard calls this in the tick that follows. now is in
+// Unix nanoseconds.
+func (rc *Receipts) ObserveLatencies(now int64) {
+	for _, p := range rc.stored {
+		p.histogram.Observe(time.Duration(now-p.arrived), now, p.traceparent)
+	}
+	clear(rc.stored)
+	rc.stored = rc.stored[:0]
 }
 
 // ack sends the receipt of a publish.
 func (rc *Receipts) ack(p *Publication, r broker.Receipt, listeners int) {
 	if p.Span != nil {
 		tracing.EndPublish(p.Span, uuid.UUID(r.ID).String(), nil)
+	}
+	if p.receiptStore != nil && !r.Duplicate {
+		rc.stored = append(rc.stored, storedPublish{&p.Route.Latencies(rc.Latencies).Publish, p.Message.PublishedAt, latency.Traceparent(p.Message.Headers)})
 	}
 	if p.Reply == "" {
 		return

@@ -3,9 +3,11 @@ package staging
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
@@ -41,7 +43,7 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 		Bindings: bindings, Segments: &f.segments, Admission: admission, LeaseState: func() lease.State { return f.lease },
 		CheckOpen: func(string) error { return nil }, DeleteQueue: func(string) bool { return true },
 		Receipts: &Receipts{
-			Stores: &f.Stores, BuiltinDurability: func(string) string { return protocol.DurabilityFsync },
+			Stores: &f.Stores, BuiltinDurability: func(string) string { return protocol.DurabilityFsync }, Latencies: f.Queues.Latencies,
 			Send: func(_ string, data []byte) error { return f.PublishMsg(&nats.Msg{Data: data}) },
 		},
 	}
@@ -81,6 +83,18 @@ func TestStager_RepliesOnlyWhenStored(t *testing.T) {
 	f.stager.OnRejected(f.Builtin.Published[1].Tag, protocol.Errorf(protocol.CodeTimeout, "unconfirmed"))
 	f.wantReply(t, "unconfirmed")
 	shardtest.Equal(t, "staged", f.Queues.Lookup("q").Staged, 0)
+}
+
+func TestReceipts_RecordLatencyOfStoredPublishesWithoutAllocating(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: "/queue/e/parse"}}, receiptStore: f.Builtin}
+	const runs = 100
+	shardtest.Equal(t, "allocations", testing.AllocsPerRun(runs-1, func() { // it adds a warm-up run
+		f.stager.Receipts.ack(p, broker.Receipt{}, 0)
+		f.stager.Receipts.ack(p, broker.Receipt{Duplicate: true}, 0)
+		f.stager.Receipts.ObserveLatencies(int64(time.Millisecond))
+	}), 0)
+	shardtest.Equal(t, "total latency", f.Queues.Latencies.Report().Routes["parse"][latency.Publish].SumMicros, runs*1000)
 }
 
 func TestAdmission_CountsStagedPublishesButAdmitsRepeats(t *testing.T) {
