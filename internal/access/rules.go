@@ -91,6 +91,8 @@ var rules = []Rule{
 	{Subject: protocol.SubjectDelayedList, Role: viewer},
 	{Subject: protocol.SubjectDLQList, Role: viewer},
 	{Subject: protocol.SubjectDLQShow, Role: viewer},
+	{Subject: protocol.SubjectDLQSearch, Role: viewer},
+	{Subject: protocol.SubjectDLQCauses, Role: viewer},
 	{Subject: protocol.SubjectWebhooks, Role: viewer},
 	{Subject: protocol.SubjectWebhookShow, Role: viewer},
 	{Subject: protocol.HistorySubject("router"), Role: viewer},

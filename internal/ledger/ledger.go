@@ -143,6 +143,14 @@ type Owner[E any] interface {
 	Closed(err error, tags []any)
 }
 
+// Classifier is an optional interface of an Owner that indexes entries by parts of their Meta that do
+// not stay in memory. It saves reading the log a second time after replay.
+type Classifier interface {
+	// Classify returns the initial OwnerState of a new entry. It is also called during replay, before
+	// Opened, so it must depend only on meta.
+	Classify(meta *message.Meta) any
+}
+
 // Commit describes one committed record.
 type Commit struct {
 	Kind      Kind

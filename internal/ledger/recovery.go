@@ -29,7 +29,8 @@ type recovery struct {
 	owner      string
 	now        func() time.Time
 	log        *slog.Logger
-	acceptLoss bool // skip unreadable records
+	acceptLoss bool       // skip unreadable records
+	classifier Classifier // may be nil
 
 	mark        []byte // unique value that identifies this recovery's epoch record
 	state       *state
@@ -81,6 +82,7 @@ func (t *recovery) run(ctx context.Context) error {
 // newest frame.
 func (t *recovery) replay(ctx context.Context) error {
 	t.state, t.nextOrdinal, t.lost = newState(), 1, 0
+	t.state.classifier = t.classifier
 	newest, err := t.newest(ctx)
 	if errors.Is(err, jslog.ErrUnreadable) {
 		return t.replayWithoutNewest(ctx, 0, err)

@@ -54,6 +54,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
 	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss}
+	t.classifier, _ = owner.(Classifier)
 	if err := t.run(ctx); err != nil {
 		return nil, err
 	}

@@ -38,9 +38,10 @@ type state struct {
 	frames       frames
 	tables       map[*frame][]table // the parts of the state (see table) stored in each frame
 	messages     int64
-	bytes        int64  // size of all live messages
-	weight       int64  // approximate size of all live state
-	loggedWeight uint64 // weight in the newest frame's header
+	bytes        int64      // size of all live messages
+	weight       int64      // approximate size of all live state
+	loggedWeight uint64     // weight in the newest frame's header
+	classifier   Classifier // may be nil
 
 	// The following fields are valid while a frame is being applied.
 	frame   *frame
@@ -185,6 +186,9 @@ func (s *state) add(e *Entry, meta *message.Meta, recipients int) {
 	s.messages++
 	s.weight += weightEntry
 	s.setMeta(e, meta)
+	if s.classifier != nil {
+		e.OwnerState = s.classifier.Classify(meta)
+	}
 	s.publishers.addEntry(e)
 	s.pinEntry(e)
 	s.addSize(e, recipients)

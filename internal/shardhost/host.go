@@ -125,6 +125,9 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
 }
 
+// Gate returns the mesh's format level as this instance knows it.
+func (h *Host[O]) Gate() *format.Gate { return h.gate }
+
 // Start connects to NATS, opens this instance's share of the shards and starts serving requests. It
 // calls endpoints to add the service's own endpoints. If Start fails, it releases all resources. It
 // returns CONFLICT if the host was already started or stopped.

@@ -7,6 +7,7 @@ import (
 	"sort"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,16 +17,21 @@ type deadLetter struct {
 	entry    *ledger.Entry
 	failedAt int64 // time of the last failure, in Unix nanoseconds
 	id       protocol.MessageID
+	key      ledger.Key
+	cause    triage.CauseID
 	next     *deadLetter // next dead letter with the same message id, such as one in another queue
 	removed  bool        // redriven or discarded
 }
 
 func compareDeadLetters(a, b *deadLetter) int {
-	return cmp.Or(cmp.Compare(a.failedAt, b.failedAt), bytes.Compare(a.id[:], b.id[:]))
+	return cmp.Or(cmp.Compare(a.failedAt, b.failedAt), bytes.Compare(a.id[:], b.id[:]), cmp.Compare(a.key, b.key))
 }
 
+func (l *deadLetter) sortKey() sortKey { return sortKey{Key: l.key, FailedAt: l.failedAt, ID: l.id} }
+
 // index is a list of dead letters sorted by failure time. Removed items stay in the slice until
-// they exceed half of it or a caller needs exact positions.
+// they exceed half of it or a caller needs exact positions. The first and last items are never
+// removed ones.
 type index struct {
 	items   []*deadLetter
 	removed int
@@ -45,6 +51,17 @@ func (o *index) add(l *deadLetter) {
 // markRemoved records that one item was removed, and compacts the index if necessary.
 func (o *index) markRemoved() {
 	o.removed++
+	for len(o.items) > 0 && o.items[0].removed {
+		o.items[0] = nil
+		o.items, o.removed = o.items[1:], o.removed-1
+	}
+	for last := len(o.items) - 1; last >= 0 && o.items[last].removed; last-- {
+		o.items[last] = nil
+		o.items, o.removed = o.items[:last], o.removed-1
+	}
+	if len(o.items) == 0 {
+		o.items = nil
+	}
 	if 2*o.removed > len(o.items) {
 		o.compact()
 	}
@@ -70,6 +87,26 @@ func (o *index) since(from int64) (before int, rest []*deadLetter) {
 	o.compact()
 	before = sort.Search(len(o.items), func(i int) bool { return o.items[i].failedAt >= from })
 	return before, o.items[before:]
+}
+
+// between returns the items that failed in the range [since, until), including removed ones.
+func (o *index) between(since, until int64) []*deadLetter {
+	items := o.items[:sort.Search(len(o.items), func(i int) bool { return o.items[i].failedAt >= until })]
+	return items[sort.Search(len(items), func(i int) bool { return items[i].failedAt >= since }):]
+}
+
+// summarize returns the number of dead letters that failed in the range [since, until), and the
+// oldest and newest of them.
+func (o *index) summarize(since, until int64) (n int, oldest, newest *deadLetter) {
+	items := o.between(since, until)
+	if len(items) < len(o.items) {
+		o.compact()
+		items = o.between(since, until)
+	}
+	if len(items) == 0 {
+		return 0, nil, nil
+	}
+	return len(items) - o.removed, items[0], items[len(items)-1]
 }
 
 // first returns the oldest dead letters whose key is at most until and for which skip is false, up

@@ -90,12 +90,81 @@ func redriveMeta(e *ledger.Entry, spans string) message.Meta {
 	return message.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
 }
 
+func checkAction(action string) error {
+	if action != redrive && action != discard {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", action, redrive, discard)
+	}
+	return nil
+}
+
 func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if s.Action != redrive && s.Action != discard {
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", s.Action, redrive, discard)
+	if err := checkAction(s.Action); err != nil {
+		return shardhost.AdminBatchResult{}, err
 	}
 	by := trace.SpanContextFromContext(ctx)
 	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) { d.applyBatch(s, by, respond) })
+}
+
+// maxApplyBatch is the maximum number of dead letters in a batch of a task. It is below batchSize, so
+// that the commits of a long task do not delay other queues.
+const maxApplyBatch = 1024
+
+// handleApply redrives or discards the next dead letters of a shard that match a selector.
+func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+	if err := checkAction(q.Action); err != nil {
+		return protocol.DLQApplyReply{}, err
+	}
+	batch, _, err := shardhost.Target{All: true}.FirstBatch(q.Action, q.Actor, min(q.Limit, maxApplyBatch))
+	if err != nil {
+		return protocol.DLQApplyReply{}, err
+	}
+	s, err := newScan(shard, q.Selector, q.After)
+	if err != nil {
+		return protocol.DLQApplyReply{}, err
+	}
+	s.existingOnly = true
+	var letters []*deadLetter
+	next, err := s.run(ctx, batch.Limit, func(item *scanItem) bool {
+		letters = append(letters, item.letter)
+		return true
+	})
+	if err != nil || len(letters) == 0 {
+		return protocol.DLQApplyReply{Next: next}, err
+	}
+	by := trace.SpanContextFromContext(ctx)
+	var refusal error
+	done, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
+		if q.Action == redrive && !d.shards.Known() {
+			refusal = errNoRouter
+			respond(shardhost.AdminBatchResult{})
+			return
+		}
+		d.applyTo(letters, batch, by, respond)
+	})
+	if err == nil {
+		err = refusal
+	}
+	return protocol.DLQApplyReply{Count: done.Count, Refused: done.Refused, Next: next}, err
+}
+
+// applyTo redrives or discards those of the dead letters that no other operation has removed since
+// they were selected.
+func (d *dlqShard) applyTo(letters []*deadLetter, s shardhost.AdminBatch, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+	var refused int64
+	b := shardhost.NewBatchTracker(s, false, func(done shardhost.AdminBatchResult) {
+		done.Refused = refused
+		respond(done)
+	})
+	for _, l := range letters {
+		switch {
+		case l.removed:
+		case s.Action == redrive && d.closed.CheckOpen(l.entry.Queue.Name) != nil:
+			refused++
+		default:
+			b.Stage(d.stageOp(l, s, by, b))
+		}
+	}
+	b.FinishStaging()
 }
 
 // applyOp redrives or discards the selected dead letters on all shards and remote brokers.
@@ -109,7 +178,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpReques
 		return protocol.DLQOpReply{}, err
 	}
 	if op == redrive && !s.host.Routers.Known() {
-		return protocol.DLQOpReply{}, protocol.Errorf(protocol.CodeUnavailable, "cannot redrive: no router has started yet")
+		return protocol.DLQOpReply{}, errNoRouter
 	}
 	ctx, span := s.tracer.StartAdmin(ctx, op)
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)

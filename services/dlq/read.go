@@ -115,6 +115,7 @@ func describe(l *deadLetter, m *message.Message, meta message.Meta) *protocol.De
 		SizeBytes:    len(m.Body),
 		Group:        m.Group,
 		Priority:     m.Priority,
+		Cause:        l.cause.String(),
 	}
 	// Execution and Route stay empty for a queue outside an execution.
 	letter.Execution, letter.Route, _ = scope.ParseScoped(meta.Queue)

@@ -79,6 +79,8 @@ func (s *Service) Start(ctx context.Context) error {
 		return errors.Join(
 			mesh.Endpoint(m, "list", protocol.SubjectDLQList, s.list),
 			mesh.Endpoint(m, "show", protocol.SubjectDLQShow, s.show),
+			mesh.Endpoint(m, "search", protocol.SubjectDLQSearch, s.searchDeadLetters),
+			mesh.Endpoint(m, "causes", protocol.SubjectDLQCauses, s.causes),
 			mesh.Endpoint(m, "redrive", protocol.SubjectDLQRedrive, func(ctx context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 				return s.applyOp(ctx, redrive, q)
 			}),
@@ -94,6 +96,9 @@ func (s *Service) serve(shard *shardhost.Shard[*dlqShard]) ([]*mesh.Subscription
 	var served shardhost.Subscriptions
 	served.Add(shardhost.Serve(s.host, shard, sortKeysRPC))
 	served.Add(shardhost.Serve(s.host, shard, readRPC))
+	served.Add(shardhost.Serve(s.host, shard, searchRPC))
+	served.Add(shardhost.Serve(s.host, shard, causesRPC))
+	served.Add(shardhost.Serve(s.host, shard, applyRPC))
 	served.Add(shardhost.Serve(s.host, shard, showRPC))
 	served.Add(shardhost.Serve(s.host, shard, opRPC))
 	served.Add(shardhost.Serve(s.host, shard, existsRPC))

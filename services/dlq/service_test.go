@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
@@ -140,7 +141,7 @@ func TestShow_ReturnsFullMessage(t *testing.T) {
 				MessageID: p.Message.ID.String(), Queue: queueOf(1), Execution: "e1", Route: "route.a", Source: "sub:1",
 				Reason: protocol.ReasonTimeout, Error: "line 1\nline 2", Attempts: 3, Generation: 2,
 				PublishedAt: time.Unix(0, p.Message.PublishedAt).UTC(), FirstFailure: epoch, LastFailure: epoch.Add(time.Hour),
-				SizeBytes: len(body),
+				SizeBytes: len(body), Cause: triage.CauseOf(protocol.ReasonTimeout, "line 1\nline 2").String(),
 			}
 			if fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Errorf("got  %+v\nwant %+v", got, want)

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -23,8 +24,8 @@ type dlqShard struct {
 	tracer  *tracing.Tracer // nil if tracing is disabled
 	ledger  *ledger.Ledger
 	newest  ledger.Key
-	all     index
-	parents map[parent]*index // only parents that have dead letters
+	all     scopeIndex
+	parents map[parent]*scopeIndex // only parents that have dead letters
 	byID    map[protocol.MessageID]*deadLetter
 	reader  shardhost.Reader
 	// pendingRemoval counts, by message, the dead letters that have left the index but are still in
@@ -37,7 +38,7 @@ func newDLQShard(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dlqSha
 	return &dlqShard{
 		shards:         shards,
 		tracer:         tracer,
-		parents:        map[parent]*index{},
+		parents:        map[parent]*scopeIndex{},
 		byID:           map[protocol.MessageID]*deadLetter{},
 		pendingRemoval: map[protocol.MessageID]int{},
 	}
@@ -48,7 +49,7 @@ type parent struct{ topic, execution string }
 
 // queueState is the shard's state for one queue. It is stored in ledger.Queue.OwnerState.
 type queueState struct {
-	index      index
+	index      scopeIndex
 	parent     parent
 	inHandover int64
 }
@@ -153,8 +154,19 @@ func (d *dlqShard) Tick(now time.Time) time.Time { return d.closed.Tick(now) }
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
 func (d *dlqShard) Closed(error, []any) {}
 
+// Classify implements ledger.Classifier. Causes are derived from the stored errors instead of being
+// stored, so they also cover the dead letters of older versions.
+func (*dlqShard) Classify(meta *message.Meta) any { return triage.CauseOf(meta.Reason, meta.Error) }
+
 func newDeadLetter(e *ledger.Entry) *deadLetter {
-	return &deadLetter{entry: e, failedAt: e.Due, id: e.ID}
+	l := &deadLetter{entry: e, failedAt: e.Due, id: e.ID, key: e.Key}
+	switch state := e.OwnerState.(type) {
+	case triage.CauseID:
+		l.cause = state
+	case *deadLetter: // the entry has been indexed before
+		l.cause = state.cause
+	}
+	return l
 }
 
 func (d *dlqShard) insert(l *deadLetter) {
@@ -167,15 +179,15 @@ func (d *dlqShard) insert(l *deadLetter) {
 }
 
 // indexesOf returns the indexes that l belongs to, creating its parent's index if necessary.
-func (d *dlqShard) indexesOf(l *deadLetter) []*index {
+func (d *dlqShard) indexesOf(l *deadLetter) []*scopeIndex {
 	slot := stateOf(l.entry.Queue)
 	if slot.parent == (parent{}) {
-		return []*index{&d.all, &slot.index}
+		return []*scopeIndex{&d.all, &slot.index}
 	}
 	if d.parents[slot.parent] == nil {
-		d.parents[slot.parent] = &index{}
+		d.parents[slot.parent] = &scopeIndex{}
 	}
-	return []*index{&d.all, &slot.index, d.parents[slot.parent]}
+	return []*scopeIndex{&d.all, &slot.index, d.parents[slot.parent]}
 }
 
 // exists reports which of the given dead letters are in the ledger, including those whose redrive
@@ -219,7 +231,7 @@ func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 func (d *dlqShard) remove(l *deadLetter) {
 	l.removed = true
 	for _, idx := range d.indexesOf(l) {
-		idx.markRemoved()
+		idx.remove(l)
 	}
 	if p := stateOf(l.entry.Queue).parent; d.parents[p] != nil && d.parents[p].total() == 0 {
 		delete(d.parents, p)
@@ -241,7 +253,7 @@ func (d *dlqShard) remove(l *deadLetter) {
 
 // findIndex returns the index of a queue, of a topic's subscribers or of an execution, or the
 // global index if all arguments are empty. It returns nil if there is no such index.
-func (d *dlqShard) findIndex(queue, topic, execution string) *index {
+func (d *dlqShard) findIndex(queue, topic, execution string) *scopeIndex {
 	switch {
 	case topic != "" || execution != "":
 		return d.parents[parent{topic, execution}]
@@ -280,7 +292,7 @@ func (d *dlqShard) sortKeys(q sortKeysRequest) sortKeysReply {
 		First: idx.items[0].failedAt, Last: idx.items[len(idx.items)-1].failedAt,
 	}
 	for _, l := range rest[:min(max(q.Limit, 0), len(rest))] {
-		reply.Keys = append(reply.Keys, sortKey{Key: l.entry.Key, FailedAt: l.failedAt, ID: l.id})
+		reply.Keys = append(reply.Keys, l.sortKey())
 	}
 	return reply
 }

@@ -35,10 +35,16 @@ func (d *dlqShard) show(id protocol.MessageID, respond func(showResult)) {
 			respond(showResult{err: err})
 			return
 		}
-		letter := describe(l, m, meta)
-		letter.Headers, letter.HeadersBase64, letter.Payload = m.Headers, binaryHeaders(m.Headers), m.Body
-		respond(showResult{letter: letter})
+		letter, err := describeFully(l, m, meta)
+		respond(showResult{letter, err})
 	})
+}
+
+// describeFully is like describe, but includes the headers and the payload.
+func describeFully(l *deadLetter, m *message.Message, meta message.Meta) (*protocol.DeadLetter, error) {
+	letter := describe(l, m, meta)
+	letter.Headers, letter.HeadersBase64, letter.Payload = m.Headers, binaryHeaders(m.Headers), m.Body
+	return letter, nil
 }
 
 // binaryHeaders returns the headers with values that are not valid UTF-8 and therefore cannot be

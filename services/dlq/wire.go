@@ -3,6 +3,7 @@ package dlq
 import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,6 +16,10 @@ var (
 	showRPC     = rpc[showRequest, showReply]{Verb: "show", Handle: handleShow}
 	existsRPC   = rpc[protocol.DLQExistsRequest, protocol.DLQExistsReply]{Verb: protocol.VerbExists, Handle: handleExists}
 	opRPC       = rpc[shardhost.AdminBatch, shardhost.AdminBatchResult]{Verb: "op", Handle: handleOp}
+
+	searchRPC = rpc[protocol.DLQSearchRequest, triage.Page]{Verb: "search", Handle: handleSearch}
+	causesRPC = rpc[protocol.DLQCausesRequest, protocol.DLQCausesReply]{Verb: "causes", Handle: handleCauses}
+	applyRPC  = rpc[protocol.DLQApplyRequest, protocol.DLQApplyReply]{Verb: "apply", Handle: handleApply}
 )
 
 // sortKeysRequest selects the dead letters of a queue, topic or execution, or all of them, that

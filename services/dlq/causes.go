@@ -1,0 +1,153 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// maxQueuesExamined limits the search for the queues of a cause that occurs in very many queues.
+const maxQueuesExamined = 64
+
+// causeSummary is what the indexes know about a cause. Its texts must be read from the newest dead
+// letter.
+type causeSummary struct {
+	group          *causeGroup // valid only in the shard's goroutine
+	count          int
+	oldest, newest *deadLetter
+	queues         []string
+}
+
+// causeSummaries holds the most frequent causes of a shard.
+type causeSummaries struct {
+	causes         []causeSummary
+	total, omitted int64
+}
+
+// handleCauses groups the dead letters of a shard that match a selector.
+func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+	s, err := newScan(shard, q.Selector, q.After)
+	if err != nil {
+		return protocol.DLQCausesReply{}, err
+	}
+	if s.needsLog() {
+		var causes triage.Causes
+		next, err := s.run(ctx, math.MaxInt, func(item *scanItem) bool {
+			causes.Add(describe(item.letter, item.message, item.meta))
+			return true
+		})
+		reply := causes.Reply(q.Limit)
+		reply.Next = next
+		return reply, err
+	}
+	for {
+		summaries, err := shardhost.Query(ctx, shard, func(d *dlqShard) causeSummaries { return summarizeCauses(s.scopeIndex(d), s.selector, q.Limit) })
+		if err != nil {
+			return protocol.DLQCausesReply{}, err
+		}
+		if reply, complete, err := summaries.describe(ctx, shard); complete || err != nil {
+			return reply, err
+		}
+	}
+}
+
+// summarizeCauses returns the most frequent causes in idx, at most limit of them. Its cost depends on
+// the number of causes, not on the number of dead letters.
+func summarizeCauses(idx *scopeIndex, selector *triage.Selector, limit int) causeSummaries {
+	groups := idx.groups()
+	if id := selector.Cause(); id != 0 {
+		if groups[id] == nil {
+			return causeSummaries{}
+		}
+		groups = causeGroups{id: groups[id]}
+	}
+	var top causeSummaries
+	keepMostFrequent := func() {
+		slices.SortFunc(top.causes, func(a, b causeSummary) int {
+			return cmp.Or(cmp.Compare(b.count, a.count), cmp.Compare(a.newest.cause, b.newest.cause))
+		})
+		top.omitted += int64(max(len(top.causes)-limit, 0))
+		top.causes = top.causes[:min(len(top.causes), limit)]
+	}
+	since, until := selector.TimeRange()
+	for _, g := range groups {
+		one := causeSummary{group: g}
+		if one.count, one.oldest, one.newest = g.summarize(since, until); one.count == 0 {
+			continue
+		}
+		top.total += int64(one.count)
+		if top.causes = append(top.causes, one); len(top.causes) > 4*limit {
+			keepMostFrequent()
+		}
+	}
+	keepMostFrequent()
+	for i := range top.causes {
+		top.causes[i].queues = top.causes[i].findQueues(since, until)
+	}
+	return top
+}
+
+// findQueues returns some of the queues in which the cause occurred in the range [since, until).
+func (c *causeSummary) findQueues(since, until int64) []string {
+	names := []string{c.oldest.entry.Queue.Name, c.newest.entry.Queue.Name}
+	examined := 0
+	for q := range c.group.queues {
+		if examined++; examined > maxQueuesExamined {
+			break
+		}
+		if c.count == c.group.total() || hasCause(q, c.newest.cause, since, until) {
+			names = append(names, q.Name)
+		}
+	}
+	names = distinct(names)
+	return names[:min(len(names), triage.MaxCauseQueues)]
+}
+
+func hasCause(q *ledger.Queue, cause triage.CauseID, since, until int64) bool {
+	n, _, _ := stateOf(q).index.groups()[cause].summarize(since, until)
+	return n > 0
+}
+
+// describe reads a sample of each cause from the log. complete is false if the sample of a cause with
+// other dead letters was removed in the meantime, so that the summaries must be computed again.
+func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*dlqShard]) (reply protocol.DLQCausesReply, complete bool, err error) {
+	keys := make([]ledger.Key, len(s.causes))
+	for i := range s.causes {
+		keys[i] = s.causes[i].newest.key
+	}
+	reply = protocol.DLQCausesReply{Total: s.total, OmittedCauses: s.omitted}
+	for done := 0; done < len(keys); {
+		request := readRequest{Keys: keys[done:]}
+		samples, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func([]*protocol.DeadLetter)) { d.read(request, respond) })
+		if err != nil {
+			return reply, false, err
+		}
+		for _, sample := range samples {
+			summary := &s.causes[done]
+			done++
+			switch {
+			case sample != nil:
+				reply.Causes = append(reply.Causes, summary.describe(sample))
+			case summary.count == 1:
+				reply.Total--
+			default:
+				return reply, false, nil
+			}
+		}
+	}
+	return reply, true, nil
+}
+
+func (c *causeSummary) describe(sample *protocol.DeadLetter) protocol.DLQCause {
+	cause := triage.NewCause(sample)
+	cause.ID, cause.Sample.Cause = sample.Cause, sample.Cause // differs if the sample is unreadable
+	cause.Count, cause.Queues = int64(c.count), c.queues
+	cause.FirstSeen, cause.LastSeen = unixTime(c.oldest.failedAt), unixTime(c.newest.failedAt)
+	return cause
+}

@@ -1,0 +1,288 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// A scan proceeds in steps. These limits bound the memory of a step, and the time for which it
+// occupies the shard's goroutine.
+const (
+	maxStepCount  = 1024
+	maxStepBytes  = 1 << 20 // of headers and payloads; a step reads at least one dead letter
+	maxStepVisits = 1 << 16 // index items, including removed ones
+	// scanBudget is the time after which a request starts no further step. It is well below the time
+	// after which a client sends its request again.
+	scanBudget = 500 * time.Millisecond
+)
+
+// scanCursor is the position of a scan. It does not refer to index positions, so it stays valid while
+// dead letters are removed and after a failover.
+type scanCursor struct {
+	after sortKey
+	// The scan ends although dead letters keep arriving, because the first step sets these bounds.
+	lastFailure int64
+	lastKey     ledger.Key // 0 before the first step
+}
+
+const cursorFormat = "%d %s %d %d %d"
+
+func (c scanCursor) String() string {
+	return fmt.Sprintf(cursorFormat, c.after.FailedAt, c.after.ID, c.after.Key, c.lastFailure, c.lastKey)
+}
+
+func parseCursor(text string) (c scanCursor, err error) {
+	if text == "" {
+		return scanCursor{after: sortKey{FailedAt: math.MinInt64}}, nil
+	}
+	var id string
+	if _, err = fmt.Sscanf(text, cursorFormat, &c.after.FailedAt, &id, &c.after.Key, &c.lastFailure, &c.lastKey); err == nil {
+		c.after.ID, err = uuid.Parse(id)
+	}
+	if err != nil {
+		return c, triage.InvalidCursorError(text)
+	}
+	return c, nil
+}
+
+// scan visits the dead letters of one shard that match a selector, oldest first. The shard's goroutine
+// only walks the indexes and starts the reads. Errors, headers and payloads are tested in the
+// goroutine of the request.
+type scan struct {
+	shard    *shardhost.Shard[*dlqShard]
+	scope    protocol.DLQSelector
+	selector *triage.Selector
+	cursor   scanCursor
+	// read loads each dead letter even if the selector does not need it.
+	read bool
+	// existingOnly excludes dead letters that arrive after the first step, even if their failure times
+	// are older. That includes the new version of an edited dead letter.
+	existingOnly bool
+}
+
+// scanItem is a dead letter in a scan. Outside the shard's goroutine, only the sort key and the cause
+// of letter may be used.
+type scanItem struct {
+	letter  *deadLetter
+	message *message.Message // nil if the dead letter was not read
+	meta    message.Meta
+	err     error
+}
+
+// scanStep is the result of one step.
+type scanStep struct {
+	items []scanItem
+	end   scanCursor
+	more  bool
+}
+
+func newScan(shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector, after string) (*scan, error) {
+	selector, err := triage.Compile(q)
+	if err != nil {
+		return nil, err
+	}
+	cursor, err := parseCursor(after)
+	return &scan{shard: shard, scope: q, selector: selector, cursor: cursor}, err
+}
+
+// needsLog reports whether the indexes alone cannot evaluate the selector.
+func (s *scan) needsLog() bool { return s.selector.NeedsError() || s.selector.NeedsContent() }
+
+// run passes at most limit matches to visit, and returns the cursor at which to continue, or "" at
+// the end. It stops early when scanBudget is spent, or before a match for which visit returns false.
+func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (next string, err error) {
+	for began := time.Now(); ; {
+		size := maxStepCount
+		if !s.needsLog() {
+			size = min(size, limit)
+		}
+		step, err := shardhost.Await(ctx, s.shard, func(d *dlqShard, respond func(scanStep)) { s.step(d, size, respond) })
+		if err != nil {
+			return "", err
+		}
+		s.cursor.lastFailure, s.cursor.lastKey = step.end.lastFailure, step.end.lastKey
+		for i := range step.items {
+			item := &step.items[i]
+			matches, err := s.matches(item)
+			if err != nil {
+				return "", err
+			}
+			if matches {
+				if limit == 0 || !visit(item) {
+					return s.cursor.String(), nil
+				}
+				limit--
+			}
+			s.cursor.after = item.letter.sortKey()
+		}
+		if s.cursor = step.end; !step.more {
+			return "", nil
+		}
+		if limit == 0 || time.Since(began) >= scanBudget {
+			return s.cursor.String(), nil
+		}
+	}
+}
+
+// matches tests the conditions that the indexes do not cover. It returns an error if that needs an
+// unreadable dead letter.
+func (s *scan) matches(item *scanItem) (bool, error) {
+	switch {
+	case !s.needsLog():
+		return !s.read || item.message != nil || item.err != nil, nil
+	case item.err != nil:
+		return false, item.readError()
+	case item.message == nil: // removed during the read
+		return false, nil
+	default:
+		return s.selector.MatchError(item.meta.Error) && s.selector.MatchContent(item.message.Headers, item.message.Body), nil
+	}
+}
+
+func (item *scanItem) readError() error {
+	return protocol.Errorf(protocol.CodeInternal, "failed to read dead letter %s from the log: %v (try again, or discard that dead letter)", item.letter.id, item.err)
+}
+
+// step selects the next candidates, at most size of them, and reads them if necessary.
+func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
+	read := s.read || s.needsLog()
+	result := scanStep{end: s.cursor}
+	var letters []*deadLetter
+	bytes := 0
+	for i, l := range s.remaining(d, &result.end) {
+		if result.more = len(letters) == size || i == maxStepVisits || read && bytes >= maxStepBytes; result.more {
+			break
+		}
+		result.end.after = l.sortKey()
+		if !l.removed && l.key <= result.end.lastKey {
+			letters, bytes = append(letters, l), bytes+int(l.entry.Size)
+		}
+	}
+	if read {
+		d.loadItems(letters, func(items []scanItem) {
+			result.items = items
+			respond(result)
+		})
+		return
+	}
+	for _, l := range letters {
+		result.items = append(result.items, scanItem{letter: l})
+	}
+	respond(result)
+}
+
+// remaining returns the index items that follow c, including removed ones. In the first step, it sets
+// the bounds of c.
+func (s *scan) remaining(d *dlqShard, c *scanCursor) []*deadLetter {
+	scope := s.scopeIndex(d)
+	idx := &scope.index
+	if cause := s.selector.Cause(); cause != 0 {
+		g := scope.groups()[cause]
+		if g == nil {
+			return nil
+		}
+		idx = &g.index
+	}
+	items := idx.between(s.selector.TimeRange())
+	if len(items) > 0 && c.lastKey == 0 {
+		c.lastFailure, c.lastKey = items[len(items)-1].failedAt, math.MaxUint64
+		if s.existingOnly {
+			c.lastKey = d.newest
+		}
+	}
+	after := &deadLetter{failedAt: c.after.FailedAt, id: c.after.ID, key: c.after.Key}
+	items = items[:sort.Search(len(items), func(i int) bool { return items[i].failedAt > c.lastFailure })]
+	return items[sort.Search(len(items), func(i int) bool { return compareDeadLetters(items[i], after) > 0 }):]
+}
+
+// scopeIndex returns the index of the selected messages, queue, topic or execution.
+func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
+	ids := s.selector.MessageIDs()
+	if ids == nil {
+		if idx := d.findIndex(s.scope.Queue, s.scope.Topic, s.scope.Execution); idx != nil {
+			return idx
+		}
+		return &scopeIndex{}
+	}
+	var letters []*deadLetter
+	for id := range ids {
+		for l := d.byID[id]; l != nil; l = l.next {
+			if s.selector.MatchQueue(l.entry.Queue.Name) {
+				letters = append(letters, l)
+			}
+		}
+	}
+	slices.SortFunc(letters, compareDeadLetters)
+	return &scopeIndex{index: index{items: letters}}
+}
+
+// loadItems reads sorted dead letters from the log and passes them to done in the same order.
+func (d *dlqShard) loadItems(letters []*deadLetter, done func([]scanItem)) {
+	if len(letters) == 0 {
+		done(nil)
+		return
+	}
+	items, left := make([]scanItem, len(letters)), len(letters)
+	d.load(letters, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
+		i, _ := slices.BinarySearchFunc(letters, l, compareDeadLetters)
+		items[i] = scanItem{l, m, meta, err}
+		if left--; left == 0 {
+			done(items)
+		}
+	})
+}
+
+// handleSearch returns the next page of a shard's dead letters that match a selector.
+func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSearchRequest) (triage.Page, error) {
+	var page triage.Page
+	s, err := newScan(shard, q.Selector, q.After)
+	if err != nil {
+		return page, err
+	}
+	s.read = true
+	remaining := triage.MaxPageBytes
+	var describeErr error
+	page.Next, err = s.run(ctx, q.Limit, func(item *scanItem) bool {
+		var letter *protocol.DeadLetter
+		if letter, describeErr = item.describe(q.Full); describeErr != nil {
+			return false
+		}
+		if remaining -= triage.EncodedSize(letter); remaining < 0 && len(page.DeadLetters) > 0 {
+			return false
+		}
+		cursor := s.cursor
+		cursor.after = item.letter.sortKey()
+		page.DeadLetters, page.Cursors = append(page.DeadLetters, *letter), append(page.Cursors, cursor.String())
+		return true
+	})
+	if s.cursor.after.FailedAt > 0 {
+		page.Reached = unixTime(s.cursor.after.FailedAt)
+	}
+	return page, cmp.Or(err, describeErr)
+}
+
+// describe returns a dead letter that the scan has read. An unreadable dead letter is an error only if
+// its content is required.
+func (item *scanItem) describe(full bool) (*protocol.DeadLetter, error) {
+	switch {
+	case !full:
+		return listEntry(item.letter, item.message, item.meta, false, item.err), nil
+	case item.err != nil:
+		return nil, item.readError()
+	default:
+		return describeFully(item.letter, item.message, item.meta)
+	}
+}

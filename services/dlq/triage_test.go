@@ -1,0 +1,306 @@
+package dlq_test
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/dlq"
+)
+
+// incident is a mesh whose dead letters have three causes and are spread over all shards.
+type incident struct {
+	*shardhosttest.Mesh
+
+	t       *testing.T
+	service *dlq.Service
+	letters []shardhosttest.TestMessage
+}
+
+var incidentErrors = []string{"order %d: HTTP 503", "order %d: HTTP 503", "order %d: HTTP 429", "order %d: HTTP 503", "Invalid SKU %d"}
+
+func causeOf(format string) string {
+	return triage.CauseOf(protocol.ReasonFailed, fmt.Sprintf(format, 1)).String()
+}
+
+func startIncident(t *testing.T, n int) *incident {
+	t.Helper()
+	in := &incident{Mesh: shardhosttest.Start(t), t: t, letters: newTestDeadLetters(n, 7)}
+	in.StartRouter(4)
+	in.service = start(t, in.Mesh, "one")
+	meshtest.Eventually(t, "ready", func() bool {
+		return request[protocol.Ready](t, in.Mesh, protocol.SubjectReady, protocol.Empty{}).Ready
+	})
+	for i := range in.letters {
+		l := &in.letters[i]
+		l.Meta.Error = fmt.Sprintf(incidentErrors[i%len(incidentErrors)], i)
+		l.Message.Body = fmt.Appendf(nil, `{"n":%d}`, i)
+		l.Message.Headers = map[string][]string{"X-Tenant": {fmt.Sprint("tenant-", i%3)}}
+	}
+	in.HandOver(in.letters...)
+	return in
+}
+
+func (in *incident) causes(selector protocol.DLQSelector) protocol.DLQCausesReply {
+	in.t.Helper()
+	reply, err := triage.CollectCauses(meshtest.Context(in.t), protocol.DLQCausesRequest{Selector: selector},
+		func(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+			return mesh.Request[protocol.DLQCausesReply](ctx, in.Conn, protocol.SubjectDLQCauses, q)
+		})
+	if err != nil {
+		in.t.Fatal(err)
+	}
+	return reply
+}
+
+// search reads all pages and calls afterPage, if not nil, with each.
+func (in *incident) search(q protocol.DLQSearchRequest, afterPage func([]protocol.DeadLetter)) (all []protocol.DeadLetter) {
+	in.t.Helper()
+	for {
+		page := request[protocol.DLQSearchPage](in.t, in.Mesh, protocol.SubjectDLQSearch, q)
+		all = append(all, page.DeadLetters...)
+		if afterPage != nil {
+			afterPage(page.DeadLetters)
+		}
+		if q.After = page.Next; q.After == "" {
+			return all
+		}
+	}
+}
+
+// apply runs all batches and returns their sum.
+func (in *incident) apply(q protocol.DLQApplyRequest) (sum protocol.DLQApplyReply) {
+	for {
+		reply, err := in.service.Apply(meshtest.Context(in.t), q)
+		if err != nil || reply.Count > int64(q.Limit) {
+			in.t.Errorf("got %+v and %v, want at most %d dead letters", reply, err, q.Limit)
+		}
+		sum.Count, sum.Refused = sum.Count+reply.Count, sum.Refused+reply.Refused
+		if q.After = reply.Next; q.After == "" {
+			return sum
+		}
+	}
+}
+
+// check compares search and causes with the dead letters for which selected returns true.
+func (in *incident) check(name string, selector protocol.DLQSelector, selected func(i int) bool) {
+	in.t.Helper()
+	var wantIDs, gotIDs []string
+	var want triage.Causes
+	for i, l := range in.letters {
+		if selected(i) {
+			wantIDs = append(wantIDs, l.Message.ID.String())
+			want.Add(&protocol.DeadLetter{Queue: l.Meta.Queue, Reason: l.Meta.Reason, Error: l.Meta.Error, LastFailure: time.Unix(0, l.Meta.LastFailure).UTC()})
+		}
+	}
+	found := in.search(protocol.DLQSearchRequest{Selector: selector, Limit: 97}, nil)
+	if !slices.IsSortedFunc(found, func(a, b protocol.DeadLetter) int { return a.LastFailure.Compare(b.LastFailure) }) {
+		in.t.Errorf("%s: the dead letters are not sorted by failure time", name)
+	}
+	for _, l := range found {
+		gotIDs = append(gotIDs, l.MessageID)
+	}
+	slices.Sort(gotIDs)
+	if slices.Sort(wantIDs); !slices.Equal(gotIDs, wantIDs) {
+		in.t.Errorf("%s: got %d dead letters, want %d others", name, len(gotIDs), len(wantIDs))
+	}
+	if got, want := describeCauses(in.causes(selector)), describeCauses(want.Reply(triage.MaxCauses)); got != want {
+		in.t.Errorf("%s: got the causes\n%s\nwant\n%s", name, got, want)
+	}
+}
+
+func describeCauses(reply protocol.DLQCausesReply) string {
+	text := fmt.Sprintln(reply.Total, reply.OmittedCauses)
+	for _, c := range reply.Causes {
+		text += fmt.Sprintln(c.ID, c.Reason, c.Pattern, c.Count, c.FirstSeen, c.LastSeen, c.Queues, c.Sample.Cause, c.Sample.LastFailure)
+	}
+	return text
+}
+
+func (in *incident) checkSelectors(exists func(i int) bool) {
+	in.t.Helper()
+	since, until := epoch.Add(100*time.Second), epoch.Add(103*time.Second)
+	id := func(i int) string { return in.letters[i].Message.ID.String() }
+	for name, test := range map[string]struct {
+		selector protocol.DLQSelector
+		selected func(i int) bool
+	}{
+		"all":           {protocol.DLQSelector{}, func(int) bool { return true }},
+		"cause":         {protocol.DLQSelector{Cause: causeOf(incidentErrors[2])}, func(i int) bool { return i%5 == 2 }},
+		"unknown cause": {protocol.DLQSelector{Cause: "0123456789ab"}, func(int) bool { return false }},
+		"queue":         {protocol.DLQSelector{Queue: queueOf(1)}, func(i int) bool { return i%7 == 1 }},
+		"unknown queue": {protocol.DLQSelector{Queue: queueOf(99)}, func(int) bool { return false }},
+		"execution and cause": {
+			protocol.DLQSelector{Execution: "e3", Cause: causeOf(incidentErrors[4])}, func(i int) bool { return i%7 == 3 && i%5 == 4 },
+		},
+		"ids":           {protocol.DLQSelector{MessageIDs: []string{id(5), id(6), id(5), id(12)}}, func(i int) bool { return i == 5 || i == 6 || i == 12 }},
+		"ids and queue": {protocol.DLQSelector{MessageIDs: []string{id(5), id(6)}, Queue: queueOf(6)}, func(i int) bool { return i == 6 }},
+		"error":         {protocol.DLQSelector{Error: "invalid sku"}, func(i int) bool { return i%5 == 4 }},
+		"payload":       {protocol.DLQSelector{Search: `:401}`}, func(i int) bool { return i == 401 }},
+		"filter": {
+			protocol.DLQSelector{Filter: []byte(`{"input.n":{"$lt":90},"metadata.headers.x-tenant":{"$eq":"tenant-1"}}`)},
+			func(i int) bool { return i < 90 && i%3 == 1 },
+		},
+		"time": {protocol.DLQSelector{Since: since, Until: until}, func(i int) bool {
+			return in.letters[i].Meta.LastFailure >= since.UnixNano() && in.letters[i].Meta.LastFailure < until.UnixNano()
+		}},
+	} {
+		in.check(name, test.selector, func(i int) bool { return exists(i) && test.selected(i) })
+	}
+}
+
+func TestTriage_MatchesSelectorsAfterRemovalAndRestart(t *testing.T) {
+	in := startIncident(t, 700)
+	in.checkSelectors(func(int) bool { return true })
+
+	discard := protocol.DLQApplyRequest{Action: triage.Discard, Selector: protocol.DLQSelector{Search: "tenant-0"}, Limit: 50}
+	if got := in.apply(discard).Count; got != 234 {
+		t.Errorf("discarded %d dead letters, want 234", got)
+	}
+	remains := func(i int) bool { return i%3 != 0 }
+	in.checkSelectors(remains)
+
+	stop(t, in.service)
+	start(t, in.Mesh, "one")
+	in.checkSelectors(remains)
+}
+
+func TestSearch_ContinuesWhileDeadLettersChange(t *testing.T) {
+	in := startIncident(t, 200)
+	pages := 0
+	found := in.search(protocol.DLQSearchRequest{Limit: 30}, func(page []protocol.DeadLetter) {
+		var ids []string
+		for _, l := range page {
+			ids = append(ids, l.MessageID)
+		}
+		in.apply(protocol.DLQApplyRequest{Action: triage.Discard, Selector: protocol.DLQSelector{MessageIDs: ids}, Limit: 100})
+		pages++
+		in.HandOver(newTestDeadLetter(queueOf(1), time.Duration(pages)*time.Hour))
+	})
+	if left := count(t, in.Mesh); len(found) != 200 || left != int64(pages) {
+		t.Errorf("found %d dead letters and left %d, want 200 and the %d that arrived later", len(found), left, pages)
+	}
+}
+
+// The subscribers of a topic can fail on the same message at the same time.
+func TestSearch_PagesBetweenEqualFailures(t *testing.T) {
+	in := startIncident(t, 0)
+	first := newTestDeadLetter("orders::@a", time.Second)
+	second := first
+	second.Meta.Queue = "orders::@b"
+	in.HandOver(first, second)
+	if got := in.search(protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Topic: "orders"}, Limit: 1}, nil); len(got) != 2 || got[0].Queue == got[1].Queue {
+		t.Errorf("got %+v, want one dead letter of each subscriber", got)
+	}
+}
+
+func TestSearch_ReturnsExactBytesInBoundedPages(t *testing.T) {
+	in := startIncident(t, 0)
+	var letters []shardhosttest.TestMessage
+	for i, size := range []int{1 << 20, 0, 400 << 10, 400 << 10} {
+		l := newTestDeadLetter(queueOf(i/3), time.Duration(i))
+		l.Message.Body, l.Message.Headers = bytes.Repeat([]byte{0xff}, size), map[string][]string{"raw": {"\xfe"}}
+		letters = append(letters, l)
+	}
+	in.HandOver(letters...)
+	for _, unordered := range []bool{false, true} {
+		found := in.search(protocol.DLQSearchRequest{Full: true, Unordered: unordered}, func(page []protocol.DeadLetter) {
+			size := 0
+			for i := range page {
+				size += triage.EncodedSize(&page[i])
+			}
+			if len(page) > 1 && size > triage.MaxPageBytes {
+				t.Errorf("a page has %d bytes, want at most %d", size, triage.MaxPageBytes)
+			}
+		})
+		slices.SortFunc(found, func(a, b protocol.DeadLetter) int { return a.LastFailure.Compare(b.LastFailure) })
+		if !slices.EqualFunc(found, letters, func(got protocol.DeadLetter, want shardhosttest.TestMessage) bool {
+			return bytes.Equal(got.Payload, want.Message.Body) && string(got.HeadersBase64["raw"][0]) == "\xfe"
+		}) {
+			t.Errorf("unordered=%v: the %d dead letters differ from the %d stored ones", unordered, len(found), len(letters))
+		}
+	}
+}
+
+func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
+	in := startIncident(t, 0)
+	const unique = 1100 // more than one step of a scan
+	letters := newTestDeadLetters(unique+3, 1)
+	for i := range letters[:unique] {
+		letters[i].Meta.Error = "no user " + strings.Map(func(digit rune) rune { return digit - '0' + 'g' }, fmt.Sprint(i))
+	}
+	in.HandOver(letters...)
+	for _, selector := range []protocol.DLQSelector{{}, {Search: "body"}} {
+		got := in.causes(selector)
+		if got.Total != unique+3 || len(got.Causes) != triage.DefaultCauses || got.OmittedCauses == 0 || got.Causes[0].Count != 3 {
+			t.Errorf("%+v: got %d dead letters, %d causes and %d omitted, want the cause with 3 dead letters first", selector, got.Total, len(got.Causes), got.OmittedCauses)
+		}
+	}
+}
+
+func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
+	in := startIncident(t, 350)
+	sendClose(t, in.Mesh, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionClosed})
+	q := protocol.DLQApplyRequest{Action: triage.Redrive, Selector: protocol.DLQSelector{Cause: causeOf(incidentErrors[0])}, Limit: 16}
+	var total atomic.Int64
+	var overlapping sync.WaitGroup
+	for range 3 {
+		overlapping.Go(func() {
+			sum := in.apply(q)
+			if total.Add(sum.Count); sum.Refused != 30 {
+				t.Errorf("%d dead letters were refused, want the 30 of the closed execution", sum.Refused)
+			}
+		})
+	}
+	overlapping.Wait()
+	if arrived := len(in.Await(180)); total.Load() != 180 || arrived != 180 {
+		t.Errorf("redrove %d dead letters, of which %d arrived, want 180", total.Load(), arrived)
+	}
+	in.check("after the redrive", protocol.DLQSelector{}, func(i int) bool { return i%7 == 1 || i%5 == 2 || i%5 == 4 })
+}
+
+func TestApply_IgnoresLaterArrivals(t *testing.T) {
+	in := startIncident(t, 0)
+	in.HandOver(newTestDeadLetter(queueOf(1), time.Second), newTestDeadLetter(queueOf(1), time.Hour))
+	q := protocol.DLQApplyRequest{Action: triage.Discard, Limit: 1}
+	first, err := in.service.Apply(meshtest.Context(t), q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.HandOver(newTestDeadLetter(queueOf(1), time.Minute))
+	q.After = first.Next
+	if got, left := first.Count+in.apply(q).Count, count(t, in.Mesh); got != 2 || left != 1 {
+		t.Errorf("discarded %d dead letters and left %d, want 2 and 1", got, left)
+	}
+}
+
+func TestSearch_RejectsInvalidRequests(t *testing.T) {
+	in := startIncident(t, 0)
+	for _, test := range []struct {
+		q    protocol.DLQSearchRequest
+		code protocol.Code
+	}{
+		{q: protocol.DLQSearchRequest{Limit: 1001}},
+		{q: protocol.DLQSearchRequest{After: "nonsense"}},
+		{q: protocol.DLQSearchRequest{After: "eyJkbHEtMDAiOiJ4In0"}}, // {"dlq-00":"x"}
+		{q: protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: "503"}}},
+		{protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Filter: []byte(`[]`)}}, protocol.CodeInvalidFilter},
+	} {
+		_, err := mesh.Request[protocol.DLQSearchPage](meshtest.Context(t), in.Conn, protocol.SubjectDLQSearch, test.q)
+		if want := cmp.Or(test.code, protocol.CodeInvalidArgs); protocol.CodeOf(err) != want {
+			t.Errorf("%+v: got %v, want %s", test.q, err, want)
+		}
+	}
+}
