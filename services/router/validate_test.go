@@ -40,11 +40,11 @@ func (minimalBroker) Depth(context.Context, string, []int64) (driver.Depth, erro
 	return driver.Depth{Delayed: 1}, nil
 }
 
-func (minimalBroker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]driver.StoredMessage, error) {
+func (minimalBroker) VisitDeadLetters(context.Context, string, driver.Visit) (driver.VisitResult, error) {
 	panic("minimalBroker has no DLQ")
 }
 
-func (minimalBroker) ApplyDeadLetterOp(context.Context, string, driver.AdminOp) (int64, error) {
+func (minimalBroker) AddDeadLetters(context.Context, string, []driver.StoredMessage) error {
 	panic("minimalBroker has no DLQ")
 }
 

@@ -24,7 +24,6 @@ type Broker struct {
 	secure  bool
 
 	management      *managementClient
-	browsing        driverutil.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
 	closing         closingConsumers
 	binding         driverutil.KeyedMutex // serializes bindings to a topic
 	uncounted       uncounted
@@ -69,6 +68,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	if err := b.Init(c, at.Scheme+"://"+b.address); err != nil {
 		return nil, err
 	}
+	b.DeadLetters.Open = b.openDeadLetters
 	b.management = newManagementClient(b)
 	return b, nil
 }

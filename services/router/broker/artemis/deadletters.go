@@ -3,6 +3,7 @@
 package artemis
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -25,53 +26,6 @@ func withID(id protocol.MessageID) string {
 
 var noID protocol.MessageID
 
-// BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
-// requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
-	err = b.readDeadLetters(ctx, queue, id, func(r *deadLetterReader) (err error) {
-		messages, err = driverutil.Browse(ctx, r, queue, r.s.deadletter, limit, id)
-		return err
-	})
-	return messages, err
-}
-
-// ApplyDeadLetterOp redrives or discards dead letters.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (total int64, err error) {
-	if !a.Redrive {
-		if n, err := b.discard(ctx, queue, a.ID); n > 0 || err != nil || a.ID == noID {
-			return n, err
-		}
-	}
-	err = b.readDeadLetters(ctx, queue, a.ID, func(r *deadLetterReader) (err error) {
-		total, err = driverutil.ApplyOp(ctx, r, a)
-		return err
-	})
-	return total, err
-}
-
-// discard removes the dead letter with the given ID, or all of them, with a management request.
-func (b *Broker) discard(ctx context.Context, queue string, id protocol.MessageID) (int64, error) {
-	s, err := b.queueHandle(queue)
-	if err != nil {
-		return 0, err
-	}
-	selector := ""
-	if id != noID {
-		selector = withID(id)
-	}
-	defer b.browsing.Lock(s.deadletter)()
-	count, err := b.countDeadLetters(ctx, s, selector)
-	if err != nil || count == 0 {
-		return 0, err
-	}
-	replies, err := b.call(ctx, request{resource: onQueue(s.deadletter), operation: "removeMessages", arguments: []any{selector}})
-	if err != nil {
-		return 0, err
-	}
-	n, err := replies[0].number()
-	return n, b.Wrap("failed to discard dead letters in "+s.deadletter, err)
-}
-
 // countDeadLetters returns the number of dead letters that match selector, or 0 if the dead-letter
 // queue does not exist.
 func (b *Broker) countDeadLetters(ctx context.Context, s *queueHandle, selector string) (int64, error) {
@@ -90,45 +44,14 @@ func (b *Broker) countDeadLetters(ctx context.Context, s *queueHandle, selector 
 	return n, b.Wrap("failed to count dead letters in "+s.deadletter, err)
 }
 
-// readDeadLetters calls f with a reader on a dedicated connection and requeues the dead letters
-// that f does not settle. If id belongs to a message written by Waybill, only that message is read.
-func (b *Broker) readDeadLetters(ctx context.Context, queue string, id protocol.MessageID, f func(r *deadLetterReader) error) error {
-	s, err := b.queueHandle(queue)
-	if err != nil {
-		return err
-	}
-	defer b.browsing.Lock(s.deadletter)()
-	selector := ""
-	if id != noID {
-		selector = withID(id)
-	}
-	count, err := b.countDeadLetters(ctx, s, selector)
-	if err == nil && count == 0 && id != noID { // a message written by another program has no ID header to select on
-		selector = ""
-		count, err = b.countDeadLetters(ctx, s, selector)
-	}
-	if err != nil || count == 0 {
-		return err
-	}
-	conn, err := b.dial(ctx, "letters")
-	if err != nil {
-		return b.Wrap("failed to read dead letters in "+s.deadletter, err)
-	}
-	defer conn.close()
-	r := &deadLetterReader{b: b, s: s, conn: conn, selector: selector, remaining: count, arrived: make(chan deadLetter, readBufferSize), sizes: make(map[string]int64)}
-	conn.send(r.subscription(minWindowBytes), nil)
-	err = f(r)
-	return errors.Join(err, r.close(ctx))
-}
-
 // readBufferSize exceeds the number of messages in a consumer window.
 const readBufferSize = 1 << 16
 
-// deadLetterReader reads the dead letters that existed when it was created.
+// deadLetterReader reads dead letters on a dedicated connection.
 type deadLetterReader struct {
 	b         *Broker
 	s         *queueHandle
-	conn      *connection
+	conn      *connection // nil until it is needed
 	selector  string
 	arrived   chan deadLetter
 	subs      []string
@@ -136,6 +59,55 @@ type deadLetterReader struct {
 	credit    int64
 	size      int64            // unsettled bytes
 	sizes     map[string]int64 // size of each unsettled dead letter, by tag
+}
+
+// openDeadLetters returns a reader of a queue's dead letters. If id belongs to a message written by
+// Waybill, only that message is read.
+func (b *Broker) openDeadLetters(queue string, id protocol.MessageID) (driverutil.DeadLetterReader, error) {
+	s, err := b.queueHandle(queue)
+	if err != nil {
+		return nil, err
+	}
+	r := &deadLetterReader{b: b, s: s, sizes: make(map[string]int64)}
+	if id != noID {
+		r.selector = withID(id)
+	}
+	return r, nil
+}
+
+// Name returns the name of the dead-letter queue.
+func (r *deadLetterReader) Name() string { return r.s.deadletter }
+
+// Unread returns the number of dead letters that the reader has not read. It includes those that
+// another consumer holds.
+func (r *deadLetterReader) Unread(ctx context.Context) (int64, error) {
+	n, err := r.b.countDeadLetters(ctx, r.s, r.selector)
+	if err == nil && n == 0 && r.selector != "" { // a message written by another program has no ID header to select on
+		r.selector = ""
+		return r.Unread(ctx)
+	}
+	r.remaining = n - int64(len(r.sizes))
+	if err == nil && r.conn != nil {
+		err = r.conn.ended()
+	}
+	if err == nil && r.remaining < 0 {
+		err = errRemoved
+	}
+	return r.remaining, r.b.Wrap("failed to count dead letters in "+r.s.deadletter, err)
+}
+
+var (
+	errRemoved  = errors.New("another program has removed dead letters during the read")
+	errWithheld = errors.New("the broker does not deliver all of them, because another consumer holds them or the address exceeds max-read-page-bytes; retry, or raise that limit")
+)
+
+// connect opens the reader's connection, once.
+func (r *deadLetterReader) connect(ctx context.Context) (err error) {
+	if r.conn == nil {
+		r.arrived = make(chan deadLetter, readBufferSize)
+		r.conn, err = r.b.dial(ctx, "letters")
+	}
+	return r.b.Wrap("failed to open "+r.s.deadletter, err)
 }
 
 // deadLetter is a delivery and the number of bytes that it occupies in the consumer window.
@@ -166,23 +138,41 @@ func (r *deadLetterReader) subscription(bytes int64) *frame.Frame {
 // deliveryWait exceeds the time a responsive broker needs to send a queued message.
 const deliveryWait = 2 * time.Second
 
+// maxReadAhead limits the bytes by which one subscription extends the window.
+const maxReadAhead = 4 << 20
+
 // Next returns the next dead letter, or nil at the end. It adds a subscription when the consumer
 // window is nearly full.
 func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
-	if r.remaining == 0 {
+	if r.remaining <= 0 {
 		return nil, nil //nolint:nilnil // nil marks the end
 	}
-	if r.size*10 >= r.credit*9 {
-		r.conn.send(r.subscription(r.credit), nil)
+	if err := r.connect(ctx); err != nil {
+		return nil, err
+	}
+	if r.credit-r.size <= min(r.credit/10, maxReadAhead) {
+		r.conn.send(r.subscription(min(max(r.credit, minWindowBytes), maxReadAhead)), nil)
 	}
 	d, received, err := driverutil.ReceiveExpected(ctx, r.arrived, deliveryWait, r.confirmDrained)
 	if !received {
-		return nil, r.b.Wrap("failed to read dead letters in "+r.s.deadletter, err)
+		return nil, r.b.Wrap("failed to read dead letters in "+r.s.deadletter, cmp.Or(err, r.checkNoneWithheld(ctx)))
 	}
 	r.remaining--
 	r.size += d.size
 	r.sizes[d.Tag] = d.size
 	return &d.Delivery, nil
+}
+
+// checkNoneWithheld ends a read that has received fewer dead letters than it counted. It returns an
+// error if the broker still has them.
+func (r *deadLetterReader) checkNoneWithheld(ctx context.Context) error {
+	expected := r.remaining
+	n, err := r.Unread(ctx)
+	r.remaining = 0
+	if err == nil && n >= expected {
+		return errWithheld
+	}
+	return err
 }
 
 // confirmDrained subscribes once more and waits for the receipt. The receipt arrives after every
@@ -191,8 +181,12 @@ func (r *deadLetterReader) confirmDrained(ctx context.Context) (bool, error) {
 	return true, r.conn.do(ctx, r.subscription(minWindowBytes))
 }
 
-// close unsubscribes and waits until the broker has requeued the unsettled dead letters.
-func (r *deadLetterReader) close(ctx context.Context) error {
+// Close unsubscribes and waits until the broker has requeued the unsettled dead letters.
+func (r *deadLetterReader) Close(ctx context.Context) error {
+	if r.conn == nil {
+		return nil
+	}
+	defer r.conn.close()
 	var errs []error
 	for _, id := range r.subs {
 		r.conn.setHandler(id, nil)
@@ -206,36 +200,54 @@ func (r *deadLetterReader) close(ctx context.Context) error {
 	return r.b.Wrap("failed to requeue dead letters in "+r.s.deadletter, errors.Join(errs...))
 }
 
-// Redrive writes messages to the main queue, which it recreates if necessary, and waits for the
-// broker to confirm them.
-func (r *deadLetterReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
-	if err := r.s.restore(ctx); err != nil {
+// Write writes messages to the main queue or the dead-letter queue, which it recreates if necessary,
+// and waits for the broker to confirm them.
+func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) error {
+	frames, dead := make([]*frame.Frame, len(all)), false
+	for i, w := range all {
+		w.Target, dead = r.s, dead || w.Kind == driver.KindDeadLetter
+		var err error
+		if frames[i], err = encode(r.b, w); err != nil {
+			return err
+		}
+		frames[i].Header.Del(headerDuplicateID) // the broker would drop a dead letter that it once had
+	}
+	err := r.s.restore(ctx)
+	if err == nil && dead {
+		err = r.s.DeclareDLQ(ctx)
+	}
+	if err == nil {
+		err = r.connect(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	results := make(chan error, len(all))
-	for _, w := range all {
-		w.Target = r.s
-		f, err := encode(r.b, w)
-		if err != nil {
-			return err
-		}
+	for i, f := range frames {
 		r.conn.send(f, func(err error) {
-			r.b.uncounted.confirm(r.s.address)
+			r.b.uncounted.confirm(addressOf(all[i]))
 			results <- err
 		})
 	}
-	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", driverutil.AwaitConfirms(ctx, len(all), results))
+	if err = driverutil.AwaitConfirms(ctx, len(all), results); err == nil && dead {
+		_, err = r.b.flushedCounts(ctx, r.s) // the next visit must find the new dead letters
+	}
+	return r.b.Wrap("failed to write dead letters of "+r.s.address+" (none was removed from the dead-letter queue)", err)
 }
 
-// Settle acknowledges dead letters, which removes them. If an acknowledgment is lost, the dead
-// letter stays in the queue.
-func (r *deadLetterReader) Settle(all []*driver.Delivery) error {
-	for _, d := range all {
+// Settle acknowledges dead letters, which removes them, and waits for the receipt of the last
+// acknowledgment.
+func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) (err error) {
+	for i, d := range all {
 		r.size -= r.sizes[d.Tag]
 		delete(r.sizes, d.Tag)
-		r.conn.send(frame.New(frame.ACK, frame.Id, d.Tag), nil)
+		if ack := frame.New(frame.ACK, frame.Id, d.Tag); i < len(all)-1 {
+			r.conn.send(ack, nil)
+		} else {
+			err = r.conn.do(ctx, ack)
+		}
 	}
-	return nil
+	return r.b.Wrap("failed to remove dead letters from "+r.s.deadletter, err)
 }
 
 // restore recreates the queue if it was deleted.

@@ -28,6 +28,7 @@ type queueHandle struct {
 	driverutil.BaseQueue
 
 	b                   *Broker
+	fullName            string // the broker-independent name
 	queue, dead         string // STOMP destinations of the queue and its DLQ
 	address, deadletter string // their addresses on the broker
 }
@@ -40,7 +41,7 @@ func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &queueHandle{b: b}
+	s := &queueHandle{b: b, fullName: queue}
 	if s.queue, err = (scope.STOMP{}).Format(n); err != nil {
 		return nil, err
 	}
@@ -245,6 +246,10 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 // Remove deletes the queue, its dead-letter queue and its divert, and clears the driver's state for
 // them.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
+	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx) })
+}
+
+func (s *queueHandle) remove(ctx context.Context) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)
 		s.b.SetWarnings(s.b.Log, queue)

@@ -18,12 +18,11 @@ type Admin interface {
 	// queue by holding its first message, which they can do until the broker detects that their
 	// connections are dead. It is 0 on most brokers.
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
-	// BrowseDeadLetters returns the oldest n dead letters in order without removing them. If id is
-	// nonzero, it searches all dead letters for that message.
-	BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]StoredMessage, error)
-	// ApplyDeadLetterOp redrives or discards the current dead letters, or only op.ID if it is set,
-	// and returns the number affected.
-	ApplyDeadLetterOp(ctx context.Context, queue string, op AdminOp) (int64, error)
+	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
+	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
+	// AddDeadLetters stores new dead letters, and creates the dead-letter queue if necessary. After
+	// an error, any of them may have been stored.
+	AddDeadLetters(ctx context.Context, queue string, all []StoredMessage) error
 	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays. If id is
 	// nonzero, it returns only that message.
 	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
@@ -58,16 +57,15 @@ type StoredMessage struct {
 // SizeBytes returns the size of the message body.
 func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
 
-// AdminOp describes an operation on dead letters or delayed messages.
+// AdminOp describes an operation on delayed messages.
 type AdminOp struct {
-	Redrive bool // redrive or release if true, discard if false
+	Redrive bool // release if true, discard if false
 	// ID selects one message. The zero value selects all.
 	ID protocol.MessageID
 	// Actor identifies who requested the operation.
 	Actor string
 	// MarkReleased makes the shard's owner treat released messages as due, although they still
-	// carry their original due time. It returns once that is durable. It is used only for delayed
-	// messages.
+	// carry their original due time. It returns once that is durable.
 	MarkReleased func(ctx context.Context, all []StoredMessage) error
 	// Discarded is called for each discarded delayed message. A driver with a nonzero
 	// Info.MaxTransit must call it, so that the router stops expecting the message to return to its

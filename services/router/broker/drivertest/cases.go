@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 func (s *suite) properties() {
@@ -223,35 +222,6 @@ func (s *suite) delayedAdmin() {
 	s.wantStored(q, found, released)
 	if d := q.consume(1).receive("released"); d.Copy != released.Copy {
 		s.Errorf("got copy number %d after the release, want %d", d.Copy, released.Copy)
-	}
-}
-
-func (s *suite) deadLetters() {
-	q := s.newQueue()
-	all := []*driver.Outgoing{q.failed(driver.KindDeadLetter, "1", 0), q.failed(driver.KindDeadLetter, "2", 0), q.failed(driver.KindDeadLetter, "3", 0)}
-	s.write(all...)
-	s.must("DedupDeadLetters", q.DedupDeadLetters(s.ctx))
-	q.wantDepth(0, 0, 3)
-	found, err := s.driver.BrowseDeadLetters(s.ctx, q.name, 2, protocol.MessageID{})
-	s.must("BrowseDeadLetters", err)
-	s.wantStored(q, found, all[:2]...)
-	found, err = s.driver.BrowseDeadLetters(s.ctx, q.name, 1, all[2].Message.ID)
-	s.must("BrowseDeadLetters by ID", err)
-	s.wantStored(q, found, all[2])
-	apply := func(op driver.AdminOp, want int64) {
-		s.Helper()
-		if n, err := s.driver.ApplyDeadLetterOp(s.ctx, q.name, op); n != want || err != nil {
-			s.Fatalf("ApplyDeadLetterOp(%+v): got %d, %v, want %d, nil", op, n, err, want)
-		}
-	}
-	apply(driver.AdminOp{ID: driverutil.NewID()}, 0)
-	apply(driver.AdminOp{ID: all[1].Message.ID, Redrive: true}, 1)
-	q.wantDepth(1, 0, 2)
-	apply(driver.AdminOp{}, 2)
-	q.wantDepth(1, 0, 0)
-	d := q.consume(1).receive("2")
-	if d.Message.ID != all[1].Message.ID || d.Meta.Attempt != 1 || d.Meta.Generation != all[1].Meta.Generation+1 || d.Copy != 0 {
-		s.Errorf("got the redriven message %s as copy %d with %+v, want %s as copy 0 at attempt 1 of the next generation", d.Message.ID, d.Copy, d.Meta, all[1].Message.ID)
 	}
 }
 

@@ -64,6 +64,8 @@ func Run(t *testing.T, o Options) {
 			{"Retry", delays, (*suite).retry},
 			{"DelayedAdmin", delays && caps.DelayedAdmin, (*suite).delayedAdmin},
 			{"DeadLetters", caps.DeadLetters, (*suite).deadLetters},
+			{"DeadLetterPages", caps.DeadLetters, (*suite).deadLetterPages},
+			{"DeadLetterWrites", caps.DeadLetters, (*suite).deadLetterWrites},
 		} {
 			if c.applies {
 				t.Run(c.name, func(t *testing.T) {
@@ -75,6 +77,9 @@ func Run(t *testing.T, o Options) {
 	})
 	if queues && o.Disconnect != nil {
 		t.Run("Disconnect", func(t *testing.T) { newSuite(t, d).disconnect(o.Disconnect) })
+	}
+	if caps.DeadLetters && o.Disconnect != nil {
+		t.Run("DeadLetterDisconnect", func(t *testing.T) { newSuite(t, d).deadLetterDisconnect(o.Disconnect) })
 	}
 }
 

@@ -27,6 +27,9 @@ func TestRun_MemoryDriver(t *testing.T) {
 	var b *memory
 	adapter := driver.Adapter{Name: "memory", Capabilities: capabilities, New: func(c driver.Config) (driver.Driver, error) {
 		b = &memory{queues: map[string]*queue{}, changed: make(chan struct{})}
+		b.DeadLetters.Open = func(name string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
+			return b.read(name, isDead), nil
+		}
 		err := b.Init(c, "memory://")
 		return b, err
 	}}
@@ -188,9 +191,11 @@ func (q *queue) Unbind(context.Context, string) error {
 	return nil
 }
 
-func (q *queue) Remove(context.Context, []int64) error {
-	q.b.update(func() { q.exists, q.topic, q.messages = false, "", nil })
-	return nil
+func (q *queue) Remove(ctx context.Context, _ []int64) error {
+	return q.b.DeadLetters.Exclude(ctx, q.name, func() error {
+		q.b.update(func() { q.exists, q.topic, q.messages = false, "", nil })
+		return nil
+	})
 }
 
 type session struct {
@@ -277,22 +282,36 @@ func (x *session) Settle(tag string, done func(confirmed bool)) {
 	}
 }
 
-// reader implements driverutil.DeadLetterReader on a snapshot of a queue's messages.
+// reader implements driverutil.DeadLetterReader on the messages of a queue that match.
 type reader struct {
-	q   *queue
-	all []driver.Delivery
+	q     *queue
+	match func(*stored) bool
+	seen  map[string]bool   // IDs of the messages that are or were in all
+	all   []driver.Delivery // not yet read
 }
 
 func (b *memory) read(name string, match func(*stored) bool) *reader {
-	r := &reader{q: b.queue(name)}
-	b.update(func() {
+	r := &reader{q: b.queue(name), match: match, seen: map[string]bool{}}
+	r.refresh()
+	return r
+}
+
+func (r *reader) refresh() {
+	r.q.b.update(func() {
 		for _, m := range r.q.messages {
-			if match(m) {
-				r.all = append(r.all, m.decode())
+			if r.match(m) && !r.seen[m.id] {
+				r.all, r.seen[m.id] = append(r.all, m.decode()), true
 			}
 		}
 	})
-	return r
+}
+
+func (r *reader) Name() string                { return r.q.name }
+func (r *reader) Close(context.Context) error { return nil }
+
+func (r *reader) Unread(context.Context) (int64, error) {
+	r.refresh()
+	return int64(len(r.all)), nil
 }
 
 func (r *reader) Next(context.Context) (d *driver.Delivery, err error) {
@@ -302,7 +321,7 @@ func (r *reader) Next(context.Context) (d *driver.Delivery, err error) {
 	return d, nil
 }
 
-func (r *reader) Redrive(_ context.Context, all []*driver.Outgoing) error {
+func (r *reader) Write(_ context.Context, all []*driver.Outgoing) error {
 	for _, w := range all {
 		m, err := encode(w)
 		if err != nil {
@@ -313,7 +332,7 @@ func (r *reader) Redrive(_ context.Context, all []*driver.Outgoing) error {
 	return nil
 }
 
-func (r *reader) Settle(all []*driver.Delivery) error {
+func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
 	for _, d := range all {
 		r.q.b.update(func() { r.q.deleteLocked(d.Tag) })
 	}
@@ -328,20 +347,12 @@ func (b *memory) Depth(_ context.Context, name string, _ []int64) (driver.Depth,
 	return driver.Depth{Ready: count((*stored).isReady), Delayed: count((*stored).isDelayed), Dead: count(isDead), Active: unacked, Unacked: unacked}, nil
 }
 
-func (b *memory) BrowseDeadLetters(ctx context.Context, name string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	return driverutil.Browse(ctx, b.read(name, isDead), name, name, n, id)
-}
-
-func (b *memory) ApplyDeadLetterOp(ctx context.Context, name string, op driver.AdminOp) (int64, error) {
-	return driverutil.ApplyOp(ctx, b.read(name, isDead), op)
-}
-
 func (b *memory) BrowseDelayed(ctx context.Context, name string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	return driverutil.Browse(ctx, b.read(name, (*stored).isDelayed), name, name, n, id)
 }
 
 func (b *memory) ApplyDelayedOp(ctx context.Context, name string, _ []int64, op driver.AdminOp) (int64, error) {
-	return driverutil.ApplyOpWith(ctx, b.read(name, (*stored).isDelayed), op, driverutil.Released)
+	return driverutil.ApplyOp(ctx, b.read(name, (*stored).isDelayed), op)
 }
 
 func (b *memory) FindReady(ctx context.Context, name string, id protocol.MessageID) ([]driver.StoredMessage, error) {

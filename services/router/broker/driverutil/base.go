@@ -28,6 +28,8 @@ type Base struct {
 	// Ctx ends when the driver is closed. Close then waits for Running.
 	Ctx     context.Context //nolint:containedctx // the driver's lifetime
 	Running sync.WaitGroup
+	// DeadLetters implements VisitDeadLetters and AddDeadLetters once its field Open is set.
+	DeadLetters DeadLetters
 
 	cancel    context.CancelFunc
 	meshDelay bool
@@ -49,6 +51,7 @@ func (b *Base) Init(c driver.Config, address string) (err error) {
 	b.Identity = Identity{ID: c.ID, DisplayName: cmp.Or(c.Name, c.ID), Address: address}
 	b.Log = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("broker", b.DisplayName)
 	b.meshDelay = shared.Delay == string(driver.DelayMesh)
+	b.DeadLetters.base = b
 	b.Ctx, b.cancel = context.WithCancel(context.Background())
 	return nil
 }

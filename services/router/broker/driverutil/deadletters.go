@@ -9,15 +9,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// DeadLetterReader reads the dead letters that existed when it was created, oldest first. Dead
-// letters that it does not settle are requeued when it is closed.
-type DeadLetterReader interface {
-	// Next returns the next dead letter, or nil at the end.
+// Reader reads the messages of one queue on the broker, oldest first, for an operator's request.
+type Reader interface {
+	// Next returns the next message, or nil at the end.
 	Next(ctx context.Context) (*driver.Delivery, error)
-	// Redrive writes messages to their queue and returns once the broker has confirmed all of them.
-	Redrive(ctx context.Context, all []*driver.Outgoing) error
-	// Settle removes dead letters from the dead-letter queue.
-	Settle(all []*driver.Delivery) error
+	// Write writes at most AdminBatchSize messages and returns once the broker has confirmed all of
+	// them. Those of KindDeadLetter go to the dead-letter queue, even if it has or had one with the
+	// same ID, and the others to the main queue. Write creates a missing queue.
+	Write(ctx context.Context, all []*driver.Outgoing) error
+	// Settle removes messages that Next has returned.
+	Settle(ctx context.Context, all []*driver.Delivery) error
 }
 
 // ReceiveExpected receives the next of a previously counted set of messages. It returns false if no
@@ -43,93 +44,76 @@ func ReceiveExpected[M any](ctx context.Context, arriving <-chan M, idleTimeout 
 
 var noID protocol.MessageID
 
-// Browse returns the oldest limit dead letters of a queue, or only the one with the given ID.
-// brokerQueue is the name of the dead-letter queue on the broker.
-func Browse(ctx context.Context, r DeadLetterReader, queue, brokerQueue string, limit int, id protocol.MessageID) (deadLetters []driver.StoredMessage, err error) {
-	for id != noID || len(deadLetters) < limit {
+// Browse returns the oldest limit messages of a queue, or only the one with the given ID.
+// brokerQueue is the name on the broker of the queue that r reads.
+func Browse(ctx context.Context, r Reader, queue, brokerQueue string, limit int, id protocol.MessageID) (found []driver.StoredMessage, err error) {
+	for id != noID || len(found) < limit {
 		d, err := r.Next(ctx)
 		if err != nil || d == nil {
-			return deadLetters, err
+			return found, err
 		}
 		if id != noID && d.Message.ID != id {
 			continue
 		}
 		d.Meta.Queue = queue
-		deadLetters = append(deadLetters, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
+		found = append(found, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
 		if id != noID {
 			break
 		}
 	}
-	return deadLetters, nil
+	return found, nil
 }
 
 // AdminBatchSize is the number of messages that an admin operation processes at a time.
 const AdminBatchSize = 256
 
-// ApplyOp redrives or discards dead letters and returns the number affected. A redriven dead letter
-// is settled only after the broker confirms its new copy.
-func ApplyOp(ctx context.Context, r DeadLetterReader, a driver.AdminOp) (count int64, err error) {
-	return ApplyOpWith(ctx, r, a, Redriven)
-}
-
-// ApplyOpWith is like ApplyOp, but rewrite builds the copies that are written to the queue.
-func ApplyOpWith(ctx context.Context, r DeadLetterReader, a driver.AdminOp, rewrite func(d *driver.Delivery, actor string) *driver.Outgoing) (count int64, err error) {
+// ApplyOp releases or discards the delayed messages that r reads, and returns the number affected. A
+// released message is settled only after the broker confirms its new copy.
+func ApplyOp(ctx context.Context, r Reader, op driver.AdminOp) (int64, error) {
+	var changes changeBatch
 	for {
-		batch, err := nextBatch(ctx, r, a.ID)
-		if err == nil && a.Redrive && len(batch) > 0 {
-			copies := make([]*driver.Outgoing, len(batch))
-			for i, d := range batch {
-				copies[i] = rewrite(d, a.Actor)
-			}
-			err = r.Redrive(ctx, copies)
-		}
-		if err == nil && len(batch) > 0 {
-			err = r.Settle(batch)
-		}
-		if err != nil {
-			return count, err
-		}
-		count += int64(len(batch))
-		if a.ID != noID || len(batch) < AdminBatchSize {
-			return count, nil
-		}
-	}
-}
-
-// nextBatch returns the next batch of dead letters, or only the one with the given ID.
-func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (batch []*driver.Delivery, err error) {
-	limit := AdminBatchSize
-	if id != noID {
-		limit = 1
-	}
-	for len(batch) < limit {
 		d, err := r.Next(ctx)
-		if err != nil || d == nil {
-			return batch, err
+		if d != nil && (op.ID == noID || op.ID == d.Message.ID) {
+			if op.Redrive {
+				changes.writes = append(changes.writes, released(d, op.Actor))
+			}
+			changes.removals = append(changes.removals, d)
 		}
-		if id == noID || d.Message.ID == id {
-			batch = append(batch, d)
+		if err == nil && (d == nil || changes.isFull()) {
+			err = changes.commit(ctx, r)
+		}
+		if err != nil || d == nil {
+			return changes.committed, err
 		}
 	}
-	return batch, nil
 }
 
-// Redriven returns a copy of a dead letter with its attempt reset to 1 and its generation (redrive
+// republished returns the message of d for a new copy. Identical external messages have the same ID
+// while they are being read, so each gets its own.
+func republished(d *driver.Delivery) *message.Message {
+	m := *d.Message
+	if d.Fingerprint != noID {
+		m.ID = NewID()
+	}
+	return &m
+}
+
+// redriven returns a copy of a dead letter with its attempt reset to 1 and its generation (redrive
 // count) incremented.
-func Redriven(d *driver.Delivery, actor string) *driver.Outgoing {
+func redriven(d *driver.Delivery, actor string) *driver.Outgoing {
 	meta := message.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
 	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
-	return &driver.Outgoing{Kind: driver.KindPublish, Message: d.Message, Meta: &meta}
+	return &driver.Outgoing{Kind: driver.KindPublish, Message: republished(d), Meta: &meta}
 }
 
-// Released returns a copy of a delayed message for immediate delivery. It keeps the Copy number, so
+// released returns a copy of a delayed message for immediate delivery. It keeps the Copy number, so
 // that if the broker also delivers the original when its delay ends, the router detects the
 // duplicate.
-func Released(d *driver.Delivery, actor string) *driver.Outgoing {
+func released(d *driver.Delivery, actor string) *driver.Outgoing {
 	meta := d.Meta
 	meta.Due, meta.Reason = 0, ""
 	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
-	return &driver.Outgoing{Kind: driver.KindRetry, Message: d.Message, Meta: &meta, Copy: d.Copy}
+	return &driver.Outgoing{Kind: driver.KindRetry, Message: republished(d), Meta: &meta, Copy: d.Copy}
 }
 
 // AwaitConfirms waits for n write results and returns the first error.

@@ -68,74 +68,68 @@ func (b *Broker) OtherConsumers(ctx context.Context, queue string) (int64, error
 	return max(0, n-x.consumerCount()), b.Wrap("failed to inspect topic "+s.topic, err)
 }
 
-// BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
-// requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
-	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
-		messages, err = driverutil.Browse(ctx, r, queue, r.s.dead, limit, id)
-		return err
-	})
-	return messages, err
-}
-
-// ApplyDeadLetterOp redrives or discards dead letters.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (total int64, err error) {
-	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
-		total, err = driverutil.ApplyOp(ctx, r, a)
-		return err
-	})
-	return total, err
-}
-
-// backlogReader reads the messages that a subscription had when the reader was created, using an
-// exclusive consumer.
+// backlogReader reads the backlog of a subscription with an exclusive consumer.
 type backlogReader struct {
 	b         *Broker
-	s         *queueHandle // the redrive destination
+	s         *queueHandle // the destination of writes
 	from      source
-	consumer  pulsar.Consumer
+	consumer  pulsar.Consumer             // nil until the first read
 	lost      atomic.Bool                 // the connection was lost
 	remaining int64                       // messages not yet read
 	held      int64                       // messages read but not settled
 	ids       map[string]pulsar.MessageID // IDs of the unsettled messages, by tag
+	last      protocol.MessageID          // the read ends with this message
 }
 
-// readDeadLetters calls f with a reader and requeues the dead letters that f does not settle.
-func (b *Broker) readDeadLetters(ctx context.Context, queue string, f func(r *backlogReader) error) error {
+// openDeadLetters returns a reader of a queue's dead letters. If id is not zero, the reader ends
+// with the first dead letter of that message.
+func (b *Broker) openDeadLetters(queue string, id protocol.MessageID) (driverutil.DeadLetterReader, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer b.browsing.Lock(s.dead)()
-	stats, err := b.admin.count(ctx, s.dead, subscription)
-	if err != nil {
-		return b.Wrap("failed to count dead letters in "+s.dead, err)
-	}
-	if stats.Backlog == 0 {
-		return nil
-	}
-	r, err := b.newReader(source{s.dead, subscription}, stats.Backlog)
-	if err != nil {
-		return b.Wrap("failed to read dead letters in "+s.dead, err)
-	}
-	defer r.consumer.Close()
-	r.s = s
-	return f(r)
+	return &backlogReader{b: b, s: s, from: source{s.dead, subscription}, ids: make(map[string]pulsar.MessageID), last: id}, nil
 }
 
-// newReader starts reading n messages. The reader does not reconnect, because its unsettled
-// messages would be redelivered and counted twice.
-func (b *Broker) newReader(from source, n int64) (_ *backlogReader, err error) {
-	r := &backlogReader{b: b, from: from, remaining: n, ids: make(map[string]pulsar.MessageID)}
-	r.consumer, err = b.client.Subscribe(pulsar.ConsumerOptions{
-		Topic: from.topic, SubscriptionName: from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+// Name returns the name of the topic.
+func (r *backlogReader) Name() string { return r.from.topic }
+
+// Unread returns the part of the backlog that the reader has not read.
+func (r *backlogReader) Unread(ctx context.Context) (int64, error) {
+	stats, err := r.b.admin.count(ctx, r.from.topic, r.from.subscription)
+	if err == nil && (r.lost.Load() || stats.Backlog < r.held) {
+		err = errLost
+	}
+	if err != nil {
+		return 0, r.b.Wrap("failed to count dead letters in "+r.from.topic, err)
+	}
+	r.remaining = stats.Backlog - r.held
+	return r.remaining, nil
+}
+
+// Close closes the consumer, which requeues its unsettled messages.
+func (r *backlogReader) Close(context.Context) error {
+	if r.consumer != nil {
+		r.consumer.Close()
+	}
+	return nil
+}
+
+// subscribe creates the consumer. It does not reconnect, because its unsettled messages would be
+// redelivered and counted twice.
+func (r *backlogReader) subscribe() error {
+	consumer, err := r.b.client.Subscribe(pulsar.ConsumerOptions{
+		Topic: r.from.topic, SubscriptionName: r.from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {
 			r.lost.Store(true)
 			return newReconnectBackoff()
 		},
 	})
-	return r, err
+	if err == nil {
+		r.consumer = consumer
+	}
+	return err
 }
 
 // deliveryWait is how long to wait for a message before checking the backlog.
@@ -146,10 +140,16 @@ func (r *backlogReader) receive(ctx context.Context) (pulsar.Message, error) {
 	if r.remaining == 0 {
 		return nil, nil //nolint:nilnil // nil marks the end
 	}
+	if r.consumer == nil {
+		if err := r.subscribe(); err != nil {
+			return nil, r.b.Wrap("failed to read messages in "+r.from.topic, err)
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	m, received, err := driverutil.ReceiveExpected(ctx, r.consumer.Chan(), deliveryWait, r.confirmDrained)
 	if !received {
+		r.remaining = 0
 		return nil, r.b.Wrap("failed to read messages in "+r.from.topic, err)
 	}
 	r.remaining--
@@ -182,28 +182,44 @@ func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	}
 	d := decode(m)
 	r.ids[d.Tag] = m.ID()
+	if d.Message.ID == r.last {
+		r.remaining = 0
+	}
 	return &d, nil
 }
 
-// Redrive writes messages to the queue's own topic, which it creates if necessary, and waits for
-// the broker to confirm them.
-func (r *backlogReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
-	if err := r.s.Declare(ctx, driver.QueueSpec{}, ""); err != nil {
-		return err
-	}
-	messages := make([]*pulsar.ProducerMessage, len(all))
-	for i, w := range all {
+// Write writes messages to the queue's own topic or its dead-letter topic, which it creates if
+// necessary, and waits for the broker to confirm them.
+func (r *backlogReader) Write(ctx context.Context, all []*driver.Outgoing) error {
+	var dead, live []*pulsar.ProducerMessage
+	for _, w := range all {
 		w.Target = r.s
-		var err error
-		if messages[i], err = encode(w); err != nil {
+		m, err := r.b.encodeWithinLimit(w)
+		if err != nil {
 			return err
 		}
+		if w.Kind == driver.KindDeadLetter {
+			dead = append(dead, m)
+		} else {
+			live = append(live, m)
+		}
 	}
-	return r.b.Wrap("failed to redrive dead letters of "+r.s.topic+" (they remain in the dead-letter queue)", r.b.writeAll(ctx, r.s.topic, messages))
+	var err error
+	if len(dead) > 0 {
+		if err = r.s.DeclareDLQ(ctx); err == nil {
+			err = r.b.writeAll(ctx, r.s.dead, dead)
+		}
+	}
+	if len(live) > 0 && err == nil {
+		if err = r.s.Declare(ctx, driver.QueueSpec{}, ""); err == nil {
+			err = r.b.writeAll(ctx, r.s.topic, live)
+		}
+	}
+	return r.b.Wrap("failed to write dead letters of "+r.s.topic+" (none was removed from the dead-letter queue)", err)
 }
 
 // Settle acknowledges dead letters, which removes them from the dead-letter topic.
-func (r *backlogReader) Settle(all []*driver.Delivery) error {
+func (r *backlogReader) Settle(_ context.Context, all []*driver.Delivery) error {
 	ids := make([]pulsar.MessageID, len(all))
 	for i, d := range all {
 		ids[i] = r.ids[d.Tag]
@@ -235,11 +251,8 @@ func (b *Broker) move(ctx context.Context, from source, to string) error {
 }
 
 func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64) error {
-	r, err := b.newReader(from, n)
-	if err != nil {
-		return err
-	}
-	defer r.consumer.Close()
+	r := &backlogReader{b: b, from: from, remaining: n}
+	defer r.Close(ctx) //nolint:errcheck // always nil
 	for {
 		var all []*pulsar.ProducerMessage
 		var ids []pulsar.MessageID

@@ -50,7 +50,6 @@ type Broker struct {
 	delayed        delayedTracker
 	declaring      driverutil.KeyedMutex // serializes the creation of a topic and its subscription
 	knownTopics    sync.Map              // set of topics known to exist
-	browsing       driverutil.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
 	receiving      driverutil.KeyedMutex // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
@@ -100,6 +99,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	if err := b.Init(c, at.Scheme+"://"+at.Host); err != nil {
 		return nil, err
 	}
+	b.DeadLetters.Open = b.openDeadLetters
 	b.token, _ = at.User.Password()
 	b.admin = &adminClient{
 		base: adminURL.Scheme + "://" + adminURL.Host + "/admin/v2/", token: b.token, namespace: o.Tenant + "/" + o.Namespace,

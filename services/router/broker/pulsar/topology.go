@@ -18,10 +18,11 @@ const subscription = "waybill"
 type queueHandle struct {
 	driverutil.BaseQueue
 
-	b     *Broker
-	topic string // the queue's own topic
-	dead  string // the dead-letter topic
-	from  source // for the queue of a topic subscriber, its subscription on the shared topic
+	b        *Broker
+	fullName string // the broker-independent name
+	topic    string // the queue's own topic
+	dead     string // the dead-letter topic
+	from     source // for the queue of a topic subscriber, its subscription on the shared topic
 }
 
 // source identifies a subscription on a topic.
@@ -37,7 +38,7 @@ func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &queueHandle{b: b}
+	s := &queueHandle{b: b, fullName: queue}
 	if s.topic, err = b.names.Format(n); err != nil {
 		return nil, err
 	}
@@ -133,6 +134,10 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 // Remove deletes the queue's own topic, its dead-letter topic and its subscription on the shared
 // topic.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
+	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx) })
+}
+
+func (s *queueHandle) remove(ctx context.Context) error {
 	if s.from.isSet() {
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {
 			return s.b.Wrap("failed to delete subscription "+s.from.subscription+" of "+s.from.topic, err)

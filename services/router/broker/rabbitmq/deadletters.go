@@ -33,7 +33,7 @@ func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 		}
 		d.Delayed += waiting
 	}
-	d.Dead, err = b.lockedDepth(ctx, n.dead)
+	d.Dead, err = b.DeadLetters.Count(ctx, queue, func() (int64, error) { return b.countDeadLetters(ctx, n) })
 	return d, err
 }
 
@@ -44,33 +44,16 @@ func (b *Broker) lockedDepth(ctx context.Context, queue string) (int64, error) {
 	return n, err
 }
 
-// BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
-// then closes the channel, so the broker requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
-	n, err := b.namesOf(queue)
-	if err != nil {
-		return nil, err
-	}
-	return b.browse(ctx, browser{n.dead, true}, n, limit, id)
-}
-
-// browser identifies a broker queue to read for inspection. dead marks a dead-letter queue, whose
-// messages, unlike those of other queues, do not expire or get consumed during the read.
-type browser struct {
-	name string
-	dead bool
-}
-
 // browseAttempts limits how often one request reads a queue.
 const browseAttempts = 3
 
 // browse returns the oldest messages of a queue, or the one with the given id. It repeats a
 // read that a reset of the inspection connection has interrupted (see inspect).
-func (b *Broker) browse(ctx context.Context, at browser, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
+func (b *Broker) browse(ctx context.Context, name string, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	for range browseAttempts {
 		messages = nil
-		err = b.read(ctx, at, n, func(r *reader) (err error) {
-			messages, err = driverutil.Browse(ctx, r, n.ledger, at.name, limit, id)
+		err = b.read(ctx, name, n, func(r *reader) (err error) {
+			messages, err = driverutil.Browse(ctx, r, n.ledger, name, limit, id)
 			return err
 		})
 		if !errors.Is(err, errInterrupted) {
@@ -83,38 +66,3 @@ func (b *Broker) browse(ctx context.Context, at browser, n names, limit int, id 
 // errInterrupted marks a read that lost its channel and whose messages are all back in the
 // queue, so that a second read will not miss any.
 var errInterrupted = errors.New("the read was interrupted because it has no open AMQP channel")
-
-// ApplyDeadLetterOp redrives or discards dead letters. A redriven dead letter is acknowledged only
-// after the broker confirms its new copy.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (int64, error) {
-	n, err := b.namesOf(queue)
-	if err != nil {
-		return 0, err
-	}
-	return b.applyOp(ctx, browser{n.dead, true}, n, a, driverutil.Redriven)
-}
-
-// applyOp applies a to the messages in one broker queue. rewrite builds the copy to republish. An
-// operation on one ID reads the whole queue, because the ID can occur more than once: identical
-// messages written by other programs share their ID, and a dead letter may have been written twice.
-func (b *Broker) applyOp(ctx context.Context, at browser, n names, a driver.AdminOp, rewrite func(*driver.Delivery, string) *driver.Outgoing) (total int64, err error) {
-	err = b.read(ctx, at, n, func(r *reader) error {
-		r.selective = a.ID != (protocol.MessageID{})
-		if !a.Redrive {
-			r.discarded = a.Discarded
-		}
-		for {
-			count, err := driverutil.ApplyOpWith(ctx, r, a, func(d *driver.Delivery, actor string) *driver.Outgoing {
-				if !d.Own {
-					d.Message.ID = driverutil.NewID()
-				}
-				return rewrite(d, actor)
-			})
-			total += count
-			if err != nil || count == 0 || !r.selective {
-				return err
-			}
-		}
-	})
-	return total, err
-}

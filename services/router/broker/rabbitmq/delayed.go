@@ -15,7 +15,7 @@ import (
 // once it is requeued.
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
 	err = b.eachHolding(queue, delays, func(at names, holding string) error {
-		found, err := b.browse(ctx, browser{name: holding}, at, n, id)
+		found, err := b.browse(ctx, holding, at, n, id)
 		all = append(all, found...)
 		return err
 	})
@@ -25,9 +25,14 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 // ApplyDelayedOp releases or discards messages in the holding queues.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
 	err = b.eachHolding(queue, delays, func(n names, holding string) error {
-		count, err := b.applyOp(ctx, browser{name: holding}, n, a, driverutil.Released)
-		sum += count
-		return err
+		return b.read(ctx, holding, n, func(r *reader) error {
+			if !a.Redrive {
+				r.discarded = a.Discarded
+			}
+			count, err := driverutil.ApplyOp(ctx, r, a)
+			sum += count
+			return err
+		})
 	})
 	return sum, err
 }
@@ -38,7 +43,7 @@ func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.Messag
 	if err != nil {
 		return nil, err
 	}
-	return b.browse(ctx, browser{name: n.queue}, n, 0, id)
+	return b.browse(ctx, n.queue, n, 0, id)
 }
 
 func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holding string) error) error {

@@ -78,7 +78,7 @@ func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 		}
 	}
 	holdingErr := s.b.remove(ctx, holdings...)
-	err := s.b.remove(ctx, s.queue, s.dead)
+	err := s.b.DeadLetters.Exclude(ctx, s.ledger, func() error { return s.b.remove(ctx, s.queue, s.dead) })
 	if err == nil {
 		s.b.classic.Delete(s.ledger)
 	}
@@ -105,12 +105,12 @@ const maxDedupScan = 10_000 // the number of dead letters that DedupDeadLetters 
 
 // DedupDeadLetters deletes duplicates among the oldest maxDedupScan dead letters.
 func (s *queueHandle) DedupDeadLetters(ctx context.Context) error {
-	return s.b.read(ctx, browser{s.dead, true}, s.names, func(r *reader) error {
-		for range maxDedupScan { // Next deletes the duplicates that it passes
-			if d, err := r.Next(ctx); d == nil {
-				return err
-			}
+	n := 0
+	_, err := s.b.VisitDeadLetters(ctx, s.ledger, driver.Visit{Decide: func(*driver.StoredMessage) driver.Action {
+		if n++; n >= maxDedupScan {
+			return driver.Stop
 		}
-		return nil
-	})
+		return driver.Keep // the reader deletes the duplicates that it passes
+	}})
+	return err
 }

@@ -83,6 +83,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	if err := b.Init(c, at); err != nil {
 		return nil, err
 	}
+	b.DeadLetters.Open = b.openDeadLetters
 	b.out = newReconnector(b, "publish")
 	b.inspection = newReconnector(b, "inspect")
 	b.inspectors = newClientPool(managementPoolSize, b.inspection)

@@ -5,7 +5,6 @@ package rabbitmq
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strconv"
 	"time"
 
@@ -16,155 +15,141 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// reader reads, republishes and removes the messages of one broker queue, on a dedicated channel.
-// It implements driverutil.DeadLetterReader but also works on other queues.
+// reader reads, republishes and removes the messages of a main queue or holding queue, on a
+// dedicated channel. It implements driverutil.Reader.
 type reader struct {
-	b          *Broker
-	at         browser
-	n          names
-	ch         *amqp.Channel
+	republisher
+
+	name       string // of the queue on the broker
 	deliveries <-chan amqp.Delivery
-	returns    chan amqp.Return // nil until the first copy is written
-	seen       seenSet
 
 	unread, unsettled int64
-	selective         bool                // acknowledge individually, because skipped messages must stay
 	discarded         func(driver.CopyID) // receives each settled message, if not nil
 }
 
 // read calls f with a reader of the messages that are in a queue now. It then requeues those that f
 // did not settle.
-func (b *Broker) read(ctx context.Context, at browser, n names, f func(r *reader) error) error {
-	defer b.browsing.Lock(at.name)()
-	count, _, err := b.reliableDepth(ctx, at.name)
+func (b *Broker) read(ctx context.Context, name string, n names, f func(r *reader) error) error {
+	defer b.browsing.Lock(name)()
+	count, _, err := b.reliableDepth(ctx, name)
 	if err != nil || count == 0 {
 		return err
 	}
-	r := &reader{b: b, at: at, n: n, seen: seenSet{}, unread: count, unsettled: count}
+	r := &reader{republisher: republisher{b: b, n: n}, name: name, unread: count, unsettled: count}
 	if r.ch, err = b.inspection.channel(ctx); err != nil {
 		return errors.Join(b.Wrap("failed to open a channel", err), errInterrupted)
 	}
 	// Consume every message. Requeued messages go behind those requeued earlier, so requeuing only
 	// some of them would change the order.
-	if r.deliveries, err = b.startBrowsing(r.ch, at, count); err == nil {
+	if r.deliveries, err = b.startBrowsing(r.ch, name, count); err == nil {
 		err = f(r)
 	}
-	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, at, r.unsettled))
+	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled))
 }
 
-// Next returns the next message. If a dead letter was written twice, it returns the first copy and
-// deletes the second.
+// Next returns the next message.
 func (r *reader) Next(ctx context.Context) (*driver.Delivery, error) {
-	for r.unread > 0 {
-		d, received, err := nextDelivery(ctx, r.ch, r.deliveries)
-		if !received {
-			r.unread = 0
-			return nil, r.b.Wrap("failed to read messages in "+r.at.name, err)
+	if r.unread == 0 {
+		return nil, nil //nolint:nilnil // the end of the queue
+	}
+	d, received, err := nextDelivery(ctx, r.ch, r.deliveries)
+	if !received {
+		r.unread = 0
+		return nil, r.b.Wrap("failed to read messages in "+r.name, err)
+	}
+	r.unread--
+	return decodeBrowsed(&d, r.n.ledger), nil
+}
+
+// Settle acknowledges messages.
+func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
+	for _, d := range all {
+		tag, err := strconv.ParseUint(d.Tag, 10, 64)
+		if err == nil {
+			err = r.ch.Ack(tag, false)
 		}
-		r.unread--
-		if !r.at.dead || !r.seen.isRepeat(&d) {
-			return r.at.decode(&d, r.n.ledger), nil
+		if err != nil {
+			return r.b.Wrap("failed to remove messages from "+r.name, err)
 		}
 		r.unsettled--
-		if err := d.Ack(false); err != nil {
-			return nil, r.b.Wrap("failed to remove a dead letter", err)
+		if r.discarded != nil {
+			r.discarded(driver.CopyID{Queue: r.n.ledger, ID: d.Message.ID, Generation: d.Meta.Generation, Copy: d.Copy})
 		}
 	}
-	return nil, nil //nolint:nilnil // the end of the queue
+	return nil
 }
 
-// Redrive writes messages to the main queue and waits for their confirmations.
-func (r *reader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
-	if err := r.prepareWrites(ctx); err != nil {
-		return err
+// republisher writes the copies of browsed messages to a queue or its dead-letter queue.
+type republisher struct {
+	b       *Broker
+	n       names
+	ch      *amqp.Channel
+	returns chan amqp.Return // nil until the first copy is written
+}
+
+// Write writes messages and waits for their confirmations.
+func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
+	if r.returns == nil {
+		if err := r.ch.Confirm(false); err != nil {
+			return r.b.Wrap("failed to enable publisher confirms", err)
+		}
+		r.returns = r.ch.NotifyReturn(make(chan amqp.Return, 2*driverutil.AdminBatchSize))
 	}
-	confirms := make([]*amqp.DeferredConfirmation, len(all))
+	confirms, declared := make([]*amqp.DeferredConfirmation, len(all)), ""
 	for i, w := range all {
+		to := r.n.queue
+		if w.Kind == driver.KindDeadLetter {
+			to = r.n.dead
+		}
 		p, err := r.b.encodeOutgoing(w)
+		if err == nil && to != declared {
+			declared, err = to, r.declare(ctx, to)
+		}
 		if err != nil {
 			return err
 		}
-		if confirms[i], err = r.ch.PublishWithDeferredConfirm("", r.n.queue, true, false, p); err != nil {
+		if confirms[i], err = r.ch.PublishWithDeferredConfirm("", to, true, false, p); err != nil {
 			return r.b.Wrap("failed to republish a message", err)
 		}
 	}
 	for _, confirm := range confirms {
 		if confirmed, err := confirm.WaitContext(ctx); err != nil || !confirmed || len(r.returns) > 0 {
-			return protocol.Errorf(protocol.CodeUnavailable, "failed to move %s to %s: the broker did not accept them; they remain in %s", r.at.contents(), r.n.queue, r.at.name)
+			return protocol.Errorf(protocol.CodeUnavailable, "failed to write messages to %s: the broker did not accept them; none was removed from its previous queue", declared)
 		}
 	}
 	return nil
 }
 
-// prepareWrites enables confirms and ensures that the main queue exists, once.
-func (r *reader) prepareWrites(ctx context.Context) error {
-	if r.returns != nil {
-		return nil
-	}
-	if err := r.ch.Confirm(false); err != nil {
-		return r.b.Wrap("failed to enable publisher confirms", err)
-	}
-	if err := r.b.restore(ctx, r.n); err != nil {
-		return err
-	}
-	if err := r.b.newQueues.wait(ctx, r.n.queue); err != nil {
-		return r.b.Wrap("failed to write to queue "+r.n.queue, err)
-	}
-	r.returns = r.ch.NotifyReturn(make(chan amqp.Return, 2*driverutil.AdminBatchSize))
-	return nil
-}
-
-// Settle acknowledges a batch with a single AMQP frame. If r.selective is set, the batch has one
-// message and only that message is acknowledged.
-func (r *reader) Settle(all []*driver.Delivery) error {
-	last, err := strconv.ParseUint(all[len(all)-1].Tag, 10, 64)
-	if err == nil {
-		err = r.ch.Ack(last, !r.selective)
+// declare ensures that the main queue or the dead-letter queue exists and accepts messages.
+func (r *republisher) declare(ctx context.Context, name string) (err error) {
+	if name == r.n.dead {
+		err = r.b.declareDead(ctx, r.n)
+	} else {
+		err = r.b.restore(ctx, r.n)
 	}
 	if err != nil {
-		return r.b.Wrap("failed to remove "+r.at.contents()+" from "+r.at.name, err)
+		return err
 	}
-	r.unsettled -= int64(len(all))
-	for i := 0; i < len(all) && r.discarded != nil; i++ {
-		r.discarded(driver.CopyID{Queue: r.n.ledger, ID: all[i].Message.ID, Generation: all[i].Meta.Generation, Copy: all[i].Copy})
-	}
-	return nil
+	return r.b.Wrap("failed to write to queue "+name, r.b.newQueues.wait(ctx, name))
 }
 
-// seenSet holds the dead letters read so far.
-type seenSet map[seenKey]struct{}
-
-type seenKey struct {
-	id         string
-	generation uint32
-}
-
-// isRepeat records a dead letter and reports whether it was already read. It returns false for a
-// message written by a program other than Waybill.
-func (s seenSet) isRepeat(d *amqp.Delivery) bool {
-	if _, own := ownID(d); !own {
-		return false
-	}
-	k := seenKey{d.MessageId, headerCount(d.Headers[protocol.HeaderGeneration])}
-	_, again := s[k]
-	s[k] = struct{}{}
-	return again
-}
+// browserTag is the tag of consumers that only inspect a queue.
+const browserTag = "waybill-browser"
 
 // maxBrowsePrefetch is below the maximum prefetch count of a channel. Larger queues are read
 // without a prefetch limit.
 const maxBrowsePrefetch = 60_000
 
 // startBrowsing starts a consumer for n messages.
-func (b *Broker) startBrowsing(ch *amqp.Channel, at browser, n int64) (<-chan amqp.Delivery, error) {
+func (b *Broker) startBrowsing(ch *amqp.Channel, name string, n int64) (<-chan amqp.Delivery, error) {
 	if n > maxBrowsePrefetch {
 		n = 0
 	}
 	if err := ch.Qos(int(n), 0, false); err != nil {
 		return nil, b.Wrap("failed to set the channel's prefetch count", err)
 	}
-	deliveries, err := ch.Consume(at.name, "waybill-browser", false, false, false, false, nil)
-	return deliveries, b.Wrap("failed to read "+at.contents()+" in "+at.name, err)
+	deliveries, err := ch.Consume(name, browserTag, false, false, false, false, nil)
+	return deliveries, b.Wrap("failed to read messages in "+name, err)
 }
 
 // nextDelivery returns the next delivery. It returns false and a nil error if the queue has no
@@ -185,26 +170,29 @@ const deliveryWait = 5 * time.Second
 
 // requeueBrowsed requeues the unsettled messages and waits until the broker counts them again,
 // because other readers would miss them until then.
-func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, at browser, left int64) error {
-	var lost error
-	if ch.IsClosed() || ch.Close() != nil {
-		lost = b.Wrap("failed to read queue "+at.name, amqp.ErrClosed)
+func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64) error {
+	if !ch.IsClosed() && ch.Close() == nil {
+		_, err := b.awaitRequeued(ctx, name, left, maxRequeuePolls) // briefly, because messages that are due can leave this queue meanwhile
+		return err
 	}
-	polls := maxDLQRequeuePolls
-	if !at.dead && lost == nil {
-		polls = maxRequeuePolls // wait less, because messages that are due can leave this queue meanwhile
+	requeued, err := b.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
+	if requeued {
+		err = errInterrupted
 	}
+	return errors.Join(b.Wrap("failed to read queue "+name, amqp.ErrClosed), err)
+}
+
+// awaitRequeued polls until a queue has at least n messages or no longer exists. It returns false
+// after that many polls, because another consumer has then taken the messages.
+func (b *Broker) awaitRequeued(ctx context.Context, name string, n int64, polls int) (bool, error) {
 	for range polls {
-		q, exists, err := b.passive(ctx, at.name)
-		requeued := err == nil && (!exists || int64(q.Messages) >= left)
-		if requeued && lost != nil {
-			return errors.Join(lost, errInterrupted)
-		}
+		q, exists, err := b.passive(ctx, name)
+		requeued := err == nil && (!exists || int64(q.Messages) >= n)
 		if requeued || err != nil || !driverutil.Sleep(ctx, requeuePollInterval) {
-			return errors.Join(lost, err)
+			return requeued, err
 		}
 	}
-	return lost // another consumer has taken the messages
+	return false, nil
 }
 
 const (
@@ -214,23 +202,13 @@ const (
 	maxRequeuePolls = 40
 )
 
-// contents names what the queue holds, for error messages. A queue without dead letters holds
-// delayed or ready messages.
-func (at browser) contents() string {
-	if at.dead {
-		return "dead letters"
+// decodeBrowsed converts a delivery that is only inspected. The ID of an external message is its
+// fingerprint.
+func decodeBrowsed(from *amqp.Delivery, queue string) *driver.Delivery {
+	d := &driver.Delivery{Copy: headerCount(from.Headers[driverutil.HeaderCopy]), Tag: strconv.FormatUint(from.DeliveryTag, 10)}
+	if d.Message, d.Meta, d.Own = decodeMessage(from); !d.Own {
+		d.Fingerprint = d.Message.ID
 	}
-	return "messages"
-}
-
-// decode converts a browsed delivery. If the broker itself dead-lettered the message,
-// the error holds the broker's reason.
-func (at browser) decode(d *amqp.Delivery, queue string) *driver.Delivery {
-	m, meta, own := decodeMessage(d)
-	meta.Queue = queue
-	if reason := headerString(d.Headers["x-first-death-reason"]); at.dead && reason != "" && (!own || meta.Reason == "") {
-		meta.Reason = protocol.ReasonBroker
-		meta.Error = fmt.Sprintf("dead-lettered by the broker (%s) from %s", reason, headerString(d.Headers["x-first-death-queue"]))
-	}
-	return &driver.Delivery{Message: m, Meta: meta, Own: own, Copy: headerCount(d.Headers[driverutil.HeaderCopy]), Tag: strconv.FormatUint(d.DeliveryTag, 10)}
+	d.Meta.Queue = queue
+	return d
 }

@@ -169,12 +169,12 @@ func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) {
 // errNoDLQ is returned by every dead-letter operation.
 var errNoDLQ = protocol.Errorf(protocol.CodeUnsupported, "RedisAdapter does not support DLQ operations (pub/sub only)")
 
-// BrowseDeadLetters returns an UNSUPPORTED error.
-func (b *Broker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]driver.StoredMessage, error) {
-	return nil, errNoDLQ
+// VisitDeadLetters returns an UNSUPPORTED error.
+func (b *Broker) VisitDeadLetters(context.Context, string, driver.Visit) (driver.VisitResult, error) {
+	return driver.VisitResult{}, errNoDLQ
 }
 
-// ApplyDeadLetterOp returns an UNSUPPORTED error.
-func (b *Broker) ApplyDeadLetterOp(context.Context, string, driver.AdminOp) (int64, error) {
-	return 0, errNoDLQ
+// AddDeadLetters returns an UNSUPPORTED error.
+func (b *Broker) AddDeadLetters(context.Context, string, []driver.StoredMessage) error {
+	return errNoDLQ
 }

@@ -54,16 +54,27 @@ func browse(all []driver.StoredMessage, n int, id protocol.MessageID) ([]driver.
 	return slices.DeleteFunc(slices.Clone(all), func(m driver.StoredMessage) bool { return m.Message.ID != id }), nil
 }
 
-func (r *fakeRemote) BrowseDeadLetters(_ context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	return browse(r.dead[queue], n, id)
+// VisitDeadLetters does not remove dead letters, and uses their offsets as positions.
+func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.Visit) (result driver.VisitResult, err error) {
+	for i, m := range r.dead[queue] {
+		if v.Page != nil && i < v.Page.After.Kept || v.ID != (protocol.MessageID{}) && v.ID != m.Message.ID {
+			continue
+		}
+		m.Meta.Queue = queue
+		switch v.Decide(&m) {
+		case driver.Keep:
+		case driver.Stop:
+			result.More, result.Next.Kept = true, i
+			return result, nil
+		default:
+			result.Changed++
+		}
+	}
+	return result, r.opErr
 }
 
 func (r *fakeRemote) BrowseDelayed(_ context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	return browse(r.delayed[queue], n, id)
-}
-
-func (r *fakeRemote) ApplyDeadLetterOp(_ context.Context, queue string, _ driver.AdminOp) (int64, error) {
-	return int64(len(r.dead[queue])), r.opErr
 }
 
 func (r *fakeRemote) ApplyDelayedOp(_ context.Context, queue string, _ []int64, _ driver.AdminOp) (int64, error) {

@@ -201,15 +201,26 @@ func (a *Messages) applyDeadLetterOpToQueue(ctx context.Context, rq *brokerpool.
 		reply.Refused += n
 		return err
 	}
-	end := a.Shard.BeginAdminOp(rq.QueueName)
-	n, err := rq.ApplyDeadLetterOp(ctx, rq.QueueName, driver.AdminOp{Redrive: q.Action == opRedrive, ID: id, Actor: q.Actor})
-	reply.Count += n
-	counter := ledger.Discarded
+	action := driver.Discard
 	if q.Action == opRedrive {
+		action = driver.Redrive
+	}
+	result, err := a.removeDeadLetters(ctx, rq, action, driver.Visit{ID: id, Actor: q.Actor, Decide: func(*driver.StoredMessage) driver.Action { return action }})
+	reply.Count += result.Changed
+	return err
+}
+
+// removeDeadLetters runs a visit that redrives or discards dead letters, as action indicates, and
+// adds them to the queue's counters.
+func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, action driver.Action, v driver.Visit) (driver.VisitResult, error) {
+	end := a.Shard.BeginAdminOp(rq.QueueName)
+	result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
+	counter := ledger.Discarded
+	if action == driver.Redrive {
 		counter = ledger.Redriven
 	}
-	end(counter, n, err != nil && q.Action == opDiscard)
-	return err
+	end(counter, result.Changed, err != nil && action == driver.Discard)
+	return result, err
 }
 
 // countDeadLetters returns the number of dead letters with the given id, or of all dead letters if

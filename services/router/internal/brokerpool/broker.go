@@ -122,24 +122,39 @@ func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
 	return b.notRespondingError()
 }
 
-// BrowseDeadLetters reads dead letters through the circuit breaker.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+// VisitDeadLetters visits dead letters through the circuit breaker.
+func (b *Broker) VisitDeadLetters(ctx context.Context, queue string, v driver.Visit) (driver.VisitResult, error) {
 	if err := b.QueryError(); err != nil {
-		return nil, err
+		return driver.VisitResult{}, err
 	}
-	deadLetters, err := b.Remote.BrowseDeadLetters(ctx, queue, n, id)
+	result, err := b.Remote.VisitDeadLetters(ctx, queue, v)
 	b.breaker.record(err)
-	return deadLetters, err
+	return result, err
 }
 
-// ApplyDeadLetterOp redrives or discards dead letters through the circuit breaker.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, op driver.AdminOp) (int64, error) {
+// AddDeadLetters stores new dead letters through the circuit breaker.
+func (b *Broker) AddDeadLetters(ctx context.Context, queue string, all []driver.StoredMessage) error {
 	if err := b.QueryError(); err != nil {
-		return 0, err
+		return err
 	}
-	n, err := b.Remote.ApplyDeadLetterOp(ctx, queue, op)
+	err := b.Remote.AddDeadLetters(ctx, queue, all)
 	b.breaker.record(err)
-	return n, err
+	return err
+}
+
+// BrowseDeadLetters returns the oldest n dead letters of a queue or, if id is not zero, the oldest
+// one of that message.
+func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) (found []driver.StoredMessage, err error) {
+	if id != (protocol.MessageID{}) {
+		n = 1
+	}
+	_, err = b.VisitDeadLetters(ctx, queue, driver.Visit{ID: id, Decide: func(m *driver.StoredMessage) driver.Action {
+		if found = append(found, *m); len(found) >= n {
+			return driver.Stop
+		}
+		return driver.Keep
+	}})
+	return found, err
 }
 
 // Close closes the broker and waits for running queries.

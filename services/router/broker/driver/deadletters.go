@@ -1,0 +1,74 @@
+package driver
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Action is a visitor's decision on one dead letter.
+type Action int
+
+// The actions of a Visit. A redriven or replaced dead letter is removed only after the broker has
+// confirmed its copy, so a failure can duplicate it but cannot lose it.
+const (
+	// Keep leaves the dead letter unchanged.
+	Keep Action = iota
+	// Stop leaves the dead letter unchanged and ends the visit. The next page begins with it.
+	Stop
+	// Redrive moves the dead letter to its queue, as the first attempt of the next generation.
+	Redrive
+	// Discard removes the dead letter.
+	Discard
+	// Replace stores the message and metadata as Visit.Decide has changed them, as a dead letter at
+	// the end of the broker's queue, and removes the original.
+	Replace
+)
+
+// Visit describes one pass over the dead letters of a queue. Visits of one queue run one at a time.
+type Visit struct {
+	// Decide returns the action for a dead letter. It may assign to the fields of m and m.Message,
+	// but must not modify the contents of their maps and slices. It must not call the driver.
+	Decide func(m *StoredMessage) Action
+	// ID limits the visit to the dead letters of one message. The zero value selects all.
+	ID protocol.MessageID
+	// Actor is recorded in the history of redriven messages.
+	Actor string
+	// Page makes the visit one of a series that resumes where the previous visit ended. Without it,
+	// the visit begins with the oldest dead letter.
+	Page *Page
+}
+
+// Page selects the part of a queue that a Visit covers. Pages are in the order of Position, which
+// does not depend on the broker's order. A series can therefore continue on another router.
+type Page struct {
+	// After is the VisitResult.Next of the previous page, or the zero value for the first page.
+	After Position
+	// Budget is the time after which the visit ends, even if it has not reached a dead letter yet.
+	Budget time.Duration
+	// Done is closed when the caller no longer owns the queue. Until then, the driver may keep the
+	// queue open between pages, so that it does not read the same dead letters again.
+	Done <-chan struct{}
+}
+
+// Position is a place in the order of a queue's dead letters: by the time of the last failure, then
+// by message ID and generation. It stays valid when dead letters are added or removed.
+type Position struct {
+	FailedAt   int64 // Unix nanoseconds; 0 if the dead letter does not record it
+	ID         protocol.MessageID
+	Generation uint32
+	// Kept is the number of dead letters with exactly these values that were visited and still
+	// exist. Identical external messages share all three.
+	Kept int
+}
+
+// VisitResult is the result of a Visit.
+type VisitResult struct {
+	// Changed is the number of dead letters that were redriven, discarded or replaced. It is also
+	// set if the visit fails.
+	Changed int64
+	// More reports that the visit ended before the end of the queue. Next is then the Page.After of
+	// the next page.
+	More bool
+	Next Position
+}

@@ -1,0 +1,168 @@
+package drivertest
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
+)
+
+// writeDeadLetters writes n dead letters, whose bodies are their offsets.
+func (q *queue) writeDeadLetters(n int) []*driver.Outgoing {
+	q.s.Helper()
+	all := []*driver.Outgoing{q.failed(driver.KindDeadLetter, "0", 0)}
+	for i := 1; i < n; i++ {
+		w := *all[0]
+		w.Message, w.Meta = new(*w.Message), new(*w.Meta)
+		w.Message.ID, w.Message.Body = driverutil.NewID(), []byte(strconv.Itoa(i))
+		w.Meta.LastFailure += int64(i)
+		all = append(all, &w)
+	}
+	q.s.write(all...)
+	q.wantDepth(0, 0, int64(n))
+	return all
+}
+
+// tryVisit applies action to at most limit dead letters and returns them.
+func (q *queue) tryVisit(v driver.Visit, action driver.Action, limit int) (seen []driver.StoredMessage, result driver.VisitResult, err error) {
+	v.Decide = func(m *driver.StoredMessage) driver.Action {
+		if len(seen) == limit {
+			return driver.Stop
+		}
+		seen = append(seen, *m)
+		return action
+	}
+	result, err = q.s.driver.VisitDeadLetters(q.s.ctx, q.name, v)
+	return seen, result, err
+}
+
+// wantVisit applies action to as many dead letters as want has, and checks that they are those.
+// more is whether further dead letters must follow.
+func (q *queue) wantVisit(v driver.Visit, action driver.Action, more bool, want ...*driver.Outgoing) driver.Position {
+	q.s.Helper()
+	seen, result, err := q.tryVisit(v, action, len(want))
+	q.s.must("VisitDeadLetters", err)
+	q.s.wantStored(q, seen, want...)
+	changed := int64(len(want))
+	if action == driver.Keep {
+		changed = 0
+	}
+	if result.More != more || result.Changed != changed {
+		q.s.Fatalf("got %+v, want More = %v and Changed = %d", result, more, changed)
+	}
+	return result.Next
+}
+
+func (q *queue) page(after driver.Position) driver.Visit {
+	return driver.Visit{Page: &driver.Page{After: after, Done: q.s.ctx.Done()}}
+}
+
+func (s *suite) deadLetters() {
+	q := s.newQueue()
+	q.wantVisit(driver.Visit{}, driver.Keep, false)
+	all := q.writeDeadLetters(3)
+	s.must("DedupDeadLetters", q.DedupDeadLetters(s.ctx))
+	q.wantVisit(driver.Visit{}, driver.Keep, true, all[:2]...)
+	q.wantVisit(driver.Visit{ID: all[2].Message.ID}, driver.Keep, false, all[2])
+	q.wantVisit(driver.Visit{ID: driverutil.NewID()}, driver.Discard, false)
+	q.wantVisit(driver.Visit{ID: all[1].Message.ID}, driver.Redrive, false, all[1])
+	q.wantDepth(1, 0, 2)
+	q.wantVisit(driver.Visit{}, driver.Discard, false, all[0], all[2])
+	q.wantDepth(1, 0, 0)
+	d := q.consume(1).receive("1")
+	if d.Message.ID != all[1].Message.ID || d.Meta.Attempt != 1 || d.Meta.Generation != all[1].Meta.Generation+1 || d.Copy != 0 {
+		s.Errorf("got the redriven message %s as copy %d with %+v, want %s as copy 0 at attempt 1 of the next generation", d.Message.ID, d.Copy, d.Meta, all[1].Message.ID)
+	}
+}
+
+// deadLetterPages checks that counts and other visits see the dead letters that an unfinished series
+// of pages holds, and that reading leaves the broker's order unchanged. The queue is longer than a
+// driver's read-ahead.
+func (s *suite) deadLetterPages() {
+	const n = 2*driverutil.AdminBatchSize + 10
+	q := s.newQueue()
+	all := q.writeDeadLetters(n)
+	q.wantVisit(q.page(driver.Position{}), driver.Keep, false, all...)
+	q.wantVisit(driver.Visit{}, driver.Keep, true, all[:2]...)
+	q.wantVisit(driver.Visit{}, driver.Keep, false, all...)
+
+	reading := q.wantVisit(q.page(driver.Position{}), driver.Keep, true, all[:3]...)
+	if d, err := s.driver.Depth(s.ctx, q.name, nil); d.Dead != n || err != nil {
+		s.Errorf("got %d dead letters and %v between two pages, want %d", d.Dead, err, n)
+	}
+	redriving := q.wantVisit(q.page(driver.Position{}), driver.Redrive, true, all[:4]...)
+	q.wantVisit(driver.Visit{ID: all[5].Message.ID}, driver.Discard, false, all[5])
+	late := q.failed(driver.KindDeadLetter, "late", 0)
+	s.write(late)
+	q.wantDepth(4, 0, n-4)
+	q.wantVisit(driver.Visit{ID: late.Message.ID}, driver.Discard, false, late)
+	left := slices.Concat(all[4:5], all[6:])
+	q.wantVisit(q.page(reading), driver.Keep, false, left...)
+	q.wantVisit(q.page(redriving), driver.Redrive, true, left[:1]...)
+
+	s.must("Remove", q.Remove(s.ctx, nil))
+	q.wantVisit(q.page(redriving), driver.Redrive, false)
+}
+
+// deadLetterWrites replaces and adds dead letters, with and without an unfinished series of pages.
+// A broker must not mistake the new copies for duplicates.
+func (s *suite) deadLetterWrites() {
+	q := s.newQueue()
+	s.must("AddDeadLetters", s.driver.AddDeadLetters(s.ctx, q.name, storedOf(Sample())))
+	q.wantDepth(0, 0, 1)
+	_, _, err := q.tryVisit(driver.Visit{}, driver.Discard, 1)
+	s.must("discarding", err)
+	q.wantDepth(0, 0, 0)
+	all := q.writeDeadLetters(2)
+	w := all[1]
+	wantBody := func(want string) {
+		s.Helper()
+		seen, _, err := q.tryVisit(driver.Visit{ID: w.Message.ID}, driver.Keep, 2)
+		if err != nil || len(seen) != 1 || string(seen[0].Message.Body) != want || seen[0].Meta.Error != w.Meta.Error {
+			s.Fatalf("got %+v and %v, want one dead letter with the body %q and its original error", seen, err, want)
+		}
+		q.wantDepth(0, 0, 2)
+	}
+	for range 2 {
+		for _, body := range []string{"edited", "edited again"} {
+			result, err := s.driver.VisitDeadLetters(s.ctx, q.name, driver.Visit{ID: w.Message.ID, Decide: func(m *driver.StoredMessage) driver.Action {
+				m.Message.Body = []byte(body)
+				return driver.Replace
+			}})
+			if result.Changed != 1 || err != nil {
+				s.Fatalf("got %+v and %v, want one replaced dead letter", result, err)
+			}
+			wantBody(body)
+		}
+		q.wantVisit(driver.Visit{ID: w.Message.ID}, driver.Discard, false, w)
+		s.must("AddDeadLetters", s.driver.AddDeadLetters(s.ctx, q.name, storedOf(w)))
+		wantBody("1")
+		q.wantVisit(q.page(driver.Position{}), driver.Keep, true, all[0])
+	}
+}
+
+func storedOf(w *driver.Outgoing) []driver.StoredMessage {
+	meta := *w.Meta
+	meta.Reason = protocol.ReasonFailed
+	return []driver.StoredMessage{{Message: w.Message, Meta: meta}}
+}
+
+// deadLetterDisconnect checks that a series of pages continues after a lost connection.
+func (s *suite) deadLetterDisconnect(cut func(*testing.T)) {
+	q := s.newQueue()
+	all := q.writeDeadLetters(4)
+	after := q.wantVisit(q.page(driver.Position{}), driver.Keep, true, all[:2]...)
+	cut(s.T)
+	s.eventually(func() error {
+		_, result, err := q.tryVisit(q.page(after), driver.Discard, 2)
+		if err == nil && result.More {
+			s.Fatalf("got %+v, want the end of the queue", result)
+		}
+		return err
+	})
+	q.wantDepth(0, 0, 2)
+	q.wantVisit(driver.Visit{}, driver.Keep, false, all[:2]...)
+}

@@ -1,0 +1,316 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
+)
+
+// deadLetterReader reads a dead-letter queue on a dedicated connection.
+//
+// AMQP limits a consumer only by its unacknowledged messages, which include the dead letters that
+// stay in the queue. The reader therefore receives one window at a time, each with a new consumer.
+// Each window has its own channel, because the broker requeues the consumers of one channel in an
+// arbitrary order.
+type deadLetterReader struct {
+	b      *Broker
+	n      names
+	conn   *connection // nil until it is needed
+	writer republisher // its channel also holds the lock queue
+
+	windows  []*window       // those with unsettled dead letters, oldest first
+	buffered []amqp.Delivery // the part of the last window that Next has not returned
+	ready    int64           // dead letters that are still to be received
+	size     int64           // of the next window
+	held     map[string]heldLetter
+	lastTag  int64
+	seen     map[seenKey]struct{}
+}
+
+// window is a channel with the dead letters that one consumer has received.
+type window struct {
+	ch        *amqp.Channel
+	unsettled int64
+}
+
+// heldLetter locates an unsettled dead letter.
+type heldLetter struct {
+	window *window
+	tag    uint64
+}
+
+// seenKey is the same for the copies of a dead letter that was written twice.
+type seenKey struct {
+	id         protocol.MessageID
+	generation uint32
+}
+
+const (
+	// The number of dead letters in a window adapts to their size, within these limits.
+	firstWindow, maxWindow, windowBytes = 16, 512, 8 << 20
+	// A window has at least this fraction of the dead letters that are already held, which keeps
+	// the number of channels below maxChannelsPerConn.
+	windowGrowth = 128
+)
+
+func (b *Broker) openDeadLetters(queue string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
+	n, err := b.namesOf(queue)
+	if err != nil {
+		return nil, err
+	}
+	return &deadLetterReader{b: b, n: n, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]struct{}{}}, nil
+}
+
+// Name returns the name of the dead-letter queue.
+func (r *deadLetterReader) Name() string { return r.n.dead }
+
+// Unread returns the number of dead letters that are ready on the broker or buffered.
+func (r *deadLetterReader) Unread(ctx context.Context) (n int64, err error) {
+	if r.conn == nil {
+		r.ready, err = r.b.countDeadLetters(ctx, r.n)
+		return r.ready, err
+	}
+	ready, consumers, err := r.b.reliableDepth(ctx, r.n.dead)
+	exists := true
+	if err == nil && ready+consumers == 0 {
+		_, exists, err = r.b.passive(ctx, r.n.dead)
+	}
+	if err == nil && (!exists || r.writer.ch.IsClosed() || slices.ContainsFunc(r.windows, func(w *window) bool { return w.ch.IsClosed() })) {
+		err = amqp.ErrClosed
+	}
+	r.ready = ready
+	return ready + int64(len(r.buffered)), r.wrap(err)
+}
+
+func (r *deadLetterReader) wrap(err error) error {
+	return r.b.Wrap("failed to read dead letters in "+r.n.dead, err)
+}
+
+// lockQueue returns the name of an exclusive queue that exists while a router reads the dead letters
+// of n. The broker does not count unacknowledged messages, so another router would otherwise miss
+// them, such as after a failover from a frozen router.
+func (b *Broker) lockQueue(n names) string {
+	sum := sha256.Sum256([]byte(n.dead))
+	return fmt.Sprintf("%s.reading.%x", b.o.Prefix, sum[:12])
+}
+
+// lockWait is how long a request waits for another router to finish reading.
+const lockWait = 2 * time.Second
+
+// awaitUnlocked repeats f, which accesses the lock queue of n, while another connection owns it.
+func (b *Broker) awaitUnlocked(ctx context.Context, n names, f func() error) error {
+	for deadline := time.Now().Add(lockWait); ; {
+		err := f()
+		if !isCode(err, amqp.ResourceLocked) {
+			return err
+		}
+		if time.Now().After(deadline) || !driverutil.Sleep(ctx, probeRetryDelay) {
+			return b.Errorf(protocol.CodeUnavailable, "has the dead letters in %s open for another router; retry after the failover", n.dead)
+		}
+	}
+}
+
+// countDeadLetters returns the number of dead letters of a queue that this driver is not reading.
+func (b *Broker) countDeadLetters(ctx context.Context, n names) (int64, error) {
+	count, consumers, err := b.reliableDepth(ctx, n.dead)
+	if err != nil || consumers == 0 {
+		return count, err
+	}
+	err = b.awaitUnlocked(ctx, n, func() error {
+		return b.inspect(ctx, func(ch *amqp.Channel) error {
+			_, err := ch.QueueDeclarePassive(b.lockQueue(n), false, false, true, false, nil)
+			return err
+		})
+	})
+	if err != nil && !isCode(err, amqp.NotFound) {
+		return 0, b.Wrap("failed to inspect queue "+n.dead, err)
+	}
+	count, _, err = b.reliableDepth(ctx, n.dead)
+	return count, err
+}
+
+// connect opens the reader's connection and creates the lock queue, once.
+func (r *deadLetterReader) connect(ctx context.Context) error {
+	if r.conn != nil {
+		return nil
+	}
+	conn, err := r.b.dial(ctx, "dead letters")
+	if err != nil {
+		return r.wrap(err)
+	}
+	r.writer = republisher{b: r.b, n: r.n}
+	err = r.b.awaitUnlocked(ctx, r.n, func() (err error) {
+		if r.writer.ch, err = conn.Channel(); err == nil {
+			_, err = r.writer.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
+		}
+		return err
+	})
+	if err != nil {
+		return errors.Join(r.wrap(err), conn.CloseDeadline(time.Now().Add(dialTimeout)))
+	}
+	r.conn = conn
+	return nil
+}
+
+// Next returns the next dead letter. If one was written twice, it returns the first copy and deletes
+// the second.
+func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
+	for {
+		if len(r.buffered) == 0 {
+			if err := r.receiveWindow(ctx); err != nil || len(r.buffered) == 0 {
+				return nil, r.wrap(err)
+			}
+		}
+		d := r.decode(&r.buffered[0])
+		r.buffered[0], r.buffered = amqp.Delivery{}, r.buffered[1:]
+		key := seenKey{d.Message.ID, d.Meta.Generation}
+		if _, repeated := r.seen[key]; !repeated || !d.Own {
+			r.seen[key] = struct{}{}
+			return d, nil
+		}
+		if err := r.Settle(ctx, []*driver.Delivery{d}); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// decode converts a delivery of the last window. If the broker itself dead-lettered the message, the
+// error holds the broker's reason.
+func (r *deadLetterReader) decode(from *amqp.Delivery) *driver.Delivery {
+	d := decodeBrowsed(from, r.n.ledger)
+	if reason := headerString(from.Headers["x-first-death-reason"]); reason != "" && (!d.Own || d.Meta.Reason == "") {
+		d.Meta.Reason = protocol.ReasonBroker
+		d.Meta.Error = fmt.Sprintf("dead-lettered by the broker (%s) from %s", reason, headerString(from.Headers["x-first-death-queue"]))
+	}
+	r.lastTag++
+	d.Tag = strconv.FormatInt(r.lastTag, 10)
+	r.held[d.Tag] = heldLetter{r.windows[len(r.windows)-1], from.DeliveryTag}
+	return d
+}
+
+// receiveWindow fills r.buffered, unless all counted dead letters have been received.
+func (r *deadLetterReader) receiveWindow(ctx context.Context) error {
+	if r.ready == 0 {
+		return nil
+	}
+	bytes := 0
+	err := r.receive(ctx, min(r.ready, max(r.size, int64(len(r.held)/windowGrowth))), func(d *amqp.Delivery) {
+		r.buffered = append(r.buffered, *d)
+		bytes += len(d.Body)
+	})
+	r.size = int64(min(max(windowBytes/(bytes/max(len(r.buffered), 1)+1), 1), maxWindow))
+	return err
+}
+
+// receive passes the next n dead letters to f, on a new window.
+func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.Delivery)) error {
+	if err := r.connect(ctx); err != nil {
+		return err
+	}
+	ch, err := r.conn.Channel()
+	if err != nil {
+		return err
+	}
+	w := &window{ch: ch}
+	r.windows = append(r.windows, w)
+	deliveries, err := r.b.startBrowsing(ch, r.n.dead, n)
+	if err != nil {
+		return err
+	}
+	for r.ready -= n; w.unsettled < n; w.unsettled++ {
+		d, received, err := nextDelivery(ctx, ch, deliveries)
+		if err != nil {
+			return err
+		}
+		if !received { // another program consumes the queue
+			r.ready = 0
+			break
+		}
+		f(&d)
+	}
+	if err := ch.Cancel(browserTag, false); err != nil { // or each acknowledgment would cause a delivery
+		return err
+	}
+	for d := range deliveries {
+		w.unsettled++
+		f(&d)
+	}
+	return nil
+}
+
+// Write writes messages and waits for their confirmations.
+func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) error {
+	if err := r.connect(ctx); err != nil {
+		return err
+	}
+	for _, w := range all {
+		if w.Kind == driver.KindDeadLetter { // it replaces the dead letter that was read
+			delete(r.seen, seenKey{w.Message.ID, w.Meta.Generation})
+		}
+	}
+	return r.writer.Write(ctx, all)
+}
+
+// Settle acknowledges dead letters and waits until the broker has received the acknowledgments.
+func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) error {
+	var changed []*window
+	var errs []error
+	for _, d := range all {
+		at := r.held[d.Tag]
+		delete(r.held, d.Tag)
+		at.window.unsettled--
+		errs = append(errs, at.window.ch.Ack(at.tag, false))
+		if !slices.Contains(changed, at.window) {
+			changed = append(changed, at.window)
+		}
+	}
+	for _, w := range changed {
+		errs = append(errs, w.ch.Qos(0, 0, false)) // affects no consumer; the reply follows the acknowledgments
+		if w.unsettled == 0 {
+			errs = append(errs, w.ch.Close())
+			r.windows = slices.DeleteFunc(r.windows, func(other *window) bool { return other == w })
+		}
+	}
+	return r.b.Wrap("failed to remove dead letters from "+r.n.dead, cmp.Or(errs...))
+}
+
+// Close requeues the unsettled dead letters in their order and closes the connection.
+func (r *deadLetterReader) Close(ctx context.Context) error {
+	if r.conn == nil {
+		return nil
+	}
+	// Requeued messages go behind those requeued earlier, so requeuing only some would change the order.
+	var err error
+	if len(r.windows) > 0 {
+		if _, err = r.Unread(ctx); err == nil && r.ready > 0 {
+			err = r.receive(ctx, r.ready, func(*amqp.Delivery) {})
+		}
+	}
+	requeued := int64(0)
+	for _, w := range r.windows {
+		requeued += w.unsettled
+		if err = cmp.Or(err, w.ch.Close()); err == nil {
+			_, err = r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
+		}
+	}
+	if err == nil {
+		_, err = r.writer.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
+	}
+	if err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout))); err != nil {
+		r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported
+	}
+	return r.wrap(err)
+}
