@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -31,6 +32,12 @@ func targetOf(request any) string {
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
 	case protocol.DelayedOpRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
+	case protocol.TaskStartRequest:
+		return describeTaskStart(&q)
+	case protocol.TaskRequest:
+		return pairs("task", q.ID)
+	case protocol.TaskResumeRequest:
+		return pairs("task", q.ID, "rate", q.Rate, "max_failed_percent", q.MaxFailedPercent)
 	case protocol.TargetRequest:
 		return pairs("queue", q.Queue, "topic", q.Topic)
 	case protocol.MessageRequest:
@@ -74,6 +81,14 @@ func targetOf(request any) string {
 	}
 }
 
+// describeTaskStart omits the text of a search or filter, which may quote a payload.
+func describeTaskStart(q *protocol.TaskStartRequest) string {
+	s := &q.Selector
+	return pairs("queue", s.Queue, "topic", s.Topic, "execution", s.Execution, "all", q.All, "cause", s.Cause, "task", s.Task,
+		"since", s.Since, "until", s.Until, "search", s.Search != "", "filter", len(s.Filter) > 0,
+		"limit", q.Limit, "rate", q.Rate, "max_failed_percent", q.MaxFailedPercent, "error", s.Error, "message", strings.Join(s.MessageIDs, ","))
+}
+
 // describeLimits returns a sorted list such as "queues:5,workers:10".
 func describeLimits(limits protocol.Limits) string {
 	all := make([]string, 0, len(limits))
@@ -94,6 +109,8 @@ func outcomeOf(reply any) string {
 		return pairs("count", strconv.FormatInt(r.Count, 10), "refused", r.Refused)
 	case protocol.DelayedOpReply:
 		return pairs("count", strconv.FormatInt(r.Count, 10))
+	case protocol.Task:
+		return pairs("task", r.ID, "state", r.State, "total", strconv.FormatInt(r.Total, 10), "done", r.Done)
 	case protocol.RedriveReply:
 		return pairs("count", strconv.FormatInt(r.Redriven, 10))
 	case protocol.MessageReply:
@@ -125,6 +142,8 @@ func isExempt(request any) bool {
 	switch q := request.(type) {
 	case protocol.ConfigEdit:
 		return q.Check
+	case protocol.TaskStartRequest:
+		return q.DryRun
 	case protocol.ExecutionCloseRequest:
 		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)
 	case protocol.ExecutionReopenRequest:
@@ -160,6 +179,9 @@ func pairs(keysAndValues ...any) string {
 			continue
 		}
 		value := fmt.Sprint(keysAndValues[i+1])
+		if t, isTime := keysAndValues[i+1].(time.Time); isTime {
+			value = t.UTC().Format(time.RFC3339Nano)
+		}
 		if quoted := strconv.Quote(value); strings.ContainsAny(quoted, ` =\`) {
 			value = quoted
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -35,6 +36,15 @@ var samples = map[string]struct {
 	protocol.SubjectQueueRemove: {
 		protocol.QueueRemoveRequest{Queue: "q", Purge: true}, protocol.QueueRemoveReply{Removed: true, Discarded: 4}, "queue=q purge=true", "removed=true discarded=4",
 	},
+	protocol.SubjectTaskRedrive: {
+		protocol.TaskStartRequest{Selector: protocol.DLQSelector{Cause: "c", Since: time.Unix(0, 0), Search: secret, Filter: secretJSON}, Limit: 5, Rate: 0.5},
+		protocol.Task{ID: "t", State: protocol.TaskRunning, Total: 5},
+		"cause=c since=1970-01-01T00:00:00Z search=true filter=true limit=5 rate=0.5", "task=t state=running total=5",
+	},
+	protocol.SubjectTaskDiscard:    {protocol.TaskStartRequest{All: true}, protocol.Task{ID: "t"}, "all=true", "task=t total=0"},
+	protocol.SubjectTaskPause:      {protocol.TaskRequest{ID: "t"}, protocol.Task{Total: 5, Done: 2}, "task=t", "total=5 done=2"},
+	protocol.SubjectTaskResume:     {protocol.TaskResumeRequest{ID: "t", Rate: 10}, protocol.Task{}, "task=t rate=10", "total=0"},
+	protocol.SubjectTaskCancel:     {protocol.TaskRequest{ID: "t"}, protocol.Task{}, "task=t", "total=0"},
 	protocol.SubjectObserverRemove: {protocol.ObserverRemoveRequest{Queue: "t::@g"}, protocol.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
 	protocol.SubjectExecutionClose: {
 		protocol.ExecutionCloseRequest{Execution: "e", Purge: true}, protocol.Execution{State: protocol.ExecutionDeleted}, "execution=e purge=true", "state=deleted",

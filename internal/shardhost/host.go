@@ -57,6 +57,10 @@ type HostOptions[O Owner[O]] struct {
 	ShardSubject string
 	// Serve adds the endpoints of an open shard. They are removed when the shard closes.
 	Serve func(shard *Shard[O]) ([]*mesh.Subscription, error)
+	// Attach, if not nil, starts background work for a shard that has opened. The returned function,
+	// which may be nil, must end that work and wait for it. It is called before a planned close, and
+	// again with an ended context after any close.
+	Attach func(shard *Shard[O]) (detach func(ctx context.Context))
 	// QueuesSubject is the subject that lists queues.
 	QueuesSubject string
 	// ExecutionsSubject is the subject that sums queues by execution (pipeline run).

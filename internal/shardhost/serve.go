@@ -12,6 +12,7 @@ import (
 type servedShard[O Owner[O]] struct {
 	*Shard[O]
 	endpoints []*mesh.Subscription
+	detach    func(context.Context) // from HostOptions.Attach; may be nil
 }
 
 // serve adds a shard's endpoints and drains them when the shard closes for any reason. Otherwise
@@ -22,8 +23,16 @@ func (h *Host[O]) serve(ctx context.Context, shard *Shard[O]) (lease.Handle, err
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(ctx))
 	}
+	if h.o.Attach != nil {
+		s.detach = h.o.Attach(shard)
+	}
 	h.served.Go(func() {
 		<-shard.Done()
+		if s.detach != nil {
+			ended, cancel := context.WithCancel(context.Background())
+			cancel()
+			s.detach(ended)
+		}
 		ctx, cancel := context.WithTimeout(context.Background(), roundTripTimeout)
 		defer cancel()
 		if err := s.drain(ctx); err != nil {
@@ -65,6 +74,9 @@ func (s *Subscriptions) Err() error { return errors.Join(s.errs...) }
 
 // Stop handles the requests already received and then closes the shard.
 func (s *servedShard[O]) Stop(ctx context.Context) error {
+	if s.detach != nil {
+		s.detach(ctx)
+	}
 	return errors.Join(s.drain(ctx), s.Shard.Stop(ctx))
 }
 

@@ -23,8 +23,8 @@ const (
 	MaxText       = 1024 // bytes of Error and of Search
 )
 
-// Selector is a validated protocol.DLQSelector. A dead letter is selected if it passes both
-// MatchMetadata and MatchContent. A Selector is safe for concurrent use.
+// Selector is a validated protocol.DLQSelector. A dead letter is selected if it passes
+// MatchMetadata, MatchHistory and MatchContent. A Selector is safe for concurrent use.
 type Selector struct {
 	queue, topic, execution string
 	ids                     map[protocol.MessageID]struct{} // nil selects every message
@@ -32,6 +32,7 @@ type Selector struct {
 	since, until            int64                           // Unix nanoseconds
 	errorText               string                          // in lowercase
 	search                  string
+	taskActor               string // suffix of the actor of the last redrive
 	filter                  *filter.Filter
 }
 
@@ -54,6 +55,9 @@ func Compile(q protocol.DLQSelector) (*Selector, error) {
 	}
 	if !q.Until.IsZero() {
 		s.until = nanoseconds(q.Until)
+	}
+	if q.Task != "" {
+		s.taskActor = TaskActor("", q.Task)
 	}
 	var err error
 	if s.ids, err = parseIDs(q.MessageIDs); err == nil && q.Execution != "" {
@@ -96,7 +100,7 @@ func (s *Selector) MatchesAll() bool {
 
 // MatchesWholeQueues reports whether s selects every dead letter of the queues that pass MatchQueue.
 func (s *Selector) MatchesWholeQueues() bool {
-	return s.ids == nil && s.cause == 0 && s.since == math.MinInt64 && s.until == math.MaxInt64 && !s.NeedsError() && !s.NeedsContent()
+	return s.ids == nil && s.cause == 0 && s.since == math.MinInt64 && s.until == math.MaxInt64 && !s.NeedsError() && !s.NeedsContent() && !s.NeedsHistory()
 }
 
 // NeedsError reports whether s tests the text of the error, beyond its cause.
@@ -141,8 +145,8 @@ func (s *Selector) MatchError(text string) bool {
 	return s.errorText == "" || strings.Contains(strings.ToLower(text), s.errorText)
 }
 
-// MatchMetadata reports whether l satisfies every condition that needs neither its headers nor its
-// payload.
+// MatchMetadata reports whether l satisfies every condition that does not need its history, headers
+// or payload.
 func (s *Selector) MatchMetadata(l *protocol.DeadLetter) bool {
 	if s.ids != nil {
 		id, err := uuid.Parse(l.MessageID)

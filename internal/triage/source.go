@@ -209,6 +209,16 @@ func (s Sources) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protoco
 	return reply, nil
 }
 
+// Cursor returns a cursor that starts each source at the source's own cursor in positions, or at its
+// beginning if it has none there.
+func (s Sources) Cursor(positions map[string]string) string {
+	at := cursor{}
+	for name := range s {
+		at[name] = positions[name]
+	}
+	return at.String()
+}
+
 // begin validates a request's selector and decodes its cursor.
 func (s Sources) begin(selector protocol.DLQSelector, after string) (cursor, error) {
 	if _, err := Compile(selector); err != nil {

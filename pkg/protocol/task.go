@@ -2,6 +2,26 @@ package protocol
 
 import "time"
 
+// Subjects for tasks, which the dlq service serves.
+const (
+	SubjectTaskRedrive = Prefix + "task.start.redrive" // TaskStartRequest → Task
+	SubjectTaskDiscard = Prefix + "task.start.discard" // TaskStartRequest → Task
+	SubjectTasks       = Prefix + "task.list"          // TasksRequest → TasksPage
+	SubjectTaskShow    = Prefix + "task.show"          // TaskRequest → Task
+	SubjectTaskPause   = Prefix + "task.pause"         // TaskRequest → Task
+	SubjectTaskResume  = Prefix + "task.resume"        // TaskResumeRequest → Task
+	SubjectTaskCancel  = Prefix + "task.cancel"        // TaskRequest → Task
+)
+
+// The kinds of tasks.
+const (
+	TaskRedrive = "redrive"
+	TaskDiscard = "discard"
+)
+
+// DefaultMaxFailedPercent is the default of TaskStartRequest.MaxFailedPercent.
+const DefaultMaxFailedPercent = 20
+
 // TaskState is the state of a Task.
 type TaskState string
 
@@ -13,6 +33,9 @@ const (
 	TaskCanceled  TaskState = "canceled"
 	TaskFailed    TaskState = "failed"
 )
+
+// IsFinal reports whether a task in this state has ended.
+func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCanceled || s == TaskFailed }
 
 // Task is a bulk operation that runs in the mesh, independently of the client that started it, and
 // that survives restarts.
@@ -26,15 +49,70 @@ type Task struct {
 	Selector DLQSelector `json:"selector,omitzero"`
 	Limit    int64       `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
 	Rate     float64     `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	// MaxFailedPercent is the percentage of redriven messages that may fail again before the task
+	// pauses. With 100, the task never pauses.
+	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
 	// Total is the number of messages that matched when the task started, at most Limit.
 	Total int64 `json:"total"`
 	// Done is the number of messages processed so far.
 	Done int64 `json:"done"`
+	// Unconfirmed is the number of further messages that may have been processed, in batches whose
+	// results were lost in a crash or timeout. They count against Limit.
+	Unconfirmed int64 `json:"unconfirmed,omitempty"`
 	// Refused is the number of dead letters that were not redriven because their executions are closed.
 	Refused int64 `json:"refused,omitempty"`
-	// FailedAgain is the number of redriven messages that have become dead letters again.
+	// FailedAgain is the number of redriven messages that have become dead letters again. It is
+	// no longer updated after the task has ended.
 	FailedAgain int64     `json:"failed_again,omitempty"`
 	Actor       string    `json:"actor,omitempty"`
 	CreatedAt   time.Time `json:"created_at"`
 	UpdatedAt   time.Time `json:"updated_at"`
+}
+
+// TaskStartRequest starts a task that redrives or discards the dead letters that match a selector
+// now. Dead letters that arrive later are not affected.
+type TaskStartRequest struct {
+	Selector DLQSelector `json:"selector,omitzero"`
+	// All must be set if Selector is empty, so that an omitted selector cannot select everything by
+	// accident.
+	All   bool    `json:"all,omitempty"`
+	Limit int64   `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
+	Rate  float64 `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	// MaxFailedPercent pauses a redrive when more than this percentage of its messages, and at least
+	// 10, have become dead letters again. 0 selects DefaultMaxFailedPercent, and 100 never pauses.
+	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
+	// DryRun only counts the messages. The reply is a completed Task without an ID.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Actor identifies the requester in the task and in the history of redriven messages. It is
+	// limited to 100 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// TaskRequest reads, pauses or cancels a task.
+type TaskRequest struct {
+	ID    string `json:"id"`
+	Actor string `json:"actor,omitempty"`
+}
+
+// TaskResumeRequest resumes a paused task, or changes the settings of a running one. A setting of 0
+// keeps its current value.
+type TaskResumeRequest struct {
+	ID               string  `json:"id"`
+	Rate             float64 `json:"rate,omitempty"`
+	MaxFailedPercent int     `json:"max_failed_percent,omitempty"`
+	Actor            string  `json:"actor,omitempty"`
+}
+
+// TasksRequest lists tasks, newest first.
+type TasksRequest struct {
+	// Before lists only the tasks that were created before this time.
+	Before time.Time `json:"before,omitzero"`
+}
+
+// TasksPage is the reply to TasksRequest.
+type TasksPage struct {
+	Tasks []Task `json:"tasks"`
+	// More reports that the page reached its size limit. To continue, set TasksRequest.Before to the
+	// creation time of the last task.
+	More bool `json:"more,omitempty"`
 }

@@ -99,7 +99,9 @@ func newScan(shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector, after st
 }
 
 // needsLog reports whether the indexes alone cannot evaluate the selector.
-func (s *scan) needsLog() bool { return s.selector.NeedsError() || s.selector.NeedsContent() }
+func (s *scan) needsLog() bool {
+	return s.selector.NeedsError() || s.selector.NeedsContent() || s.selector.NeedsHistory()
+}
 
 // run passes at most limit matches to visit, and returns the cursor at which to continue, or "" at
 // the end. It stops early when scanBudget is spent, or before a match for which visit returns false.
@@ -148,7 +150,8 @@ func (s *scan) matches(item *scanItem) (bool, error) {
 	case item.message == nil: // removed during the read
 		return false, nil
 	default:
-		return s.selector.MatchError(item.meta.Error) && s.selector.MatchContent(item.message.Headers, item.message.Body), nil
+		return s.selector.MatchError(item.meta.Error) && s.selector.MatchHistory(item.message, &item.meta) &&
+			s.selector.MatchContent(item.message.Headers, item.message.Body), nil
 	}
 }
 
@@ -167,7 +170,7 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 			break
 		}
 		result.end.after = l.sortKey()
-		if !l.removed && l.key <= result.end.lastKey {
+		if !l.removed && l.key <= result.end.lastKey && (l.entry.Generation > 0 || !s.selector.NeedsHistory()) {
 			letters, bytes = append(letters, l), bytes+int(l.entry.Size)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/task"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -46,6 +47,7 @@ type Options struct {
 // Service is one instance of the dlq service.
 type Service struct {
 	host   *shardhost.Host[*dlqShard]
+	tasks  *taskHost
 	tracer *tracing.Tracer // nil if tracing is disabled
 }
 
@@ -59,6 +61,7 @@ func New(o Options) (*Service, error) {
 		NewOwner:      func() *dlqShard { return newDLQShard(&s.host.Routers, s.tracer) },
 		ShardSubject:  protocol.SubjectDLQShard,
 		Serve:         s.serve,
+		Attach:        func(shard *shardhost.Shard[*dlqShard]) func(context.Context) { return s.tasks.attach(shard) },
 		QueuesSubject: protocol.SubjectDLQQueues, ExecutionsSubject: protocol.SubjectDLQExecutions,
 		Fill:  func(info *protocol.QueueInfo, idle int64) { info.Dead = idle },
 		Gauge: "messages_dead",
@@ -67,6 +70,7 @@ func New(o Options) (*Service, error) {
 		return nil, err
 	}
 	s.host = host
+	s.tasks = newTaskHost(host, map[string]task.Kind{protocol.TaskRedrive: deadLetterTasks{s}, protocol.TaskDiscard: deadLetterTasks{s}}, o.Logger)
 	return s, nil
 }
 
@@ -77,6 +81,9 @@ func (s *Service) Start(ctx context.Context) error {
 	return s.host.Start(ctx, func() error {
 		m := s.host.Mesh
 		return errors.Join(
+			s.tasks.addEndpoints(),
+			mesh.Endpoint(m, "task-redrive", protocol.SubjectTaskRedrive, deadLetterTasks{s}.starter(protocol.TaskRedrive)),
+			mesh.Endpoint(m, "task-discard", protocol.SubjectTaskDiscard, deadLetterTasks{s}.starter(protocol.TaskDiscard)),
 			mesh.Endpoint(m, "list", protocol.SubjectDLQList, s.list),
 			mesh.Endpoint(m, "show", protocol.SubjectDLQShow, s.show),
 			mesh.Endpoint(m, "search", protocol.SubjectDLQSearch, s.searchDeadLetters),
@@ -103,13 +110,17 @@ func (s *Service) serve(shard *shardhost.Shard[*dlqShard]) ([]*mesh.Subscription
 	served.Add(shardhost.Serve(s.host, shard, opRPC))
 	served.Add(shardhost.Serve(s.host, shard, existsRPC))
 	served.Add(shardhost.Serve(s.host, shard, closeRPC))
+	s.tasks.serve(shard, &served)
 	return served.All, served.Err()
 }
 
 // Stop finishes pending requests, commits outstanding ledger writes and releases the shards to
 // other instances. It waits at most until ctx ends. Repeated calls wait for the first call to
 // finish.
-func (s *Service) Stop(ctx context.Context) error { return s.host.Stop(ctx) }
+func (s *Service) Stop(ctx context.Context) error {
+	s.tasks.stop(ctx)
+	return s.host.Stop(ctx)
+}
 
 // Done returns a channel that is closed when the service has stopped.
 func (s *Service) Done() <-chan struct{} { return s.host.Done() }

@@ -288,7 +288,7 @@ func (d *dlqShard) sortKeys(q sortKeysRequest) sortKeysReply {
 	}
 	before, rest := idx.since(q.From)
 	reply := sortKeysReply{
-		Total: len(idx.items), Before: before,
+		Total: len(idx.items), Before: before, Newest: d.newest,
 		First: idx.items[0].failedAt, Last: idx.items[len(idx.items)-1].failedAt,
 	}
 	for _, l := range rest[:min(max(q.Limit, 0), len(rest))] {

@@ -2,6 +2,7 @@ package dlq
 
 import (
 	"context"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -43,12 +44,17 @@ func (s *Service) causes(ctx context.Context, q protocol.DLQCausesRequest) (prot
 }
 
 // apply redrives or discards one batch of the dead letters that match a selector. The cursor excludes
-// the dead letters that reach a shard after its first batch. A caller that may lose a reply must also
-// set Selector.Until, so that a message that fails again is not redriven twice.
-func (s *Service) apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+// the dead letters that reach a DLQ shard later; see deadLetterTasks.firstCursor. On remote brokers,
+// which have no order of arrival, apply excludes those that failed at or after began.
+func (s *Service) apply(ctx context.Context, q protocol.DLQApplyRequest, began time.Time) (protocol.DLQApplyReply, error) {
 	sources, err := s.sources(q.Selector)
 	if err != nil {
 		return protocol.DLQApplyReply{}, err
+	}
+	for name, source := range sources {
+		if _, isShard := source.(shardSource); !isShard {
+			sources[name] = failedBefore{source, began}
+		}
 	}
 	if q.Action == redrive && !s.host.Routers.Known() {
 		return protocol.DLQApplyReply{}, errNoRouter

@@ -40,6 +40,8 @@ type sortKeysReply struct {
 	First  int64     `json:"first"`  // earliest failure time; 0 if Total is 0
 	Last   int64     `json:"last"`
 	Keys   []sortKey `json:"sort_keys,omitempty"`
+	// Newest is the key of the shard's latest arrival in any queue. It is 0 if Total is 0.
+	Newest ledger.Key `json:"newest,omitempty"`
 }
 
 // sortKey holds a dead letter's sort order and its key in the ledger.

@@ -148,6 +148,9 @@ var operationAccess = map[string]string{
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
 	"list-webhooks": "viewer", "show-webhook": "viewer",
 
+	"list-tasks": "viewer", "show-task": "viewer",
+	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
+
 	"remove-job-queue": "operator", "close-execution": "operator", "purge-execution": "operator", "reopen-execution": "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",
 	"remove-observer": "operator", "mq-diagnostic": "operator", "accept-loss": "operator", "list-audit-log": "operator",

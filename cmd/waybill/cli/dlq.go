@@ -280,10 +280,7 @@ func (c *selection) applyToDeadLetters(a *app, op func(*admin.Client, context.Co
 		return notFound(c.describe("no dead letters"), next)
 	}
 	return a.show(reply, func() {
-		a.printf("%s %s", done, plural(reply.Count, "dead letter", "dead letters"))
-		if reply.Refused > 0 {
-			a.hintf("%s in closed executions and remained in the dead-letter queue", plural(reply.Refused, "dead letter is", "dead letters are"))
-		}
+		printApplied(a, done, reply)
 		if reply.Count == 0 {
 			a.hintf("%s; see %s", c.describe("no dead letters"), next)
 		}
@@ -300,30 +297,4 @@ func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, erro
 		page, err := request(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
 		return page.Total, err
 	}
-}
-
-type dlqRedriveCmd struct{ target }
-
-func (c *dlqRedriveCmd) Run(a *app) error {
-	of, err := c.resolve(a)
-	if err != nil {
-		return err
-	}
-	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redrove")
-}
-
-type dlqDiscardCmd struct {
-	target
-	confirmFlag
-}
-
-func (c *dlqDiscardCmd) Run(a *app) error {
-	of, err := c.resolve(a)
-	if err == nil && of.message == "" {
-		err = c.confirm(a, of.deletion(a, "Discard the dead letters", of.deadLetterCounter(a)))
-	}
-	if err != nil {
-		return err
-	}
-	return of.applyToDeadLetters(a, (*admin.Client).Discard, "discarded")
 }

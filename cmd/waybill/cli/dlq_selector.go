@@ -18,6 +18,7 @@ type dlqSelector struct {
 	Cause     string `help:"Select the dead letters with this cause, as listed by dlq causes." placeholder:"ID"`
 	Error     string `help:"Select the dead letters whose error contains this text, ignoring case." placeholder:"TEXT"`
 	Search    string `help:"Select the dead letters whose payload or a header value contains this exact text." placeholder:"TEXT"`
+	Task      string `help:"Select the dead letters that this task has redriven and that have failed again." placeholder:"ID"`
 	Since     string `help:"Select the dead letters that last failed within this duration, such as 2h, or at or after this RFC 3339 time." placeholder:"DURATION|TIME"`
 	Until     string `help:"Select the dead letters that last failed more than this duration ago, or before this RFC 3339 time." placeholder:"DURATION|TIME"`
 	Filter    string `help:"Select the dead letters that match this filter on input (the payload) and metadata.headers: a file name, inline JSON, or - for stdin." placeholder:"F"`
@@ -26,13 +27,13 @@ type dlqSelector struct {
 // hasConditions reports whether s has a flag that selects dead letters by more than their queue.
 // Services of version 0.1.0 cannot evaluate these flags.
 func (s *dlqSelector) hasConditions() bool {
-	return s.Cause+s.Error+s.Search+s.Since+s.Until+s.Filter != ""
+	return s.Cause+s.Error+s.Search+s.Task+s.Since+s.Until+s.Filter != ""
 }
 
 // resolve returns the validated selector. A name must refer to exactly one queue, topic or execution.
 // Without arguments and flags, the selector matches every dead letter.
 func (s *dlqSelector) resolve(a *app) (protocol.DLQSelector, error) {
-	selector := protocol.DLQSelector{Cause: s.Cause, Error: s.Error, Search: s.Search}
+	selector := protocol.DLQSelector{Cause: s.Cause, Error: s.Error, Search: s.Search, Task: s.Task}
 	var name string
 	for _, target := range s.Targets {
 		id, err := uuid.Parse(target)

@@ -63,6 +63,7 @@ type commands struct {
 
 	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues, and define or remove job queues."`
 	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
+	Task         taskCmd         `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
 	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions (pipeline runs)."`
 	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`

@@ -87,6 +87,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		register(api)
 	}
 	registerWebhooks(api, ac)
+	registerTasks(api, ac)
 	addSpecification(mux, api.OpenAPI())
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {

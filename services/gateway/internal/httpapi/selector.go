@@ -16,6 +16,7 @@ type SelectorQuery struct {
 	Cause      string    `query:"cause" doc:"Select one cause, by its id from /dead-letters/causes."`
 	Error      string    `query:"error" doc:"Select dead letters whose error contains this text, ignoring case."`
 	Search     string    `query:"search" doc:"Select dead letters whose payload or a header value contains this exact text."`
+	Task       string    `query:"task" doc:"Select dead letters that this task has redriven and that have failed again."`
 	Since      time.Time `query:"since" doc:"Select dead letters that last failed at or after this time."`
 	Until      time.Time `query:"until" doc:"Select dead letters that last failed before this time."`
 	Filter     string    `query:"filter" doc:"Select dead letters that match this JSON filter on input (the payload) and metadata.headers."`
@@ -25,6 +26,6 @@ type SelectorQuery struct {
 func (q *SelectorQuery) selector() (protocol.DLQSelector, error) {
 	return admin.ResolveSelector(protocol.DLQSelector{
 		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
-		Cause: q.Cause, Error: q.Error, Search: q.Search, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
+		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
 	})
 }

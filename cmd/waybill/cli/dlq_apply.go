@@ -1,0 +1,203 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/task"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type dlqRedriveCmd struct {
+	dlqApplyFlags
+
+	MaxFailed *int `help:"Pause the task when more than this percentage of the redriven messages, and at least 10, have failed again; 100 never pauses. Default 20, or 100 if the command names only a queue, an execution or --all." placeholder:"PERCENT"`
+}
+
+func (c *dlqRedriveCmd) Run(a *app) error {
+	percent, err := maxFailedPercent(c.MaxFailed)
+	if err != nil {
+		return err
+	}
+	return c.run(a, &dlqAction{kind: protocol.TaskRedrive, past: "redrove", direct: (*admin.Client).Redrive, maxFailedPercent: percent})
+}
+
+type dlqDiscardCmd struct {
+	dlqApplyFlags
+	confirmFlag
+}
+
+func (c *dlqDiscardCmd) Run(a *app) error {
+	return c.run(a, &dlqAction{kind: protocol.TaskDiscard, past: "discarded", direct: (*admin.Client).Discard, confirm: &c.confirmFlag})
+}
+
+// dlqAction holds the differences between dlq redrive and dlq discard.
+type dlqAction struct {
+	kind string // of the task
+	past string // the verb in the result
+	// direct applies the action in one request, without a task.
+	direct           func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error)
+	confirm          *confirmFlag // nil if the action needs no confirmation
+	maxFailedPercent int
+}
+
+const discardQuestion = "Discard the dead letters"
+
+// dlqApplyFlags are the arguments and flags that dlq redrive and dlq discard share.
+type dlqApplyFlags struct {
+	dlqSelector
+
+	All    bool    `help:"Select the dead letters of all queues."`
+	DryRun bool    `help:"Count the selected dead letters and change nothing."`
+	Limit  *int64  `help:"Maximum number of dead letters. Default unlimited." placeholder:"N"`
+	Rate   float64 `help:"Maximum number of dead letters per second. Default unlimited." placeholder:"N"`
+	Detach bool    `short:"d" help:"Print the task's id and return without waiting for the task."`
+}
+
+func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
+	if !f.hasConditions() && len(f.Targets) <= 1 && !f.DryRun && f.Limit == nil && f.Rate == 0 && !f.Detach && action.maxFailedPercent == 0 {
+		return action.runPlain(a, target{What: strings.Join(f.Targets, ""), All: f.All, Execution: f.Execution})
+	}
+	q, err := f.request(a)
+	if err != nil {
+		return err
+	}
+	q.MaxFailedPercent = action.maxFailedPercent
+	if action.confirm != nil && !f.DryRun {
+		err := action.confirm.confirm(a, deletion{
+			action: discardQuestion + " that match " + abbreviate(describeSelector(&q.Selector), 200),
+			count:  func(context.Context) (int64, error) { return action.count(a, q) },
+			check:  func() error { _, err := action.count(a, q); return err },
+		})
+		if err != nil {
+			return err
+		}
+	}
+	t, err := action.start(a, q)
+	switch {
+	case err != nil:
+		return err
+	case f.DryRun:
+		return a.show(t, func() { a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total)) })
+	case f.Detach:
+		return a.show(t, func() {
+			a.printf("%s", t.ID)
+			a.hintf("started a task to %s %s; follow it with %s", action.kind, deadLetterCount(t.Total), a.command("task show --follow "+t.ID))
+		})
+	default:
+		return action.follow(a, &t)
+	}
+}
+
+// request returns the request that the flags describe.
+func (f *dlqApplyFlags) request(a *app) (q protocol.TaskStartRequest, err error) {
+	switch scoped := len(f.Targets) > 0 || f.Execution != ""; {
+	case f.All && scoped:
+		return q, protocol.Errorf(protocol.CodeInvalidArgs, "--all cannot be combined with a queue, a message id or --execution")
+	case !f.All && !scoped && !f.hasConditions():
+		return q, protocol.Errorf(protocol.CodeInvalidArgs, "no messages selected: specify a queue, a topic, message ids, a flag such as --cause, or --all")
+	case f.Limit != nil && *f.Limit < 1:
+		return q, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be at least 1; omit the flag for no limit", *f.Limit)
+	}
+	q = protocol.TaskStartRequest{All: f.All && !f.hasConditions(), Rate: f.Rate, DryRun: f.DryRun, Actor: actorName()}
+	if f.Limit != nil {
+		q.Limit = *f.Limit
+	}
+	if err := task.CheckSettings(q.Limit, q.Rate, 0); err != nil {
+		return q, err
+	}
+	q.Selector, err = f.resolve(a)
+	return q, err
+}
+
+// runPlain runs a command line that version 0.1.0 also accepts, with that version's output and exit
+// codes. It therefore never pauses a task. It applies the action directly if there is no bulk work,
+// or if the mesh cannot start a task, for example at format level 1.
+func (action *dlqAction) runPlain(a *app, t target) error {
+	of, err := t.resolve(a)
+	if err == nil && of.message == "" && action.confirm != nil {
+		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.deadLetterCounter(a)))
+	}
+	if err != nil {
+		return err
+	}
+	q := protocol.TaskStartRequest{All: of.all, Actor: actorName()}
+	if len(of.sources) == 1 {
+		q.Selector = protocol.DLQSelector{Queue: of.sources[0].Queue, Topic: of.sources[0].Topic, Execution: of.sources[0].Execution}
+	}
+	if action.kind == protocol.TaskRedrive {
+		q.MaxFailedPercent = 100
+	}
+	if of.message != "" || len(of.sources) > 1 || !action.suitsTask(a, q) {
+		return of.applyToDeadLetters(a, action.direct, action.past)
+	}
+	started, err := action.start(a, q)
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many tasks are active
+		return of.applyToDeadLetters(a, action.direct, action.past)
+	}
+	if err != nil {
+		return err
+	}
+	return action.follow(a, &started)
+}
+
+// suitsTask reports whether the mesh can run q as a task, and whether q matches any dead letters.
+func (action *dlqAction) suitsTask(a *app, q protocol.TaskStartRequest) bool {
+	probe := *a // a secured mesh of version 0.1.0 denies the request, which must not abort the command
+	probe.ctx, probe.abort = context.WithCancelCause(a.ctx)
+	defer probe.abort(nil)
+	total, err := action.count(&probe, q)
+	return err == nil && total > 0
+}
+
+// count returns the number of dead letters that q would affect.
+func (action *dlqAction) count(a *app, q protocol.TaskStartRequest) (int64, error) {
+	q.DryRun = true
+	t, err := action.start(a, q)
+	return t.Total, err
+}
+
+func (action *dlqAction) start(a *app, q protocol.TaskStartRequest) (protocol.Task, error) {
+	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.Task, error) {
+		return ac.StartTask(ctx, action.kind, q)
+	})
+}
+
+// follow waits until t stops running and prints its result.
+func (action *dlqAction) follow(a *app, t *protocol.Task) error {
+	if err := followTask(a, t); err != nil {
+		return err
+	}
+	if t.State == protocol.TaskCompleted && t.Done+t.Unconfirmed == 0 && t.Refused > 0 {
+		return protocol.Errorf(protocol.CodeExecutionClosed, "cannot redrive %d dead letters of closed executions: reopen the executions first (waybill execution reopen)", t.Refused)
+	}
+	result := struct {
+		protocol.DLQOpReply
+
+		Task *protocol.Task `json:"task"`
+	}{protocol.DLQOpReply{Count: t.Done, Refused: t.Refused}, t}
+	return cmp.Or(a.show(result, func() {
+		printApplied(a, action.past, result.DLQOpReply)
+		if t.Unconfirmed > 0 {
+			a.hintf("and up to %v more, in batches that a crash or timeout interrupted", count(t.Unconfirmed))
+		}
+		if t.FailedAgain > 0 && t.State == protocol.TaskCompleted {
+			a.hintf("%v failed again while the task ran; see %s", count(t.FailedAgain), a.command("dlq causes --task "+t.ID))
+		}
+		if t.Total == 0 {
+			a.hintf("no dead letters match %s; see %s", describeSelector(&t.Selector), a.command("dlq ls"))
+		}
+	}), checkCompleted(a, t))
+}
+
+// printApplied prints the number of dead letters that were redriven or discarded.
+func printApplied(a *app, past string, reply protocol.DLQOpReply) {
+	a.printf("%s %s", past, deadLetterCount(reply.Count))
+	if reply.Refused > 0 {
+		a.hintf("%s in closed executions and remained in the dead-letter queue", plural(reply.Refused, "dead letter is", "dead letters are"))
+	}
+}
+
+func deadLetterCount(n int64) string { return plural(n, "dead letter", "dead letters") }

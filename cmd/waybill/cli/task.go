@@ -1,0 +1,263 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type taskCmd struct {
+	Ls     taskLsCmd     `cmd:"" help:"List tasks, newest first."`
+	Show   taskShowCmd   `cmd:"" help:"Show a task's settings and progress."`
+	Pause  taskPauseCmd  `cmd:"" help:"Pause a task."`
+	Resume taskResumeCmd `cmd:"" help:"Resume a paused task, or change a task's rate."`
+	Cancel taskCancelCmd `cmd:"" help:"End a task without processing its remaining messages."`
+}
+
+type taskLsCmd struct{ watchFlags }
+
+func (c *taskLsCmd) Run(a *app) error { return c.watchFlags.run(a, listTasks) }
+
+func listTasks(a *app) error {
+	page, err := request(a, (*admin.Client).Tasks, protocol.TasksRequest{})
+	if err != nil {
+		return err
+	}
+	return a.show(page, func() {
+		if len(page.Tasks) == 0 {
+			a.printf("no tasks")
+			return
+		}
+		g := newGrid("ID", "KIND", "STATE", "DONE", "TOTAL", "FAILED AGAIN", "STARTED", "SELECTOR", "REASON")
+		for _, t := range page.Tasks {
+			g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelector(&t.Selector), 50), abbreviate(t.Reason, 60))
+		}
+		g.write(a.stdout)
+	})
+}
+
+type taskID struct {
+	ID string `arg:"" help:"Task id, as printed by task ls."`
+}
+
+// apply sends a request about the task and prints the task.
+func (c *taskID) apply(a *app, op func(*admin.Client, context.Context, protocol.TaskRequest) (protocol.Task, error)) error {
+	t, err := request(a, op, protocol.TaskRequest{ID: c.ID, Actor: actorName()})
+	if err != nil {
+		return err
+	}
+	return a.show(t, func() { printTask(a, &t) })
+}
+
+type taskShowCmd struct {
+	taskID
+
+	Follow bool `short:"f" help:"Show the progress until the task stops running. Exits with 1 unless the task completes."`
+}
+
+func (c *taskShowCmd) Run(a *app) error {
+	if !c.Follow {
+		return c.apply(a, (*admin.Client).Task)
+	}
+	t, err := request(a, (*admin.Client).Task, protocol.TaskRequest{ID: c.ID})
+	if err == nil {
+		err = followTask(a, &t)
+	}
+	if err != nil {
+		return err
+	}
+	return cmp.Or(a.show(t, func() { printTask(a, &t) }), checkCompleted(a, &t))
+}
+
+type taskPauseCmd struct{ taskID }
+
+func (c *taskPauseCmd) Run(a *app) error { return c.apply(a, (*admin.Client).PauseTask) }
+
+type taskCancelCmd struct{ taskID }
+
+func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, (*admin.Client).CancelTask) }
+
+type taskResumeCmd struct {
+	taskID
+
+	Rate      float64 `help:"Change the rate to this many messages per second." placeholder:"N"`
+	MaxFailed *int    `help:"Change the percentage of redriven messages that may fail again before the task pauses; 100 never pauses." placeholder:"PERCENT"`
+}
+
+func (c *taskResumeCmd) Run(a *app) error {
+	percent, err := maxFailedPercent(c.MaxFailed)
+	if err != nil {
+		return err
+	}
+	return c.apply(a, func(ac *admin.Client, ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
+		return ac.ResumeTask(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: c.Rate, MaxFailedPercent: percent})
+	})
+}
+
+// maxFailedPercent returns the value of --max-failed, or 0 if the flag is not set.
+func maxFailedPercent(flag *int) (int, error) {
+	switch {
+	case flag == nil:
+		return 0, nil
+	case *flag < 1 || *flag > 100:
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --max-failed %d: must be a percentage from 1 to 100 (100 never pauses the task)", *flag)
+	default:
+		return *flag, nil
+	}
+}
+
+func printTask(a *app, t *protocol.Task) {
+	line := func(isSet bool, name, format string, args ...any) {
+		if isSet {
+			a.printf("%-13s %s", name, fmt.Sprintf(format, args...))
+		}
+	}
+	line(true, "id", "%s", t.ID)
+	line(true, "kind", "%s", t.Kind)
+	line(true, "state", "%s", t.State)
+	line(t.Reason != "", "reason", "%s", t.Reason)
+	line(true, "selector", "%s", describeSelector(&t.Selector))
+	line(true, "done", "%v of %v", count(t.Done), count(t.Total))
+	line(t.Unconfirmed > 0, "unconfirmed", "up to %v more, in batches that a crash or timeout interrupted", count(t.Unconfirmed))
+	line(t.Refused > 0, "refused", "%v, because their executions are closed", count(t.Refused))
+	line(t.Kind == protocol.TaskRedrive, "failed again", "%v", count(t.FailedAgain))
+	line(t.MaxFailedPercent > 0, "max failed", "%d%%", t.MaxFailedPercent)
+	line(t.Limit > 0, "limit", "%v", count(t.Limit))
+	line(t.Rate > 0, "rate", "%v per second", t.Rate)
+	line(true, "started", "%s by %s", t.CreatedAt.Format(time.RFC3339), cmp.Or(t.Actor, unknown))
+	line(true, "updated", "%s", t.UpdatedAt.Format(time.RFC3339))
+}
+
+// describeSelector returns the command-line arguments that select the same dead letters as s.
+func describeSelector(s *protocol.DLQSelector) string {
+	var words []string
+	add := func(flag, value string) {
+		if value != "" {
+			words = append(words, strings.TrimSpace(flag+" "+shellQuote(value)))
+		}
+	}
+	add("", s.Queue)
+	if s.Topic != "" {
+		add("", "/topic/"+s.Topic)
+	}
+	add("--execution", s.Execution)
+	add("--cause", s.Cause)
+	add("--error", s.Error)
+	add("--search", s.Search)
+	add("--task", s.Task)
+	add("--filter", string(s.Filter))
+	if !s.Since.IsZero() {
+		add("--since", s.Since.Format(time.RFC3339))
+	}
+	if !s.Until.IsZero() {
+		add("--until", s.Until.Format(time.RFC3339))
+	}
+	words = append(words, s.MessageIDs...)
+	return cmp.Or(strings.Join(words, " "), "--all")
+}
+
+// followTask updates t until the task stops running or the command is interrupted. It shows the
+// progress on a terminal, and prints the reason whenever the task waits. It outlasts an outage of the
+// mesh, as the task does.
+func followTask(a *app, t *protocol.Task) error {
+	nc, err := a.connect()
+	if err != nil {
+		return fmt.Errorf("cannot follow task %s, which continues: %w", t.ID, err)
+	}
+	defer nc.Close()
+	ac, display := admin.New(nc), progressLine{a: a, began: time.Now(), first: t.Done}
+	defer display.clear()
+	for interval := progressEvery / 16; t.State == protocol.TaskRunning && mesh.Sleep(a.ctx, interval); interval = min(2*interval, progressEvery) {
+		ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
+		next, err := ac.Task(ctx, protocol.TaskRequest{ID: t.ID})
+		cancel()
+		switch {
+		case err == nil:
+			*t = next
+			display.update(t, t.Reason)
+		case a.ctx.Err() != nil:
+		case isTransient(err) && !nc.IsClosed():
+			display.update(t, "waiting: the dlq service is not responding")
+		default:
+			return fmt.Errorf("cannot follow task %s, which may continue: %w", t.ID, err)
+		}
+	}
+	return nil
+}
+
+// checkCompleted returns an error with the next step unless t has completed.
+func checkCompleted(a *app, t *protocol.Task) error {
+	switch t.State {
+	case protocol.TaskCompleted:
+		return nil
+	case protocol.TaskRunning:
+		return fmt.Errorf("detached from task %s, which continues in the mesh\n  next: follow it with %s, or stop it with %s",
+			t.ID, a.command("task show --follow "+t.ID), a.command("task cancel "+t.ID))
+	case protocol.TaskPaused:
+		return fmt.Errorf("task %s is paused: %s\n  next: %s, or %s", t.ID, t.Reason, a.command("task resume "+t.ID), a.command("task cancel "+t.ID))
+	default:
+		return fmt.Errorf("task %s ended as %s: %s", t.ID, t.State, t.Reason)
+	}
+}
+
+// progressLine shows a task's progress on stderr, in one line that it redraws.
+type progressLine struct {
+	a      *app
+	began  time.Time
+	first  int64  // Task.Done at began
+	reason string // the last one printed
+	// announced is set once the task ID was printed, and drawn while the line is on the screen.
+	announced, drawn bool
+}
+
+func (p *progressLine) update(t *protocol.Task, reason string) {
+	if t.State != protocol.TaskRunning {
+		return
+	}
+	if reason != p.reason && reason != "" {
+		p.clear()
+		p.a.hintf("task %s: %s", t.ID, reason)
+	}
+	p.reason = reason
+	elapsed := time.Since(p.began)
+	if !isTerminal(p.a.stderr) || p.a.flags.JSON || elapsed < progressAfter {
+		return
+	}
+	p.clear()
+	if !p.announced {
+		p.a.hintf("task %s is running; Ctrl-C leaves it running in the mesh", t.ID)
+	}
+	p.announced, p.drawn = true, true
+	_, _ = fmt.Fprint(p.a.stderr, progressText(t, float64(t.Done-p.first)/elapsed.Seconds()))
+}
+
+func (p *progressLine) clear() {
+	if p.drawn {
+		_, _ = fmt.Fprint(p.a.stderr, "\r\x1b[K")
+	}
+	p.drawn = false
+}
+
+// progressText describes the progress of t, which processes rate messages per second, in at most 80
+// columns.
+func progressText(t *protocol.Task, rate float64) string {
+	const width = 16
+	done := min(t.Done+t.Unconfirmed, t.Total)
+	filled := int(done * width / max(t.Total, 1))
+	text := fmt.Sprintf("[%s%s] %v/%v", strings.Repeat("#", filled), strings.Repeat(".", width-filled), count(done), count(t.Total))
+	if rate > 0 {
+		left := time.Duration(float64(t.Total-done) / rate * float64(time.Second))
+		text += "  " + strconv.FormatFloat(rate, 'f', 1, 64) + "/s  " + approximateDuration(left) + " left"
+	}
+	if t.FailedAgain > 0 {
+		text += fmt.Sprintf("  %v failed again", count(t.FailedAgain))
+	}
+	return abbreviate(text, 79)
+}

@@ -1,0 +1,132 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"time"
+	"unicode/utf8"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/task"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+// maxTaskActor leaves room for the task's ID in the actor of a message's history.
+const maxTaskActor = 100
+
+// deadLetterTasks implements task.Kind for redrives and discards.
+type deadLetterTasks struct{ s *Service }
+
+// starter returns the handler that starts tasks of the given kind.
+func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.TaskStartRequest) (protocol.Task, error) {
+	return func(ctx context.Context, q protocol.TaskStartRequest) (protocol.Task, error) {
+		if err := cmp.Or(k.s.host.Gate().Require(format.Tasks), checkTaskStart(kind, &q)); err != nil {
+			return protocol.Task{}, err
+		}
+		r := task.Record{Task: protocol.Task{Kind: kind, Selector: q.Selector, Limit: q.Limit, Rate: q.Rate, Actor: q.Actor}}
+		if kind == protocol.TaskRedrive {
+			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, protocol.DefaultMaxFailedPercent)
+		}
+		// The cursor comes first, so that the total is never less than what the task can affect.
+		var err error
+		if r.Cursor, err = k.firstCursor(ctx, q.Selector); err == nil {
+			r.Task.Total, err = k.count(ctx, q.Selector)
+		}
+		if err != nil {
+			return protocol.Task{}, err
+		}
+		if q.Limit > 0 {
+			r.Task.Total = min(r.Task.Total, q.Limit)
+		}
+		if q.DryRun {
+			now := time.Now().UTC()
+			r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = protocol.TaskCompleted, now, now
+			return r.Task, nil
+		}
+		r.Task.ID, r.Trace = task.NewID(), tracing.Headers{}
+		tracing.Inject(ctx, r.Trace)
+		return forward(k.s.tasks, k.s.tasks.add)(ctx, r)
+	}
+}
+
+func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
+	selector, err := triage.Compile(q.Selector)
+	switch {
+	case err != nil:
+		return err
+	case selector.MatchesAll() && !q.All:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "nothing selected to %s: set a field of selector, or set all to select every dead letter", kind)
+	case len(q.Actor) > maxTaskActor || !utf8.ValidString(q.Actor):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(q.Actor), maxTaskActor)
+	case kind != protocol.TaskRedrive && q.MaxFailedPercent != 0:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "discarded messages cannot fail again: omit max_failed_percent")
+	default:
+		return task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent)
+	}
+}
+
+// firstCursor returns a cursor that covers only the dead letters that the DLQ shards hold now. It does
+// not depend on clocks, because a shard's keys increase in the order of arrival.
+func (k deadLetterTasks) firstCursor(ctx context.Context, selector protocol.DLQSelector) (string, error) {
+	sources, err := k.s.sources(selector)
+	if err != nil {
+		return "", err
+	}
+	shards, err := shardhost.Broadcast(ctx, k.s.host, sortKeysRPC, sortKeysRequest{Queue: selector.Queue, Topic: selector.Topic, Execution: selector.Execution})
+	if err != nil {
+		return "", err
+	}
+	cursors := map[string]string{}
+	for i, shard := range shards {
+		// A last key of 0 would mean that the bounds are not set. No dead letter has the key 1 and the
+		// lowest failure time.
+		c := scanCursor{after: sortKey{FailedAt: math.MinInt64}, lastFailure: math.MinInt64, lastKey: 1}
+		if shard.Total > 0 {
+			c.lastFailure, c.lastKey = shard.Last, shard.Newest
+		}
+		cursors[k.s.host.Name(i)] = c.String()
+	}
+	return sources.Cursor(cursors), nil
+}
+
+// count returns the number of dead letters that match selector, or UNAVAILABLE if a shard or broker
+// that may hold some does not reply.
+func (k deadLetterTasks) count(ctx context.Context, selector protocol.DLQSelector) (int64, error) {
+	reply, err := triage.CollectCauses(ctx, protocol.DLQCausesRequest{Selector: selector, Limit: 1}, k.s.causes)
+	return reply.Total, cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
+}
+
+// Step redrives or discards one batch.
+func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor string, limit int) (task.Result, error) {
+	reply, err := k.s.apply(ctx, protocol.DLQApplyRequest{
+		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID),
+	}, t.CreatedAt)
+	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
+}
+
+// Check counts the dead letters that t has redriven and that have failed again.
+func (k deadLetterTasks) Check(ctx context.Context, t *protocol.Task) (int64, error) {
+	s := &t.Selector
+	return k.count(ctx, protocol.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID})
+}
+
+// failedBefore limits the Apply method of a source to the dead letters that last failed before a time.
+type failedBefore struct {
+	triage.Source
+
+	until time.Time
+}
+
+func (s failedBefore) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+	if !q.Selector.Since.Before(s.until) {
+		return protocol.DLQApplyReply{}, nil
+	}
+	if q.Selector.Until.IsZero() || q.Selector.Until.After(s.until) {
+		q.Selector.Until = s.until
+	}
+	return s.Source.Apply(ctx, q)
+}

@@ -1,0 +1,145 @@
+package dlq
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/task"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// taskKeyPrefix starts the keys of the metadata entries that hold tasks. It is followed by the task's ID.
+const taskKeyPrefix = "task/"
+
+// taskHost stores all tasks in the ledger of the first DLQ shard, and runs them while this instance
+// owns that shard. Other instances forward their requests to it.
+type taskHost struct {
+	host    *shardhost.Host[*dlqShard]
+	kinds   map[string]task.Kind
+	log     *slog.Logger
+	manager atomic.Pointer[task.Manager] // the latest one, which may have stopped
+
+	add    rpc[task.Record, protocol.Task]
+	list   rpc[protocol.TasksRequest, protocol.TasksPage]
+	show   rpc[protocol.TaskRequest, protocol.Task]
+	pause  rpc[protocol.TaskRequest, protocol.Task]
+	resume rpc[protocol.TaskResumeRequest, protocol.Task]
+	cancel rpc[protocol.TaskRequest, protocol.Task]
+}
+
+func newTaskHost(host *shardhost.Host[*dlqShard], kinds map[string]task.Kind, log *slog.Logger) *taskHost {
+	h := &taskHost{host: host, kinds: kinds, log: log}
+	h.add = managerRPC(h, "task-add", (*task.Manager).Add)
+	h.list = managerRPC(h, "task-list", (*task.Manager).List)
+	h.show = managerRPC(h, "task-show", (*task.Manager).Get)
+	h.pause = managerRPC(h, "task-pause", (*task.Manager).Pause)
+	h.resume = managerRPC(h, "task-resume", (*task.Manager).Resume)
+	h.cancel = managerRPC(h, "task-cancel", (*task.Manager).Cancel)
+	return h
+}
+
+// managerRPC returns a request that calls a method of the task manager.
+func managerRPC[Q, R any](h *taskHost, verb string, method func(*task.Manager, context.Context, Q) (R, error)) rpc[Q, R] {
+	return rpc[Q, R]{Verb: verb, Handle: func(ctx context.Context, _ *shardhost.Shard[*dlqShard], q Q) (none R, _ error) {
+		m := h.manager.Load()
+		if m == nil {
+			return none, protocol.Errorf(protocol.CodeUnavailable, "the tasks are being loaded; try again")
+		}
+		return method(m, ctx, q)
+	}}
+}
+
+// forward returns a handler that sends req to the instance that runs the tasks.
+func forward[Q, R any](h *taskHost, req rpc[Q, R]) func(context.Context, Q) (R, error) {
+	return func(ctx context.Context, q Q) (none R, _ error) {
+		if err := h.host.Gate().Require(format.Tasks); err != nil {
+			return none, err
+		}
+		return shardhost.SendRequest(ctx, h.host, h.host.Name(0), req, q)
+	}
+}
+
+// addEndpoints serves the requests about existing tasks.
+func (h *taskHost) addEndpoints() error {
+	m := h.host.Mesh
+	return errors.Join(
+		mesh.Endpoint(m, "task-list", protocol.SubjectTasks, forward(h, h.list)),
+		mesh.Endpoint(m, "task-show", protocol.SubjectTaskShow, forward(h, h.show)),
+		mesh.Endpoint(m, "task-pause", protocol.SubjectTaskPause, forward(h, h.pause)),
+		mesh.Endpoint(m, "task-resume", protocol.SubjectTaskResume, forward(h, h.resume)),
+		mesh.Endpoint(m, "task-cancel", protocol.SubjectTaskCancel, forward(h, h.cancel)),
+	)
+}
+
+// serve subscribes to the forwarded requests if shard holds the tasks.
+func (h *taskHost) serve(shard *shardhost.Shard[*dlqShard], served *shardhost.Subscriptions) {
+	if shard.Name() != h.host.Name(0) {
+		return
+	}
+	served.Add(shardhost.Serve(h.host, shard, h.add))
+	served.Add(shardhost.Serve(h.host, shard, h.list))
+	served.Add(shardhost.Serve(h.host, shard, h.show))
+	served.Add(shardhost.Serve(h.host, shard, h.pause))
+	served.Add(shardhost.Serve(h.host, shard, h.resume))
+	served.Add(shardhost.Serve(h.host, shard, h.cancel))
+}
+
+// attach starts a task manager if shard holds the tasks. It implements shardhost.HostOptions.Attach.
+func (h *taskHost) attach(shard *shardhost.Shard[*dlqShard]) (detach func(context.Context)) {
+	if shard.Name() != h.host.Name(0) {
+		return nil
+	}
+	// The query only reads memory. It fails if the shard has closed again, and the next owner then
+	// runs the tasks.
+	records, err := shardhost.Query(context.Background(), shard, func(d *dlqShard) map[string][]byte {
+		records := map[string][]byte{}
+		for key, value := range d.ledger.AllMetadata() {
+			if id, isTask := strings.CutPrefix(key, taskKeyPrefix); isTask {
+				records[id] = value
+			}
+		}
+		return records
+	})
+	if err != nil {
+		return nil
+	}
+	m := task.Start(task.Options{Store: taskStore{shard}, Records: records, Kinds: h.kinds, Logger: h.log})
+	h.manager.Store(m)
+	return m.Stop
+}
+
+// stop lets the batches in progress finish, which needs the shards to be still open.
+func (h *taskHost) stop(ctx context.Context) {
+	if m := h.manager.Load(); m != nil {
+		m.Stop(ctx)
+	}
+}
+
+// taskStore implements task.Store with the metadata entries of a shard. The ledger's fencing rejects
+// the writes of a previous owner.
+type taskStore struct{ shard *shardhost.Shard[*dlqShard] }
+
+func (s taskStore) Put(id string, value []byte) func(context.Context) error {
+	result := make(chan error, 1)
+	// Send fails only if the shard is closing, which the returned function reports.
+	s.shard.Send(func(d *dlqShard) {
+		if err := d.ledger.PutMetadata(taskKeyPrefix+id, value, ownershipConfirmed(func() { result <- nil })); err != nil {
+			result <- err
+		}
+	})
+	return func(ctx context.Context) error {
+		select {
+		case err := <-result:
+			return err
+		case <-ctx.Done():
+		case <-s.shard.Done():
+		}
+		return protocol.Errorf(protocol.CodeTimeout, "shard %s did not confirm the change of task %s: check its state with `waybill task ls`", s.shard.Name(), id)
+	}
+}

@@ -1,0 +1,90 @@
+package dlq_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func awaitTask(t *testing.T, m *shardhosttest.Mesh, id string, is func(protocol.Task) bool) (task protocol.Task) {
+	t.Helper()
+	meshtest.Eventually(t, "the task to make progress", func() bool {
+		task = request[protocol.Task](t, m, protocol.SubjectTaskShow, protocol.TaskRequest{ID: id})
+		return is(task)
+	})
+	return task
+}
+
+func isCompleted(t protocol.Task) bool { return t.State == protocol.TaskCompleted }
+
+func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
+	const n = 600
+	in := startIncident(t, n)
+	var tasks []protocol.Task
+	for _, selector := range []protocol.DLQSelector{{}, {Error: "503"}, {Queue: queueOf(1)}, {}} {
+		tasks = append(tasks, request[protocol.Task](t, in.Mesh, protocol.SubjectTaskRedrive, protocol.TaskStartRequest{Selector: selector, All: true, Rate: 1000}))
+	}
+	var done int64
+	for _, task := range tasks {
+		done += awaitTask(t, in.Mesh, task.ID, isCompleted).Done
+	}
+	distinct := map[protocol.MessageID]bool{}
+	for _, a := range in.Await(n) {
+		distinct[a.Message.ID] = true
+	}
+	if done != n || len(distinct) != n {
+		t.Errorf("the tasks report %d messages and redrove %d distinct ones, want %d", done, len(distinct), n)
+	}
+}
+
+// The later dead letters have older failure times, as after an import or with a slow clock. Some reach
+// shards that the task has not visited yet, or that were empty at its start.
+func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
+	m := shardhosttest.Start(t)
+	m.StartRouter(4)
+	first := start(t, m, "one")
+	m.HandOver(newTestDeadLetters(10, 2)...)
+	task := request[protocol.Task](t, m, protocol.SubjectTaskDiscard, protocol.TaskStartRequest{All: true, Rate: 0.001})
+	awaitTask(t, m, task.ID, func(now protocol.Task) bool { return now.Done == 1 })
+	var later []shardhosttest.TestMessage
+	for i := range 20 {
+		later = append(later, newTestDeadLetter(queueOf(i), time.Duration(i%3)*time.Second))
+	}
+	m.HandOver(later...)
+	stop(t, first)
+	start(t, m, "two")
+	request[protocol.Task](t, m, protocol.SubjectTaskResume, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
+	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
+		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))
+	}
+}
+
+func TestTasks_NeedFormatLevel(t *testing.T) {
+	m := shardhosttest.Start(t)
+	js, err := jetstream.New(m.Conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	record, err := layout.Open(meshtest.Context(t), js, layout.Options{})
+	if err == nil {
+		record.Level = format.First
+		err = layout.Write(meshtest.Context(t), js, record)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	start(t, m, "one")
+	for subject, q := range map[string]any{protocol.SubjectTaskDiscard: protocol.TaskStartRequest{All: true}, protocol.SubjectTasks: protocol.TasksRequest{}} {
+		if _, err := mesh.Request[protocol.Task](meshtest.Context(t), m.Conn, subject, q); protocol.CodeOf(err) != protocol.CodeUnsupported {
+			t.Errorf("%s: got %v, want UNSUPPORTED", subject, err)
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// taskAPI handles the operations on tasks.
+type taskAPI struct{ admin *admin.Client }
+
+// NewTask is the body of a request that starts a task.
+type NewTask struct {
+	Kind             string               `json:"kind" enum:"redrive,discard" doc:"What to do with the selected dead letters."`
+	Selector         protocol.DLQSelector `json:"selector,omitzero" required:"false" doc:"The dead letters to select. A dead letter must satisfy every field."`
+	All              bool                 `json:"all,omitempty" doc:"Select all dead letters. Required if selector is empty."`
+	Limit            int64                `json:"limit,omitempty" minimum:"0" doc:"Maximum number of messages. 0 is unlimited."`
+	Rate             float64              `json:"rate,omitempty" minimum:"0" doc:"Messages per second. 0 is unlimited."`
+	MaxFailedPercent int                  `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"Pause a redrive when more than this percentage of its messages, and at least 10, have failed again. 0 selects the default of 20, and 100 never pauses."`
+	DryRun           bool                 `json:"dry_run,omitempty" doc:"Only count the messages. The response has total but no id."`
+}
+
+// TaskSettings is the optional body of a request that resumes a task.
+type TaskSettings struct {
+	Rate             float64 `json:"rate,omitempty" minimum:"0" doc:"New rate in messages per second. 0 keeps the current one."`
+	MaxFailedPercent int     `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"New percentage of messages that may fail again. 0 keeps the current one, and 100 never pauses."`
+}
+
+type startTaskInput struct{ Body NewTask }
+
+type taskInput struct {
+	ID string `path:"id" doc:"The task's id."`
+}
+
+type resumeTaskInput struct {
+	ID   string `path:"id" doc:"The task's id."`
+	Body *TaskSettings
+}
+
+func registerTasks(api huma.API, ac *admin.Client) {
+	s, tags := &taskAPI{ac}, []string{"tasks"}
+	addOperation(api, operator, huma.Operation{
+		OperationID: "start-task", Method: http.MethodPost, Path: "/tasks", Tags: tags,
+		Summary:     "Start a task that redrives or discards dead letters",
+		Description: "The task runs in the mesh and survives restarts. It affects only dead letters that exist when it starts.",
+	}, s.start)
+	addOperation(api, viewer, huma.Operation{
+		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
+		Summary: "List the active tasks and the last 100 that ended, newest first",
+	}, func(ctx context.Context, _ *struct{}) (*response[protocol.TasksPage], error) {
+		return respond(ac.Tasks(ctx, protocol.TasksRequest{}))
+	})
+	addOperation(api, viewer, huma.Operation{
+		OperationID: "show-task", Method: http.MethodGet, Path: "/tasks/{id}", Tags: tags,
+		Summary: "Show a task's settings and progress",
+	}, byTaskID(ac.Task))
+	addOperation(api, operator, huma.Operation{
+		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
+		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
+	}, byTaskID(ac.PauseTask))
+	addOperation(api, operator, huma.Operation{
+		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
+		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT.",
+	}, s.resume)
+	addOperation(api, operator, huma.Operation{
+		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
+		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
+	}, byTaskID(ac.CancelTask))
+}
+
+// byTaskID returns the handler of an operation whose only input is a task's id.
+func byTaskID(op func(context.Context, protocol.TaskRequest) (protocol.Task, error)) func(context.Context, *taskInput) (*response[protocol.Task], error) {
+	return func(ctx context.Context, in *taskInput) (*response[protocol.Task], error) {
+		return respond(op(ctx, protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}))
+	}
+}
+
+func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[protocol.Task], error) {
+	b := &in.Body
+	selector, err := admin.ResolveSelector(b.Selector)
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.admin.StartTask(ctx, b.Kind, protocol.TaskStartRequest{
+		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
+	}))
+}
+
+func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[protocol.Task], error) {
+	q := protocol.TaskResumeRequest{ID: in.ID, Actor: actorHTTP}
+	if in.Body != nil {
+		q.Rate, q.MaxFailedPercent = in.Body.Rate, in.Body.MaxFailedPercent
+	}
+	return respond(s.admin.ResumeTask(ctx, q))
+}

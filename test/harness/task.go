@@ -1,0 +1,105 @@
+package harness
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"sync"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// StartTask starts a task and fails the test if that is not possible.
+func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task {
+	m.t.Helper()
+	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
+	defer cancel()
+	t, err := m.admin.StartTask(ctx, kind, q)
+	if err != nil {
+		m.t.Fatalf("start %s task %+v: %v", kind, q, err)
+	}
+	return t
+}
+
+// AwaitTask waits until a task satisfies the predicate, and returns it.
+func (m *Mesh) AwaitTask(id string, is func(protocol.Task) bool) protocol.Task {
+	m.t.Helper()
+	return requestUntil(m, m.admin.Task, protocol.TaskRequest{ID: id}, is)
+}
+
+// CheckRedriveAcrossKills dead-letters n messages in a new execution, and redrives them with a task
+// while it kills the dlq service five times. It fails the test if a message is lost or redriven twice.
+// It returns the number of duplicate deliveries, which only a remote broker may cause.
+func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates int) {
+	t := m.t
+	t.Helper()
+	const kills, routes, seconds = 5, 8, 4 // the routes spread the dead letters over the shards
+	var mu sync.Mutex
+	redelivered := make(map[string]int, n) // by payload
+	c := m.Connect()
+	for route := range routes {
+		Work(t, c, execution, strconv.Itoa(route), func(_ context.Context, d *client.Delivery) error {
+			if d.Generation == 0 {
+				return client.Reject(errors.New("not yet"))
+			}
+			if d.Generation > 1 {
+				t.Errorf("message %s has generation %d, want 1", d.Data, d.Generation)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			redelivered[string(d.Data)]++
+			return nil
+		}, client.Concurrency(64))
+	}
+	var publishers sync.WaitGroup
+	for first := range publishWindow {
+		publishers.Go(func() {
+			for i := first; i < n; i += publishWindow {
+				if _, err := c.Publish(t.Context(), client.Queue(execution, strconv.Itoa(i%routes)), []byte(strconv.Itoa(i))); err != nil {
+					t.Errorf("publish %d: %v", i, err)
+					return
+				}
+			}
+		})
+	}
+	publishers.Wait()
+	for route := range routes {
+		m.AwaitDead(execution, strconv.Itoa(route), int64((n+routes-1-route)/routes))
+	}
+
+	task := m.StartTask(protocol.TaskRedrive, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Execution: execution}, Rate: float64(n) / seconds})
+	for kill := range kills {
+		task = m.AwaitTask(task.ID, func(now protocol.Task) bool {
+			return now.State != protocol.TaskRunning || now.Done > task.Done+int64(n/(2*kills))
+		})
+		t.Logf("kill %d: the task is %s after %d messages", kill+1, task.State, task.Done)
+		for _, i := range m.Instances() {
+			if i.Service == "dlq" {
+				i.Kill()
+				i.Start()
+			}
+		}
+	}
+	task = m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State != protocol.TaskRunning })
+	if task.State != protocol.TaskCompleted || task.Total != int64(n) || task.Done+task.Unconfirmed != task.Total {
+		t.Fatalf("got %+v, want a completed task that accounts for %d messages", task, n)
+	}
+	for route := range routes {
+		m.AwaitDead(execution, strconv.Itoa(route), 0)
+	}
+	m.AwaitIdle(execution, Timeout)
+	mu.Lock()
+	defer mu.Unlock()
+	if len(redelivered) != n {
+		t.Errorf("got %d redriven messages, want %d", len(redelivered), n)
+	}
+	for _, deliveries := range redelivered {
+		duplicates += deliveries - 1
+	}
+	t.Logf("redrove %d messages (%d unconfirmed) with %d duplicates", len(redelivered), task.Unconfirmed, duplicates)
+	return duplicates
+}
+
+// publishWindow is the number of concurrent publishes with which CheckRedriveAcrossKills fills the queues.
+const publishWindow = 64
