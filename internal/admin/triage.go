@@ -57,3 +57,28 @@ func queryTriage[R any](ctx context.Context, c *Client, subject string, q any) (
 	defer cancel()
 	return mesh.Query[R](ctx, c.nc, subject, q)
 }
+
+// SelectedDeadLetters is like DeadLetters for the dead letters that match a selector. It skips offset
+// of them and returns at most limit, or all if limit is 0.
+func (c *Client) SelectedDeadLetters(ctx context.Context, selector protocol.DLQSelector, offset, limit int) (protocol.DLQPage, error) {
+	all := protocol.DLQPage{DeadLetters: []protocol.DeadLetter{}}
+	for q := (protocol.DLQSearchRequest{Selector: selector}); ; {
+		skip := max(offset-int(all.Total), 0)
+		q.Limit = min(min(skip, MaxPage)+nextPageSize(limit, len(all.DeadLetters)), MaxPage)
+		page, err := c.SearchDeadLetters(ctx, q)
+		if err != nil {
+			return all, err
+		}
+		all.DeadLetters = append(all.DeadLetters, page.DeadLetters[min(skip, len(page.DeadLetters)):]...)
+		all.Total += int64(len(page.DeadLetters))
+		all.UnavailableBrokers = appendUnique(all.UnavailableBrokers, page.UnavailableBrokers)
+		if q.After = page.Next; q.After == "" {
+			return all, nil
+		}
+		if limit > 0 && len(all.DeadLetters) >= limit {
+			counted, err := c.DeadLetterCauses(ctx, protocol.DLQCausesRequest{Selector: selector, Limit: 1})
+			all.Total, all.UnavailableBrokers = max(all.Total, counted.Total), appendUnique(all.UnavailableBrokers, counted.UnavailableBrokers)
+			return all, err
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"github.com/google/uuid"
 
@@ -46,6 +47,8 @@ func Compile(q protocol.DLQSelector) (*Selector, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the selector has %d message ids: use at most %d at a time", len(q.MessageIDs), MaxMessageIDs)
 	case len(q.Error) > MaxText || len(q.Search) > MaxText:
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the text to find is too long: error and search are limited to %d bytes each", MaxText)
+	case !utf8.ValidString(q.Error) || !utf8.ValidString(q.Search):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the text to find is not valid UTF-8: export the dead letters to search for other bytes")
 	case !q.Since.IsZero() && !q.Until.IsZero() && !q.Since.Before(q.Until):
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the time range is empty: since (%s) must be before until (%s)", q.Since.Format(time.RFC3339), q.Until.Format(time.RFC3339))
 	}

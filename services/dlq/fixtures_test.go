@@ -3,6 +3,7 @@ package dlq
 import (
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/internal/wiretest"
 )
 
@@ -14,5 +15,6 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"read_reply":        readReply{},
 		"show_request":      showRequest{},
 		"show_reply":        showReply{},
+		"search_page":       triage.Page{},
 	})
 }

@@ -144,6 +144,7 @@ var operationAccess = map[string]string{
 
 	"list-queues": "viewer", "list-job-queues": "viewer", "show-job-queue": "viewer", "list-executions": "viewer",
 	"list-dead-letters": "viewer", "show-dead-letter": "viewer", "list-delayed": "viewer", "show-message-history": "viewer",
+	"list-dead-letter-causes": "viewer", "search-dead-letters": "viewer", "export-dead-letters": "viewer",
 	"list-subscriptions": "viewer", "list-workers": "viewer", "list-observers": "viewer", "show-observer": "viewer",
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
 	"list-webhooks": "viewer", "show-webhook": "viewer",

@@ -20,6 +20,7 @@ var documents = []any{
 	protocol.AcceptLossRequest{}, protocol.AcceptLossReply{},
 	protocol.BrokerDLQOpRequest{}, protocol.BrokerDLQPage{}, protocol.BrokerDLQListRequest{}, protocol.BrokerHistory{}, protocol.BrokerDelayedOpRequest{}, protocol.AuditOnBroker{}, protocol.EffectivePolicy{}, protocol.ValidateRequest{}, protocol.ValidateReply{}, protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.DLQOpReply{}, protocol.DLQOpRequest{},
 	protocol.DeadLetter{}, protocol.DLQListRequest{}, protocol.DLQPage{}, protocol.DLQExistsRequest{}, protocol.DLQExistsReply{}, protocol.DeadLetterRef{}, protocol.DLQShowRequest{}, protocol.DecideItem{},
+	protocol.DLQSelector{}, protocol.DLQSearchRequest{}, protocol.DLQSearchPage{}, protocol.DLQCausesRequest{}, protocol.DLQCausesReply{}, protocol.DLQCause{}, protocol.DLQApplyRequest{}, protocol.DLQApplyReply{},
 	protocol.DecideReply{}, protocol.DecideRequest{}, protocol.Decision{}, protocol.Empty{}, protocol.Error{},
 	protocol.CloseReply{}, protocol.CloseRequest{}, protocol.Execution{}, protocol.ExecutionCloseRequest{}, protocol.ExecutionCounts{},
 	protocol.ExecutionCountsPage{}, protocol.ExecutionReopenRequest{}, protocol.ExecutionsPage{}, protocol.ExecutionsRequest{},

@@ -19,16 +19,18 @@ import (
 
 type dlqCmd struct {
 	Ls      dlqLsCmd      `cmd:"" help:"List dead letters, oldest first."`
+	Causes  dlqCausesCmd  `cmd:"" help:"Group dead letters by cause, most frequent first."`
+	Export  dlqExportCmd  `cmd:"" help:"Write dead letters with their payloads as JSON Lines."`
 	Show    dlqShowCmd    `cmd:"" help:"Show a dead letter's headers, error and payload."`
 	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues."`
 	Discard dlqDiscardCmd `cmd:"" help:"Delete dead letters permanently."`
 }
 
 type dlqLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"Queues to list: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers). Default all."`
-	Execution string `help:"List only the dead letters of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
-	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
-	Offset    int    `help:"Number of dead letters to skip."`
+	dlqSelector
+
+	Limit  int `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
+	Offset int `help:"Number of dead letters to skip."`
 
 	watchFlags
 }
@@ -39,18 +41,43 @@ func (c *dlqLsCmd) list(a *app) error {
 	if err := checkLimit(c.Limit); err != nil {
 		return err
 	}
-	sources, err := resolveSources(a, c.Queue, c.Execution)
+	page, err := c.fetch(a)
 	if err != nil {
 		return err
+	}
+	return a.show(page, func() { c.report(a, &page) })
+}
+
+// fetch searches only if necessary, because a plain listing works at every format level.
+func (c *dlqLsCmd) fetch(a *app) (protocol.DLQPage, error) {
+	if c.hasConditions() || len(c.Targets) > 1 {
+		return c.search(a)
+	}
+	name := strings.Join(c.Targets, "")
+	sources, err := resolveSources(a, name, c.Execution)
+	if err != nil && uuid.Validate(name) == nil { // an execution or queue of that name takes precedence
+		if page, searchErr := c.search(a); searchErr == nil && page.Total > 0 {
+			return page, nil
+		}
+	}
+	if err != nil {
+		return protocol.DLQPage{}, err
 	}
 	page, err := longRequest(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = checkExists(a, sources)
 	}
+	return page, err
+}
+
+func (c *dlqLsCmd) search(a *app) (protocol.DLQPage, error) {
+	selector, err := c.resolve(a)
 	if err != nil {
-		return err
+		return protocol.DLQPage{}, err
 	}
-	return a.show(page, func() { c.report(a, &page) })
+	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.DLQPage, error) {
+		return ac.SelectedDeadLetters(ctx, selector, c.Offset, c.Limit)
+	})
 }
 
 // resolveSources returns the queues, topics or executions that the argument name or the --execution
@@ -136,6 +163,9 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 		{"size", byteSize(int64(l.SizeBytes))},
 	} {
 		a.printf("%-14s %s", line[0], printable(line[1]))
+	}
+	if l.Cause != "" {
+		a.printf("%-14s %s", "cause", l.Cause)
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Headers)) {
 		a.printf("%-14s %s: %s", "header", printable(name), printable(strings.Join(l.Headers[name], ", ")))

@@ -79,6 +79,7 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show a dead letter with its payload and headers",
 	}, s.showDeadLetter)
+	s.registerTriage(api, tags)
 	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
 		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", s.admin.Redrive},
 		{"discard-dead-letters", "discard", "Permanently delete dead letters", s.admin.Discard},

@@ -1,0 +1,80 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestSearch_PassesSelector(t *testing.T) {
+	a := newTestAPI(t)
+	const id = "01900000-0000-7000-8000-000000000000"
+	requests := meshtest.Record[protocol.DLQSearchRequest](t, a.nc, protocol.SubjectDLQSearch, protocol.DLQSearchPage{Next: "more"})
+	query := url.Values{
+		"queue": {"run/parse"}, "message_ids": {id + "," + id}, "cause": {"6d10ee7ef918"}, "error": {"a,b"}, "search": {"x"},
+		"since": {"2026-01-02T03:04:05Z"}, "until": {"2026-01-03T03:04:05.5Z"}, "filter": {`{"input.n":{"$eq":1}}`}, "after": {"here"},
+	}
+	a.expect("GET /dead-letters/search?"+query.Encode(), "", http.StatusOK, `"next":"more"`)
+	got, _ := json.Marshal(<-requests)
+	want := `{"selector":{"message_ids":["` + id + `","` + id + `"],"queue":"/queue/run/parse","cause":"6d10ee7ef918","error":"a,b","search":"x",` +
+		`"since":"2026-01-02T03:04:05Z","until":"2026-01-03T03:04:05.5Z","filter":{"input.n":{"$eq":1}}},"after":"here","limit":50}`
+	if string(got) != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+	for _, path := range []string{"search", "causes", "export"} {
+		a.expect("GET /dead-letters/"+path+"?filter=%7B", "", http.StatusBadRequest, "INVALID_FILTER")
+		a.expect("GET /dead-letters/"+path+"?queue=a&execution=b", "", http.StatusBadRequest, "mutually exclusive")
+	}
+}
+
+func TestCauses_AddsUpPartialReplies(t *testing.T) {
+	a := newTestAPI(t)
+	meshtest.Respond(t, a.nc, protocol.SubjectDLQCauses, func(q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+		return protocol.DLQCausesReply{Causes: []protocol.DLQCause{{ID: "a", Count: 2}}, Total: 2, Next: map[string]string{"": "second"}[q.After]}, nil
+	})
+	a.expect("GET /dead-letters/causes?search=x", "", http.StatusOK, `"count":4`)
+}
+
+func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
+	a := newTestAPI(t)
+	letter := protocol.DeadLetter{MessageID: "m", Payload: make([]byte, 64<<10)} // exceeds the server's write buffer
+	meshtest.Respond(t, a.nc, protocol.SubjectDLQSearch, func(q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
+		page := protocol.DLQSearchPage{DeadLetters: []protocol.DeadLetter{letter}}
+		switch scenario := q.Selector.Search; {
+		case scenario == "empty":
+			page.DeadLetters = nil
+		case scenario == "truncated":
+			page.DeadLetters[0].Truncated = true
+		case scenario == "down", scenario == "down-later" && q.After != "":
+			page.UnavailableBrokers = []string{"the broker b is unreachable"}
+		case q.After == "":
+			page.Next = "second"
+		}
+		return page, nil
+	})
+	complete := a.expect("GET /dead-letters/export", "", http.StatusOK, `"message_id":"m"`)
+	if lines, kind := strings.Count(complete.Body.String(), "\n"), complete.Header().Get("Content-Type"); lines != 2 || kind != exportMediaType {
+		t.Errorf("got %d lines of %s, want 2 of %s", lines, kind, exportMediaType)
+	}
+	a.expect("GET /dead-letters/export?search=empty", "", http.StatusOK, "")
+	a.expect("GET /dead-letters/export?search=truncated", "", http.StatusRequestEntityTooLarge, "dead letter m")
+	a.expect("GET /dead-letters/export?search=down", "", http.StatusServiceUnavailable, "broker b")
+
+	server := httptest.NewServer(a.handler)
+	defer server.Close()
+	response, err := server.Client().Get(server.URL + apiPrefix + "/dead-letters/export?search=down-later")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	if body, err := io.ReadAll(response.Body); err == nil {
+		t.Errorf("read status %d and %d bytes without an error, want an aborted response", response.StatusCode, len(body))
+	}
+}
