@@ -115,6 +115,8 @@ var rules = []Rule{
 	{Subject: protocol.SubjectAuditLog, Role: operator},
 	{Subject: protocol.SubjectDLQRedrive, Role: operator, Action: "dlq.redrive"},
 	{Subject: protocol.SubjectDLQDiscard, Role: operator, Action: "dlq.discard"},
+	{Subject: protocol.SubjectDLQEdit, Role: operator, Action: "dlq.edit"},
+	{Subject: protocol.SubjectDLQImport, Role: operator, Action: "dlq.import"},
 	{Subject: protocol.SubjectDelayedRelease, Role: operator, Action: "delayed.release"},
 	{Subject: protocol.SubjectDelayedCancel, Role: operator, Action: "delayed.cancel"},
 	{Subject: protocol.SubjectTaskRedrive, Role: operator, Action: "dlq.redrive"},

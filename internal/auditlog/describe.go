@@ -30,6 +30,10 @@ func targetOf(request any) string {
 		return pairs("queue", q.Queue, "purge", q.Purge)
 	case protocol.DLQOpRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
+	case protocol.DLQEditRequest:
+		return pairs("message", q.MessageID, "queue", q.Queue, "patch", len(q.Patch) > 0, "redrive", q.Redrive)
+	case protocol.DLQImportRequest:
+		return pairs("dead_letters", strconv.Itoa(len(q.DeadLetters)))
 	case protocol.DelayedOpRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
 	case protocol.TaskStartRequest:
@@ -107,6 +111,10 @@ func outcomeOf(reply any) string {
 		return pairs("removed", strconv.FormatBool(r.Removed), "discarded", r.Discarded)
 	case protocol.DLQOpReply:
 		return pairs("count", strconv.FormatInt(r.Count, 10), "refused", r.Refused)
+	case protocol.DeadLetter:
+		return pairs("queue", r.Queue, "edits", r.Edits)
+	case protocol.DLQImportReply:
+		return pairs("imported", strconv.FormatInt(r.Imported, 10), "skipped", r.Skipped, "refused", r.Refusal != nil)
 	case protocol.DelayedOpReply:
 		return pairs("count", strconv.FormatInt(r.Count, 10))
 	case protocol.Task:
@@ -143,6 +151,8 @@ func isExempt(request any) bool {
 	case protocol.ConfigEdit:
 		return q.Check
 	case protocol.TaskStartRequest:
+		return q.DryRun
+	case protocol.DLQEditRequest:
 		return q.DryRun
 	case protocol.ExecutionCloseRequest:
 		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)

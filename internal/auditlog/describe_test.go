@@ -29,6 +29,8 @@ var samples = map[string]struct {
 	function(protocol.FunctionRedrive):        {protocol.TargetRequest{Topic: "t"}, protocol.RedriveReply{Redriven: 2}, "topic=t", "count=2"},
 	function(protocol.FunctionRedriveMessage): {protocol.MessageRequest{MessageID: "m"}, protocol.MessageReply{Redriven: 1}, "message=m", "count=1"},
 	function(protocol.FunctionDiscardMessage): {protocol.MessageRequest{MessageID: "m"}, protocol.MessageReply{}, "message=m", "count=0"},
+	protocol.SubjectDLQEdit:                   {protocol.DLQEditRequest{MessageID: "m", Payload: []byte("secret"), Redrive: true}, protocol.DeadLetter{Queue: "q", Edits: 2, Payload: []byte("secret")}, "message=m redrive=true", "queue=q edits=2"},
+	protocol.SubjectDLQImport:                 {protocol.DLQImportRequest{DeadLetters: make([]protocol.DeadLetter, 3)}, protocol.DLQImportReply{Imported: 2, Skipped: 1}, "dead_letters=3", "imported=2 skipped=1"},
 	protocol.SubjectDLQRedrive:                {protocol.DLQOpRequest{All: true}, protocol.DLQOpReply{Count: 3, Refused: 1}, "all=true", "count=3 refused=1"},
 	protocol.SubjectDLQDiscard:                {protocol.DLQOpRequest{Queue: "a b=c\n"}, protocol.DLQOpReply{}, `queue="a b=c\n"`, "count=0"},
 	protocol.SubjectDelayedRelease:            {protocol.DelayedOpRequest{Execution: "e"}, protocol.DelayedOpReply{Count: 1}, "execution=e", "count=1"},

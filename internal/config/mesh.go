@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -50,6 +51,20 @@ func Keys() []Key {
 		{Name: "brokers", Kind: Named, Choices: adapterKeys(isRemoteKind), Keys: brokerKeys(), Check: checkBrokerName, Doc: "Additional brokers, keyed by name. Use routes to place queues and topics on them."},
 		{Name: "routes", Kind: List, Keys: routeKeys(), Doc: "Rules that place queues and topics on brokers. The first matching pattern wins; unmatched names use the default broker (adapter)."},
 		{Name: "observers", Kind: Section, Keys: observerKeys(), Doc: "Settings for all observers (durable topic subscribers)."},
+		{Name: "dead_letters", Kind: Section, Keys: retentionKeys(), Doc: "Retention of dead letters. By default they are kept until they are redriven or discarded."},
+	}
+}
+
+func retentionKeys() []Key {
+	return []Key{
+		{
+			Name: "max_age_ms", Kind: Number, Max: maxMillis, Feature: format.DLQRetention,
+			Doc: "Delete a dead letter this long after its last failure, in milliseconds. 0 or unset means no limit.",
+		},
+		{
+			Name: "max_bytes", Kind: Number, Max: 1 << 50, Feature: format.DLQRetention,
+			Doc: "Delete the oldest dead letters of a queue while their headers and payloads exceed this many bytes. 0 or unset means no limit.",
+		},
 	}
 }
 

@@ -33,6 +33,7 @@ const (
 	Surplus            // messages found on an external broker that were never counted as published
 	Unverified         // messages missing from an external broker that are not known to be lost
 	UnverifiedAccepted // the part of Unverified that an operator has accepted
+	Expired            // dead letters deleted by retention; also counted as Discarded
 	NumCounters
 )
 
@@ -55,7 +56,7 @@ var counterNames = [NumCounters]string{
 	WorkerLost: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
 	HandoversReceived: protocol.CountHandoversReceived, HandoversSent: protocol.CountHandoversSent,
 	Requeued: protocol.CountRequeued, WrittenOff: protocol.CountWrittenOff,
-	Dropped: protocol.CountDropped,
+	Dropped: protocol.CountDropped, Expired: protocol.CountExpired,
 	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
 }
 

@@ -76,7 +76,7 @@ func (m *cutModel) advance(steps int) {
 		}
 		oldest := open[slices.IndexFunc(open, func(o *modelHandover) bool { return o.pairID == h.pairID })]
 		from := &origin{sender: h.from, number: h.number, watermark: oldest.number}
-		h.steps = append(h.steps, m.commit(h.to, appendAccept(nil, &message.Message{}, []message.Meta{meta}, from, nil)))
+		h.steps = append(h.steps, m.commit(h.to, appendAccept(nil, &message.Message{}, []message.Meta{meta}, from, nil, 0)))
 	}
 }
 

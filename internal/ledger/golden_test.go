@@ -48,9 +48,9 @@ func goldenRecords() map[string][]byte {
 	encodedMeta := message.AppendMeta(nil, 7, &goldenMeta)[1+pbwire.LengthBytes:]
 	return map[string][]byte{
 		"epoch":  of(record{kind: kindEpoch, name: "owner", value: []byte("mark")}),
-		"accept": appendAccept(nil, goldenMessage, []message.Meta{goldenMeta, {Queue: "/topic/t", Attempt: 1}}, nil, &goldenHash),
+		"accept": appendAccept(nil, goldenMessage, []message.Meta{goldenMeta, {Queue: "/topic/t", Attempt: 1}}, nil, &goldenHash, 0),
 		"accept-handover": appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{}},
-			&origin{sender: "router-00", number: 300, watermark: 299}, nil),
+			&origin{sender: "router-00", number: 300, watermark: 299}, nil, 0),
 		"rewrite": appendRewrite(nil, encodedMessage, []encodedRecipient{
 			{key: 70, meta: encodedMeta}, {key: 71, meta: nil, out: &handover{dest: "dlq-01", number: 3}},
 		}),
@@ -71,14 +71,15 @@ func goldenRecords() map[string][]byte {
 		"receiver":           of(record{kind: kindReceiver, name: "router-01", number: 12, keys: []Key{14, 20}}),
 		"counters":           of(record{kind: kindCounters, name: "/queue/e/r", counts: &all}),
 		"dedup":              of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {DedupKey{1}, goldenID, 78}}}),
-		"accept-history":     appendAccept(nil, &message.Message{ID: goldenID, History: history}, []message.Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil),
+		"accept-history":     appendAccept(nil, &message.Message{ID: goldenID, History: history}, []message.Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil, 0),
 		"delete-queue-into":  of(record{kind: kindDeleteQueue, name: "/queue/e/r", dest: "/queue//r", counts: &counters{Delivered: 2}}),
 		"settle-final-state": of(record{kind: KindSettle, keys: []Key{9}, finalState: Discarded}),
 		"settle-by": of(record{kind: KindSettle, keys: []Key{9, 8, 7}, finalState: Acknowledged, settlement: &settlementInfo{
 			workers: []Worker{{ID: "id", Name: "n"}, {ID: "other"}}, runs: []uint64{1, 2, 2, 1}, took: []uint64{0, 300, 1},
 		}}),
-		"accept-publisher": appendAccept(nil, &message.Message{ID: goldenID, Publisher: "a/b"}, []message.Meta{{Queue: "q"}}, nil, nil),
-		"accept-adopted":   appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash),
+		"accept-publisher": appendAccept(nil, &message.Message{ID: goldenID, Publisher: "a/b"}, []message.Meta{{Queue: "q"}}, nil, nil, 0),
+		"accept-adopted":   appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash, 0),
+		"accept-replacing": appendAccept(nil, &message.Message{ID: goldenID, Body: []byte("b"), Edits: 2, Original: []byte("o")}, []message.Meta{{Queue: "q"}}, nil, nil, 70),
 		"counts-later":     of(record{kind: kindCounts, name: "q", counts: &counters{HandoversReceived: 1, HandoversSent: 2, Requeued: 3, WrittenOff: 4}}),
 	}
 }
@@ -160,7 +161,7 @@ func encodeAgain(t *testing.T, r *record) []byte {
 		for i := range metas {
 			metas[i] = r.to[i].meta
 		}
-		return appendAccept(nil, m, metas, r.origin, r.dedup)
+		return appendAccept(nil, m, metas, r.origin, r.dedup, r.key)
 	case kindRewrite:
 		to := make([]encodedRecipient, len(r.to))
 		for i := range to {

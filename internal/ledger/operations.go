@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -80,6 +81,27 @@ func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
 	}
 	l.stage.addRecord(&record{kind: KindUpdate, key: e.Key, meta: l.completeMeta(e, meta)}, tag)
 	return true
+}
+
+// Replace stages a single record that removes e and stores m in a new entry of the same queue. No
+// counter changes. Owner.Committed reports the new entry with KindAccept, and does not report the
+// removal.
+//
+// Replace returns CONFLICT if e is already being removed, PAYLOAD_TOO_LARGE if m does not fit into a
+// commit, and UNSUPPORTED below the format level of format.DLQEdit. Nothing is staged on error.
+func (l *Ledger) Replace(e *Entry, m *message.Message, meta message.Meta, tag any) error {
+	if err := l.gate.Require(format.DLQEdit); err != nil {
+		return err
+	}
+	if !e.isMutable() {
+		return protocol.Errorf(protocol.CodeConflict, "message %s is leaving its queue and cannot be replaced", e.ID)
+	}
+	meta.Queue = e.Queue.Name
+	if err := l.stage.acceptReplacing(e, m, []message.Meta{*l.completeMeta(e, meta)}, nil, nil, tag); err != nil {
+		return err
+	}
+	e.flags |= flagRemoving
+	return nil
 }
 
 // Decide stages a handover, which transfers the entry to the ledger dest with the given Meta. Once

@@ -76,7 +76,7 @@ func (r *record) ordinals() uint64 {
 
 // appendAccept encodes an accept record. It is separate from appendRecord because it is on the hot
 // path.
-func appendAccept(b []byte, m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey) []byte {
+func appendAccept(b []byte, m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, replaced Key) []byte {
 	b, start := pbwire.BeginNested(b, fieldRecord)
 	b = pbwire.AppendUint(b, 1, uint64(KindAccept))
 	b = message.Append(b, m)
@@ -92,6 +92,7 @@ func appendAccept(b []byte, m *message.Message, metas []message.Meta, o *origin,
 	if dedup != nil {
 		b = pbwire.AppendPresent(b, 5, dedup[:])
 	}
+	b = pbwire.AppendUint(b, 6, uint64(replaced))
 	return pbwire.EndNested(b, start)
 }
 

@@ -127,14 +127,14 @@ func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient
 	if r.kind == kindRewrite {
 		key = to.key
 	}
-	t := s.find(h.ledger, key)
+	t := s.find(h.ledger, cmp.Or(r.key, key)) // a replacement continues the history of the replaced entry
 	if t == nil {
 		t = &EntryHistory{Ledger: h.ledger, Key: key}
 		s.histories = append(s.histories, t)
 		s.open[h.ledger] = append(s.open[h.ledger], t)
 	}
-	t.Message, t.Meta = m, to.meta
-	if r.kind == KindAccept {
+	t.Key, t.Message, t.Meta = key, m, to.meta
+	if r.kind == KindAccept && r.key == 0 {
 		t.AcceptedAt = h.time
 	}
 	if to.dest != "" {

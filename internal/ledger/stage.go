@@ -73,7 +73,7 @@ const counterDeltaBytes = 128
 type stagedRecord struct {
 	record
 	message *message.Message // set for accept records
-	entries []*Entry         // set for settle and done records
+	entries []*Entry         // the entries that the record removes
 	tags    []any            // set for settle records
 	tag     any
 }
@@ -167,6 +167,11 @@ func (s *stage) add(b *batch, r stagedRecord, before int) {
 }
 
 func (s *stage) accept(m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
+	return s.acceptReplacing(nil, m, metas, o, dedup, tag)
+}
+
+// acceptReplacing stages an accept record that also removes the entry old, unless old is nil.
+func (s *stage) acceptReplacing(old *Entry, m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
 	brief := m.Summarize()
 	if len(metas) == 0 || len(metas) > maxRecipients {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
@@ -180,13 +185,16 @@ func (s *stage) accept(m *message.Message, metas []message.Meta, o *origin, dedu
 	}
 	b := s.batchFor(n)
 	before := len(b.buf)
-	b.buf = appendAccept(b.buf, m, metas, o, dedup)
 	to := b.recipients(len(metas))
 	for i := range metas {
 		to[i].meta = metas[i]
 	}
-	r := record{kind: KindAccept, Summary: brief, to: to, origin: o, dedup: dedup}
-	s.add(b, stagedRecord{record: r, message: m, tag: tag}, before)
+	r := stagedRecord{record: record{kind: KindAccept, Summary: brief, to: to, origin: o, dedup: dedup}, message: m, tag: tag}
+	if old != nil {
+		r.key, r.entries = old.Key, []*Entry{old}
+	}
+	b.buf = appendAccept(b.buf, m, metas, o, dedup, r.key)
+	s.add(b, r, before)
 	return nil
 }
 

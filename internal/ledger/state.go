@@ -148,12 +148,15 @@ func (s *state) applyTable(r *record) {
 }
 
 // accept creates an entry for each recipient (destination queue) of the record's message. Each
-// entry's key is its ordinal.
+// entry's key is its ordinal. An entry that replaces another is not counted as an arrival.
 func (s *state) accept(r *record) {
 	for i := range r.to {
 		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
 		e.nth = uint16(i)
 		s.add(e, &r.to[i].meta, len(r.to))
+		if r.key != 0 {
+			continue
+		}
 		if r.origin == nil {
 			e.Queue.Counters[Published]++
 		} else {
@@ -163,6 +166,9 @@ func (s *state) accept(r *record) {
 			}
 		}
 		s.pinCounters(e.Queue)
+	}
+	if r.key != 0 && s.entries[r.key] != nil { // absent during replay if its record was purged
+		s.remove(s.entries[r.key])
 	}
 	if r.dedup != nil {
 		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)

@@ -256,6 +256,9 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 	if r.origin == nil {
 		overhead = publishOverhead
 	}
+	for _, replaced := range r.entries {
+		l.bodies.detach(replaced)
+	}
 	l.bodies.attach(r.message, r.Size, overhead, l.touched)
 	l.notifyOwner(Commit{
 		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,

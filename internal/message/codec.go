@@ -23,6 +23,8 @@ func Append(b []byte, m *Message) []byte {
 	b = pbwire.AppendString(b, 6, m.Body)
 	b = pbwire.AppendString(b, 7, m.History)
 	b = pbwire.AppendString(b, 8, m.Publisher)
+	b = pbwire.AppendUint(b, 9, uint64(m.Edits))
+	b = pbwire.AppendString(b, 10, m.Original)
 	b = append(b, m.Extra...)
 	return pbwire.EndNested(b, start)
 }
@@ -58,6 +60,10 @@ func Decode(b []byte) (*Message, error) {
 			m.History = bytes.Clone(f.Slice())
 		case 8:
 			m.Publisher = string(f.Slice())
+		case 9:
+			m.Edits = f.Uint32()
+		case 10:
+			m.Original = bytes.Clone(f.Slice())
 		default:
 			m.Extra = append(m.Extra, f.Raw...)
 		}
@@ -106,7 +112,7 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 			if h.Err != nil {
 				f.Fail(h.Err)
 			}
-		case 6:
+		case 6, 10:
 			m.Size += uint32(len(f.Slice()))
 		case 8:
 			m.Publisher = PublisherHash(f.Slice())

@@ -21,6 +21,8 @@ type Message struct {
 	Body        []byte
 	Publisher   string // the authenticated user, or else a self-reported name; may be empty
 	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
+	Edits       uint32 // number of times that an operator replaced Body
+	Original    []byte // Body before the first edit, in an encoding defined by the dlq service
 	Extra       []byte // encoded unknown fields, preserved for newer versions
 }
 
@@ -47,9 +49,10 @@ type Meta struct {
 	Extra []byte
 }
 
-// Size returns the bytes of the headers and body, which is the size that counts toward quotas.
+// Size returns the bytes of the headers, the body and the original body, which is the size that
+// counts toward quotas.
 func (m *Message) Size() uint32 {
-	n := len(m.Body)
+	n := len(m.Body) + len(m.Original)
 	for name, values := range m.Headers {
 		n += len(name)
 		for _, v := range values {

@@ -126,12 +126,20 @@ func MatchesScope(name, queue, topic, execution string) bool {
 // maxActorLen limits the length of the actor name, which is added to each message's history.
 const maxActorLen = 128
 
+// CheckActor returns INVALID_ARGS if a name cannot be stored as the actor of a history event.
+func CheckActor(actor string) error {
+	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
+	}
+	return nil
+}
+
 // FirstBatch returns the first batch of an operation on the target. known is false if the message
 // ID is malformed, which is not an error. FirstBatch returns INVALID_ARGS unless exactly one
 // selector is set, or a message ID together with a queue or topic.
 func (t Target) FirstBatch(action, actor string, limit int) (first AdminBatch, known bool, err error) {
-	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
-		return AdminBatch{}, false, protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
+	if err := CheckActor(actor); err != nil {
+		return AdminBatch{}, false, err
 	}
 	selectors := 0
 	inQueue := t.MessageID != "" && (t.Queue != "" || t.Topic != "")

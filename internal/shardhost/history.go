@@ -90,7 +90,7 @@ func HistoryOf(t *ledger.EntryHistory) protocol.History {
 var eventKinds = map[message.EventKind]string{
 	message.EventAttempt: protocol.EventAttempt, message.EventRedriven: protocol.EventRedriven,
 	message.EventReleased: protocol.EventReleased, message.EventDiverted: protocol.EventDiverted,
-	message.EventDeadLettered: protocol.EventDeadLettered,
+	message.EventDeadLettered: protocol.EventDeadLettered, message.EventEdited: protocol.EventEdited, message.EventImported: protocol.EventImported,
 }
 
 func eventOf(e *message.Event) protocol.HistoryEvent {

@@ -243,6 +243,19 @@ func (h *Host[O]) Err() error { return h.err }
 // Total returns the number of the service's shards across all instances.
 func (h *Host[O]) Total() int { return h.leases.Total() }
 
+// Go calls run in a goroutine, with a context that ends when the host stops. Stop waits for run to
+// return. Go must only be called from the function that is passed to Start.
+func (h *Host[O]) Go(name string, run func(ctx context.Context, log *slog.Logger)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { run(ctx, h.o.Logger) })
+	h.stop.Add(name, func(context.Context) error {
+		cancel()
+		running.Wait()
+		return nil
+	})
+}
+
 func (h *Host[O]) connect(ctx context.Context, o mesh.ConnectOptions) (*nats.Conn, error) {
 	conn, err := mesh.Connect(ctx, o)
 	if err != nil {

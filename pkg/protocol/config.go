@@ -15,6 +15,7 @@ type Config struct {
 	Observers             ObserverSettings           `json:"observers"`
 	Brokers               map[string]Broker          `json:"brokers,omitempty"` // brokers other than Adapter, by name
 	Routes                []Route                    `json:"routes,omitempty"`  // the first match wins
+	DeadLetters           DLQRetention               `json:"dead_letters,omitzero"`
 }
 
 // Adapter selects and configures a broker driver.

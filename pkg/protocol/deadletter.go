@@ -59,6 +59,10 @@ type DeadLetter struct {
 	Truncated bool `json:"truncated,omitempty"`
 	// Cause is the ID of the dead letter's DLQCause.
 	Cause string `json:"cause,omitempty"`
+	// Edits is the number of times that the payload was edited.
+	Edits uint32 `json:"edits,omitempty"`
+	// OriginalPayload is the payload before the first edit. It is included whenever Headers is.
+	OriginalPayload []byte `json:"original_payload,omitempty"`
 }
 
 // DLQExistsRequest checks which of the given dead letters a DLQ shard holds. It is sent to

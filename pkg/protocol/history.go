@@ -81,6 +81,8 @@ const (
 	EventRedriven = "redriven" // redriven from the dead-letter queue
 	EventReleased = "released" // released before its due time
 	EventDiverted = "diverted" // dead-lettered along with another message of its FIFO group
+	EventEdited   = "edited"   // the payload of the dead letter was edited
+	EventImported = "imported" // imported into the dead-letter queue
 
 	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for HistoryEvent.Reason
 )

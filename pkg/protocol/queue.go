@@ -93,6 +93,7 @@ const (
 	CountDropped           = "dropped"            // discarded messages that a non-durable broker could not deliver in time
 
 	CountSurplus            = "surplus"             // messages found on a remote broker that were not counted as published
+	CountExpired            = "expired"             // dead letters deleted by retention; also counted as discarded
 	CountUnverified         = "unverified"          // messages absent from a remote broker, possibly without loss
 	CountUnverifiedAccepted = "unverified_accepted" // unverified messages that an operator has accepted
 )

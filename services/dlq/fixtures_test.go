@@ -11,6 +11,9 @@ func TestFixtures_StayCompatible(t *testing.T) {
 	wiretest.Check(t, "internal/dlq", map[string]any{
 		"sort_keys_request": sortKeysRequest{},
 		"sort_keys_reply":   sortKeysReply{},
+		"locate_request":    locateRequest{},
+		"locate_reply":      locateReply{},
+		"edit_request":      editRequest{},
 		"read_request":      readRequest{},
 		"read_reply":        readReply{},
 		"show_request":      showRequest{},

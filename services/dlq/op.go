@@ -102,7 +102,9 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhos
 		return shardhost.AdminBatchResult{}, err
 	}
 	by := trace.SpanContextFromContext(ctx)
-	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) { d.applyBatch(s, by, respond) })
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
+		d.writes.afterEdit(s.ID, func() { d.applyBatch(s, by, respond) })
+	})
 }
 
 // maxApplyBatch is the maximum number of dead letters in a batch of a task. It is below batchSize, so

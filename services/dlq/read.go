@@ -116,6 +116,7 @@ func describe(l *deadLetter, m *message.Message, meta message.Meta) *protocol.De
 		Group:        m.Group,
 		Priority:     m.Priority,
 		Cause:        l.cause.String(),
+		Edits:        m.Edits,
 	}
 	// Execution and Route stay empty for a queue outside an execution.
 	letter.Execution, letter.Route, _ = scope.ParseScoped(meta.Queue)

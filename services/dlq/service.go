@@ -80,6 +80,7 @@ func New(o Options) (*Service, error) {
 func (s *Service) Start(ctx context.Context) error {
 	return s.host.Start(ctx, func() error {
 		m := s.host.Mesh
+		s.host.Go("retention", func(ctx context.Context, log *slog.Logger) { retention{s.host, log}.run(ctx) })
 		return errors.Join(
 			s.tasks.addEndpoints(),
 			mesh.Endpoint(m, "task-redrive", protocol.SubjectTaskRedrive, deadLetterTasks{s}.starter(protocol.TaskRedrive)),
@@ -94,6 +95,8 @@ func (s *Service) Start(ctx context.Context) error {
 			mesh.Endpoint(m, "discard", protocol.SubjectDLQDiscard, func(ctx context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 				return s.applyOp(ctx, discard, q)
 			}),
+			mesh.Endpoint(m, "edit", protocol.SubjectDLQEdit, s.edit),
+			mesh.Endpoint(m, "import", protocol.SubjectDLQImport, s.importDeadLetters),
 		)
 	})
 }
@@ -108,6 +111,10 @@ func (s *Service) serve(shard *shardhost.Shard[*dlqShard]) ([]*mesh.Subscription
 	served.Add(shardhost.Serve(s.host, shard, applyRPC))
 	served.Add(shardhost.Serve(s.host, shard, showRPC))
 	served.Add(shardhost.Serve(s.host, shard, opRPC))
+	served.Add(shardhost.Serve(s.host, shard, locateRPC))
+	served.Add(shardhost.Serve(s.host, shard, editRPC))
+	served.Add(shardhost.Serve(s.host, shard, storeRPC))
+	served.Add(shardhost.Serve(s.host, shard, expireRPC))
 	served.Add(shardhost.Serve(s.host, shard, existsRPC))
 	served.Add(shardhost.Serve(s.host, shard, closeRPC))
 	s.tasks.serve(shard, &served)

@@ -32,6 +32,7 @@ type dlqShard struct {
 	// the ledger.
 	pendingRemoval map[protocol.MessageID]int
 	closed         tombstone.Set
+	writes         writeQueue
 }
 
 func newDLQShard(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dlqShard {
@@ -136,6 +137,8 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		tag.Committed()
 	case ownershipConfirmed:
 		tag()
+	case onCommit:
+		tag()
 	}
 }
 
@@ -147,8 +150,7 @@ func (d *dlqShard) finishRemoval(e *ledger.Entry) {
 	}
 }
 
-// Tick expires the records of closed executions and returns the time of the next Tick. Dead letters
-// never expire.
+// Tick expires the records of closed executions and returns the time of the next Tick.
 func (d *dlqShard) Tick(now time.Time) time.Time { return d.closed.Tick(now) }
 
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.

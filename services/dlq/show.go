@@ -40,11 +40,12 @@ func (d *dlqShard) show(id protocol.MessageID, respond func(showResult)) {
 	})
 }
 
-// describeFully is like describe, but includes the headers and the payload.
-func describeFully(l *deadLetter, m *message.Message, meta message.Meta) (*protocol.DeadLetter, error) {
+// describeFully returns a dead letter with its headers, its payload and its original payload.
+func describeFully(l *deadLetter, m *message.Message, meta message.Meta) (_ *protocol.DeadLetter, err error) {
 	letter := describe(l, m, meta)
 	letter.Headers, letter.HeadersBase64, letter.Payload = m.Headers, binaryHeaders(m.Headers), m.Body
-	return letter, nil
+	letter.OriginalPayload, err = originalOf(m)
+	return letter, err
 }
 
 // binaryHeaders returns the headers with values that are not valid UTF-8 and therefore cannot be
@@ -66,7 +67,9 @@ func binaryHeaders(headers map[string][]string) map[string][][]byte {
 }
 
 func handleShow(ctx context.Context, shard *shardhost.Shard[*dlqShard], q showRequest) (showReply, error) {
-	found, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(showResult)) { d.show(q.ID, respond) })
+	found, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(showResult)) {
+		d.writes.afterEdit(q.ID, func() { d.show(q.ID, respond) })
+	})
 	if err == nil {
 		err = found.err
 	}

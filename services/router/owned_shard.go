@@ -53,6 +53,7 @@ func (o *ownedShard) serve(index int) error {
 		o.publishSubs = append(o.publishSubs, o.subs[len(o.subs)-1])
 	}
 	remote := &admin.Messages{Shard: o, Placement: o.host.env.Brokers.Current, MaxPayload: o.host.env.Conn.MaxPayload}
+	writes := &admin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
 	probe := o.host.ingress.ProbeEndpoint(index)
 	return errors.Join(
 		o.subscribe("sync-worker", o.subject(protocol.VerbSyncWorker), o.SyncWorker),
@@ -65,6 +66,9 @@ func (o *ownedShard) serve(index int) error {
 		serveVerb(o, protocol.VerbEntry, o.EntryState),
 		serveVerb(o, protocol.VerbDLQList, remote.ListDeadLetters),
 		serveVerb(o, protocol.VerbDLQOp, remote.ApplyDeadLetterOp),
+		serveVerb(o, shardhost.VerbDLQAdmit, writes.Admit),
+		serveVerb(o, shardhost.VerbDLQTransfer, writes.Transfer),
+		serveVerb(o, shardhost.VerbDLQExpire, writes.Expire),
 		serveVerb(o, protocol.VerbDelayedList, remote.ListDelayed),
 		serveVerb(o, protocol.VerbDelayedOp, remote.ApplyDelayedOp),
 		serveVerb(o, protocol.VerbBrokerHistory, remote.History),

@@ -24,6 +24,8 @@ type dlqCmd struct {
 	Show    dlqShowCmd    `cmd:"" help:"Show a dead letter's headers, error and payload."`
 	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues."`
 	Discard dlqDiscardCmd `cmd:"" help:"Delete dead letters permanently."`
+	Edit    dlqEditCmd    `cmd:"" help:"Change the payload of a dead letter."`
+	Import  dlqImportCmd  `cmd:"" help:"Store dead letters from a file that dlq export wrote."`
 }
 
 type dlqLsCmd struct {
@@ -177,6 +179,9 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 		a.printf("payload")
 	}
 	a.printf("%s", indented(payloadText(l.Payload)))
+	if l.Edits > 0 {
+		a.printf("original payload (before %s)\n%s", plural(int64(l.Edits), "edit", "edits"), indented(payloadText(l.OriginalPayload)))
+	}
 }
 
 func indented(s string) string {

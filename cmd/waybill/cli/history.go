@@ -88,6 +88,10 @@ func describeEvent(e *protocol.HistoryEvent) string {
 		return describeAttempt(e)
 	case protocol.EventRedriven:
 		return "redriven" + byActor(e.Actor) + traceSuffix(e)
+	case protocol.EventEdited:
+		return "payload edited" + byActor(e.Actor)
+	case protocol.EventImported:
+		return "imported as a dead letter" + byActor(e.Actor)
 	case protocol.EventReleased:
 		return "released early" + byActor(e.Actor)
 	case protocol.EventDeadLettered:

@@ -81,6 +81,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
 		queues.registerQueues, queues.registerJobs, queues.registerExecutions,
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
+		editAPI{ac, o.Conn.MaxPayload()}.register,
 		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,
 	} {

@@ -77,6 +77,12 @@ var parallelCases = []testCase{
 	{"DeadLettersByExecution", (*suite).deadLettersByExecution},
 	{"Redrive", (*suite).redrive},
 	{"Discard", (*suite).discard},
+	{"Edit", (*suite).edit},
+	{"Edit_Largest", (*suite).editLargest},
+	{"Edit_Concurrently", (*suite).editConcurrently},
+	{"Edit_Subscriber", (*suite).editSubscriber},
+	{"Edit_Job", (*suite).editJob},
+	{"Import", (*suite).importDeadLetters},
 	{"Headers", (*suite).headers},
 	{"Names", (*suite).names},
 	{"TopicNames", (*suite).topicNames},
@@ -193,6 +199,7 @@ var serialCases = []testCase{
 	{"BlockedOverRestart", (*suite).blockedOverRestart},
 	{"FiltersOverRestart", (*suite).filtersOverRestart},
 	{"ClosedOverRestart", (*suite).closedOverRestart},
+	{"DeadLetterRetention", (*suite).deadLetterRetention},
 }
 
 // Run runs the suite. Most cases run in parallel, each with its own queues. The cases that disrupt

@@ -69,6 +69,7 @@ type groupBlock struct {
 	inShard, inHandover bool
 	version             uint64
 	checking            bool // a lookup on a remote broker is running
+	offBroker           bool // the last lookup did not find the dead letter, so the DLQ service is queried next
 }
 
 // blockSnapshot identifies a block and its version at the time of a request to the DLQ service.
@@ -119,6 +120,7 @@ func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	if block := b.blockFor(e); block != nil {
 		block.inShard, block.inHandover = inShard, inHandover
 		block.version++
+		block.offBroker = false
 	}
 }
 
@@ -228,11 +230,13 @@ func (b *Blocks) HandleReply(requestID uint64, m *nats.Msg) {
 }
 
 // checkRemote starts a search for a blocking dead letter on the remote brokers. It returns false if
-// the queue is not remote, in which case the caller must query the DLQ service. The group is
-// unblocked only if the dead letter is gone and was not redriven, so the search also checks whether
-// it could be among the broker's ready messages.
+// the caller must query the DLQ service instead: the queue is not remote, or the last search found
+// nothing and the dead letter may have moved to that service. The group is unblocked only if the dead
+// letter is gone and was not redriven, so the search also checks whether it could be among the
+// broker's ready messages.
 func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
-	if !b.Stores.IsOnRemote(name.queue) {
+	if !b.Stores.IsOnRemote(name.queue) || x.offBroker {
+		x.offBroker = false
 		return false
 	}
 	if x.checking {
@@ -257,10 +261,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 			present = err != nil || depth.Ready > 0
 		}
 		b.Post(func() {
-			x.checking = false
-			if b.byGroup[name] == x && x.version == step && !present {
-				b.remove(name)
-			}
+			x.checking, x.offBroker = false, x.version == step && !present
 		})
 	})
 	return true

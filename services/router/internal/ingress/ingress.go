@@ -183,3 +183,6 @@ func (in *Ingress) newHandler(prefix, verb string, canForward bool) *handler {
 func (in *Ingress) awaitLease(gate *leaseGate, t *target, shard Shard) bool {
 	return shard.StorageFull() || gate.wait(func() lease.State { return in.opts.LeaseState(t.name) })
 }
+
+// PayloadLimit returns the maximum payload size of a publish in bytes.
+func (in *Ingress) PayloadLimit() int { return in.opts.MaxPayload.Any }

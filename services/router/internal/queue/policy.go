@@ -188,6 +188,17 @@ func (tb *Table) RestoreOptions() []*Queue {
 	return restored
 }
 
+// RestoreGroup takes the message group of a redriven message from its queue's configured payload field,
+// unless meta has a group. A dead letter has none if it was imported or came from a remote broker.
+func (tb *Table) RestoreGroup(m *broker.Message, meta *broker.Meta) {
+	if meta.Generation == 0 || meta.Group != 0 {
+		return
+	}
+	if q := tb.Lookup(meta.Queue); q != nil && q.Policy.GroupField != "" {
+		meta.Group = message.GroupHash(tb.document.Input(m.Body).Member(q.Policy.GroupField))
+	}
+}
+
 // ApplyArrivalOptions applies q's options to a message received from a remote broker. It takes the
 // message group from the configured payload field, and postpones a first delivery by the configured
 // initial delay.

@@ -3,8 +3,10 @@ package shard
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -26,6 +28,35 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 		}
 		return nil
 	})
+}
+
+// AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n dead
+// letters of size bytes in total.
+func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) error {
+	refusal, err := queryShard(ctx, o, func(sh *shard) error {
+		if err := sh.tombstones.CheckOpen(queue); err != nil {
+			return err
+		}
+		return sh.admission.CheckImport(queue, n, size)
+	})
+	return cmp.Or(err, refusal)
+}
+
+// storeTimeout limits how long a queue's dead letters stay locked while the dlq service stores one.
+const storeTimeout = 15 * time.Second
+
+// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false if
+// the service already has a dead letter of that message and queue.
+func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error) {
+	_, dlq := o.env.HandoverTargets.Of(o.name)
+	if dlq == "" {
+		return false, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet: start them and try again")
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, protocol.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
+		shardhost.DLQStoreRequest{DeadLetters: [][]byte{shardhost.EncodeDeadLetter(m.Message, &m.Meta)}, FromBroker: true})
+	return reply.Stored > 0, err
 }
 
 // LiveHistories returns the histories of the unsettled messages with the given id that the shard

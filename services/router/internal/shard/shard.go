@@ -288,7 +288,10 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 
 // Incoming accepts every message that the retry and DLQ services transfer to the shard. Quotas
 // apply only to new publishes.
-func (sh *shard) Incoming(*message.Message, *message.Meta) error { return nil }
+func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
+	sh.queues.RestoreGroup(m, meta)
+	return nil
+}
 
 // NextKey allocates the key for an entry received from a remote broker.
 func (sh *shard) NextKey() ledger.Key { return sh.stores.NextKey() }

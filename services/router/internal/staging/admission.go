@@ -78,6 +78,15 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 	return ad.Limits.CheckMesh(int64(len(to)), p.Size)
 }
 
+// CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
+// have size bytes in total.
+func (ad *Admission) CheckImport(queueName string, n, size int64) error {
+	if err := ad.Limits.CheckMesh(n, size); err != nil {
+		return err
+	}
+	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(n, size), quota.Share{})
+}
+
 // shareOf returns the backlog that p's user would have with the given number of copies of p in the
 // ledger. It returns the zero Share if p has no user or stores nothing in the ledger.
 func (ad *Admission) shareOf(p *Publication, copies int64) quota.Share {

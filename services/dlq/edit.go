@@ -1,0 +1,324 @@
+package dlq
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	jsonpatch "github.com/evanphx/json-patch/v5"
+	"github.com/google/uuid"
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+var editRPC = rpc[editRequest, protocol.DeadLetter]{Verb: "edit", Handle: handleEdit}
+
+// editRequest edits a dead letter in a DLQ shard. Its queue is always set.
+type editRequest struct {
+	protocol.DLQEditRequest
+	Limits sizeLimits `json:"limits"`
+}
+
+// sizeLimits holds the limits of an edited or imported message, in bytes.
+type sizeLimits struct {
+	Payload int `json:"payload"` // the router's limit for publishes
+	Stored  int `json:"stored"`  // the ledger's limit for message.Message.Size
+}
+
+func (s *Service) sizeLimits(admitted shardhost.DLQAdmitReply) sizeLimits {
+	return sizeLimits{Payload: admitted.MaxPayload, Stored: ledger.MaxPayloadSize(s.host.Conn.MaxPayload())}
+}
+
+// check returns PAYLOAD_TOO_LARGE if m exceeds a limit.
+func (l sizeLimits) check(m *message.Message) error {
+	if len(m.Body) > l.Payload {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d: use a smaller payload", len(m.Body), l.Payload)
+	}
+	if size := int(m.Size()); size > l.Stored {
+		return protocol.Errorf(protocol.CodePayloadTooLarge,
+			"the message needs %d bytes, including %d for its original payload, but at most %d can be stored: use a smaller payload, or publish it as a new message", size, len(m.Original), l.Stored)
+	}
+	return nil
+}
+
+// edit changes the payload of a dead letter. A dead letter on a remote broker is first moved to a
+// DLQ shard, because a broker can neither replace a message atomically nor hold its original payload
+// in a header.
+func (s *Service) edit(ctx context.Context, q protocol.DLQEditRequest) (none protocol.DeadLetter, err error) {
+	if err := cmp.Or(s.host.Gate().Require(format.DLQEdit), checkEdit(&q)); err != nil {
+		return none, err
+	}
+	shard, remote, err := s.findEditTarget(ctx, &q)
+	if err != nil {
+		return none, err
+	}
+	admitted, err := s.admit(ctx, shardhost.DLQAdmitRequest{Queue: q.Queue})
+	if err != nil {
+		return none, err
+	}
+	request := editRequest{q, s.sizeLimits(admitted)}
+	if shard == "" {
+		preview, changed, err := request.preview(*remote)
+		if err != nil || q.DryRun || !changed && !q.Redrive {
+			return preview, err
+		}
+		shard = s.shardOf(q.Queue)
+	}
+	if remote != nil && !q.DryRun { // if the shard has the dead letter too, this completes an interrupted move
+		if err := s.transfer(ctx, protocol.DeadLetterRef{Queue: q.Queue, MessageID: q.MessageID}); err != nil {
+			return none, err
+		}
+	}
+	return shardhost.SendRequest(ctx, s.host, shard, editRPC, request)
+}
+
+func checkEdit(q *protocol.DLQEditRequest) error {
+	if (q.Payload == nil) == (len(q.Patch) == 0) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "an edit needs either a payload or a patch: set exactly one")
+	}
+	return shardhost.CheckActor(q.Actor)
+}
+
+// findEditTarget finds the dead letter that q selects and sets q.Queue. It returns the DLQ shard that
+// holds the dead letter, its copy on a remote broker, or both.
+func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest) (shard string, remote *protocol.DeadLetter, err error) {
+	id, err := uuid.Parse(q.MessageID)
+	if err != nil || id == uuid.Nil {
+		return "", nil, notFoundError(q.MessageID)
+	}
+	// Brokers are searched first, so that a dead letter that is moving to a shard is not missed.
+	pages, remoteErr := shardhost.QueryRouterShards[protocol.BrokerDLQPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDLQList,
+		protocol.BrokerDLQListRequest{MessageID: q.MessageID, Queue: q.Queue})
+	shards, err := s.locate(ctx, id)
+	if err != nil {
+		return "", nil, err
+	}
+	queues := map[string]*protocol.DeadLetter{}
+	for at := range shards {
+		queues[at.Queue] = nil
+	}
+	for _, page := range pages {
+		remoteErr = cmp.Or(remoteErr, shardhost.BrokersUnavailableError(page.UnavailableBrokers))
+		for i := range page.DeadLetters {
+			queues[page.DeadLetters[i].Queue] = &page.DeadLetters[i]
+		}
+	}
+	maps.DeleteFunc(queues, func(queue string, _ *protocol.DeadLetter) bool { return q.Queue != "" && queue != q.Queue })
+	names := slices.Sorted(maps.Keys(queues))
+	switch total := len(names); {
+	case total == 0:
+		return "", nil, cmp.Or(remoteErr, notFoundError(q.MessageID))
+	case total > 1:
+		return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "message %s is dead-lettered in %d queues, and nothing was changed: specify one of the queues %s", id, total, strings.Join(names, ", "))
+	case remoteErr != nil && q.Queue == "" && scope.SubscribedTopic(names[0]) != "": // another subscriber may have failed too
+		return "", nil, remoteErr
+	}
+	q.Queue = names[0]
+	return shards[location{id, q.Queue}], queues[q.Queue], nil
+}
+
+// transfer moves a dead letter from its remote broker to its DLQ shard, unless it is gone.
+func (s *Service) transfer(ctx context.Context, ref protocol.DeadLetterRef) error {
+	replies, err := shardhost.QueryRouterShards[protocol.DLQOpReply](ctx, s.host.Conn, &s.host.Routers, ref.Queue, shardhost.VerbDLQTransfer, ref)
+	for _, reply := range replies {
+		err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
+	}
+	if e := protocol.AsError(err); e != nil {
+		return protocol.Errorf(e.Code, "failed to move the dead letter from its broker, and its payload was not changed: %s", e.Message)
+	}
+	return nil
+}
+
+// preview returns the result of editing a dead letter that is on a remote broker, and reports
+// whether the payload would change.
+func (q *editRequest) preview(letter protocol.DeadLetter) (_ protocol.DeadLetter, changed bool, err error) {
+	if letter.Truncated {
+		return letter, false, protocol.Errorf(protocol.CodePayloadTooLarge, "the dead letter of %d bytes is too large to edit: discard it and publish a new message", letter.SizeBytes)
+	}
+	m := &message.Message{Headers: letter.Headers, Body: letter.Payload}
+	edited, err := q.apply(m)
+	if err != nil || edited == m {
+		return letter, false, err
+	}
+	letter.Payload, letter.SizeBytes, letter.OriginalPayload, letter.Edits = edited.Body, len(edited.Body), m.Body, edited.Edits
+	return letter, true, nil
+}
+
+// apply returns an edited copy of m, or m itself if the edit does not change its payload.
+func (q *editRequest) apply(m *message.Message) (_ *message.Message, err error) {
+	if q.IfEdits != nil && *q.IfEdits != m.Edits {
+		return nil, protocol.Errorf(protocol.CodeConflict, "the dead letter has %d edits, not %d, and nothing was changed: read it again and repeat the edit", m.Edits, *q.IfEdits)
+	}
+	edited := *m
+	if edited.Body = q.Payload; len(q.Patch) > 0 {
+		if edited.Body, err = applyPatch(q.Patch, m.Body, q.Limits.Stored); err != nil {
+			return nil, err
+		}
+	}
+	if bytes.Equal(edited.Body, m.Body) {
+		return m, nil
+	}
+	if _, isJob := scope.NamedQueue(q.Queue); isJob {
+		if err := checkEditedJob(&edited); err != nil {
+			return nil, err
+		}
+	}
+	original := m.Body
+	if m.Edits > 0 {
+		if original, err = originalOf(m); err != nil {
+			return nil, err
+		}
+	}
+	edited.Edits++
+	if err := setOriginal(&edited, original); err != nil {
+		return nil, err
+	}
+	return &edited, q.Limits.check(&edited)
+}
+
+func checkEditedJob(m *message.Message) error {
+	if !json.Valid(m.Body) || !utf8.Valid(m.Body) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the payload of a job must be one UTF-8 JSON value, and nothing was changed: correct the new payload")
+	}
+	return checkJobFunction(m.Headers)
+}
+
+// applyPatch applies a JSON Patch. maxGrowth limits the bytes that its copy operations may add.
+func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
+	patch, err := jsonpatch.DecodePatch(text)
+	if err != nil || len(patch) == 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid JSON Patch: use a list of operations (RFC 6902), such as [{"op":"replace","path":"/amount","value":5}]`)
+	}
+	if trimmed := bytes.TrimSpace(payload); !json.Valid(trimmed) || trimmed[0] != '{' && trimmed[0] != '[' {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the payload is not a JSON object or array, so it cannot be patched: replace the whole payload instead")
+	}
+	patched, err := patch.ApplyWithOptions(bytes.TrimSpace(payload), &jsonpatch.ApplyOptions{AccumulatedCopySizeLimit: int64(maxGrowth)})
+	switch {
+	case errors.Is(err, jsonpatch.ErrTestFailed):
+		return nil, protocol.Errorf(protocol.CodeConflict, "a test operation of the patch failed, and nothing was changed: %.300v", err)
+	case err != nil:
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the patch does not apply to the payload, and nothing was changed: %.300v", err)
+	}
+	return patched, nil
+}
+
+// editSnapshot is a dead letter at the start of an edit, or the error from reading it.
+type editSnapshot struct {
+	storedMessage
+	letter *deadLetter
+	err    error
+}
+
+// errEditRace reports that a dead letter was edited or removed after its snapshot was taken.
+var errEditRace = errors.New("the dead letter changed during the edit")
+
+// handleEdit computes the new payload outside the shard's goroutine, and starts again if the dead
+// letter changed meanwhile.
+func handleEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q editRequest) (protocol.DeadLetter, error) {
+	for {
+		letter, err := tryEdit(ctx, shard, &q)
+		if !errors.Is(err, errEditRace) {
+			return letter, err
+		}
+	}
+}
+
+func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequest) (none protocol.DeadLetter, err error) {
+	old, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(editSnapshot)) {
+		d.writes.whenIdle(func() { d.snapshot(q, respond) })
+	})
+	if err = cmp.Or(err, old.err); err != nil {
+		return none, err
+	}
+	edited, err := q.apply(old.Message)
+	if err != nil {
+		return none, err
+	}
+	letter, err := describeFully(old.letter, edited, old.meta)
+	if err != nil {
+		return none, err
+	}
+	if q.DryRun {
+		return *letter, nil
+	}
+	by := trace.SpanContextFromContext(ctx)
+	failure, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(error)) {
+		d.writes.whenIdle(func() { d.replace(old, edited, q, by, respond) })
+	})
+	return *letter, cmp.Or(err, failure)
+}
+
+// snapshot reads the dead letter that q selects.
+func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot)) {
+	id, err := uuid.Parse(q.MessageID)
+	l := d.find(location{id, q.Queue})
+	if err != nil || l == nil {
+		respond(editSnapshot{err: notFoundError(q.MessageID)})
+		return
+	}
+	if err := d.closed.CheckOpen(q.Queue); err != nil && q.Redrive {
+		respond(editSnapshot{err: err})
+		return
+	}
+	d.load([]*deadLetter{l}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
+		if m == nil && err == nil {
+			err = errEditRace
+		}
+		respond(editSnapshot{storedMessage{m, meta}, l, err})
+	})
+}
+
+// replace stores the edited message in place of old, and redrives it if q requests that. No other
+// write may be in progress.
+func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editRequest, by trace.SpanContext, respond func(error)) {
+	if old.letter.removed {
+		respond(errEditRace)
+		return
+	}
+	finish := func() {
+		if !q.Redrive {
+			respond(nil)
+			return
+		}
+		batch := shardhost.AdminBatch{Action: redrive, ID: old.ID, Queue: q.Queue, Actor: q.Actor}
+		d.applyBatch(batch, by, func(done shardhost.AdminBatchResult) {
+			if done.Count == 0 {
+				respond(protocol.Errorf(protocol.CodeExecutionClosed, "the dead letter was edited but not redriven, because its execution was closed: reopen the execution (waybill execution reopen)"))
+				return
+			}
+			respond(nil)
+		})
+	}
+	if edited == old.Message {
+		finish()
+		return
+	}
+	e, meta := old.letter.entry, old.meta
+	meta.AddEvent(message.Event{Kind: message.EventEdited, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: q.Actor})
+	foldHistory(edited, &meta)
+	err := d.ledger.Replace(e, edited, meta, onCommit(func() {
+		d.finishRemoval(e)
+		finish()
+		d.writes.finish()
+	}))
+	if err != nil {
+		respond(err)
+		return
+	}
+	d.remove(old.letter)
+	d.pendingRemoval[e.ID]++ // keeps the dead letter's FIFO group blocked until the commit
+	d.writes.busy, d.writes.editing = true, e.ID
+}

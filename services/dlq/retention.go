@@ -1,0 +1,148 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+var expireRPC = rpc[shardhost.DLQExpireRequest, shardhost.DLQExpireReply]{Verb: "expire", Handle: handleExpire}
+
+// A sweep may have to read every dead letter on a remote broker. The pause after it is therefore
+// sweepPauseFactor times its duration, within these bounds.
+const (
+	minSweepPause    = 5 * time.Second
+	maxSweepPause    = 5 * time.Minute
+	sweepPauseFactor = 20
+	sweepTimeout     = 10 * time.Minute
+)
+
+// retention deletes the dead letters that exceed the configured limits.
+type retention struct {
+	host *shardhost.Host[*dlqShard]
+	log  *slog.Logger
+}
+
+// run sweeps until ctx ends. Only the owner of the first shard sweeps. Sweeps that overlap during a
+// failover are harmless, because each keeps the same newest dead letters.
+func (r retention) run(ctx context.Context) {
+	for pause := minSweepPause; mesh.Sleep(ctx, pause); {
+		if r.host.Owned.Get(r.host.Name(0)) == nil || r.host.Gate().Require(format.DLQRetention) != nil {
+			continue
+		}
+		began := time.Now()
+		if err := r.sweep(ctx); err != nil && ctx.Err() == nil {
+			r.log.Warn("failed to apply dead-letter retention", "error", err)
+		}
+		pause = min(max(sweepPauseFactor*time.Since(began), minSweepPause), maxSweepPause)
+	}
+}
+
+// sweep applies the current limits once. It reads them each time, so that an outdated configuration
+// never deletes a dead letter.
+func (r retention) sweep(ctx context.Context) error {
+	limits, err := r.readLimits(ctx)
+	if err != nil {
+		r.log.Debug("failed to read dead-letter retention", "error", err) // most meshes have none
+		return nil
+	}
+	if limits == (protocol.DLQRetention{}) {
+		return nil
+	}
+	q := shardhost.DLQExpireRequest{MaxBytes: limits.MaxBytes}
+	if limits.MaxAgeMs > 0 {
+		q.Before = time.Now().Add(-time.Duration(limits.MaxAgeMs) * time.Millisecond).UnixNano()
+	}
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	defer cancel()
+	err = r.expire(limits, func() ([]shardhost.DLQExpireReply, error) { return shardhost.Broadcast(ctx, r.host, expireRPC, q) })
+	return cmp.Or(err, r.expire(limits, func() ([]shardhost.DLQExpireReply, error) {
+		return shardhost.QueryRouterShards[shardhost.DLQExpireReply](ctx, r.host.Conn, &r.host.Routers, "", shardhost.VerbDLQExpire, q)
+	}))
+}
+
+func (r retention) readLimits(ctx context.Context) (protocol.DLQRetention, error) {
+	ctx, cancel := context.WithTimeout(ctx, minSweepPause)
+	defer cancel()
+	stored, err := mesh.Query[protocol.StoredConfig](ctx, r.host.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	return stored.Config.DeadLetters, err
+}
+
+// expire repeats request until no shard has more dead letters to expire, and logs the results.
+func (r retention) expire(limits protocol.DLQRetention, request func() ([]shardhost.DLQExpireReply, error)) error {
+	for {
+		replies, err := request()
+		more := false
+		for _, reply := range replies {
+			for queue, n := range reply.Expired {
+				r.log.Info("dead letters expired", "queue", queue, "messages", n, "max_age_ms", limits.MaxAgeMs, "max_bytes", limits.MaxBytes)
+			}
+			more, err = more || reply.More, cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
+		}
+		if err != nil || !more {
+			return err
+		}
+	}
+}
+
+func handleExpire(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shardhost.DLQExpireRequest) (shardhost.DLQExpireReply, error) {
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.DLQExpireReply)) {
+		reply := shardhost.DLQExpireReply{Expired: map[string]int64{}}
+		var letters []*deadLetter
+		for queue := range d.ledger.Queues() {
+			letters = appendExpired(letters, queue, q)
+			if reply.More = len(letters) == expireBatchSize; reply.More {
+				break
+			}
+		}
+		b := shardhost.NewBatchTracker(shardhost.AdminBatch{}, false, func(shardhost.AdminBatchResult) { respond(reply) })
+		for _, l := range letters {
+			d.remove(l)
+			if d.discard(l.entry, b) {
+				b.Stage(true)
+				d.ledger.CountWith(l.entry.Queue, ledger.Expired)
+				reply.Expired[l.entry.Queue.Name]++
+			}
+		}
+		b.FinishStaging()
+	})
+}
+
+// expireBatchSize limits the dead letters that one request expires, and thereby the queues in its reply.
+const expireBatchSize = 2048
+
+// appendExpired appends a queue's expired dead letters to letters, oldest first, until letters has
+// expireBatchSize elements.
+func appendExpired(letters []*deadLetter, queue *ledger.Queue, q shardhost.DLQExpireRequest) []*deadLetter {
+	items := stateOf(queue).index.items
+	excess := 0                                     // number of items before the newest ones that fit
+	if q.MaxBytes > 0 && queue.Bytes > q.MaxBytes { // Bytes also includes dead letters that are being removed
+		room := q.MaxBytes
+		for i, l := range slices.Backward(items) {
+			if !l.removed {
+				room -= int64(l.entry.Size)
+			}
+			if room < 0 {
+				excess = i + 1
+				break
+			}
+		}
+	}
+	for i, l := range items {
+		if len(letters) == expireBatchSize || i >= excess && l.failedAt >= q.Before {
+			break
+		}
+		if !l.removed {
+			letters = append(letters, l)
+		}
+	}
+	return letters
+}

@@ -1,0 +1,194 @@
+package dlq
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+var (
+	locateRPC = rpc[locateRequest, locateReply]{Verb: "locate", Handle: handleLocate}
+	storeRPC  = rpc[shardhost.DLQStoreRequest, shardhost.DLQStoreReply]{Verb: shardhost.VerbDLQStore, Handle: handleStore}
+)
+
+// locateRequest finds the dead letters of messages.
+type locateRequest struct {
+	IDs []protocol.MessageID `json:"ids"`
+}
+
+// locateReply lists the requested dead letters that a shard holds.
+type locateReply struct {
+	Found []location `json:"found,omitempty"`
+}
+
+// location identifies a dead letter.
+type location struct {
+	ID    protocol.MessageID `json:"id"`
+	Queue string             `json:"queue"`
+}
+
+// writeQueue lets a shard stage one edit or import at a time. The indexes lack a dead letter while
+// it is being written, so a concurrent write could not find it or recognize its duplicate.
+type writeQueue struct {
+	busy    bool
+	editing protocol.MessageID // zero unless the write in progress is an edit
+	waiting []func()
+}
+
+// onCommit is the tag of a record that an edit or import stages. It is called after the commit.
+type onCommit func()
+
+// whenIdle calls f as soon as no write is in progress.
+func (w *writeQueue) whenIdle(f func()) {
+	if w.busy {
+		w.waiting = append(w.waiting, func() { w.whenIdle(f) })
+		return
+	}
+	f()
+}
+
+// afterEdit calls f as soon as no edit of the message is in progress.
+func (w *writeQueue) afterEdit(id protocol.MessageID, f func()) {
+	if w.editing == id && id != (protocol.MessageID{}) {
+		w.waiting = append(w.waiting, func() { w.afterEdit(id, f) })
+		return
+	}
+	f()
+}
+
+// finish ends the write in progress and resumes the waiting calls in order.
+func (w *writeQueue) finish() {
+	waiting := w.waiting
+	*w = writeQueue{}
+	for _, f := range waiting {
+		f()
+	}
+}
+
+// find returns the dead letter of a message in a queue, or nil.
+func (d *dlqShard) find(at location) *deadLetter {
+	l := d.byID[at.ID]
+	for l != nil && l.entry.Queue.Name != at.Queue {
+		l = l.next
+	}
+	return l
+}
+
+func handleLocate(ctx context.Context, shard *shardhost.Shard[*dlqShard], q locateRequest) (locateReply, error) {
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(locateReply)) {
+		d.writes.whenIdle(func() {
+			var reply locateReply
+			for _, id := range q.IDs {
+				for l := d.byID[id]; l != nil; l = l.next {
+					reply.Found = append(reply.Found, location{id, l.entry.Queue.Name})
+				}
+			}
+			respond(reply)
+		})
+	})
+}
+
+// storedMessage is a dead letter as a ledger stores it.
+type storedMessage struct {
+	*message.Message
+	meta message.Meta
+}
+
+func handleStore(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shardhost.DLQStoreRequest) (reply shardhost.DLQStoreReply, err error) {
+	all := make([]storedMessage, len(q.DeadLetters))
+	for i, encoded := range q.DeadLetters {
+		if all[i].Message, all[i].meta, err = shardhost.DecodeDeadLetter(encoded); err != nil {
+			return reply, err
+		}
+	}
+	type result struct {
+		stored int64
+		err    error
+	}
+	r, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(result)) {
+		d.writes.whenIdle(func() { d.store(all, q.FromBroker, func(n int64, err error) { respond(result{n, err}) }) })
+	})
+	if err == nil {
+		err = r.err
+	}
+	return shardhost.DLQStoreReply{Stored: r.stored}, err
+}
+
+// store adds the dead letters that the shard does not have yet, stopping at the first error. It calls
+// done after the commit. No other write may be in progress.
+func (d *dlqShard) store(all []storedMessage, fromBroker bool, done func(stored int64, err error)) {
+	var err error
+	staged, committed := map[location]bool{}, 0
+	tag := onCommit(func() {
+		if committed++; committed == len(staged) {
+			done(int64(committed), err)
+			d.writes.finish()
+		}
+	})
+	for _, m := range all {
+		at := location{m.ID, m.meta.Queue}
+		if staged[at] || d.find(at) != nil {
+			continue
+		}
+		if err = d.accept(m, fromBroker, tag); err != nil {
+			break
+		}
+		staged[at] = true
+	}
+	if d.writes.busy = len(staged) > 0; !d.writes.busy {
+		done(0, err)
+	}
+}
+
+func (d *dlqShard) accept(m storedMessage, fromBroker bool, tag onCommit) error {
+	spans := m.meta.Spans
+	m.meta.Spans = "" // the message was dead-lettered earlier, so Incoming must not record a span
+	if err := d.Incoming(m.Message, &m.meta); err != nil {
+		return err
+	}
+	m.meta.Spans = spans
+	foldHistory(m.Message, &m.meta)
+	if fromBroker {
+		return d.ledger.Adopt(m.Message, m.meta, nil, tag)
+	}
+	return d.ledger.Accept(m.Message, []message.Meta{m.meta}, nil, tag)
+}
+
+// foldHistory moves the events of meta to m, as a handover does. A redrive replaces a dead letter's Meta.
+func foldHistory(m *message.Message, meta *message.Meta) {
+	m.History, meta.History = message.JoinHistories(m.History, meta.History), nil
+}
+
+// shardOf returns the name of the DLQ shard to which the router sends the queue's dead letters. The
+// number of router shards must be known.
+func (s *Service) shardOf(queue string) string {
+	return s.host.Name(shardmap.Index(queue, len(s.host.Routers.All())) % s.host.Total())
+}
+
+// locate returns the dead letters of the messages in all DLQ shards, each with the name of its shard.
+func (s *Service) locate(ctx context.Context, ids ...protocol.MessageID) (map[location]string, error) {
+	replies, err := shardhost.Broadcast(ctx, s.host, locateRPC, locateRequest{IDs: ids})
+	found := map[location]string{}
+	for i, reply := range replies {
+		for _, at := range reply.Found {
+			found[at] = s.host.Name(i)
+		}
+	}
+	return found, err
+}
+
+// admit sends q to the router shard of its queue. It returns the router's refusal, or UNAVAILABLE if
+// that shard or one of the queue's brokers cannot be queried.
+func (s *Service) admit(ctx context.Context, q shardhost.DLQAdmitRequest) (shardhost.DLQAdmitReply, error) {
+	replies, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
+	if err == nil && len(replies) == 0 {
+		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns the shard of queue %s: start a router, or retry after the failover", q.Queue)
+	}
+	if err != nil {
+		return shardhost.DLQAdmitReply{}, err
+	}
+	return replies[0], shardhost.BrokersUnavailableError(replies[0].UnavailableBrokers)
+}

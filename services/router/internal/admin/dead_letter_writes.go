@@ -1,0 +1,182 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// WriteShard is the shard whose dead letters are edited or imported.
+type WriteShard interface {
+	// AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n
+	// dead letters of size bytes in total.
+	AdmitImport(ctx context.Context, queue string, n, size int64) error
+	// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false
+	// if the service already has a dead letter of that message and queue.
+	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
+}
+
+// DeadLetterWrites serves a router shard's part of editing, importing and expiring dead letters. All
+// fields are required.
+type DeadLetterWrites struct {
+	Messages *Messages
+	Shard    WriteShard
+	// PayloadLimit is the maximum payload size of a publish in bytes.
+	PayloadLimit int
+}
+
+// eachQueue calls f for the named queue, or for all queues if name is empty, on each remote broker
+// that has dead letters for it. It returns the brokers that could not be queried.
+func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
+	queues, unreachable, err := w.Messages.selectDeadLetterQueues(ctx, name, "", "", false, protocol.MessageID{})
+	if err != nil {
+		return nil, err
+	}
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
+		if depth, err := rq.Depth(ctx, rq.QueueName, nil); err != nil || depth.Dead == 0 {
+			return err
+		}
+		return f(rq)
+	})
+	return unreachable.messages(), err
+}
+
+// Admit checks whether the dlq service may store dead letters for a queue.
+func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitRequest) (reply shardhost.DLQAdmitReply, err error) {
+	reply.MaxPayload = w.PayloadLimit
+	if len(q.Sizes) == 0 {
+		return reply, nil
+	}
+	reply.UnavailableBrokers, err = w.eachQueue(ctx, q.Queue, func(rq *brokerpool.Queue) error {
+		_, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
+			id := m.Message.ID.String()
+			if _, requested := q.Sizes[id]; requested {
+				reply.OnBroker = append(reply.OnBroker, m.Message.ID)
+				delete(q.Sizes, id)
+			}
+			if len(q.Sizes) == 0 {
+				return driver.Stop
+			}
+			return driver.Keep
+		}})
+		return err
+	})
+	if err != nil || len(q.Sizes) == 0 {
+		return reply, err
+	}
+	var size int64
+	for _, n := range q.Sizes {
+		size += n
+	}
+	return reply, w.Shard.AdmitImport(ctx, q.Queue, int64(len(q.Sizes)), size)
+}
+
+// Transfer moves a dead letter from a remote broker to the dlq service. The service stores it during
+// the visit, so no other operation can take the broker's copy meanwhile. A failure can leave both
+// copies, and a repeated request then removes the broker's.
+func (w *DeadLetterWrites) Transfer(ctx context.Context, q protocol.DeadLetterRef) (reply protocol.DLQOpReply, err error) {
+	id, err := parseMessageID("dead letter", q.MessageID)
+	if err != nil || id == (protocol.MessageID{}) || q.Queue == "" {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "a dead letter transfer needs a queue and a message id")
+	}
+	var storeErr error // not returned to eachQueue, which would attribute it to the broker
+	reply.UnavailableBrokers, err = w.eachQueue(ctx, q.Queue, func(rq *brokerpool.Queue) error {
+		var sent int64
+		decided := false
+		end := w.Messages.Shard.BeginAdminOp(rq.QueueName)
+		result, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{ID: id, Decide: func(m *driver.StoredMessage) driver.Action {
+			if decided || storeErr != nil {
+				return driver.Stop
+			}
+			decided, m.Meta.LastFailure = true, cmp.Or(m.Meta.LastFailure, m.Message.PublishedAt)
+			var stored bool
+			switch stored, storeErr = w.Shard.StoreDeadLetter(ctx, m); {
+			case stored:
+				sent++
+			case storeErr != nil, id.Version() == externalIDVersion: // identical external messages share an ID but are not duplicates
+				return driver.Stop
+			}
+			return driver.Discard
+		}})
+		end(ledger.HandoversSent, sent, result.Changed > sent)
+		reply.Count += result.Changed
+		return err
+	})
+	return reply, cmp.Or(storeErr, err)
+}
+
+// externalIDVersion is the UUID version of the IDs that drivers derive for the messages of other programs.
+const externalIDVersion = 8
+
+// Expire discards the dead letters on remote brokers that exceed the retention limits.
+func (w *DeadLetterWrites) Expire(ctx context.Context, q shardhost.DLQExpireRequest) (reply shardhost.DLQExpireReply, err error) {
+	reply.Expired = map[string]int64{}
+	reply.UnavailableBrokers, err = w.eachQueue(ctx, "", func(rq *brokerpool.Queue) error {
+		if reply.More = len(reply.Expired) == maxExpiredQueues; reply.More {
+			return nil
+		}
+		var all []retained
+		_, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
+			all = append(all, retainedOf(m))
+			return driver.Keep
+		}})
+		expired := selectExpired(all, q)
+		if err != nil || len(expired) == 0 {
+			return err
+		}
+		result, err := w.Messages.removeDeadLetters(ctx, rq, driver.Discard, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
+			key := retainedOf(m).key
+			if expired[key] == 0 {
+				return driver.Keep
+			}
+			expired[key]--
+			return driver.Discard
+		}})
+		if result.Changed > 0 {
+			reply.Expired[rq.QueueName] += result.Changed
+			w.Messages.Shard.BeginAdminOp(rq.QueueName)(ledger.Expired, result.Changed, false)
+		}
+		return err
+	})
+	return reply, err
+}
+
+// maxExpiredQueues limits the queues in the reply to one Expire request.
+const maxExpiredQueues = 1000
+
+// retained holds what the retention limits need to know about a dead letter.
+type retained struct {
+	key      retainedKey
+	failedAt int64 // Unix nanoseconds
+	size     int64
+}
+
+// retainedKey identifies a dead letter. It differs for a message that was redriven and failed again.
+type retainedKey struct {
+	id         protocol.MessageID
+	generation uint32
+}
+
+func retainedOf(m *driver.StoredMessage) retained {
+	return retained{retainedKey{m.Message.ID, m.Meta.Generation}, cmp.Or(m.Meta.LastFailure, m.Message.PublishedAt), int64(m.Message.Size())}
+}
+
+// selectExpired sorts a queue's dead letters, and counts the expired ones by key. Identical external
+// messages share a key.
+func selectExpired(all []retained, q shardhost.DLQExpireRequest) map[retainedKey]int {
+	slices.SortStableFunc(all, func(a, b retained) int { return cmp.Compare(a.failedAt, b.failedAt) })
+	expired := map[retainedKey]int{}
+	var size int64
+	for _, one := range slices.Backward(all) {
+		if size += one.size; one.failedAt < q.Before || q.MaxBytes > 0 && size > q.MaxBytes {
+			expired[one.key]++
+		}
+	}
+	return expired
+}
