@@ -10,6 +10,8 @@ ARGS    ?=
 BENCH   ?=
 # The broker that `make bench` measures: rabbitmq, artemis or pulsar. The default is builtin.
 BROKER  ?=
+# The number of dead letters that `make bench-incident` compares with 10,000.
+DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
 # The minimum time for which each soak test repeats its faults.
 SOAK    ?= 1m
 # The time limit of one test package.
@@ -67,7 +69,7 @@ SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-incident bench-recovery vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -159,7 +161,11 @@ timed/%:
 bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|pulsar, BENCH=--quick|--help)
 	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
+	@$(if $(BROKER)$(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-incident >&2)
 	@$(if $(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-recovery >&2)
+
+bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
+	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
 
 bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery

@@ -51,7 +51,7 @@ func (c *Client) ExportDeadLetters(ctx context.Context, selector protocol.DLQSel
 
 // requiredIDs returns the message ids of a selector that has no other condition.
 func requiredIDs(s protocol.DLQSelector) map[string]bool {
-	if s.Queue+s.Topic+s.Execution+s.Cause+s.Error+s.Search != "" || !s.Since.IsZero() || !s.Until.IsZero() || len(s.Filter) > 0 {
+	if s.Queue+s.Topic+s.Execution+s.Cause+s.Error+s.Search+s.Task != "" || !s.Since.IsZero() || !s.Until.IsZero() || len(s.Filter) > 0 {
 		return nil
 	}
 	ids := map[string]bool{}
