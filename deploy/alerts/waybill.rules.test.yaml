@@ -135,6 +135,48 @@ tests:
       - eval_time: 15m
         alertname: WaybillQueueStalled
         exp_alerts: []
+  - name: WaybillOldMessages fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_oldest_ready_seconds{route="parse"}', values: '1200x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillOldMessages
+        exp_alerts:
+          - exp_labels: {severity: warning, route: parse}
+            exp_annotations:
+              summary: 'A message on parse has been waiting for 20m 0s.'
+              description: 'The workers of the route are too few, hung or absent. Find its queues with `waybill queue ls`, then start or add workers. Paused queues do not cause this alert.'
+              runbook: docs/how-to/runbooks.md#waybilloldmessages
+  - name: WaybillOldMessages does not fire
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_oldest_ready_seconds{route="parse"}', values: '0+60x16 0x14'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillOldMessages
+        exp_alerts: []
+  - name: WaybillQueuePaused fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_queues_paused{route="parse"}', values: '1x70'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: WaybillQueuePaused
+        exp_alerts:
+          - exp_labels: {severity: info, route: parse}
+            exp_annotations:
+              summary: 'A queue of parse has been paused for an hour.'
+              description: 'The queue delivers nothing, and the stall alerts ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
+              runbook: docs/how-to/runbooks.md#waybillqueuepaused
+  - name: WaybillQueuePaused does not fire
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_queues_paused{route="parse"}', values: '1x50 0x20'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: WaybillQueuePaused
+        exp_alerts: []
   - name: WaybillNoConsumers fires
     interval: 1m
     input_series:
@@ -197,6 +239,27 @@ tests:
     alert_rule_test:
       - eval_time: 18m
         alertname: WaybillDeadLetters
+        exp_alerts: []
+  - name: WaybillDeadLetterBacklog fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_messages_dead{route="parse"}', values: '150x40'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillDeadLetterBacklog
+        exp_alerts:
+          - exp_labels: {severity: warning, route: parse}
+            exp_annotations:
+              summary: 'parse has 150 dead letters.'
+              description: '`waybill dlq causes` groups them by error. Fix each cause and run `waybill dlq redrive`, or run `waybill dlq discard`.'
+              runbook: docs/how-to/runbooks.md#waybilldeadletterbacklog
+  - name: WaybillDeadLetterBacklog does not fire
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_messages_dead{route="parse"}', values: '150x20 0x20'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillDeadLetterBacklog
         exp_alerts: []
   - name: WaybillHighFailureRate fires
     interval: 1m

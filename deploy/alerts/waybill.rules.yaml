@@ -66,6 +66,22 @@ groups:
           summary: 'The message at the head of a queue has not changed for five minutes.'
           description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
           runbook: docs/how-to/runbooks.md#waybillqueuestalled
+      - alert: WaybillOldMessages
+        expr: 'waybill_route_oldest_ready_seconds > 900'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A message on {{ $labels.route }} has been waiting for {{ $value | humanizeDuration }}.'
+          description: 'The workers of the route are too few, hung or absent. Find its queues with `waybill queue ls`, then start or add workers. Paused queues do not cause this alert.'
+          runbook: docs/how-to/runbooks.md#waybilloldmessages
+      - alert: WaybillQueuePaused
+        expr: 'waybill_route_queues_paused > 0'
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: 'A queue of {{ $labels.route }} has been paused for an hour.'
+          description: 'The queue delivers nothing, and the stall alerts ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
+          runbook: docs/how-to/runbooks.md#waybillqueuepaused
       - alert: WaybillNoConsumers
         expr: 'waybill_queues_without_consumers{service="router"} > 0'
         for: 15m
@@ -88,6 +104,14 @@ groups:
           summary: '{{ $labels.route }} has new dead letters.'
           description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
           runbook: docs/how-to/runbooks.md#waybilldeadletters
+      - alert: WaybillDeadLetterBacklog
+        expr: 'waybill_route_messages_dead > 100'
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.route }} has {{ $value }} dead letters.'
+          description: '`waybill dlq causes` groups them by error. Fix each cause and run `waybill dlq redrive`, or run `waybill dlq discard`.'
+          runbook: docs/how-to/runbooks.md#waybilldeadletterbacklog
       - alert: WaybillHighFailureRate
         expr: 'rate(waybill_route_failed_total[10m]) > 0.2 * rate(waybill_route_delivered_total[10m])'
         for: 10m

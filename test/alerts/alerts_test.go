@@ -1,6 +1,6 @@
 //go:build integration
 
-// Package alerts_test tests the alert rules under deploy/alerts.
+// Package alerts_test tests the metrics, the alert rules and the Grafana dashboard with the Prometheus tools.
 package alerts_test
 
 import (

@@ -97,9 +97,15 @@ func Program(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	return spawn(t, name, cmd, nil)
 }
 
-// Promtool returns the path of Prometheus's promtool. It is extracted once from the Debian package
-// into the user's cache directory, without installing the package.
+// Promtool returns the path of Prometheus's promtool.
 func Promtool(t testing.TB) string {
+	t.Helper()
+	return filepath.Join(filepath.Dir(Prometheus(t)), "promtool")
+}
+
+// Prometheus returns the path of the Prometheus server. The Debian package is extracted once into the
+// user's cache directory. It is not installed, because that would start a system service.
+func Prometheus(t testing.TB) string {
 	t.Helper()
 	dir := installed(t, "promtool", []string{"prometheus"}, func(dir string) error {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -116,7 +122,7 @@ func Promtool(t testing.TB) string {
 		}
 		return runAll(exec.Command("dpkg", "-x", packages[0], dir))
 	})
-	return filepath.Join(dir, "usr", "bin", "promtool")
+	return filepath.Join(dir, "usr", "bin", "prometheus")
 }
 
 // CondaProgram returns the path of a command. If it is not in PATH, micromamba installs the

@@ -88,7 +88,8 @@ func TestHandler_AggregatesInstances(t *testing.T) {
 	for _, want := range []string{
 		`instances{service="router"} 2`, `instances_ready{service="router"} 1`, `queues{service="router"} 5`,
 		`stalled_seconds{service="router"} 3`, `queue_bytes_ratio{service="router"} 0.3`, `from_newer_version{service="router"} 5`,
-		`route_failed_total{route="parse"} 5`, `webhook_calls_total{result="rejected",webhook="w"} 1`,
+		`route_failed_total{route="parse"} 5`, `route_dead_lettered_total{route="parse"} 0`,
+		`webhook_calls_total{result="rejected",webhook="w"} 1`,
 		"reconcile_gaps 3", "reconcile_missing_messages 4", "reconcile_inconclusive_queues 5", "reconcile_timestamp_seconds 1.5",
 	} {
 		if !strings.Contains(got, "\nwaybill_"+want+"\n") {

@@ -14,6 +14,10 @@ import (
 // transfers of messages between services, not a route's traffic.
 var excludedFromRoutes = map[string]bool{protocol.CountHandoversReceived: true, protocol.CountHandoversSent: true}
 
+// initialCounters lists the counters that a route has before their first increment. Otherwise the
+// function increase would miss that increment, such as a route's first dead letter.
+var initialCounters = []string{protocol.CountDelivered, protocol.CountAcknowledged, protocol.CountFailed, protocol.CountRejected, protocol.CountDeadLettered}
+
 // routeNames limits the cardinality of the route label. The first routes seen keep their own series
 // until the gateway restarts. All others are summed under protocol.OtherRoutes.
 type routeNames struct {
@@ -50,6 +54,11 @@ func (r *routeNames) sum(all []protocol.Stats) (counters map[series]uint64, dept
 		for _, route := range slices.Compact(routes) {
 			label := r.label(route)
 			depths[label] = depths[label].Add(s.Depths[route])
+			if s.Service == routerService {
+				for _, name := range initialCounters {
+					counters[series{route: label, name: name}] += 0
+				}
+			}
 			for name, n := range s.Routes[route] {
 				if !excludedFromRoutes[name] {
 					counters[series{route: label, name: name}] += n
@@ -67,7 +76,7 @@ var routeGauges = []struct {
 	value               func(protocol.RouteDepth) float64
 }{
 	{"messages_ready", routerService, "Messages that are stored and waiting for delivery, including those in paused queues.", func(d protocol.RouteDepth) float64 { return float64(d.Ready) }},
-	{"messages_paused", routerService, gaugeHelp["messages_paused"], func(d protocol.RouteDepth) float64 { return float64(d.PausedReady) }},
+	{"messages_paused", routerService, "Ready messages in paused queues.", func(d protocol.RouteDepth) float64 { return float64(d.PausedReady) }},
 	{"messages_in_flight", routerService, gaugeHelp["messages_in_flight"], func(d protocol.RouteDepth) float64 { return float64(d.InFlight) }},
 	{"messages_delayed", "retry", gaugeHelp["messages_delayed"], func(d protocol.RouteDepth) float64 { return float64(d.Delayed) }},
 	{"messages_dead", "dlq", gaugeHelp["messages_dead"], func(d protocol.RouteDepth) float64 { return float64(d.Dead) }},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,6 +43,48 @@ func (s *suite) counters() {
 	} {
 		equal(s, name, q.Counters[name], want)
 	}
+}
+
+// routeDepths checks the depth, dead letters and oldest age that a queue and its route report. The
+// age must be known without a consumer, and must start again at a redrive.
+func (s *suite) routeDepths() {
+	route := "0" + s.execution // sorts early, so it is not among the routes that are summed beyond the limit
+	awaitAge := func(readySince time.Time) {
+		s.Helper()
+		q := s.await(route, "the age of the ready message", func(q protocol.QueueInfo) bool { return q.OldestReadyMs > 0 })
+		if limit := time.Since(readySince).Milliseconds() + 1; q.OldestReadyMs > limit {
+			s.Errorf("got an age of %d ms, want at most %d", q.OldestReadyMs, limit)
+		}
+		s.awaitDepth(route, func(d protocol.RouteDepth) bool { return d.Ready == 1 && d.Dead == 0 && d.OldestReadyMs > 0 })
+	}
+	published := time.Now()
+	id := s.publish(route, []byte("x")).MessageID
+	awaitAge(published)
+	w := s.worker(s.on(route))
+	w.next().end(protocol.Rejected)
+	equal(s, "age without ready messages", s.awaitEmpty(route, 1).OldestReadyMs, 0)
+	s.awaitDepth(route, func(d protocol.RouteDepth) bool { return d == protocol.RouteDepth{Dead: 1, Consumers: 1} })
+	if s.Capabilities.ExternalProducers {
+		return // the age on a remote broker starts at a poll, as already checked
+	}
+	w.deregister()
+	s.await(route, "no consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 0 })
+	redriven := time.Now()
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+	awaitAge(redriven)
+}
+
+// awaitDepth waits until the depth of a route, summed over all services, satisfies f.
+func (s *suite) awaitDepth(route string, f func(d protocol.RouteDepth) bool) {
+	s.Helper()
+	s.eventually("the depth of the route", func() bool {
+		all, err := mesh.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.SubjectStats, protocol.Empty{}, 0)
+		var sum protocol.RouteDepth
+		for _, one := range all {
+			sum = sum.Add(one.Depths[route])
+		}
+		return err == nil && f(sum)
+	})
 }
 
 // largest checks that a payload of the maximum size is unchanged by retry, dead-lettering and

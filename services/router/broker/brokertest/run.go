@@ -88,6 +88,7 @@ var parallelCases = []testCase{
 	{"TopicNames", (*suite).topicNames},
 	{"LongNames", (*suite).longNames},
 	{"Counters", (*suite).counters},
+	{"RouteDepths", (*suite).routeDepths},
 	{"Largest", (*suite).largest},
 	{"ShortDelayOvertakesLong", (*suite).shortDelayOvertakesLong},
 	{"Superseded", (*suite).superseded},

@@ -195,6 +195,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	sum.InFlight += q.InFlight
 	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
+	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
 	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
 	sum.InHandover += q.InHandover
 	sum.Consumers += q.Consumers

@@ -5,8 +5,10 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -16,7 +18,7 @@ import (
 func newInspector(f *shardtest.Fixture) *Inspector {
 	return &Inspector{
 		Clock: &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30, nil),
-		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings),
+		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings), DepthCache: new(brokerpool.DepthCache),
 		LedgerCounts: func() shardhost.Counts { return shardhost.Counts{} },
 	}
 }
@@ -67,6 +69,18 @@ func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 		f.Advance(time.Minute)
 		f.Enqueue("q", 1, "b")
 		f.Deliveries()
+		f.Advance(time.Second)
+		shardtest.Equal(t, "age", oldest(f), 1000)
+	})
+	t.Run("redriven on a remote broker", func(t *testing.T) {
+		f, b := shardtest.New(t), shardtest.NewBroker("b")
+		f.UseBroker(b)
+		e := f.NewEntry(b.Store, "q", 0, "a")
+		f.Advance(time.Hour)
+		var meta message.Meta
+		meta.AddEvent(message.Event{Kind: message.EventRedriven, At: f.Clock.Wall})
+		e.Generation, b.Store.Messages[e].History = 1, meta.History
+		f.Queues.Of(e).Add(e)
 		f.Advance(time.Second)
 		shardtest.Equal(t, "age", oldest(f), 1000)
 	})

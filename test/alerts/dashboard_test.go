@@ -1,0 +1,166 @@
+//go:build integration
+
+package alerts_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// dashboard is the part of a Grafana dashboard that holds queries.
+type dashboard struct {
+	Panels []struct {
+		Title, Type string
+		Targets     []struct {
+			Expr     string
+			Exemplar bool
+		}
+	}
+	Templating struct {
+		List []struct{ Name, Type, Query string }
+	}
+}
+
+// variables replaces the dashboard's variables as Grafana does when all routes are selected.
+var variables = strings.NewReplacer("$job", "waybill", "$route", ".+", "$__rate_interval", "10m")
+
+var labelValues = regexp.MustCompile(`^label_values\((.+), (\w+)\)$`)
+
+func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
+	t.Parallel()
+	source := readFile(t, "../../deploy/grafana/waybill.json")
+	var d dashboard
+	if err := json.Unmarshal([]byte(source), &d); err != nil || len(d.Panels) == 0 {
+		t.Fatalf("got %d panels: %v", len(d.Panels), err)
+	}
+	// A query can return data although one of its alternatives names an unknown metric.
+	reference := readFile(t, "../../docs/reference/metrics.md")
+	for _, name := range metric.FindAllString(source, -1) {
+		if !strings.Contains(reference, "`"+strings.TrimSuffix(name, "_bucket")+"`") {
+			t.Errorf("the dashboard uses the unknown metric %s", name)
+		}
+	}
+
+	m := harness.Start(t)
+	p := startPrometheus(t, m)
+	traffic := startTraffic(t, m)
+	traffic.round()
+	p.await("waybill_route_messages_dead == 1") // a rate needs a scrape before and after a round
+	traffic.round()
+	p.await(`waybill_route_messages_dead == 2 and waybill_route_handler_duration_seconds_count == 6`)
+
+	for _, panel := range d.Panels {
+		if panel.Type != "row" && len(panel.Targets) == 0 {
+			t.Errorf("panel %q has no query", panel.Title)
+		}
+		for _, target := range panel.Targets {
+			query := variables.Replace(target.Expr)
+			p.await(query)
+			if target.Exemplar && !slices.Contains(p.exemplars(query), traceID) {
+				t.Errorf("panel %q: got exemplars %q, want the trace %s", panel.Title, p.exemplars(query), traceID)
+			}
+		}
+	}
+	for _, v := range d.Templating.List {
+		if v.Type != "query" {
+			continue
+		}
+		match := labelValues.FindStringSubmatch(variables.Replace(v.Query))
+		if match == nil {
+			t.Fatalf("variable %s: got query %q, want label_values(SELECTOR, LABEL)", v.Name, v.Query)
+		}
+		var values []string
+		if p.get("label/"+match[2]+"/values", url.Values{"match[]": {match[1]}}, &values); len(values) == 0 {
+			t.Errorf("variable %s has no values", v.Name)
+		}
+	}
+	recipes := regexp.MustCompile(`(?m)^ +query: (.+)$`).FindAllStringSubmatch(readFile(t, "../../docs/how-to/autoscale.md"), -1)
+	if len(recipes) == 0 {
+		t.Error("autoscale.md has no queries")
+	}
+	for _, recipe := range recipes {
+		p.await(recipe[1])
+	}
+}
+
+// prometheus is a Prometheus server that scrapes a mesh.
+type prometheus struct {
+	t   *testing.T
+	url string
+}
+
+func startPrometheus(t *testing.T, m *harness.Mesh) *prometheus {
+	t.Helper()
+	dir, address := t.TempDir(), harness.ReserveAddress(t)
+	// The interval also limits the duration of a scrape.
+	config := fmt.Sprintf("scrape_configs: [{job_name: waybill, scrape_interval: 4s, static_configs: [{targets: [%q]}]}]", strings.TrimPrefix(m.HTTP, "http://"))
+	if err := os.WriteFile(filepath.Join(dir, "prometheus.yaml"), []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(harness.Prometheus(t), "--config.file=prometheus.yaml", "--storage.tsdb.path=data", "--web.listen-address="+address, "--enable-feature=exemplar-storage")
+	cmd.Dir = dir
+	harness.Program(t, "prometheus", cmd).AwaitOutput(regexp.MustCompile(`Server is ready to receive web requests`))
+	t.Cleanup(http.DefaultClient.CloseIdleConnections)
+	return &prometheus{t, "http://" + address}
+}
+
+// get decodes the data of a response of the query API.
+func (p *prometheus) get(path string, query url.Values, data any) {
+	p.t.Helper()
+	body := get(p.t, p.url+"/api/v1/"+path+"?"+query.Encode())
+	if err := json.Unmarshal([]byte(body), &struct{ Data any }{data}); err != nil {
+		p.t.Fatalf("%s: %v", body, err)
+	}
+}
+
+// await waits until the query returns a finite number.
+func (p *prometheus) await(query string) {
+	p.t.Helper()
+	harness.Await(p.t, "data for "+query, func() bool {
+		var data struct{ Result []struct{ Value [2]any } }
+		p.get("query", url.Values{"query": {query}}, &data)
+		for _, sample := range data.Result {
+			if n, err := strconv.ParseFloat(sample.Value[1].(string), 64); err == nil && !math.IsNaN(n) && !math.IsInf(n, 0) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// exemplars returns the trace ids that Grafana would show with the query.
+func (p *prometheus) exemplars(query string) (traces []string) {
+	p.t.Helper()
+	var data []struct {
+		Exemplars []struct{ Labels map[string]string }
+	}
+	p.get("query_exemplars", url.Values{"query": {query}}, &data)
+	for _, series := range data {
+		for _, e := range series.Exemplars {
+			traces = append(traces, e.Labels["trace_id"])
+		}
+	}
+	return traces
+}
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
