@@ -94,6 +94,7 @@ func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 
 func TestTotals_SumDepthsOverExecutions(t *testing.T) {
 	f := shardtest.New(t)
+	f.Queues.GetOrCreate("unused")
 	f.Subscribe("w", protocol.Subscription{Queue: "/queue/a/parse"})
 	for _, name := range []string{"/queue/a/parse", "/queue/b/parse", "/queue/a/parse"} {
 		f.Enqueue(name, 0, "m")

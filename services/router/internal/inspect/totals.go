@@ -47,6 +47,9 @@ func (in *Inspector) Totals() report.Totals {
 func (in *Inspector) depths() shardhost.Depths {
 	all := shardhost.Depths{}
 	for name, q := range in.Queues.All() {
+		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
+			continue // an unused queue, such as the default job queue, must not take up a route label
+		}
 		all.Add(name, protocol.RouteDepth{
 			Ready: readyCount(q), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers)), OldestReadyMs: in.oldestReady(q).Milliseconds(),
 		})
