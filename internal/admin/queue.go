@@ -101,6 +101,9 @@ func addQueue(sum, q *protocol.QueueInfo) {
 	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes
 	sum.Consumers += q.Consumers
+	if q.Paused {
+		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
+	}
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.Groups += q.Groups
 	sum.HeldGroups += q.HeldGroups

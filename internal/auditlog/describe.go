@@ -46,6 +46,12 @@ func targetOf(request any) string {
 		return pairs("queue", q.Queue, "topic", q.Topic)
 	case protocol.MessageRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic)
+	case protocol.QueuePauseRequest:
+		return pairs("queue", q.Queue, "topic", q.Topic, "execution", q.Execution)
+	case protocol.QueuePurgeRequest:
+		return pairs("queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "delayed", q.Delayed)
+	case protocol.CancelRequest:
+		return pairs("message", q.MessageID, "queue", q.Queue)
 	case protocol.ObserverRemoveRequest:
 		return pairs("queue", q.Queue)
 	case protocol.AcceptLossRequest:
@@ -123,6 +129,12 @@ func outcomeOf(reply any) string {
 		return pairs("count", strconv.FormatInt(r.Redriven, 10))
 	case protocol.MessageReply:
 		return pairs("count", strconv.FormatInt(r.Redriven, 10))
+	case protocol.QueuePauseReply:
+		return pairs("queues", r.Queues, "changed", strconv.Itoa(r.Changed))
+	case protocol.QueuePurgeReply:
+		return pairs("queues", r.Queues, "ready", strconv.FormatInt(r.Ready, 10), "delayed", r.Delayed)
+	case protocol.CancelReply:
+		return pairs("ready", r.Ready, "delayed", r.Delayed, "running", r.Running)
 	case protocol.ObserverRemoveReply:
 		return pairs("discarded", r.Discarded, "dead_letters", r.DeadLetters)
 	case protocol.AcceptLossReply:

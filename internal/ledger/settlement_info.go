@@ -44,6 +44,10 @@ func (l *Ledger) SetSettledBy(e *Entry, worker *Worker, took time.Duration) {
 	}
 }
 
+// SetCanceledBy records the operator who canceled e, for the message's history. It must directly follow
+// the call to Settle that discards e. No worker discards an entry, so the operator takes the worker's place.
+func (l *Ledger) SetCanceledBy(e *Entry, actor string) { l.SetSettledBy(e, &Worker{Name: actor}, 0) }
+
 // settlementInfo is the stored form of the workers and processing times in a settle record, which
 // lists the keys of the entries that it removes. Each worker is listed once.
 type settlementInfo struct {

@@ -84,6 +84,12 @@ func HistoryOf(t *ledger.EntryHistory) protocol.History {
 	for i := range events {
 		result.Events = append(result.Events, eventOf(&events[i]))
 	}
+	if t.FinalState == ledger.Discarded && t.SettledBy.Name != "" { // see Ledger.SetCanceledBy
+		result.Worker = ""
+		result.Events = append(result.Events, protocol.HistoryEvent{
+			Kind: protocol.EventCancelled, At: result.EndedAt, Generation: meta.Generation, Attempt: meta.Attempt, Actor: t.SettledBy.Name,
+		})
+	}
 	return result
 }
 

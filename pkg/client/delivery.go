@@ -28,7 +28,8 @@ import (
 // returns ctx's error during shutdown, the message is requeued without consuming an attempt.
 //
 // ctx is also canceled when the delivery is revoked, for example because it was reassigned while
-// this process was paused. The handler's result is then ignored.
+// this process was paused. The handler's result is then ignored. The same applies when an operator
+// cancels the message, in which case context.Cause(ctx) wraps ErrMessageCanceled.
 type Handler func(ctx context.Context, d *Delivery) error
 
 // Delivery is one attempt to process a message.
@@ -195,6 +196,8 @@ func outcomeOf(ctx context.Context, err error) settlement {
 	switch cause := context.Cause(ctx); {
 	case err == nil:
 		return settlement{outcome: protocol.Acknowledged}
+	case errors.Is(cause, ErrMessageCanceled):
+		return settlement{outcome: protocol.Revoked}
 	case isInactive(err):
 		return requeued(errorText(err.Error()))
 	case isReject(err):

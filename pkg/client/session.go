@@ -300,6 +300,7 @@ func (p *session) start() error {
 		p.inbox:                          p.onKeepaliveReply,
 		p.subject(protocol.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
 		p.subject(protocol.VerbInFlight): p.onInFlightRequest,
+		p.subject(protocol.VerbCancel):   p.onCancelSignal,
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)

@@ -98,12 +98,11 @@ func (c *Client) isUnsampled(ctx context.Context, msg *nats.Msg) bool {
 
 // traceHandler returns the handler's context and starts its span. The span is nil if the delivery
 // is not traced.
-func (w *Worker) traceHandler(d *Delivery) (context.Context, trace.Span) {
-	turn := int(w.nextParent.Add(1)) % len(w.parents)
+func (w *Worker) traceHandler(parent *handlerParent, d *Delivery) (context.Context, trace.Span) {
 	if d.unsampled {
-		return w.unsampledParents[turn], nil
+		return parent.unsampled, nil
 	}
-	ctx := tracing.Extract(w.parents[turn], tracing.Headers(d.header))
+	ctx := tracing.Extract(parent.ctx, tracing.Headers(d.header))
 	if w.c.tracer == nil {
 		return ctx, nil
 	}

@@ -34,9 +34,11 @@ type deliveryTracker struct {
 
 // deliveryRecord tracks one delivery. Its settlement is immutable once the delivery has finished.
 type deliveryRecord struct {
-	key    string // the delivery's reply subject
-	shard  string
-	worker *Worker // nil once the delivery has finished
+	key      string // the delivery's reply subject
+	shard    string
+	worker   *Worker        // nil once the delivery has finished
+	parent   *handlerParent // set while the handler is running
+	canceled bool           // an operator has canceled the message
 	settlement
 	finishedAt time.Time
 	seq        uint64          // sequence number of the outcome, starting at 1

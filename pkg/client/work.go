@@ -22,14 +22,9 @@ type Worker struct {
 	destination *tracing.Destination
 	ready       *gate
 
-	// parents are used round-robin as the parents of handler contexts, because thousands of
-	// handlers would contend for the lock of a single parent. They are canceled at shutdown.
-	parents          []context.Context
-	unsampledParents []context.Context // parents, marked as not sampled
-	function         string            // function id if the worker handles jobs
-	nextParent       atomic.Uint32
-	cancel           context.CancelCauseFunc
-	watchdog         watchdog
+	parents  *handlerParents // canceled at shutdown
+	function string          // function id if the worker handles jobs
+	watchdog watchdog
 
 	fifo     atomic.Bool // whether the latest delivery came from a FIFO queue
 	draining atomic.Bool
@@ -72,36 +67,14 @@ func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, 
 }
 
 func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
-	w := &Worker{c: c, spec: spec, handler: h, ready: newGate()}
+	w := &Worker{c: c, spec: spec, handler: h, ready: newGate(), parents: newHandlerParents()}
 	w.watchdog.w = w
-	expected, limit := protocol.DefaultConcurrency, protocol.MaxConcurrency // the router enforces the actual limit
+	limit := protocol.MaxConcurrency // the router enforces the actual limit
 	if spec.Concurrency != nil {
-		expected, limit = *spec.Concurrency, *spec.Concurrency
-	}
-	w.parents, w.cancel = newParentContexts(expected)
-	for _, ctx := range w.parents {
-		w.unsampledParents = append(w.unsampledParents, tracing.MarkUnsampled(ctx))
+		limit = *spec.Concurrency
 	}
 	w.limiter = newLimiter(&c.pool, limit, w.run)
 	return w
-}
-
-// newParentContexts returns enough parent contexts for the given number of handlers, and a function
-// that cancels them all.
-func newParentContexts(handlers int) ([]context.Context, context.CancelCauseFunc) {
-	const children = 128 // approximate number of handlers per parent
-	n := max(handlers/children, 1)
-	all := make([]context.Context, 0, n)
-	cancels := make([]context.CancelCauseFunc, 0, n)
-	for range n {
-		ctx, cancel := context.WithCancelCause(context.Background())
-		all, cancels = append(all, ctx), append(cancels, cancel)
-	}
-	return all, func(cause error) {
-		for _, cancel := range cancels {
-			cancel(cause)
-		}
-	}
 }
 
 func workSpec(execution, route string, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
@@ -230,7 +203,13 @@ func (w *Worker) run(d *Delivery) {
 		w.dropExpired(d)
 		return
 	}
-	ctx, span := w.traceHandler(d)
+	parent := w.parents.acquire(d.record)
+	if parent == nil {
+		w.c.session.settle(d.record, settlement{outcome: protocol.Revoked})
+		return
+	}
+	defer w.parents.release(d.record)
+	ctx, span := w.traceHandler(parent, d)
 	ctx, cancel := d.withDeadline(ctx)
 	defer cancel()
 	d.assignment.cancel = cancel
@@ -303,11 +282,11 @@ func (w *Worker) drain(ctx context.Context) error {
 // messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
 	timeout, grace := drainTimes(ctx, w.c.drainTimeout)
-	defer w.cancel(errShutdown)
+	defer w.parents.cancelAll(errShutdown)
 	if waitFor(ctx, w.limiter.ended, timeout) {
 		return nil
 	}
-	w.cancel(errShutdown)
+	w.parents.cancelAll(errShutdown)
 	if waitFor(ctx, w.limiter.ended, grace) {
 		return nil
 	}

@@ -84,6 +84,7 @@ const (
 	EventEdited   = "edited"   // the payload of the dead letter was edited
 	EventImported = "imported" // imported into the dead-letter queue
 
+	EventCancelled    = "cancelled"     // deleted by HistoryEvent.Actor before it was handled
 	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for HistoryEvent.Reason
 )
 

@@ -12,6 +12,8 @@ type QueuesRequest struct {
 	Queue       string `json:"queue,omitempty"`
 	After       string `json:"after,omitempty"`
 	Limit       int    `json:"limit,omitempty"`
+	// Paused lists only paused queues. Only routers of format level 2 apply it.
+	Paused bool `json:"paused,omitempty"`
 }
 
 // QueuesPage is one instance's reply to QueuesRequest.
@@ -48,6 +50,10 @@ type QueueInfo struct {
 	PartialReason string `json:"partial_reason,omitempty"`
 	Bytes         int64  `json:"bytes"`
 	Consumers     int    `json:"consumers"`
+	// Paused reports that an operator has stopped the queue's deliveries, at PausedAt.
+	Paused   bool      `json:"paused,omitempty"`
+	PausedAt time.Time `json:"paused_at,omitzero"`
+	PausedBy string    `json:"paused_by,omitempty"`
 	// Retention is how long an observer's or group's queue keeps receiving its topic without a
 	// consumer. RetentionDefault reports that no subscriber has set it.
 	Retention        Retention `json:"retention,omitempty"`

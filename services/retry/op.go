@@ -54,6 +54,9 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 			continue
 		}
 		b.Stage(s.discard(e, b))
+		if step.ID != uuid.Nil && step.Actor != "" {
+			s.ledger.SetCanceledBy(e, step.Actor)
+		}
 	}
 	b.FinishStaging()
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
 
@@ -55,6 +56,7 @@ func (o *ownedShard) serve(index int) error {
 	remote := &admin.Messages{Shard: o, Placement: o.host.env.Brokers.Current, MaxPayload: o.host.env.Conn.MaxPayload}
 	writes := &admin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
 	probe := o.host.ingress.ProbeEndpoint(index)
+	controls := o.Controls()
 	return errors.Join(
 		o.subscribe("sync-worker", o.subject(protocol.VerbSyncWorker), o.SyncWorker),
 		serveVerb(o, protocol.VerbConfigure, o.Configure),
@@ -74,6 +76,11 @@ func (o *ownedShard) serve(index int) error {
 		serveVerb(o, protocol.VerbBrokerHistory, remote.History),
 		serveVerb(o, shardhost.VerbPausedList, o.ListPaused),
 		serveVerb(o, shardhost.VerbPausedOp, o.ApplyToPaused),
+		serveVerb(o, control.VerbPause, controls.Pauses.Pause),
+		serveVerb(o, control.VerbResume, controls.Pauses.Resume),
+		serveVerb(o, control.VerbPeek, controls.Peeker.Peek),
+		serveVerb(o, control.VerbPurge, controls.Purger.Purge),
+		serveVerb(o, control.VerbCancel, controls.Canceler.Cancel),
 		// Validation must not wait for the lease, because the registry accepts subscriptions unchecked
 		// if it gets no reply.
 		o.track(mesh.Serve(o.host.mesh, protocol.VerbValidate+"-"+o.Name(), o.subject(protocol.VerbValidate), o.Validate)),

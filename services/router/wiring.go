@@ -25,6 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/handover"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
@@ -200,6 +201,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.BroadcastEndpoint(s.mesh, "latencies", protocol.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
 			return s.host.env.Latencies.Report(), nil
 		}),
+		(&control.Coordinator{Conn: s.conn, Gate: s.gate, ShardCount: s.host.shardCount}).Serve(s.mesh),
 	)
 	if err != nil {
 		return err

@@ -34,6 +34,8 @@ var documents = []any{
 	protocol.Settings{}, protocol.ObserverSettings{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.HistoryRequest{}, protocol.HistoryReply{}, protocol.FilteredSubscription{}, protocol.History{}, protocol.HistoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},
 	protocol.SubscriptionSpec{}, protocol.Tuning{}, protocol.SubscriptionsPage{}, protocol.SubscriptionsRequest{}, protocol.Worker{},
 	protocol.DelayedOpReply{}, protocol.DelayedOpRequest{}, protocol.DelayedListRequest{}, protocol.DelayedMessage{}, protocol.DelayedPage{},
+	protocol.QueuePauseRequest{}, protocol.QueuePauseReply{}, protocol.QueuePurgeRequest{}, protocol.QueuePurgeReply{},
+	protocol.PeekRequest{}, protocol.PeekPage{}, protocol.ReadyMessage{}, protocol.CancelRequest{}, protocol.CancelReply{}, protocol.CancelSignal{},
 	protocol.WorkerChanged{}, protocol.WorkersPage{}, protocol.WorkersRequest{},
 	protocol.Webhook{}, protocol.WebhookRequest{}, protocol.WebhookRotateRequest{}, protocol.WebhookSetRequest{}, protocol.WebhookSpec{},
 	protocol.QueueDefinition{}, protocol.EnqueueRequest{}, protocol.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, protocol.QueueRemoveRequest{},

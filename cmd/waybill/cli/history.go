@@ -94,6 +94,8 @@ func describeEvent(e *protocol.HistoryEvent) string {
 		return "imported as a dead letter" + byActor(e.Actor)
 	case protocol.EventReleased:
 		return "released early" + byActor(e.Actor)
+	case protocol.EventCancelled:
+		return "cancelled" + byActor(e.Actor)
 	case protocol.EventDeadLettered:
 		return "dead-lettered (" + string(e.Reason) + ")"
 	case protocol.EventDiverted:

@@ -132,6 +132,9 @@ func showQueue(a *app, queue string) error {
 		a.printf("%-14s %s", "type", cmp.Or(describeOrder(q), string(protocol.TypeStandard)))
 		a.printf("%-14s %s", "messages", describeCounts(q))
 		a.printf("%-14s %v", "consumers", count(q.Consumers))
+		if q.Paused {
+			a.printf("%-14s %s", "paused", describePause(q))
+		}
 		if q.PartialReason != "" {
 			a.printf("%-14s %s", unknown, printable(q.PartialReason))
 		}
@@ -151,6 +154,9 @@ func reportNamed(a *app, q *admin.NamedQueue) {
 		if more[1] != "" {
 			lines = append(lines, more)
 		}
+	}
+	if holds.Paused {
+		lines = append(lines, [2]string{"paused", describePause(holds)})
 	}
 	if d.MaxPriority > 0 {
 		lines = append(lines, [2]string{"max priority", strconv.Itoa(d.MaxPriority)})

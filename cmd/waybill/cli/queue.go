@@ -15,6 +15,10 @@ type queueCmd struct {
 	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
 	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
 	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
+	Peek   queuePeekCmd   `cmd:"" help:"Show a queue's next messages without consuming them."`
+	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues. Publishes are still accepted."`
+	Resume queueResumeCmd `cmd:"" help:"Resume delivering from paused queues."`
+	Purge  queuePurgeCmd  `cmd:"" help:"Delete the ready messages of queues permanently."`
 	Rm     queueRmCmd     `cmd:"" help:"Remove an empty job queue."`
 }
 
@@ -62,7 +66,11 @@ func (c *queueLsCmd) list(a *app) error {
 		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
 		for _, q := range queues {
 			ready, delayed, dead := counts(&q)
-			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, describeOrder(&q))
+			kind := describeOrder(&q)
+			if q.Paused {
+				kind = strings.TrimSuffix("paused, "+kind, ", ")
+			}
+			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, kind)
 		}
 		g.write(a.stdout)
 		printPartialReasons(a, queues, func(q *protocol.QueueInfo) string { return q.PartialReason })

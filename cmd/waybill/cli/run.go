@@ -61,10 +61,11 @@ type commands struct {
 	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Queue a job, which a worker runs by calling a function."`
 	Serve   serveCmd   `cmd:"" group:"functions" help:"Run a worker that handles a function's calls and queued jobs."`
 
-	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues, and define or remove job queues."`
+	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect, pause and purge queues, and define job queues."`
 	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
 	Task         taskCmd         `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
+	Cancel       cancelCmd       `cmd:"" group:"manage" help:"Delete a ready, delayed or running message and stop its handler."`
 	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions (pipeline runs)."`
 	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
 	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`

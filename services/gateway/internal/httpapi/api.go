@@ -79,7 +79,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	system := &meshAPI{nc: o.Conn, admin: ac, monitor: o.Monitor, reconciler: o.Reconciler}
 	for _, register := range []func(huma.API){
 		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
-		queues.registerQueues, queues.registerJobs, queues.registerExecutions,
+		queues.registerQueues, queues.registerQueueControls, queues.registerJobs, queues.registerExecutions,
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		editAPI{ac, o.Conn.MaxPayload()}.register,
 		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,

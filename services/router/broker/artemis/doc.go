@@ -26,7 +26,7 @@ var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 // they are due.
 var Capabilities = driver.Capabilities{
 	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
-	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true,
+	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true, Cancel: driver.ReadyWhenIdle,
 	ExternalProducers: true, Dedup: protocol.DedupWindow,
 }
 

@@ -172,6 +172,11 @@ var parallelCases = []testCase{
 	{"ScheduleRefused", (*suite).scheduleRefused},
 	{"ScheduledAdmin", (*suite).scheduledAdmin},
 	{"DelayedAdmin", (*suite).delayedAdmin},
+	{"Control_PauseAndResume", (*suite).pauseAndResume},
+	{"Control_PeekChangesNothing", (*suite).peekChangesNothing},
+	{"Control_PurgeKeepsRunningAndDelayed", (*suite).purgeKeepsRunningAndDelayed},
+	{"Control_PurgeRetries", (*suite).purgeRetries},
+	{"Control_CancelRetry", (*suite).cancelRetry},
 	{"Capabilities", (*suite).capabilities},
 	{"ExecutionClosed", (*suite).executionClosed},
 	{"ExecutionPurged", (*suite).executionPurged},
@@ -181,10 +186,14 @@ var parallelCases = []testCase{
 
 // serialCases restart or disconnect the mesh, so they run one at a time. Diverted is included
 // because it checks the order of dead letters, which changes if another case makes the broker close
-// the connection during a listing.
+// the connection during a listing. Three Control cases are included because a search for a message ID
+// reads the remote queues of all cases.
 var serialCases = []testCase{
 	{"Diverted", (*suite).diverted},
 	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // runs before the other restarts, which would delay the expiry that it waits for
+	{"Control_EveryQueueKind", (*suite).controlsOfEveryKind},
+	{"Control_CancelRunning", (*suite).cancelRunning},
+	{"Control_CancelStored", (*suite).cancelStored},
 	{"Disconnect", (*suite).disconnect},
 	{"DisconnectInFlight", (*suite).disconnectInFlight},
 	{"DisconnectAfterOutcome", (*suite).disconnectAfterOutcome},
@@ -199,6 +208,7 @@ var serialCases = []testCase{
 	{"Options_SurviveRestart", (*suite).optionsSurviveRestart},
 	{"BlockedOverRestart", (*suite).blockedOverRestart},
 	{"FiltersOverRestart", (*suite).filtersOverRestart},
+	{"Control_PausedOverRestart", (*suite).pausedOverRestart},
 	{"ClosedOverRestart", (*suite).closedOverRestart},
 	{"DeadLetterRetention", (*suite).deadLetterRetention},
 }

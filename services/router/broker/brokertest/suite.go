@@ -199,6 +199,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
 	sum.InHandover += q.InHandover
 	sum.Consumers += q.Consumers
+	sum.Paused = sum.Paused || q.Paused
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.Groups += q.Groups
 	sum.HeldGroups += q.HeldGroups

@@ -36,6 +36,8 @@ type Capabilities struct {
 	FIFO         bool // queues can preserve the order of each message group
 	Priorities   bool // queues can deliver the highest priority first
 	Scheduling   bool // a publish can set a due time
+	// Peek and Cancel state when ready messages inside the broker can be read, and removed by ID.
+	Peek, Cancel ReadyAccess
 	// MaxPriority is the highest distinct priority, or 0 if the broker has no limit of its own.
 	MaxPriority uint8
 	// Dedup is the deduplication window for publisher IDs, or 0 if the broker has none.
@@ -83,6 +85,8 @@ func (c Capabilities) List() []Capability {
 		boolCapability("survives_failover", c.SurvivesFailover, "the outcome of a running handler is applied after a router failover", "messages are redelivered after a router failover; the first handler's outcome is superseded"),
 		boolCapability("external_producers", c.ExternalProducers, "messages that other programs write directly to a queue or topic channel are also handled", "only Waybill can write to queues"),
 		c.maxName(),
+		c.Peek.capability("peek", "read"),
+		c.Cancel.capability("cancel", "canceled"),
 	}
 }
 

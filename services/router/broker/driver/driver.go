@@ -70,6 +70,7 @@ type Driver interface {
 	// owner, and always before Close is called.
 	Connect(ctx context.Context) Conn
 	Admin
+	ReadyAdmin
 }
 
 // Info holds the constant properties of a configured broker.

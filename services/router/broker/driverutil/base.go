@@ -104,6 +104,16 @@ func (*Base) FindReady(context.Context, string, protocol.MessageID) ([]driver.St
 	return nil, errors.ErrUnsupported
 }
 
+// BrowseReady returns errors.ErrUnsupported.
+func (*Base) BrowseReady(context.Context, string, int) ([]driver.StoredMessage, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// RemoveReady returns errors.ErrUnsupported.
+func (*Base) RemoveReady(context.Context, string, protocol.MessageID) (int64, error) {
+	return 0, errors.ErrUnsupported
+}
+
 // BaseConn supplies the methods of driver.Conn that a broker with queues does not use.
 type BaseConn struct{}
 

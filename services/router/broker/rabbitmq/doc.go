@@ -28,6 +28,6 @@ const maxName = 255 - len(".retry.") - 19
 // they are due.
 var Capabilities = driver.Capabilities{
 	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
-	FIFO: true, Priorities: true, Scheduling: true,
+	FIFO: true, Priorities: true, Scheduling: true, Peek: driver.ReadyWhenIdle, Cancel: driver.ReadyWhenIdle,
 	ExternalProducers: true, Dedup: protocol.DedupWindow, MaxName: maxName,
 }

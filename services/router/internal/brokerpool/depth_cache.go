@@ -54,6 +54,7 @@ type DepthTarget struct {
 	Queue
 
 	Settled uint64
+	Paused  bool // a paused queue is not stalled
 }
 
 // Refresh polls each target once and replaces all samples. After a broker fails to respond, its
@@ -78,6 +79,9 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 				} else {
 					failed.Store(q.ID, true)
 				}
+			}
+			if q.Paused {
+				sample.StalledSince = 0
 			}
 			mu.Lock()
 			defer mu.Unlock()

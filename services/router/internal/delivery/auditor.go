@@ -174,6 +174,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	for _, f := range inFlight.Completed {
 		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {
 			reported[t] = true
+			au.Tracker.finishCanceled(t)
 			if au.awaitsOutcome(t) {
 				au.Outcomes.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
 			}
@@ -235,7 +236,7 @@ func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reporte
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
 func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
 	for _, d := range au.Tracker.overdueByWorker(w) {
-		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.tokenOf(d.Entry)] {
+		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.overdueToken(d)] {
 			au.Tracker.finishOverdue(d)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // Delivery is one attempt to have a worker handle a message, from dispatch until its result is
@@ -37,6 +38,9 @@ type Delivery struct {
 	endedAt      int64 // Unix nanoseconds
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
+
+	// canceled is set on the placeholder for a canceled FIFO delivery; see Tracker.Cancel.
+	canceled *token.Token
 
 	span trace.Span // nil if the message is not traced
 

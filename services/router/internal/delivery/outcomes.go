@@ -85,6 +85,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	}
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
+		oc.Tracker.finishCanceled(t)
 		oc.countSuperseded(e)
 		return
 	}

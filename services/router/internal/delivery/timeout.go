@@ -63,10 +63,15 @@ func (tr *Tracker) markOverdue(d *Delivery) {
 	tr.Queues.MarkDispatchable(d.Queue)
 }
 
-// finishOverdue records that d's handler has stopped, and reports the timeout to the retry service.
+// finishOverdue records that d's handler has stopped, and reports the timeout to the retry service
+// unless the message was canceled.
 func (tr *Tracker) finishOverdue(d *Delivery) {
 	tr.overdue = slices.DeleteFunc(tr.overdue, func(x *Delivery) bool { return x == d })
 	d.Consumer.Worker.InFlight.Add(-1)
+	if d.canceled != nil {
+		d.Queue.MarkFinished(d.Entry)
+		return
+	}
 	d.Queue.InFlight--
 	tr.inFlight.Add(-1)
 	tr.fail(d, protocol.Timeout, d.errorText)

@@ -3,6 +3,7 @@ package inspect
 
 import (
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -35,10 +36,16 @@ type Inspector struct {
 	Bindings   *topic.Bindings
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
+	// DescribePause adds the time and the actor of a paused queue to info.
+	DescribePause func(info *protocol.QueueInfo)
 }
 
 // ListQueues describes the shard's queues that match r.
 func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
+	return slices.DeleteFunc(in.listByName(r), func(q protocol.QueueInfo) bool { return r.Paused && !q.Paused })
+}
+
+func (in *Inspector) listByName(r protocol.QueuesRequest) []protocol.QueueInfo {
 	if r.Queue != "" {
 		if at := in.Ledger.Queue(r.Queue); at != nil {
 			return []protocol.QueueInfo{in.describeQueue(at)}
@@ -63,9 +70,9 @@ func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
 }
 
 // isListed reports whether a queue without messages appears in listings. It does if it has a
-// consumer, is bound to a topic, or is an explicitly defined job queue.
+// consumer, is paused, is bound to a topic, or is an explicitly defined job queue.
 func (in *Inspector) isListed(q *queue.Queue) bool {
-	return len(q.Consumers) > 0 || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
+	return len(q.Consumers) > 0 || q.Paused || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
 }
 
 // describeQueue describes a ledger queue, even if the shard has no state for it yet.
@@ -95,6 +102,9 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 		i.Counters = ledger.PublicCounters(&q.Stored.Counters)
 	}
 	in.Bindings.Describe(q, &i)
+	if q.Paused {
+		in.DescribePause(&i)
+	}
 	if q.Stored != nil {
 		i.Bytes = q.Stored.Bytes
 	}

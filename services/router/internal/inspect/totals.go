@@ -78,7 +78,7 @@ func (in *Inspector) addQueueTotals(t *report.Totals, q *queue.Queue, live int64
 		return
 	}
 	t.InHandover += q.InHandover
-	if len(q.Consumers) == 0 && live+t.Remote.Backlog[q.Name] > q.InHandover {
+	if len(q.Consumers) == 0 && !q.Paused && live+t.Remote.Backlog[q.Name] > q.InHandover {
 		t.WithoutConsumers++
 	}
 	t.Stalled = max(t.Stalled, q.StalledFor(in.Clock.Now))
@@ -113,7 +113,7 @@ func (in *Inspector) addCachedDepth(t *report.RemoteTotals, r *stores.Remote, qu
 	t.Brokers[r.ID] = stats
 	t.Ready, t.Delayed, t.Dead = t.Ready+sample.Ready, t.Delayed+sample.Delayed, t.Dead+sample.Dead
 	t.Backlog[queueName] += sample.Ready
-	if sample.StalledSince > 0 {
+	if sample.StalledSince > 0 && !in.isPaused(queueName) {
 		t.Stalled = max(t.Stalled, time.Duration(in.Clock.Now-sample.StalledSince))
 	}
 }
@@ -125,7 +125,12 @@ func (in *Inspector) DepthTargets() (all []brokerpool.DepthTarget) {
 			continue
 		}
 		c := in.Queues.Counters(rq.QueueName)
-		all = append(all, brokerpool.DepthTarget{Queue: rq, Settled: c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
+		all = append(all, brokerpool.DepthTarget{Queue: rq, Paused: in.isPaused(rq.QueueName), Settled: c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
 	}
 	return all
+}
+
+func (in *Inspector) isPaused(name string) bool {
+	q := in.Queues.Lookup(name)
+	return q != nil && q.Paused
 }

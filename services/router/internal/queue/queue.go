@@ -62,8 +62,12 @@ type Queue struct {
 	// InheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
 	// default, and that broker still has some of its messages.
 	InheritsFIFO bool
-	awaitsLoad   bool // listed in Backlog.waiting
-	inRound      bool // listed among the queues that the shard will dispatch next
+	// Paused is set while an operator has paused the queue, and Hold while an operation needs it to
+	// deliver nothing. Package control sets both.
+	Paused     bool
+	Hold       Hold
+	awaitsLoad bool // listed in Backlog.waiting
+	inRound    bool // listed among the queues that the shard will dispatch next
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
@@ -72,6 +76,17 @@ type Queue struct {
 
 	nextInRound *Queue
 }
+
+// Hold suspends the deliveries of a queue during an operator's request.
+type Hold uint8
+
+// The holds differ in how the queue is consumed from a remote broker.
+const (
+	HoldNone       Hold = iota
+	HoldDeliveries      // consumed as without a hold
+	HoldIdle            // not consumed
+	HoldPurge           // consumed even if it is paused or has no consumer
+)
 
 // filterState is the part of a queue that only filters and initial delays use.
 type filterState struct {
@@ -156,7 +171,13 @@ const remotePrefetch = 256
 func (q *Queue) Demand() broker.Demand {
 	d := broker.Demand{Window: q.TotalConcurrency(), FIFO: q.Policy.FIFO, MaxPriority: q.Policy.MaxPriority}
 	switch {
-	case d.Window == 0 || q.table.Draining:
+	case q.table.Draining, q.Hold == HoldIdle:
+		d.Window = 0
+	case q.Hold == HoldPurge && q.Policy.FIFO:
+		d.Window = 2 * remotePrefetch
+	case q.Hold == HoldPurge:
+		d.Window += remotePrefetch
+	case d.Window == 0, q.Paused:
 		d.Window = 0
 	case q.Policy.Serial, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
@@ -187,7 +208,7 @@ func (q *Queue) StoredSize() (messages, bytes int64) {
 
 // IsIdle reports whether the queue has no consumer and no operation in progress.
 func (q *Queue) IsIdle() bool {
-	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil
+	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil && q.Hold == HoldNone
 }
 
 // Remote returns the remote broker, such as RabbitMQ, that receives the queue's publishes. It
@@ -231,10 +252,10 @@ func (q *Queue) RemoteEntryCount() int {
 }
 
 // StalledFor returns how long the same entry has been at the head of the queue, measured from the
-// first call that observed it.
+// first call that observed it. A paused queue is not stalled.
 func (q *Queue) StalledFor(now int64) time.Duration {
 	e := q.ready.Peek()
-	if e == nil {
+	if e == nil || q.Paused {
 		q.head = 0
 		return 0
 	}

@@ -32,6 +32,9 @@ type Selector struct {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
+	if q.Paused || q.Hold != HoldNone {
+		return false
+	}
 	if q.Jobs != nil {
 		return sel.deliverJob(q)
 	}

@@ -14,6 +14,7 @@ type Totals struct {
 	Depths           shardhost.Depths
 	Queues           int
 	WithoutConsumers int // queues with messages and no consumer
+	Paused           int // paused queues
 	InHandover       int64
 	Remote           RemoteTotals
 	Stalled          time.Duration
@@ -33,6 +34,7 @@ func (t *Totals) Merge(o *Totals) {
 	t.Counters.Add(&o.Counters)
 	t.Depths.Merge(o.Depths)
 	t.Queues += o.Queues
+	t.Paused += o.Paused
 	t.InFlight += o.InFlight
 	t.InHandover += o.InHandover
 	t.Remote.merge(&o.Remote)

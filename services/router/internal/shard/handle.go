@@ -272,6 +272,9 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
+	if err == nil && q.Config == nil && !q.Check {
+		err = o.exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
+	}
 	return reply, err
 }
 

@@ -99,7 +99,11 @@ func (o *Handle) ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]pr
 
 // Totals returns the sums of the counters and depths of the shard's queues.
 func (o *Handle) Totals(ctx context.Context) (report.Totals, error) {
-	return queryShard(ctx, o, func(sh *shard) report.Totals { return sh.inspector.Totals() })
+	return queryShard(ctx, o, func(sh *shard) report.Totals {
+		t := sh.inspector.Totals()
+		t.Paused = sh.controls.Pauses.Count()
+		return t
+	})
 }
 
 // DepthTargets returns the remote queues whose depths the router polls and caches.
@@ -182,6 +186,9 @@ func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest)
 	}
 	reply, err := callShard(ctx, o, func(sh *shard, done func(protocol.DeleteQueueReply, error)) {
 		reply, err := sh.bindings.DeleteObserverQueue(r.Queue)
+		if err == nil {
+			sh.controls.Pauses.Forget(r.Queue)
+		}
 		sh.bindings.Waiters.AfterCommit(func(commitErr error) { done(reply, cmp.Or(err, commitErr)) })
 	})
 	reply.Discarded += ready

@@ -24,6 +24,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.migrator.AttachBrokers()
 	sh.segments.Restore()
 	sh.blocks.Restore()
+	sh.controls.Pauses.Restore()
 	configured := sh.queues.RestoreOptions()
 	sh.bindings.Restore()
 	for e := range led.Entries() {

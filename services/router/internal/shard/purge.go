@@ -37,6 +37,7 @@ func (sh *shard) DeleteQueue(name string) bool {
 	if !q.IsIdle() {
 		return false
 	}
+	sh.controls.Pauses.Forget(name)
 	sh.segments.Forget(q)
 	sh.queues.Remove(q)
 	sh.admission.Forget(q)

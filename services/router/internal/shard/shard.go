@@ -73,6 +73,7 @@ type shard struct {
 	receipts  staging.Receipts
 
 	inspector inspect.Inspector
+	controls  Controls
 }
 
 // event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an
@@ -222,8 +223,12 @@ func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, _ message.Meta, err
 	sh.builtinStore.Loaded(e, m, err)
 }
 
-// Read receives a body that dispatch has requested.
-func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
+// Read receives a body that dispatch or a peek has requested.
+func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) {
+	if !sh.controls.Peeker.OnLoaded(e, m, err) {
+		sh.backlog.OnLoaded(e, m, err)
+	}
+}
 
 // Settled (step 6) advances e's group after e's settlement is committed.
 func (sh *shard) Settled(e *broker.Entry) {

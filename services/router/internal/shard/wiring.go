@@ -30,6 +30,7 @@ func (sh *shard) wire() {
 	sh.wireFailure()
 	sh.wirePlacement()
 	sh.wireRequests()
+	sh.wireControls()
 }
 
 func (sh *shard) wireQueues() {
@@ -169,6 +170,7 @@ func (sh *shard) wireRequests() {
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
+		DescribePause: sh.controls.Pauses.Describe,
 	}
 }
 

@@ -131,7 +131,7 @@ func (st *Stager) stage(p *Publication) error {
 		return err
 	}
 	if err := cmp.Or(st.checkQueueSupport(q, p), st.Admission.admit(p, q)); err != nil {
-		if q.Stored == nil && q.Jobs == nil && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
+		if q.Stored == nil && q.Jobs == nil && !q.Paused && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
 			st.DeleteQueue(q.Name) // refused publishes to new queues must not use up memory
 		}
 		return err

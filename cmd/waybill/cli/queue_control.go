@@ -1,0 +1,205 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// queueTarget selects the queues of a command that changes them.
+type queueTarget struct {
+	Queue     string `arg:"" optional:"" help:"Queues to select: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers)."`
+	Execution string `help:"Select the queues of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
+}
+
+func (t *queueTarget) resolve(a *app) (admin.Source, error) {
+	sources, err := resolveSources(a, t.Queue, t.Execution)
+	switch {
+	case err != nil:
+		return admin.Source{}, err
+	case len(sources) == 0:
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "no queue selected: specify EXECUTION/ROUTE, a named queue, a topic, or --execution")
+	case len(sources) > 1:
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q is ambiguous and nothing was changed: use %s", t.Queue, explicitForms(sources))
+	}
+	return sources[0], nil
+}
+
+// setPaused pauses or resumes the selected queues. done is the past tense of op, and state describes a
+// queue that needed no change.
+func (t *queueTarget) setPaused(a *app, op func(*admin.Client, context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error), done, state string) error {
+	s, err := t.resolve(a)
+	if err != nil {
+		return err
+	}
+	reply, err := request(a, op, protocol.QueuePauseRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Actor: actorName()})
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() {
+		text := done + " " + plural(int64(reply.Changed), "queue", "queues")
+		if n := int64(reply.Queues - reply.Changed); n > 0 {
+			text += "; " + plural(n, "queue was ", "queues were ") + state
+		}
+		a.printf("%s", text)
+	})
+}
+
+type queuePauseCmd struct{ queueTarget }
+
+func (c *queuePauseCmd) Run(a *app) error {
+	return c.setPaused(a, (*admin.Client).PauseQueues, "paused", "already paused")
+}
+
+type queueResumeCmd struct{ queueTarget }
+
+func (c *queueResumeCmd) Run(a *app) error {
+	return c.setPaused(a, (*admin.Client).ResumeQueues, "resumed", "not paused")
+}
+
+// describePause returns when and by whom a paused queue was paused.
+func describePause(q *protocol.QueueInfo) string {
+	return "since " + q.PausedAt.Local().Format(time.DateTime) + printable(byActor(q.PausedBy))
+}
+
+type queuePurgeCmd struct {
+	queueTarget
+	Delayed bool `help:"Also delete the delayed messages: those that wait for a retry or a scheduled time."`
+	confirmFlag
+}
+
+func (c *queuePurgeCmd) Run(a *app) error {
+	s, err := c.resolve(a)
+	if err != nil {
+		return err
+	}
+	action := "Delete the ready messages"
+	if c.Delayed {
+		action = "Delete the ready and delayed messages"
+	}
+	of := selection{sources: []admin.Source{s}}
+	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
+		return err
+	}
+	reply, err := longRequest(a, (*admin.Client).PurgeQueues, protocol.QueuePurgeRequest{
+		Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName(),
+	})
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() {
+		a.printf("purged %s from %s", plural(reply.Ready+reply.Delayed, "message", "messages"), plural(int64(reply.Queues), "queue", "queues"))
+	})
+}
+
+// count returns the number of messages that the purge would delete.
+func (c *queuePurgeCmd) count(a *app, s admin.Source) (n int64, err error) {
+	page, err := request(a, (*admin.Client).Queues, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution})
+	if page.More {
+		return 0, err // a partial count would understate the deletion
+	}
+	for i := range page.Queues {
+		if n += page.Queues[i].Ready; c.Delayed {
+			n += page.Queues[i].Delayed
+		}
+	}
+	return n, err
+}
+
+type queuePeekCmd struct {
+	Queue string `arg:"" help:"Queue name as printed by queue ls, EXECUTION/ROUTE (a pipeline run's id and one of its queues), or the name of a job queue."`
+	Limit int    `default:"10" help:"Maximum number of messages to show, at most 1000. Default 10."`
+}
+
+func (c *queuePeekCmd) Run(a *app) error {
+	name, err := parseQueue(c.Queue, queueForms)
+	if err != nil {
+		return err
+	}
+	if c.Limit < 1 || c.Limit > protocol.MaxPeekLimit {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be between 1 and %d", c.Limit, protocol.MaxPeekLimit)
+	}
+	page, err := request(a, (*admin.Client).Peek, protocol.PeekRequest{Queue: name.full, Limit: c.Limit})
+	if err != nil {
+		return err
+	}
+	if len(page.Messages) == 0 && page.PartialReason != "" {
+		return protocol.Errorf(protocol.CodeUnsupported, "%s", page.PartialReason)
+	}
+	return a.show(page, func() { c.report(a, &page) })
+}
+
+func (c *queuePeekCmd) report(a *app, page *protocol.PeekPage) {
+	for i := range page.Messages {
+		if i > 0 {
+			a.printf("")
+		}
+		printReadyMessage(a, &page.Messages[i])
+	}
+	switch {
+	case page.PartialReason != "":
+		a.hintf("%s", printable(page.PartialReason))
+	case len(page.Messages) == 0:
+		a.printf("no ready messages")
+	case len(page.Messages) == c.Limit && page.More:
+		a.hintf("more messages are ready; raise --limit to see them")
+	case page.More:
+		a.hintf("more messages are ready, but do not fit into one reply")
+	}
+}
+
+func printReadyMessage(a *app, m *protocol.ReadyMessage) {
+	a.printf("%-14s %s", "id", m.MessageID)
+	a.printf("%-14s %d", "attempt", m.Attempt)
+	if m.ReadError != "" {
+		a.printf("%-14s %s", "unreadable", printable(m.ReadError))
+		return
+	}
+	a.printf("%-14s %s", "published", m.PublishedAt.Format(time.RFC3339Nano))
+	if m.Group != "" {
+		a.printf("%-14s %s", "group", printable(m.Group))
+	}
+	if m.Priority > 0 {
+		a.printf("%-14s %d", "priority", m.Priority)
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
+		a.printf("%-14s %s: %s", "header", printable(name), printable(strings.Join(m.Headers[name], ", ")))
+	}
+	size := byteSize(int64(m.SizeBytes))
+	if m.Truncated {
+		size = fmt.Sprintf("first %s of %s", byteSize(int64(len(m.Payload))), size)
+	}
+	a.printf("payload (%s)\n%s", size, indented(payloadText(m.Payload)))
+}
+
+type cancelCmd struct {
+	ID    string `arg:"" help:"Message id."`
+	Queue string `help:"Cancel the message only in this queue, such as that of one topic subscriber. Default all queues." placeholder:"QUEUE"`
+}
+
+func (c *cancelCmd) Run(a *app) error {
+	q := protocol.CancelRequest{MessageID: c.ID, Actor: actorName()}
+	if c.Queue != "" {
+		name, err := parseQueue(c.Queue, queueForms)
+		if err != nil {
+			return err
+		}
+		q.Queue = name.full
+	}
+	reply, err := longRequest(a, (*admin.Client).Cancel, q)
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() {
+		a.printf("cancelled %s (%d ready, %d delayed, %d running)", c.ID, reply.Ready, reply.Delayed, reply.Running)
+		for _, reason := range reply.Unchecked {
+			a.hintf("a copy for another topic subscriber may remain: %s", printable(reason))
+		}
+	})
+}

@@ -1,0 +1,103 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+// ErrMessageCanceled is wrapped by the context.Cause of a handler's context when an operator cancels
+// the message with `waybill cancel`. The message is then neither retried nor dead-lettered, whatever the
+// handler returns.
+var ErrMessageCanceled = errors.New("the message was canceled")
+
+// handlerParent is the parent of one running handler's context.
+type handlerParent struct {
+	ctx       context.Context
+	unsampled context.Context // ctx, marked as not sampled
+	cancel    context.CancelCauseFunc
+}
+
+// handlerParents lends a parent context to each running handler of a worker, so that a single handler
+// can be canceled with a cause. Parents are reused, because creating one would slow down every delivery.
+type handlerParents struct {
+	root      context.Context
+	cancelAll context.CancelCauseFunc
+
+	mu   sync.Mutex // also guards deliveryRecord.parent and deliveryRecord.canceled
+	free []*handlerParent
+}
+
+func newHandlerParents() *handlerParents {
+	ps := &handlerParents{}
+	ps.root, ps.cancelAll = context.WithCancelCause(context.Background())
+	return ps
+}
+
+// acquire returns the parent for the handler of j, or nil if its message was canceled.
+func (ps *handlerParents) acquire(j *deliveryRecord) *handlerParent {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	switch n := len(ps.free); {
+	case j.canceled:
+	case n > 0:
+		j.parent, ps.free = ps.free[n-1], ps.free[:n-1]
+	default:
+		ctx, cancel := context.WithCancelCause(ps.root)
+		j.parent = &handlerParent{ctx: ctx, unsampled: tracing.MarkUnsampled(ctx), cancel: cancel}
+	}
+	return j.parent
+}
+
+// release takes back the parent of j after its handler has returned.
+func (ps *handlerParents) release(j *deliveryRecord) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if !j.canceled {
+		ps.free = append(ps.free, j.parent)
+	}
+	j.parent = nil
+}
+
+// cancel cancels the handler of j, or prevents it from starting.
+func (ps *handlerParents) cancel(j *deliveryRecord, cause error) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if j.canceled = true; j.parent != nil {
+		j.parent.cancel(cause)
+	}
+}
+
+// onCancelSignal cancels the handler of a delivery whose message an operator has canceled.
+func (p *session) onCancelSignal(msg *nats.Msg) {
+	var signal protocol.CancelSignal
+	if err := json.Unmarshal(msg.Data, &signal); err != nil {
+		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
+		return
+	}
+	if w, j := p.tracker.findOrRevoke(protocol.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
+		p.c.log.Info("canceling the handler of a canceled message", "message_id", signal.MessageID, "queue", w.source(), "actor", signal.Actor)
+		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCanceled, signal.Actor))
+	}
+}
+
+// findOrRevoke returns an unfinished delivery and its worker, or nil. It records an unknown delivery as
+// revoked, because a signal arrives on its own NATS subscription and can overtake the delivery.
+func (m *deliveryTracker) findOrRevoke(key, shard string) (*Worker, *deliveryRecord) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if j := m.records[key]; j != nil {
+		return j.worker, j
+	}
+	m.records[key] = &deliveryRecord{key: key, shard: shard, settlement: settlement{outcome: protocol.Revoked}, finishedAt: time.Now()}
+	m.retain(m.records[key])
+	return nil, nil
+}

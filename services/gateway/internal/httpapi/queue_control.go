@@ -1,0 +1,100 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// QueueSelection selects existing queues. Exactly one field must be set.
+type QueueSelection struct {
+	Queue     string `json:"queue,omitempty" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `json:"topic,omitempty" doc:"Select the queues of all subscribers of a topic."`
+	Execution string `json:"execution,omitempty" doc:"Select all queues of an execution."`
+}
+
+// PurgeSelection selects the messages to purge.
+type PurgeSelection struct {
+	QueueSelection
+	Delayed bool `json:"delayed,omitempty" doc:"Also delete the delayed messages."`
+}
+
+type (
+	pauseInput struct{ Body QueueSelection }
+	purgeInput struct{ Body PurgeSelection }
+)
+
+type peekInput struct {
+	Queue string `query:"queue" required:"true" doc:"The queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"10" doc:"Maximum number of messages."`
+}
+
+type cancelInput struct {
+	ID    string `path:"id" format:"uuid" doc:"The message's id."`
+	Queue string `query:"queue" doc:"Cancel the message only in this queue, such as that of one topic subscriber."`
+}
+
+func (s *queueAPI) registerQueueControls(api huma.API) {
+	tags := []string{"queues"}
+	const selection = "Set exactly one of queue, topic and execution. If no queue matches, the response is NOT_FOUND."
+	addOperation(api, operator, huma.Operation{
+		OperationID: "pause-queues", Method: http.MethodPost, Path: "/queues/pause", Tags: tags,
+		Summary: "Stop delivering from queues until they are resumed", Description: "Publishes are still accepted, and running handlers finish. " + selection,
+	}, pauseWith(s.admin.PauseQueues))
+	addOperation(api, operator, huma.Operation{
+		OperationID: "resume-queues", Method: http.MethodPost, Path: "/queues/resume", Tags: tags,
+		Summary: "Resume paused queues", Description: selection,
+	}, pauseWith(s.admin.ResumeQueues))
+	addOperation(api, operator, huma.Operation{
+		OperationID: "purge-queues", Method: http.MethodPost, Path: "/queues/purge", Tags: tags,
+		Summary: "Permanently delete the ready messages of queues and count them as discarded", Description: selection,
+	}, s.purge)
+	addOperation(api, viewer, huma.Operation{
+		OperationID: "peek-queue", Method: http.MethodGet, Path: "/queues/peek", Tags: tags,
+		Summary: "Show a queue's ready messages in delivery order, without consuming them",
+	}, s.peek)
+	addOperation(api, operator, huma.Operation{
+		OperationID: "cancel-message", Method: http.MethodPost, Path: "/messages/{id}/cancel", Tags: tags,
+		Summary: "Permanently delete a ready, delayed or running message, and stop its handler",
+	}, s.cancel)
+}
+
+func pauseWith(apply func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error)) func(context.Context, *pauseInput) (*response[protocol.QueuePauseReply], error) {
+	return func(ctx context.Context, in *pauseInput) (*response[protocol.QueuePauseReply], error) {
+		source, err := (*Source)(&in.Body).source()
+		if err != nil {
+			return nil, err
+		}
+		return respond(apply(ctx, protocol.QueuePauseRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Actor: actorHTTP}))
+	}
+}
+
+func (s *queueAPI) purge(ctx context.Context, in *purgeInput) (*response[protocol.QueuePurgeReply], error) {
+	source, err := (*Source)(&in.Body.QueueSelection).source()
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.admin.PurgeQueues(ctx, protocol.QueuePurgeRequest{
+		Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Delayed: in.Body.Delayed, Actor: actorHTTP,
+	}))
+}
+
+func (s *queueAPI) peek(ctx context.Context, in *peekInput) (*response[protocol.PeekPage], error) {
+	queue, err := admin.QueueName(in.Queue)
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.admin.Peek(ctx, protocol.PeekRequest{Queue: queue, Limit: in.Limit}))
+}
+
+func (s *queueAPI) cancel(ctx context.Context, in *cancelInput) (*response[protocol.CancelReply], error) {
+	source, err := (&Source{Queue: in.Queue}).source()
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.admin.Cancel(ctx, protocol.CancelRequest{MessageID: in.ID, Queue: source.Queue, Actor: actorHTTP}))
+}

@@ -1,0 +1,301 @@
+package brokertest
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// setPaused sends a pause or resume request and checks the number of changed queues.
+func (s *suite) setPaused(subject string, q protocol.QueuePauseRequest, changed int) {
+	s.Helper()
+	equal(s, "queues changed by "+subject, mustRequest[protocol.QueuePauseReply](s, subject, q).Changed, changed)
+}
+
+// publishNumbered publishes the payloads 0 to n-1 to a route and returns the message IDs.
+func (s *suite) publishNumbered(route string, n int, headers ...string) []string {
+	s.Helper()
+	ids := make([]string, n)
+	for i := range ids {
+		ids[i] = s.publish(route, []byte(strconv.Itoa(i)), headers...).MessageID
+	}
+	return ids
+}
+
+// expectInOrder acknowledges the next deliveries, which must be first attempts with the given payloads.
+func (w *worker) expectInOrder(payloads ...string) {
+	w.s.Helper()
+	for _, want := range payloads {
+		d := w.next()
+		equal(w.s, "payload", string(d.Data), want)
+		equal(w.s, "attempt", d.attempt(), 1)
+		d.end(protocol.Acknowledged)
+	}
+}
+
+func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads string) {
+	s.Helper()
+	page = mustRequest[protocol.PeekPage](s, protocol.SubjectQueuePeek, protocol.PeekRequest{Queue: queue, Limit: limit})
+	all := make([]string, len(page.Messages))
+	for i, m := range page.Messages {
+		all[i] = string(m.Payload)
+	}
+	return page, strings.Join(all, " ")
+}
+
+// cancel cancels a message and checks the numbers of its canceled copies.
+func (s *suite) cancel(id string, ready, delayed, running int64) {
+	s.Helper()
+	r := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Actor: "alice"})
+	equal(s, "canceled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, delayed, running})
+}
+
+// expectCanceledInHistory checks that a message's history ends with its cancellation and names the actor.
+func (s *suite) expectCanceledInHistory(id string) {
+	s.Helper()
+	operator := s.userFor(protocol.SubjectCancel)
+	history, err := admin.New(operator.nc).History(s.callContext(), id)
+	if err != nil || len(history.Queues) != 1 || len(history.Queues[0].Events) == 0 {
+		s.Fatalf("got history %+v, %v; want one queue with events", history, err)
+	}
+	h, actor := history.Queues[0], "alice"
+	if s.AddUser != nil {
+		actor = operator.name
+	}
+	last := h.Events[len(h.Events)-1]
+	equal(s, "end of the history", [3]string{last.Kind, last.Actor, h.FinalState}, [3]string{protocol.EventCancelled, actor, protocol.CountDiscarded})
+}
+
+// pauseAndResume checks that a paused queue accepts publishes and outcomes, delivers nothing, and keeps
+// its order.
+func (s *suite) pauseAndResume() {
+	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
+	w := s.worker(s.fifo("r"))
+	s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	running := w.next()
+	s.setPaused(protocol.SubjectQueuePause, selected, 1)
+	s.setPaused(protocol.SubjectQueuePause, selected, 0)
+	running.end(protocol.Acknowledged)
+	s.publish("r", []byte("3"), protocol.HeaderGroup, "g")
+	q := s.await("r", "the outcome to be applied", func(q protocol.QueueInfo) bool { return q.Ready == 3 && q.InFlight == 0 })
+	equal(s, "paused", q.Paused, true)
+	equal(s, "consumers", q.Consumers, 1)
+	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
+	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Execution: s.execution}, 1)
+	w.expectInOrder("1", "2", "3")
+	equal(s, "paused after resuming", s.awaitEmpty("r", 0).Paused, false)
+}
+
+// controlsOfEveryKind pauses, purges and resumes the queues of an observer, a consumer group and jobs.
+func (s *suite) controlsOfEveryKind() {
+	topic, jobs := s.topic(), scope.JobsQueue(s.execution)
+	s.define(`{}`)
+	workers := []*worker{s.worker(observe(topic, "o")), s.worker(observe(topic, "@g")), s.jobWorker("f")}
+	queues := []string{s.observerQueue(topic, "o"), groupQueue(topic, "g"), jobs}
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	s.publishTopic(topic, []byte("1"))
+	s.enqueue("f", "1")
+	for _, queue := range queues {
+		equal(s, "paused: "+queue, s.wantReady(queue, 1).Paused, true)
+	}
+	equal(s, "purge of the topic", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Topic: topic}), protocol.QueuePurgeReply{Queues: 2, Ready: 2})
+	equal(s, "purge of the jobs", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Queue: jobs}), protocol.QueuePurgeReply{Queues: 1, Ready: 1})
+	s.publishTopic(topic, []byte("2"))
+	s.enqueue("f", "2")
+	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	running := make([]delivery, len(workers))
+	for i, w := range workers {
+		running[i] = w.next()
+		equal(s, "payload in "+queues[i], string(running[i].Data), "2")
+	}
+	s.cancel(running[0].id(), 0, 0, 2)
+	s.cancel(running[2].id(), 0, 0, 1)
+	for _, queue := range queues {
+		equal(s, "discarded from "+queue, s.settled(queue, 0).Counters[protocol.CountDiscarded], 2)
+	}
+}
+
+// pausedOverRestart checks that a pause survives a restart, and that stored messages can then be read.
+func (s *suite) pausedOverRestart() {
+	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
+	w := s.worker(s.fifo("r"))
+	s.setPaused(protocol.SubjectQueuePause, selected, 1)
+	s.publishNumbered("r", 2, protocol.HeaderGroup, "g")
+	s.Restart(s.T)
+	q := s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
+	equal(s, "paused", q.Paused, true)
+	if s.Capabilities.Peek != driver.ReadyNever {
+		_, payloads := s.peek(selected.Queue, 0)
+		equal(s, "peeked", payloads, "0 1")
+	}
+	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
+	s.setPaused(protocol.SubjectQueueResume, selected, 1)
+	w.expectInOrder("0", "1")
+}
+
+// peekChangesNothing checks that a peek returns messages in delivery order and has no side effects.
+func (s *suite) peekChangesNothing() {
+	queue := scope.ScopedName(s.execution, "r")
+	w := s.worker(s.fifo("r"))
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	ids := s.publishNumbered("r", 5, protocol.HeaderGroup, "g", "x-own", "kept")
+	before := fmt.Sprint(s.wantReady(queue, 5).Counters)
+	for range 2 {
+		page, payloads := s.peek(queue, 3)
+		equal(s, "more", page.More, true)
+		equal(s, "partial", page.PartialReason != "", s.Capabilities.Peek == driver.ReadyNever)
+		if s.Capabilities.Peek == driver.ReadyNever {
+			continue
+		}
+		if payloads != "0 1 2" {
+			s.Fatalf("peeked: got %q, want %q", payloads, "0 1 2")
+		}
+		if m := page.Messages[0]; m.MessageID != ids[0] || m.Attempt != 1 || m.Group != "g" || !slices.Equal(m.Headers["x-own"], []string{"kept"}) {
+			s.Errorf("got first message %+v, want attempt 1 of %s with its group and header", m, ids[0])
+		}
+	}
+	equal(s, "counters", fmt.Sprint(s.wantReady(queue, 5).Counters), before)
+	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
+	running := w.next()
+	s.eventually("the prefetched messages to be listed on every broker", func() bool {
+		_, payloads := s.peek(queue, 0)
+		return payloads == "1 2 3 4"
+	})
+	running.end(protocol.Acknowledged)
+	w.expectInOrder("1", "2", "3", "4")
+}
+
+// purgeKeepsRunningAndDelayed checks which messages a purge deletes, and that it counts them.
+func (s *suite) purgeKeepsRunningAndDelayed() {
+	const backlog = 300 // more than one prefetch window
+	spec := s.on("r")
+	spec.Concurrency = new(1)
+	w := s.worker(spec)
+	s.publish("r", []byte("running"))
+	running := w.next()
+	s.publish("r", []byte("scheduled"), protocol.HeaderDelayMs, "3600000")
+	s.publishNumbered("r", backlog)
+	s.await("r", "the backlog", func(q protocol.QueueInfo) bool { return q.Ready == backlog && q.Delayed == 1 })
+	purge := protocol.QueuePurgeRequest{Execution: s.execution}
+	equal(s, "purge", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, purge), protocol.QueuePurgeReply{Queues: 1, Ready: backlog})
+	s.await("r", "the other messages to remain", func(q protocol.QueueInfo) bool { return q.Ready == 0 && q.InFlight == 1 && q.Delayed == 1 })
+	running.end(protocol.Acknowledged)
+	s.publish("r", []byte("later"))
+	w.expectInOrder("later")
+	purge.Delayed = true
+	equal(s, "purge with delayed messages", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, purge), protocol.QueuePurgeReply{Queues: 1, Delayed: 1})
+	q := s.awaitEmpty("r", 0)
+	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
+	equal(s, "discarded", q.Counters[protocol.CountDiscarded], backlog+1)
+}
+
+// purgeRetries checks that a purge deletes a delayed retry, even on a broker that cannot cancel one.
+func (s *suite) purgeRetries() {
+	queue, spec := scope.ScopedName(s.execution, "r"), s.on("r")
+	if !s.hasFixedDelay() {
+		spec.BackoffMs = time.Hour.Milliseconds()
+	}
+	w := s.worker(spec)
+	s.publish("r", []byte("x"))
+	d := w.next()
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	d.end(protocol.Failed)
+	s.await("r", "the retry", func(q protocol.QueueInfo) bool {
+		return q.Counters[protocol.CountRetried] == 1 && q.InFlight+q.InHandover == 0 && (q.Delayed == 1 || s.hasFixedDelay() && q.Ready == 1)
+	})
+	reply := mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Queue: queue, Delayed: true})
+	equal(s, "purged", reply.Ready+reply.Delayed, 1)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
+}
+
+// cancelRunning checks the signal to the worker, and that the FIFO group waits for a handler that
+// ignores it, whose outcome then has no effect.
+func (s *suite) cancelRunning() {
+	w := s.unregistered()
+	signals := make(chan protocol.CancelSignal, 1)
+	w.subscribe(w.subject(protocol.VerbCancel), func(m *nats.Msg) {
+		var signal protocol.CancelSignal
+		if err := json.Unmarshal(m.Data, &signal); err != nil {
+			s.Errorf("invalid cancel signal %q: %v", m.Data, err)
+		}
+		signals <- signal
+	})
+	w.register(s.fifo("r"))
+	ids := s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	d := w.next()
+	s.eventually("the successors to be prefetched", func() bool {
+		_, payloads := s.peek(scope.ScopedName(s.execution, "r"), 0)
+		return payloads == "1 2"
+	})
+	s.cancel(ids[1], 1, 0, 0)
+	s.cancel(ids[0], 0, 0, 1)
+	s.eventually("the signal", func() bool { return len(signals) == 1 })
+	signal := <-signals
+	equal(s, "signaled delivery", protocol.SubjectOutcome+signal.Shard+"."+signal.Token, d.Reply)
+	s.consistently("the group waits for the handler", func() bool { return len(w.deliveries) == 0 })
+	d.end(protocol.Rejected)
+	w.expectInOrder("2")
+	q := s.awaitEmpty("r", 0)
+	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 2)
+	equal(s, "retried or dead-lettered", q.Counters[protocol.CountRetried]+q.Counters[protocol.CountDeadLettered], 0)
+	s.expectCanceledInHistory(ids[0])
+}
+
+// cancelStored cancels delayed and ready messages of a paused queue, or expects UNSUPPORTED.
+func (s *suite) cancelStored() {
+	queue := scope.ScopedName(s.execution, "r")
+	w := s.worker(s.fifo("r"))
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	ids := s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	scheduled := s.publish("later", []byte("x"), protocol.HeaderDelayMs, "3600000").MessageID
+	s.wantReady(queue, 3)
+	s.await("later", "the message to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
+	cancel := func(id, queue string) (protocol.CancelReply, error) {
+		return request[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: queue, Actor: "alice"})
+	}
+	if reply, err := cancel(scheduled, scope.ScopedName(s.execution, "later")); err != nil || reply.Delayed != 1 {
+		s.Fatalf("got %+v, %v; want one delayed message", reply, err)
+	}
+	_, err := cancel(scheduled, scope.ScopedName(s.execution, "later"))
+	equal(s, "second cancellation", protocol.CodeOf(err), protocol.CodeNotFound)
+	s.expectCanceledInHistory(scheduled)
+	remaining := []string{"0", "2"}
+	switch reply, err := cancel(ids[1], queue); {
+	case s.Capabilities.Cancel == driver.ReadyNever:
+		equal(s, "cancellation inside the broker", protocol.CodeOf(err), protocol.CodeUnsupported)
+		remaining = []string{"0", "1", "2"}
+	case err != nil || reply.Ready != 1:
+		s.Fatalf("got %+v, %v; want one ready message", reply, err)
+	}
+	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
+	w.expectInOrder(remaining...)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], uint64(3-len(remaining)))
+}
+
+// cancelRetry cancels a message that is waiting for its retry, wherever the broker delays it.
+func (s *suite) cancelRetry() {
+	if !s.Capabilities.DelayedAdmin {
+		return // cancelStored checks that a message inside such a broker is refused
+	}
+	spec := s.on("r")
+	spec.BackoffMs = time.Hour.Milliseconds()
+	w := s.worker(spec)
+	id := s.publish("r", []byte("x")).MessageID
+	w.next().end(protocol.Failed)
+	s.await("r", "the retry", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
+	reply := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
+	equal(s, "canceled", reply.Delayed, 1)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
+}

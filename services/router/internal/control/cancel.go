@@ -1,0 +1,285 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// CancelStep cancels the copies of a message in one shard.
+type CancelStep struct {
+	ID    protocol.MessageID `json:"id"`
+	Queue string             `json:"queue,omitempty"` // empty selects all queues
+	Topic string             `json:"topic,omitempty"` // selects the queues of a topic's subscribers
+	Actor string             `json:"actor"`
+	// Brokers extends the search to the messages inside remote brokers, which is slow.
+	Brokers bool `json:"brokers,omitempty"`
+}
+
+func (s *CancelStep) selects(name string) bool {
+	return shardhost.MatchesScope(name, s.Queue, s.Topic, "")
+}
+
+// CancelResult is the reply to a CancelStep.
+type CancelResult struct {
+	// Ready, Delayed and Running count the canceled copies.
+	Ready   int64 `json:"ready"`
+	Delayed int64 `json:"delayed"`
+	Running int64 `json:"running"`
+	// Queue is the queue of one of the canceled copies.
+	Queue string `json:"queue,omitempty"`
+	// Moving is set if a copy is changing its state or place, and the step must be repeated.
+	Moving    bool        `json:"moving,omitempty"`
+	Unchecked []Unchecked `json:"unchecked,omitempty"`
+}
+
+// Unchecked is a queue inside a remote broker that could not be searched.
+type Unchecked struct {
+	Queue  string `json:"queue,omitempty"` // empty if the whole broker is unavailable
+	Reason string `json:"reason"`
+}
+
+func (r *CancelResult) count() int64 { return r.Ready + r.Delayed + r.Running }
+
+func (r *CancelResult) add(o *CancelResult) {
+	r.Ready, r.Delayed, r.Running = r.Ready+o.Ready, r.Delayed+o.Delayed, r.Running+o.Running
+	r.Queue, r.Moving, r.Unchecked = cmp.Or(r.Queue, o.Queue), r.Moving || o.Moving, append(r.Unchecked, o.Unchecked...)
+}
+
+// CancelLedger is the part of ledger.Ledger that a Canceler uses.
+type CancelLedger interface {
+	Metadata
+	SetCanceledBy(e *ledger.Entry, actor string)
+}
+
+// A message on a remote broker leaves no record in the ledger, so its history is stored as a metadata
+// entry when it is canceled. The key is historyKeyPrefix, the message ID, a newline and the queue name.
+const (
+	historyKeyPrefix = "canceled/"
+	maxHistories     = 256 // per shard; older ones are deleted
+)
+
+// Canceler deletes single messages of a shard, and notifies the workers that are handling them.
+type Canceler struct {
+	*Shard
+	Log     *slog.Logger
+	Ledger  CancelLedger
+	Jobs    *queue.JobRouter
+	Tracker *delivery.Tracker
+	// Send publishes data.
+	Send func(subject string, data []byte) error
+}
+
+// Cancel cancels the shard's copies of a message and returns once that is committed.
+func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, error) {
+	var result CancelResult
+	if step.Brokers {
+		if err := c.cancelOnBrokers(ctx, &step, &result); err != nil {
+			return CancelResult{}, err
+		}
+	}
+	var entries []*broker.Entry
+	err := c.Exec(ctx, func() { entries = c.find(&step) })
+	if err != nil || len(entries) == 0 {
+		return result, err
+	}
+	signals := make(map[protocol.CancelSignal]string)
+	err = c.Commit(ctx, func() error {
+		for _, e := range entries {
+			c.cancelEntry(e, step.Actor, &result, signals)
+		}
+		return nil
+	})
+	if err != nil {
+		return CancelResult{}, err
+	}
+	// Only now is it certain that the next owner of the shard does not wait for these deliveries.
+	for signal, worker := range signals {
+		data, err := json.Marshal(signal)
+		if err == nil {
+			err = c.Send(protocol.WorkerSubject(worker, protocol.VerbCancel), data)
+		}
+		if err != nil {
+			c.Log.Warn("failed to notify worker of a canceled message", "worker", worker, "message_id", signal.MessageID, "error", err)
+		}
+	}
+	return result, nil
+}
+
+// find returns the shard's entries of a message. Entries are not indexed by ID, because an index would
+// slow down every publish.
+func (c *Canceler) find(step *CancelStep) (all []*broker.Entry) {
+	for e := range c.Stores.EntriesIn(func(q *ledger.Queue) bool { return step.Queue == "" || q.Name == step.Queue }) {
+		if e.ID == step.ID {
+			all = append(all, e)
+		}
+	}
+	return all
+}
+
+// cancelEntry discards e and counts it in result. If e is running, it adds the signal for its worker to
+// signals, with the worker's ID.
+func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResult, signals map[protocol.CancelSignal]string) {
+	if c.Stores.Entry(e.Key) != e {
+		result.Moving = true
+		return
+	}
+	q, state, store := c.Queues.Of(e), queue.StateOf(e), c.Stores.Of(e)
+	if state == queue.StateRecovering && len(c.Jobs.WorkersOf(q)) > 0 {
+		result.Moving = true // it is not known yet whether a worker is running the message
+		return
+	}
+	stored := driver.StoredMessage{Message: store.Message(e), Meta: store.Meta(e)}
+	worker, token, canceled := c.Tracker.Cancel(e)
+	switch {
+	case !canceled:
+		result.Moving = true
+		return
+	case worker != nil:
+		result.Running++
+		signals[protocol.CancelSignal{Shard: c.Name, Token: token, MessageID: e.ID.String(), Actor: actor}] = worker.ID
+	case state == queue.StatePaused:
+		result.Delayed++
+	default:
+		result.Ready++
+	}
+	result.Queue = q.Name
+	if stores.IsRemote(e) {
+		c.storeHistory(q.Name, &stored, actor)
+	} else {
+		c.Ledger.SetCanceledBy(e, actor)
+	}
+}
+
+// cancelOnBrokers removes the message from the queues inside remote brokers. It adds those that cannot
+// be searched to result.Unchecked.
+func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result *CancelResult) error {
+	var queues []brokerpool.Queue
+	down := make(map[string]string) // errors by broker ID
+	err := c.Exec(ctx, func() {
+		queues = c.storingQueues(step.selects)
+		for _, b := range c.Stores.Placement.Pending {
+			down[b.ID] = protocol.AsError(b.Err).Message
+		}
+	})
+	if err != nil {
+		return err
+	}
+	for i := range queues {
+		if rq := &queues[i]; down[rq.ID] == "" {
+			if err := c.cancelOnBroker(ctx, rq, step, result); err != nil {
+				down[rq.ID] = protocol.AsError(err).Message
+			}
+		}
+	}
+	for _, reason := range down {
+		result.Unchecked = append(result.Unchecked, Unchecked{Reason: reason})
+	}
+	return nil
+}
+
+func (c *Canceler) cancelOnBroker(ctx context.Context, rq *brokerpool.Queue, step *CancelStep, result *CancelResult) error {
+	depth, err := rq.DepthWithTimeout(ctx)
+	if err != nil {
+		return err
+	}
+	unchecked := func(state, reason string) {
+		result.Unchecked = append(result.Unchecked, Unchecked{rq.QueueName, fmt.Sprintf("cannot search the %s messages of %s inside broker %s: %s", state, rq.QueueName, rq.Name(), reason)})
+	}
+	var found []driver.StoredMessage
+	var delayed, ready int64
+	if depth.Delayed > 0 {
+		if !rq.Capabilities().DelayedAdmin {
+			unchecked(protocol.StateDelayed, obstacle(rq, 0, false))
+		} else if found, err = rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, step.ID); err == nil && len(found) > 0 {
+			end := c.BeginAdminOp(rq.QueueName)
+			delayed, err = rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, driver.AdminOp{ID: step.ID, Actor: step.Actor})
+			end(ledger.Discarded, delayed, err != nil)
+		}
+	}
+	if err == nil && delayed == 0 && depth.Ready > 0 {
+		if reason := obstacle(rq, depth.Ready, rq.Capabilities().Cancel != driver.ReadyNever); reason != "" {
+			unchecked(protocol.StateReady, reason)
+			return nil
+		}
+		ready, err = c.whileIdle(ctx, rq, func() (_ int64, err error) {
+			if found, err = rq.FindReady(ctx, rq.QueueName, step.ID); err != nil || len(found) == 0 {
+				return 0, err
+			}
+			return rq.RemoveReady(ctx, rq.QueueName, step.ID)
+		})
+	}
+	if delayed+ready == 0 {
+		return err
+	}
+	result.add(&CancelResult{Ready: ready, Delayed: delayed, Queue: rq.QueueName})
+	return c.Commit(ctx, func() error {
+		c.storeHistory(rq.QueueName, &found[0], step.Actor)
+		return nil
+	})
+}
+
+// storeHistory stores the history of a canceled remote message, and deletes the oldest one if the
+// shard has maxHistories.
+func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, actor string) {
+	stored.Meta.Queue = queueName
+	history := shardhost.HistoryOf(&ledger.EntryHistory{
+		Ledger: c.Name, Message: stored.Message, Meta: stored.Meta, EndedAt: c.Clock.Wall, FinalState: ledger.Discarded, SettledBy: ledger.Worker{Name: actor},
+	})
+	history.SizeBytes = stored.SizeBytes()
+	value, err := json.Marshal(history)
+	if err == nil {
+		err = c.Ledger.PutMetadata(historyKeyPrefix+stored.Message.ID.String()+"\n"+queueName, value, nil)
+	}
+	for _, key := range c.expiredHistories() {
+		if err == nil {
+			err = c.Ledger.PutMetadata(key, nil, nil)
+		}
+	}
+	if err != nil {
+		c.Log.Error("failed to store the history of a canceled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
+	}
+}
+
+// expiredHistories returns the keys of the oldest histories, which must make room for one more.
+func (c *Canceler) expiredHistories() (keys []string) {
+	ended := make(map[string]time.Time)
+	for key, value := range c.Ledger.AllMetadata() {
+		if !strings.HasPrefix(key, historyKeyPrefix) {
+			continue
+		}
+		var history protocol.History
+		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
+		keys, ended[key] = append(keys, key), history.EndedAt
+	}
+	slices.SortFunc(keys, func(a, b string) int { return ended[a].Compare(ended[b]) })
+	return keys[:max(0, len(keys)+1-maxHistories)]
+}
+
+// Histories returns the stored histories of a canceled remote message. It must be called on the shard's
+// goroutine.
+func (c *Canceler) Histories(id protocol.MessageID) (all []protocol.History) {
+	prefix := historyKeyPrefix + id.String()
+	for key, value := range c.Ledger.AllMetadata() {
+		var history protocol.History
+		if strings.HasPrefix(key, prefix) && json.Unmarshal(value, &history) == nil {
+			all = append(all, history)
+		}
+	}
+	return all
+}

@@ -1,0 +1,299 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const (
+	requestTimeout = time.Minute
+	purgeTimeout   = 10 * time.Minute
+	// settleTimeout limits the wait for a shard without an owner, or a message that is changing its place.
+	settleTimeout = 15 * time.Second
+	retryInterval = 100 * time.Millisecond
+	maxActorLen   = 128 // bytes
+)
+
+// Coordinator serves the operators' requests on one router. It sends each to the shards that may own
+// the selected queues, on any router, and merges their replies.
+type Coordinator struct {
+	Conn *nats.Conn
+	Gate *format.Gate
+	// ShardCount returns the number of router shards.
+	ShardCount func() int
+}
+
+// Serve adds the coordinator's endpoints to s.
+func (c *Coordinator) Serve(s *mesh.Service) error {
+	return errors.Join(
+		mesh.Endpoint(s, "queue-pause", protocol.SubjectQueuePause, c.pauseWith(VerbPause)),
+		mesh.Endpoint(s, "queue-resume", protocol.SubjectQueueResume, c.pauseWith(VerbResume)),
+		mesh.Endpoint(s, "queue-purge", protocol.SubjectQueuePurge, c.purge),
+		mesh.Endpoint(s, "queue-peek", protocol.SubjectQueuePeek, c.peek),
+		mesh.Endpoint(s, "cancel", protocol.SubjectCancel, c.cancel),
+	)
+}
+
+func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
+	return func(ctx context.Context, r protocol.QueuePauseRequest) (sum protocol.QueuePauseReply, err error) {
+		selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
+		if err := cmp.Or(c.Gate.Require(format.QueueControl), checkSelector(selector), checkActor(r.Actor)); err != nil {
+			return sum, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		replies, err := send[protocol.QueuePauseReply](ctx, c, selector, verb, r)
+		for _, reply := range replies {
+			sum.Queues, sum.Changed = sum.Queues+reply.Queues, sum.Changed+reply.Changed
+		}
+		switch {
+		case err != nil && sum.Changed > 0:
+			return sum, incomplete(err, "changed only %d queues", int64(sum.Changed))
+		case err == nil && sum.Queues == 0:
+			return sum, unknownQueues(selector)
+		}
+		return sum, err
+	}
+}
+
+func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (sum protocol.QueuePurgeReply, err error) {
+	selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
+	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkSelector(selector), checkActor(r.Actor)); err != nil {
+		return sum, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	purgeReady := func() error {
+		replies, err := send[protocol.QueuePurgeReply](ctx, c, selector, VerbPurge, r)
+		sum.Queues = 0
+		for _, reply := range replies {
+			sum.Queues, sum.Ready = sum.Queues+reply.Queues, sum.Ready+reply.Ready
+		}
+		return err
+	}
+	if err = purgeReady(); err == nil && sum.Queues == 0 {
+		return sum, unknownQueues(selector)
+	}
+	if err == nil && r.Delayed {
+		sum.Delayed, err = c.cancelDelayed(ctx, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+	}
+	if err == nil && r.Delayed {
+		err = purgeReady() // delayed messages may have become due in the meantime
+	}
+	if n := sum.Ready + sum.Delayed; err != nil && n > 0 {
+		err = incomplete(err, "the purge stopped after at least %d messages", n)
+	}
+	return sum, err
+}
+
+func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpRequest) (int64, error) {
+	reply, err := mesh.Request[protocol.DelayedOpReply](ctx, c.Conn, protocol.SubjectDelayedCancel, r)
+	return reply.Count, err
+}
+
+func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
+	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkQueue(r.Queue)); err != nil {
+		return protocol.PeekPage{}, err
+	}
+	if r.Limit < 0 || r.Limit > protocol.MaxPeekLimit {
+		return protocol.PeekPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 1 and %d", r.Limit, protocol.MaxPeekLimit)
+	}
+	r.Limit = cmp.Or(r.Limit, protocol.DefaultPeekLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	pages, err := send[protocol.PeekPage](ctx, c, protocol.QueuesRequest{Queue: r.Queue}, VerbPeek, r)
+	return pages[0], err
+}
+
+func (c *Coordinator) cancel(ctx context.Context, r protocol.CancelRequest) (protocol.CancelReply, error) {
+	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkActor(r.Actor)); err != nil {
+		return protocol.CancelReply{}, err
+	}
+	id, err := uuid.Parse(r.MessageID)
+	if err != nil || id == uuid.Nil {
+		return protocol.CancelReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message ID %.64q: use the ID returned by a publish", r.MessageID)
+	}
+	if r.Queue != "" {
+		if err := checkQueue(r.Queue); err != nil {
+			return protocol.CancelReply{}, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	sum, err := c.cancelEverywhere(ctx, CancelStep{ID: id, Queue: r.Queue, Actor: cmp.Or(r.Actor, protocol.LocalUser)})
+	switch {
+	case sum.count() == 0:
+		return protocol.CancelReply{}, cmp.Or(err, notCanceled(id, sum.Unchecked))
+	case err != nil:
+		sum.Unchecked = append(sum.Unchecked, Unchecked{Reason: protocol.AsError(err).Message})
+	}
+	// Only the queue of a topic subscriber can hold another copy.
+	others := slices.DeleteFunc(sum.Unchecked, func(u Unchecked) bool { return u.Queue != "" && scope.SubscribedTopic(u.Queue) == "" })
+	return protocol.CancelReply{Ready: sum.Ready, Delayed: sum.Delayed, Running: sum.Running, Unchecked: reasonsOf(others)}, nil
+}
+
+// cancelEverywhere searches the router shards, the remote brokers and the retry service. It then searches
+// the shards again, because a delayed message may have become due meanwhile. It stops early once it has
+// canceled the only copy of the message.
+func (c *Coordinator) cancelEverywhere(ctx context.Context, step CancelStep) (sum CancelResult, err error) {
+	for _, search := range []func(step CancelStep) error{
+		func(step CancelStep) error { return c.cancelInShards(ctx, step, &sum) },
+		func(step CancelStep) error {
+			step.Brokers = true
+			return c.cancelInShards(ctx, step, &sum)
+		},
+		func(step CancelStep) error {
+			n, err := c.cancelDelayed(ctx, protocol.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor})
+			sum.Delayed += n
+			return err
+		},
+		func(step CancelStep) error {
+			mesh.Sleep(ctx, retryInterval) // for a handover from the retry service
+			return c.cancelInShards(ctx, step, &sum)
+		},
+	} {
+		if err := search(step); err != nil {
+			return sum, err
+		}
+		topic := scope.SubscribedTopic(sum.Queue)
+		if step.Queue != "" && sum.count() > 0 || sum.Queue != "" && topic == "" {
+			sum.Unchecked = nil
+			break
+		}
+		step.Topic = topic
+	}
+	return sum, nil
+}
+
+// cancelInShards sends step to the shards and adds the results to sum. It repeats the step while a copy
+// of the message is changing its place.
+func (c *Coordinator) cancelInShards(ctx context.Context, step CancelStep, sum *CancelResult) error {
+	for deadline := time.Now().Add(settleTimeout); ; step.Brokers = false {
+		results, err := send[CancelResult](ctx, c, protocol.QueuesRequest{Queue: step.Queue, Topic: step.Topic}, VerbCancel, step)
+		sum.Moving = false
+		for i := range results {
+			sum.add(&results[i])
+		}
+		if err != nil || !sum.Moving {
+			return err
+		}
+		if time.Now().After(deadline) || !mesh.Sleep(ctx, retryInterval) {
+			return protocol.Errorf(protocol.CodeUnavailable, "message %s is waiting for the retry or dlq service: check them with `waybill stats` and cancel it again", step.ID)
+		}
+	}
+}
+
+// maxReasons limits the unchecked queues that a reply lists.
+const maxReasons = 10
+
+func reasonsOf(unchecked []Unchecked) (reasons []string) {
+	for _, u := range unchecked {
+		reasons = append(reasons, u.Reason)
+	}
+	slices.Sort(reasons)
+	if reasons = slices.Compact(reasons); len(reasons) > maxReasons {
+		return append(reasons[:maxReasons], fmt.Sprintf("%d more queues cannot be searched; specify the message's queue", len(reasons)-maxReasons))
+	}
+	return reasons
+}
+
+func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
+	if len(unchecked) == 0 {
+		return protocol.Errorf(protocol.CodeNotFound, "message %s is not ready, delayed or running: see `waybill history %[1]s`, and use `waybill dlq discard` for a dead letter", id)
+	}
+	code := protocol.CodeUnsupported
+	if slices.ContainsFunc(unchecked, func(u Unchecked) bool { return u.Queue == "" }) {
+		code = protocol.CodeUnavailable
+	}
+	return protocol.Errorf(code, "message %s was not found and may be inside a remote broker: %s", id, strings.Join(reasonsOf(unchecked), "; "))
+}
+
+// send sends a request to the shard of the selected queue or topic, or else to all shards. It returns
+// one reply per shard, which is zero if that request failed, and the first error.
+func send[R any](ctx context.Context, c *Coordinator, selector protocol.QueuesRequest, verb string, request any) ([]R, error) {
+	routers := shardhost.NewRouterShards(c.ShardCount())
+	shards := routers.All()
+	switch {
+	case selector.Queue != "":
+		shards = []string{routers.ForQueue(selector.Queue)}
+	case selector.Topic != "":
+		shards = []string{routers.ForQueue(selector.Topic + "::")}
+	}
+	replies, errs := make([]R, len(shards)), make([]error, len(shards))
+	var requests sync.WaitGroup
+	for i, shard := range shards {
+		requests.Go(func() { replies[i], errs[i] = sendToOwner[R](ctx, c.Conn, shard, verb, request) })
+	}
+	requests.Wait()
+	return replies, cmp.Or(errs...)
+}
+
+// sendToOwner sends a request to a shard, and waits if the shard is changing its owner.
+func sendToOwner[R any](ctx context.Context, nc *nats.Conn, shard, verb string, request any) (R, error) {
+	for deadline := time.Now().Add(settleTimeout); ; {
+		reply, err := mesh.Request[R](ctx, nc, protocol.SubjectRouterShard+shard+"."+verb, request)
+		if !mesh.IsUndelivered(err) {
+			return reply, err
+		}
+		if time.Now().After(deadline) || !mesh.Sleep(ctx, retryInterval) {
+			return reply, protocol.Errorf(protocol.CodeUnavailable, "no router owns shard %s: check the routers with `waybill stats`", shard)
+		}
+	}
+}
+
+func incomplete(err error, progress string, n int64) error {
+	e := protocol.AsError(err)
+	return protocol.Errorf(e.Code, progress+"; repeat the request for the rest: %s", n, e.Message)
+}
+
+func unknownQueues(r protocol.QueuesRequest) error {
+	what := "queue " + r.Queue + " does not exist"
+	switch {
+	case r.Topic != "":
+		what = "topic " + r.Topic + " has no subscribers"
+	case r.Execution != "":
+		what = "execution " + r.Execution + " has no queues"
+	}
+	return protocol.Errorf(protocol.CodeNotFound, "%s: run `waybill queue ls` to list the queues", what)
+}
+
+func checkSelector(r protocol.QueuesRequest) error {
+	switch r {
+	case protocol.QueuesRequest{}:
+	case protocol.QueuesRequest{Queue: r.Queue}:
+		return checkQueue(r.Queue)
+	case protocol.QueuesRequest{Topic: r.Topic}:
+		return scope.CheckTopic(r.Topic)
+	case protocol.QueuesRequest{Execution: r.Execution}:
+		return scope.CheckExecution(r.Execution)
+	}
+	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid selection of queues: set exactly one of queue, topic and execution")
+}
+
+func checkQueue(name string) error {
+	_, err := scope.Ledger{}.Parse(name)
+	return err
+}
+
+func checkActor(actor string) error {
+	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
+	}
+	return nil
+}

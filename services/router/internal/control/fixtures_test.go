@@ -1,0 +1,13 @@
+package control
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/control", map[string]any{
+		"pause_record": pauseRecord{}, "cancel_step": CancelStep{}, "cancel_result": CancelResult{},
+	})
+}

@@ -1,0 +1,132 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"iter"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// Metadata is the part of ledger.Ledger that stores metadata entries.
+type Metadata interface {
+	AllMetadata() iter.Seq2[string, []byte]
+	PutMetadata(key string, value []byte, tag any) error
+}
+
+// pauseKeyPrefix, followed by a queue name, is the ledger metadata key of a pauseRecord.
+const pauseKeyPrefix = "paused/"
+
+// pauseRecord is the stored state of a paused queue.
+type pauseRecord struct {
+	At    time.Time `json:"at"`
+	Actor string    `json:"actor,omitempty"`
+}
+
+// Pauses stores which of a shard's queues are paused. A paused queue accepts publishes and outcomes,
+// but delivers nothing and leaves its messages on their remote broker.
+type Pauses struct {
+	*Shard
+	Log    *slog.Logger
+	Ledger Metadata
+
+	byQueue map[string]pauseRecord
+}
+
+// Restore pauses the queues that a previous owner of the shard has paused. It must run before any
+// consumer is attached.
+func (p *Pauses) Restore() {
+	p.byQueue = make(map[string]pauseRecord)
+	for key, value := range p.Ledger.AllMetadata() {
+		name, found := strings.CutPrefix(key, pauseKeyPrefix)
+		if !found {
+			continue
+		}
+		var record pauseRecord
+		if err := json.Unmarshal(value, &record); err != nil {
+			p.Log.Error("failed to read who paused the queue; it stays paused", "queue", name, "error", err)
+		}
+		p.byQueue[name], p.Queues.GetOrCreate(name).Paused = record, true
+	}
+}
+
+// Pause pauses the selected queues and returns once that is committed. It returns UNSUPPORTED if their
+// broker would drop the messages.
+func (p *Pauses) Pause(ctx context.Context, r protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
+	return p.apply(ctx, r, true)
+}
+
+// Resume resumes the selected queues and returns once that is committed.
+func (p *Pauses) Resume(ctx context.Context, r protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
+	return p.apply(ctx, r, false)
+}
+
+func (p *Pauses) apply(ctx context.Context, r protocol.QueuePauseRequest, paused bool) (protocol.QueuePauseReply, error) {
+	var reply protocol.QueuePauseReply
+	err := p.Commit(ctx, func() error {
+		selected := p.selectQueues(protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
+		for _, q := range selected {
+			if paused && q.IsEphemeral() {
+				return protocol.Errorf(protocol.CodeUnsupported, "cannot pause %s: broker %s stores no messages and would drop them; move the topic to a durable broker", q.Name, q.Remote().Name())
+			}
+		}
+		for _, q := range selected {
+			reply.Queues++
+			if q.Paused == paused {
+				continue
+			}
+			if err := p.set(q, paused, r.Actor); err != nil {
+				return err
+			}
+			reply.Changed++
+		}
+		return nil
+	})
+	if err != nil {
+		return protocol.QueuePauseReply{}, err
+	}
+	return reply, nil
+}
+
+func (p *Pauses) set(q *queue.Queue, paused bool, actor string) (err error) {
+	var value []byte // nil deletes the entry
+	record := pauseRecord{At: time.Unix(0, p.Clock.Wall).UTC(), Actor: actor}
+	if paused {
+		if value, err = json.Marshal(record); err != nil {
+			return err
+		}
+	}
+	if err := p.Ledger.PutMetadata(pauseKeyPrefix+q.Name, value, nil); err != nil {
+		return err
+	}
+	if q.Paused = paused; paused {
+		p.byQueue[q.Name] = record
+	} else {
+		delete(p.byQueue, q.Name)
+	}
+	p.refresh(q)
+	return nil
+}
+
+// Forget ends the pause of a queue that is being removed, so that a new queue of the same name delivers.
+func (p *Pauses) Forget(name string) {
+	if _, paused := p.byQueue[name]; !paused {
+		return
+	}
+	if err := p.set(p.Queues.GetOrCreate(name), false, ""); err != nil {
+		p.Log.Error("failed to end the pause of a removed queue", "queue", name, "error", err)
+	}
+}
+
+// Describe adds the pause of a queue, if it has one, to info.
+func (p *Pauses) Describe(info *protocol.QueueInfo) {
+	record, paused := p.byQueue[info.Queue]
+	info.Paused, info.PausedAt, info.PausedBy = paused, record.At, record.Actor
+}
+
+// Count returns the number of paused queues.
+func (p *Pauses) Count() int { return len(p.byQueue) }

@@ -1,0 +1,214 @@
+package control
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	// purgeBatch is the number of messages per commit. Other queues are served between batches.
+	purgeBatch = 2048
+	// quietPeriod is how long a purge waits for expected messages that the broker no longer counts.
+	quietPeriod = 2 * time.Second
+	// stallTimeout is how long a purge waits for messages that the broker counts but does not deliver.
+	stallTimeout = 25 * time.Second
+)
+
+// Purger deletes the ready messages of a shard's queues.
+//
+// It purges a queue on a remote broker by consuming it. That needs no support from the driver, and
+// every message is counted when it is settled, as for any other outcome.
+type Purger struct {
+	*Shard
+	// Discard settles e as discarded and reports whether it did.
+	Discard func(e *broker.Entry) bool
+	// Outstanding returns the number of messages that a queue's counters expect on its brokers.
+	Outstanding func(queue string) int64
+}
+
+// Purge deletes the ready messages of the selected queues and returns once that is committed. If
+// r.Delayed is set, it also waits for the delayed messages that a broker cannot remove, and deletes
+// them when they are due. The caller deletes all other delayed messages.
+func (pg *Purger) Purge(ctx context.Context, r protocol.QueuePurgeRequest) (protocol.QueuePurgeReply, error) {
+	var selected []*queue.Queue
+	err := pg.Exec(ctx, func() {
+		selected = pg.selectQueues(protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
+	})
+	if err != nil {
+		return protocol.QueuePurgeReply{}, err
+	}
+	reply := protocol.QueuePurgeReply{Queues: len(selected)}
+	for _, q := range selected {
+		p := &purge{Purger: pg, delayed: r.Delayed}
+		err := pg.whileHeld(ctx, q.Name, queue.HoldDeliveries, func(held *queue.Queue) error { return p.run(ctx, held) })
+		reply.Ready += p.deleted
+		if err != nil {
+			e := protocol.AsError(err)
+			return reply, protocol.Errorf(e.Code, "failed to purge %s after deleting %d of its messages: %s", q.Name, p.deleted, e.Message)
+		}
+	}
+	return reply, nil
+}
+
+// purge is the state of purging one queue.
+type purge struct {
+	*Purger
+	delayed bool
+	deleted int64
+	remote  []brokerpool.Queue
+}
+
+func (p *purge) run(ctx context.Context, q *queue.Queue) error {
+	ctx = context.WithoutCancel(ctx) // an abandoned Exec would race on p; every step fails once the shard closes
+	var keys []ledger.Key
+	var received, outstanding, kept int64
+	err := p.Exec(ctx, func() {
+		p.remote = p.storingQueues(func(name string) bool { return name == q.Name })
+		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Outstanding(q.Name)
+		for e := range p.Stores.EntriesOf(q.Name) {
+			switch ready, remote := p.isReady(e), stores.IsRemote(e); {
+			case ready && (!remote || len(p.remote) == 0):
+				keys = append(keys, e.Key)
+			case !ready && remote:
+				kept++
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	purgeable, other, err := p.countOnBrokers(ctx)
+	if err != nil {
+		return err
+	}
+	if err := p.discardKeys(ctx, keys); err != nil || len(p.remote) == 0 {
+		return err
+	}
+	// The brokers do not count deliveries on the wire, and the counters omit external messages.
+	return p.consume(ctx, q, max(received+purgeable, outstanding-other)-kept)
+}
+
+// discardKeys discards the given entries, unless they are no longer ready.
+func (p *purge) discardKeys(ctx context.Context, keys []ledger.Key) error {
+	slices.Sort(keys) // removal is fastest at the head of a queue
+	for batch := range slices.Chunk(keys, purgeBatch) {
+		var n int64
+		err := p.Commit(ctx, func() error {
+			for _, key := range batch {
+				if e := p.Stores.Entry(key); e != nil && p.isReady(e) && p.Discard(e) {
+					n++
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		p.deleted += n
+	}
+	return nil
+}
+
+// countOnBrokers returns the number of messages on the remote brokers that the purge deletes, and the
+// number of those that it keeps.
+func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err error) {
+	for i := range p.remote {
+		rq := &p.remote[i]
+		depth, err := rq.DepthWithTimeout(ctx)
+		if err != nil {
+			return 0, 0, err
+		}
+		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().DelayedAdmin {
+			if delay := rq.Info().Defaults.RetryDelay; delay > stallTimeout-quietPeriod {
+				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which takes up to %v: pause the queue, and purge it after that time", rq.Name(), delay)
+			}
+			depth.Ready, depth.Delayed = depth.Ready+depth.Delayed, 0
+		}
+		purgeable, other = purgeable+depth.Ready, other+depth.Delayed+depth.Dead
+	}
+	return purgeable, other, nil
+}
+
+// consume discards the next n messages from the remote brokers, or fewer if they become empty.
+func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
+	if n <= 0 {
+		return nil
+	}
+	if err := p.Exec(ctx, func() { p.setHold(q, queue.HoldPurge) }); err != nil {
+		return err
+	}
+	for lastProgress := time.Now(); n > 0; {
+		discarded, err := p.discardReceived(ctx, q, n)
+		if err != nil {
+			return err
+		}
+		if discarded > 0 {
+			n, p.deleted, lastProgress = n-discarded, p.deleted+discarded, time.Now()
+			continue
+		}
+		wait := pollInterval
+		if idle := time.Since(lastProgress); idle >= quietPeriod {
+			left, _, err := p.countOnBrokers(ctx)
+			switch {
+			case err != nil:
+				return err
+			case left > 0 && idle >= stallTimeout:
+				return protocol.Errorf(protocol.CodeUnavailable, "the broker has not delivered the remaining %d messages for %v: check `waybill broker ls` and purge again", left, stallTimeout)
+			case left == 0: // the final step takes what has arrived meanwhile
+				return p.finish(ctx, q, n)
+			}
+			wait = quietPeriod / 10
+		}
+		mesh.Sleep(ctx, wait)
+	}
+	return p.finish(ctx, q, 0)
+}
+
+// finish discards up to n more messages, and returns the other prefetched ones to their broker. A FIFO
+// queue keeps its order only if consumption stops before its prefetch changes.
+func (p *purge) finish(ctx context.Context, q *queue.Queue, n int64) error {
+	discarded, err := p.discardReceived(ctx, q, n)
+	if p.deleted += discarded; err != nil {
+		return err
+	}
+	return p.Commit(ctx, func() error {
+		p.setHold(q, queue.HoldIdle)
+		return nil
+	})
+}
+
+// discardReceived discards the oldest ready entries of q that came from remote brokers, at most limit.
+func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64) (n int64, err error) {
+	draining := false
+	err = p.Exec(ctx, func() {
+		draining = p.Queues.Draining
+		var keys []ledger.Key
+		for _, r := range p.Stores.Remotes {
+			for e := range r.Store.Entries() {
+				if e.Queue.Name == q.Name && p.isReady(e) {
+					keys = append(keys, e.Key)
+				}
+			}
+		}
+		slices.Sort(keys)
+		for _, key := range keys {
+			if n < limit && p.Discard(p.Stores.Entry(key)) {
+				n++
+			}
+		}
+	})
+	if err == nil && draining && n == 0 {
+		return 0, publish.ErrShardMoving
+	}
+	return n, err
+}

@@ -1,0 +1,183 @@
+// Package control pauses, resumes, peeks at and purges queues, and cancels messages.
+//
+// A Coordinator serves the operators' requests and passes them to the shards that own the queues.
+// Each shard has one Pauses, Peeker, Purger and Canceler. Their methods that take a context wait for
+// the shard's goroutine, and must not be called on it.
+package control
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Verbs that a shard's owner serves under protocol.SubjectRouterShard, for the Coordinator.
+const (
+	VerbPause  = "pause"  // protocol.QueuePauseRequest → protocol.QueuePauseReply
+	VerbResume = "resume" // protocol.QueuePauseRequest → protocol.QueuePauseReply
+	VerbPurge  = "purge"  // protocol.QueuePurgeRequest → protocol.QueuePurgeReply
+	VerbPeek   = "peek"   // protocol.PeekRequest → protocol.PeekPage
+	VerbCancel = "cancel" // CancelStep → CancelResult
+)
+
+// pollInterval is the time between two checks of a condition on a shard.
+const pollInterval = 5 * time.Millisecond
+
+// Shard holds the parts of a shard that all controls use.
+type Shard struct {
+	Name   string
+	Clock  *clock.Tick
+	Stores *stores.Set
+	Queues *queue.Table
+	// Exec runs f on the shard's goroutine and waits for it.
+	Exec func(ctx context.Context, f func()) error
+	// Commit is like Exec, but also waits until the ledger records that f has staged are committed.
+	Commit func(ctx context.Context, f func() error) error
+	// ListQueues describes the queues that match r.
+	ListQueues func(r protocol.QueuesRequest) []protocol.QueueInfo
+	// UpdateDemand applies a change of queue.Queue.Demand to the remote brokers.
+	UpdateDemand func(q *queue.Queue)
+	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called, which adds n
+	// to counter. Neither function may be called on the shard's goroutine.
+	BeginAdminOp func(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+}
+
+// selectQueues returns the existing queues that match r. The default named queue always exists.
+func (s *Shard) selectQueues(r protocol.QueuesRequest) []*queue.Queue {
+	if r.Queue == scope.JobsQueue(protocol.DefaultQueue) {
+		return []*queue.Queue{s.Queues.GetOrCreate(r.Queue)}
+	}
+	infos := s.ListQueues(r)
+	all := make([]*queue.Queue, len(infos))
+	for i := range infos {
+		all[i] = s.Queues.GetOrCreate(infos[i].Queue)
+	}
+	return all
+}
+
+// isReady reports whether e is waiting for delivery.
+func (s *Shard) isReady(e *broker.Entry) bool {
+	switch queue.StateOf(e) {
+	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateRecovering, queue.StateUnreadable:
+		return !e.Decided && e.Due <= s.Clock.Wall
+	default:
+		return false
+	}
+}
+
+// storingQueues returns snapshots of the matching queues on the remote brokers that store messages.
+func (s *Shard) storingQueues(match func(name string) bool) (all []brokerpool.Queue) {
+	for _, rq := range s.Stores.RemoteQueues(match) {
+		if r := s.Stores.Active(rq.ID); r != nil && r.Broker == rq.Broker && !r.Caps.TopicsOnly {
+			rq.Consumed = rq.Live > 0 || s.Queues.GetOrCreate(rq.QueueName).Demand().Window > 0
+			all = append(all, rq)
+		}
+	}
+	return all
+}
+
+// whileHeld calls f while the queue has the given hold. It first waits for the end of any other hold.
+func (s *Shard) whileHeld(ctx context.Context, name string, hold queue.Hold, f func(q *queue.Queue) error) error {
+	var held *queue.Queue
+	for {
+		// Exec must not return early, or the hold could begin after this function has returned.
+		err := s.Exec(context.WithoutCancel(ctx), func() {
+			if q := s.Queues.GetOrCreate(name); q.Hold == queue.HoldNone {
+				held = q
+				s.setHold(q, hold)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		if held != nil {
+			break
+		}
+		if !mesh.Sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+	}
+	defer s.Exec(context.WithoutCancel(ctx), func() { //nolint:errcheck // fails only if the shard has closed, which ends the hold
+		s.setHold(held, queue.HoldNone)
+	})
+	return f(held)
+}
+
+func (s *Shard) setHold(q *queue.Queue, hold queue.Hold) {
+	q.Hold = hold
+	s.refresh(q)
+}
+
+// refresh stops or restarts the deliveries of q, and its consumption from remote brokers.
+func (s *Shard) refresh(q *queue.Queue) {
+	if s.Queues.Owns(q) {
+		s.UpdateDemand(q)
+		s.Queues.MarkDispatchable(q)
+	}
+}
+
+// maxSearchDepth is the number of ready messages up to which a queue is read inside its broker. A
+// broker may have to send all of them, so that they keep their order.
+const maxSearchDepth = 10_000
+
+// obstacle returns why the given number of ready messages inside rq's broker cannot be read or
+// removed, or "" if they can. supported is the broker's capability.
+func obstacle(rq *brokerpool.Queue, ready int64, supported bool) string {
+	switch {
+	case !supported:
+		return "the broker does not support this (see `waybill broker capabilities`)"
+	case rq.Consumed:
+		return "the queue is being consumed; run `waybill queue pause` and wait for its running handlers"
+	case ready > maxSearchDepth:
+		return "only queues with at most 10,000 ready messages can be searched"
+	default:
+		return ""
+	}
+}
+
+// whileIdle calls f while the shard does not consume rq, and returns the number of messages that f
+// reports as removed. They are counted as discarded.
+func (s *Shard) whileIdle(ctx context.Context, rq *brokerpool.Queue, f func() (removed int64, err error)) (removed int64, err error) {
+	err = s.whileHeld(ctx, rq.QueueName, queue.HoldIdle, func(*queue.Queue) error {
+		if err := s.awaitIdle(ctx, rq); err != nil {
+			return err
+		}
+		end := s.BeginAdminOp(rq.QueueName)
+		removed, err = f()
+		end(ledger.Discarded, removed, err != nil)
+		return err
+	})
+	return removed, err
+}
+
+// awaitIdle waits until the shard's consumer has returned its prefetched messages to the broker.
+func (s *Shard) awaitIdle(ctx context.Context, rq *brokerpool.Queue) error {
+	idle := make(chan struct{})
+	err := s.Exec(ctx, func() {
+		if r := s.Stores.Active(rq.ID); r != nil {
+			r.Store.Pause(rq.QueueName, func(bool) { close(idle) })
+		} else {
+			close(idle)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	select {
+	case <-idle:
+		return nil
+	case <-time.After(2 * brokerpool.QueryTimeout): // the callback is dropped if the shard closes
+		return protocol.Errorf(protocol.CodeUnavailable, "the consumer of %s on broker %s did not stop: try again", rq.QueueName, rq.Name())
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
