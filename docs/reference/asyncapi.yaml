@@ -118,6 +118,15 @@ channels:
     messages:
       request: {$ref: "#/components/messages/inflightRequest"}
       inflight: {$ref: "#/components/messages/inflight"}
+  cancel:
+    address: wb.v1.worker.{worker}.cancel
+    description: >-
+      A router notifies a worker that an operator has cancelled the message of one of its deliveries. Subscribing is
+      optional, and the worker does not reply. On a secured mesh, only services may publish here.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      signal: {$ref: "#/components/messages/cancelSignal"}
   revalidate:
     address: wb.v1.revalidate.{shard}
     description: A worker checks whether deliveries are still assigned to it.
@@ -250,6 +259,10 @@ operations:
     reply:
       channel: {$ref: "#/channels/inflight"}
       messages: [{$ref: "#/channels/inflight/messages/inflight"}]
+  cancelHandler:
+    action: receive
+    channel: {$ref: "#/channels/cancel"}
+    messages: [{$ref: "#/channels/cancel/messages/signal"}]
   revalidate:
     action: send
     channel: {$ref: "#/channels/revalidate"}
@@ -317,6 +330,8 @@ components:
       payload: {$ref: "#/components/schemas/Keepalive"}
     keepaliveReply:
       payload: {$ref: "#/components/schemas/KeepaliveReply"}
+    cancelSignal:
+      payload: {$ref: "#/components/schemas/CancelSignal"}
     inflightRequest:
       payload: {$ref: "#/components/schemas/InFlightRequest"}
     inflight:
@@ -623,6 +638,15 @@ components:
       properties:
         valid: {type: array, items: {type: string}, description: Tokens of deliveries that are assigned to the worker.}
         revoked: {type: array, items: {type: string}, description: Tokens of deliveries that the worker must abandon.}
+
+    CancelSignal:
+      type: object
+      required: [shard, token, message_id, actor]
+      properties:
+        shard: {type: string}
+        token: {type: string, description: "The last token of the delivery's reply subject."}
+        message_id: {type: string}
+        actor: {type: string, description: "Who cancelled the message."}
 
     InFlightRequest:
       type: object

@@ -48,3 +48,13 @@ func (c *Client) withSuggestions(ctx context.Context, err error, s Source) error
 	}
 	return cmp.Or(c.CheckExists(ctx, s), err)
 }
+
+// PausedQueues returns the names of up to MaxPage paused queues, sorted.
+func (c *Client) PausedQueues(ctx context.Context) (names []string, err error) {
+	parts, err := gatherSource(c, routerService, protocol.SubjectQueues, protocol.QueuesRequest{Paused: true}, queuesOf).fetch(ctx)
+	queues, _ := mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, MaxPage)
+	for i := range queues {
+		names = append(names, queues[i].Queue)
+	}
+	return names, err
+}

@@ -147,13 +147,14 @@ var operationAccess = map[string]string{
 	"list-dead-letter-causes": "viewer", "search-dead-letters": "viewer", "export-dead-letters": "viewer",
 	"list-subscriptions": "viewer", "list-workers": "viewer", "list-observers": "viewer", "show-observer": "viewer",
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
-	"list-webhooks": "viewer", "show-webhook": "viewer",
+	"peek-queue": "viewer", "list-webhooks": "viewer", "show-webhook": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",
 	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
 
 	"remove-job-queue": "operator", "close-execution": "operator", "purge-execution": "operator", "reopen-execution": "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",
+	"pause-queues": "operator", "resume-queues": "operator", "purge-queues": "operator", "cancel-message": "operator",
 	"remove-observer": "operator", "mq-diagnostic": "operator", "accept-loss": "operator", "list-audit-log": "operator",
 	"add-webhook": "operator", "replace-webhook": "operator", "remove-webhook": "operator", "rotate-webhook-secret": "operator",
 }

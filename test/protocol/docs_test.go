@@ -41,7 +41,7 @@ var internalSubjects = map[string]bool{
 // wireTypes lists the messages that clients exchange with the mesh. Each has a schema of the same
 // name.
 var wireTypes = []any{
-	protocol.RevalidateRequest{}, protocol.RevalidateReply{},
+	protocol.RevalidateRequest{}, protocol.RevalidateReply{}, protocol.CancelSignal{},
 	protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, protocol.CompletedDelivery{}, protocol.FunctionSpec{},
 	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.PublishAck{}, protocol.RefusedSubscription{},
 	protocol.ShardInfo{}, protocol.RegisterReply{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -50,7 +51,10 @@ type Report struct {
 	// Brokers lists the remote brokers. An unavailable broker that receives no new messages does
 	// not fail the report.
 	Brokers []protocol.BrokerInfo `json:"brokers,omitempty"`
-	TookMs  float64               `json:"took_ms"`
+	// PausedQueues lists the queues that deliver nothing because an operator has paused them. Probes use
+	// their own queues, so these do not fail the report.
+	PausedQueues []string `json:"paused_queues,omitempty"`
+	TookMs       float64  `json:"took_ms"`
 }
 
 // Line is the result for one route, named queue or topic.
@@ -102,14 +106,31 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	}
 	r := &run{o: o, name: newName(started), executions: map[string]bool{}}
 	probes := r.plan(subjects)
+	var paused []string
+	var listing sync.WaitGroup
+	listing.Go(func() { paused = pausedQueues(runCtx, o) })
 	for first := 0; first < len(probes); first += maxConcurrentProbes {
 		r.runBatch(runCtx, probes[first:min(first+maxConcurrentProbes, len(probes))])
 	}
 	r.cleanup(context.WithoutCancel(ctx))
 	report := &Report{Lines: summarize(subjects, probes), Brokers: remoteBrokers(context.WithoutCancel(ctx), o), TookMs: ms(time.Since(started))}
+	listing.Wait()
+	report.PausedQueues = paused
 	report.failUnavailableBrokers()
 	report.OK = allOK(report.Lines) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
 	return report, nil
+}
+
+// pausedQueues returns the names of the paused queues. Routers of version 0.1.0 have none and refuse the
+// request.
+func pausedQueues(ctx context.Context, o Options) []string {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	names, err := admin.New(o.NC).PausedQueues(ctx)
+	if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
+		o.Logger.Warn("failed to list paused queues", "error", err)
+	}
+	return names
 }
 
 // listTargets returns a report of the lines that Run would probe, without probing them.

@@ -21,6 +21,9 @@ func (r *Report) Text() string {
 			fmt.Fprintln(&b, "unsupported "+oneLine(text))
 		}
 	}
+	for _, name := range r.PausedQueues {
+		fmt.Fprintf(&b, "paused  %s  delivers nothing until `waybill queue resume`\n", name)
+	}
 	for i := range r.Brokers {
 		fmt.Fprintln(&b, brokerText(&r.Brokers[i]))
 		for _, text := range r.Brokers[i].Warnings {

@@ -144,6 +144,10 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 		result.Moving = true // it is not known yet whether a worker is running the message
 		return
 	}
+	if state == queue.StateReady && !c.isReady(e) {
+		result.Moving = true // its store is delaying or dead-lettering it
+		return
+	}
 	stored := driver.StoredMessage{Message: store.Message(e), Meta: store.Meta(e)}
 	worker, token, canceled := c.Tracker.Cancel(e)
 	switch {
@@ -263,7 +267,9 @@ func (c *Canceler) expiredHistories() (keys []string) {
 		if !strings.HasPrefix(key, historyKeyPrefix) {
 			continue
 		}
-		var history protocol.History
+		var history struct {
+			EndedAt time.Time `json:"ended_at"`
+		}
 		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
 		keys, ended[key] = append(keys, key), history.EndedAt
 	}

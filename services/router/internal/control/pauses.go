@@ -108,7 +108,9 @@ func (p *Pauses) set(q *queue.Queue, paused bool, actor string) (err error) {
 	} else {
 		delete(p.byQueue, q.Name)
 	}
-	p.refresh(q)
+	if q.TotalConcurrency() > 0 { // a removed queue has no consumer, and must not be declared on its broker again
+		p.refresh(q)
+	}
 	return nil
 }
 

@@ -78,7 +78,8 @@ func (s *Shard) isReady(e *broker.Entry) bool {
 func (s *Shard) storingQueues(match func(name string) bool) (all []brokerpool.Queue) {
 	for _, rq := range s.Stores.RemoteQueues(match) {
 		if r := s.Stores.Active(rq.ID); r != nil && r.Broker == rq.Broker && !r.Caps.TopicsOnly {
-			rq.Consumed = rq.Live > 0 || s.Queues.GetOrCreate(rq.QueueName).Demand().Window > 0
+			q := s.Queues.Lookup(rq.QueueName)
+			rq.Consumed = rq.Live > 0 || q != nil && q.Demand().Window > 0
 			all = append(all, rq)
 		}
 	}

@@ -50,9 +50,13 @@ func (in *Inspector) depths() shardhost.Depths {
 		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
-		all.Add(name, protocol.RouteDepth{
-			Ready: readyCount(q), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers)), OldestReadyMs: in.oldestReady(q).Milliseconds(),
-		})
+		d := protocol.RouteDepth{Ready: readyCount(q), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers))}
+		if q.Paused {
+			d.PausedQueues, d.PausedReady = 1, d.Ready
+		} else {
+			d.OldestReadyMs = in.oldestReady(q).Milliseconds()
+		}
+		all.Add(name, d)
 	}
 	for _, r := range in.Stores.Remotes {
 		if r.Detaching { // a broker's old connection is counted through its new one
@@ -61,6 +65,9 @@ func (in *Inspector) depths() shardhost.Depths {
 		for name := range r.Store.Queues() {
 			sample := in.DepthCache.Get(r.ID, name)
 			d := protocol.RouteDepth{Ready: sample.Ready, Delayed: sample.Delayed, Dead: sample.Dead}
+			if in.isPaused(name) {
+				d.PausedReady = d.Ready
+			}
 			if sample.BacklogSince > 0 && in.Queues.Lookup(name) == nil {
 				d.OldestReadyMs = time.Duration(in.Clock.Now - sample.BacklogSince).Milliseconds()
 			}

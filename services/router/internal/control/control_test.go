@@ -1,0 +1,89 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+)
+
+func newShard(f *shardtest.Fixture) *Shard {
+	return &Shard{
+		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, UpdateDemand: func(*queue.Queue) {},
+		Commit:     func(_ context.Context, change func() error) error { return change() },
+		ListQueues: func(r protocol.QueuesRequest) []protocol.QueueInfo { return []protocol.QueueInfo{{Queue: r.Queue}} },
+	}
+}
+
+func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
+	f := shardtest.New(t)
+	pauses := &Pauses{Shard: newShard(f), Log: f.Log, Ledger: f.Ledger}
+	pauses.Restore()
+	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
+	q.StalledFor(f.Clock.Now)
+	if _, err := pauses.Pause(t.Context(), protocol.QueuePauseRequest{Queue: "q"}); err != nil {
+		t.Fatal(err)
+	}
+	f.Advance(time.Hour)
+	shardtest.Equal(t, "stalled", q.StalledFor(f.Clock.Now), 0)
+	shardtest.Equal(t, "prefetch", q.Demand().Window, 0)
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "")
+	pauses.Forget("q")
+	shardtest.Equal(t, "stalled after the pause", q.StalledFor(f.Clock.Now), 0)
+	shardtest.Equal(t, "deliveries after the pause", f.Deliveries(), "m>w")
+	pauses.Restore()
+	shardtest.Equal(t, "stored pauses", pauses.Count(), 0)
+}
+
+type cancelLedger struct{ Metadata }
+
+func (cancelLedger) SetCanceledBy(*ledger.Entry, string) {}
+
+func TestCanceler_KeepsNewestHistories(t *testing.T) {
+	f := shardtest.New(t)
+	c := &Canceler{Shard: newShard(f), Log: f.Log, Ledger: cancelLedger{f.Ledger}}
+	id := func(i int) protocol.MessageID { return protocol.MessageID{byte(i >> 8), byte(i)} }
+	for i := range maxHistories + 1 {
+		f.Advance(time.Second)
+		c.storeHistory("q", &driver.StoredMessage{Message: &broker.Message{ID: id(i)}}, "alice")
+	}
+	shardtest.Equal(t, "histories of the oldest message", len(c.Histories(id(0))), 0)
+	if got := c.Histories(id(1)); len(got) != 1 || got[0].Events[0].Actor != "alice" {
+		t.Errorf("got %+v, want one history with the actor alice", got)
+	}
+}
+
+func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
+	const maxPayload = 64 << 10
+	for size, want := range map[int]string{100: "3 false false", 30 << 10: "1 true false", 60 << 10: "1 true true"} {
+		m := protocol.ReadyMessage{Payload: make([]byte, size)}
+		page := protocol.PeekPage{Messages: []protocol.ReadyMessage{m, m, m}}
+		if err := trimToReply(&page, maxPayload); err != nil {
+			t.Fatal(err)
+		}
+		encoded, _ := json.Marshal(page)
+		shardtest.Equal(t, "reply fits", len(encoded) <= maxPayload, true)
+		shardtest.Equal(t, "messages, more and truncated", fmt.Sprint(len(page.Messages), page.More, page.Messages[0].Truncated), want)
+	}
+}
+
+func TestCoordinator_RefusesBeforeFinalize(t *testing.T) {
+	c := &Coordinator{Gate: format.NewGate(format.Current())}
+	_, pauseErr := c.pauseWith(VerbPause)(t.Context(), protocol.QueuePauseRequest{Execution: "e"})
+	_, purgeErr := c.purge(t.Context(), protocol.QueuePurgeRequest{Execution: "e"})
+	_, peekErr := c.peek(t.Context(), protocol.PeekRequest{Queue: "/queue/e/r"})
+	_, cancelErr := c.cancel(t.Context(), protocol.CancelRequest{})
+	for _, err := range []error{pauseErr, purgeErr, peekErr, cancelErr} {
+		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnsupported)
+	}
+}

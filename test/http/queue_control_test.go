@@ -1,0 +1,61 @@
+package http_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestQueueControls_WorkAcrossKill(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	c, queue := m.Connect(), map[string]any{"queue": "e/r"}
+	wantProblem(t, send(t, m.HTTP, http.MethodPost, api+"/queues/pause", queue), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, send(t, m.HTTP, http.MethodPost, api+"/queues/purge", map[string]any{}), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	binary := "\xff\x00<script>"
+	id := harness.Publish(t, c, client.Queue("e", "r"), binary).MessageID
+	harness.Publish(t, c, client.Queue("e", "r"), "second")
+	if got := read[protocol.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/pause", queue), http.StatusOK); got.Changed != 1 {
+		t.Errorf("got %+v, want 1 changed queue", got)
+	}
+
+	m.Kill()
+	m.Restart()
+	if got := read[admin.QueuePage](t, call(t, m.HTTP, http.MethodGet, api+"/queues", ""), http.StatusOK).Queues; len(got) != 1 || !got[0].Paused || got[0].PausedBy != "HTTP" {
+		t.Errorf("got %+v, want one queue that HTTP has paused", got)
+	}
+	harness.Await(t, "the metric", func() bool { return m.Metric("waybill_queues_paused") == 1 })
+	page := read[protocol.PeekPage](t, call(t, m.HTTP, http.MethodGet, api+"/queues/peek?queue=e/r&limit=1", ""), http.StatusOK)
+	if len(page.Messages) != 1 || !bytes.Equal(page.Messages[0].Payload, []byte(binary)) || !page.More || !page.Paused {
+		t.Errorf("got %+v, want the first message and more in a paused queue", page)
+	}
+
+	started, causes := make(chan string, 2), make(chan error, 2)
+	harness.Work(t, m.Connect(), "e", "r", func(ctx context.Context, d *client.Delivery) error {
+		started <- d.ID
+		<-ctx.Done()
+		causes <- context.Cause(ctx)
+		return ctx.Err()
+	}, client.Concurrency(1))
+	read[protocol.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/resume", queue), http.StatusOK)
+	harness.Receive(t, "the first delivery", started)
+	if got := read[protocol.QueuePurgeReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/purge", queue), http.StatusOK); got.Ready != 1 {
+		t.Errorf("got %+v, want 1 purged message", got)
+	}
+	cancel := api + "/messages/" + id + "/cancel"
+	if got := read[protocol.CancelReply](t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusOK); got.Running != 1 {
+		t.Errorf("got %+v, want 1 running message", got)
+	}
+	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCanceled) {
+		t.Errorf("got cause %v, want %v", cause, client.ErrMessageCanceled)
+	}
+	wantProblem(t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusNotFound, protocol.CodeNotFound)
+	m.Balanced()
+}
