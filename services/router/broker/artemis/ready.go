@@ -6,18 +6,19 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// RemoveReady deletes a message from the queue, using the management API.
-func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) (int64, error) {
+// RemoveReady deletes a message from the queue, using the management API. The result has no body.
+func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	replies, err := b.call(ctx, request{resource: onQueue(s.address), operation: "removeMessages", arguments: []any{withID(id)}})
-	if err != nil {
-		return 0, err
+	found, err := b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listMessagesAsJSON", arguments: []any{withID(id)}})
+	if err != nil || len(found) == 0 {
+		return nil, err
 	}
-	n, err := replies[0].number()
-	return n, b.Wrap("failed to remove a message from "+s.address, err)
+	n, err := b.remove(ctx, s, found)
+	return storedMessages(found[:n]), err
 }

@@ -12,9 +12,9 @@ import (
 type ReadyAdmin interface {
 	// BrowseReady returns the first n ready messages in delivery order; see Capabilities.Peek.
 	BrowseReady(ctx context.Context, queue string, n int) ([]StoredMessage, error)
-	// RemoveReady deletes the ready message that Admin.FindReady finds for id, and returns the number of
-	// deleted copies; see Capabilities.Cancel.
-	RemoveReady(ctx context.Context, queue string, id protocol.MessageID) (int64, error)
+	// RemoveReady deletes the ready message with the given ID and returns the deleted copies, which need
+	// no body; see Capabilities.Cancel.
+	RemoveReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
 }
 
 // ReadyAccess states when an operator can reach the ready messages inside a broker.

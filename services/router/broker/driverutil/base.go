@@ -110,8 +110,8 @@ func (*Base) BrowseReady(context.Context, string, int) ([]driver.StoredMessage, 
 }
 
 // RemoveReady returns errors.ErrUnsupported.
-func (*Base) RemoveReady(context.Context, string, protocol.MessageID) (int64, error) {
-	return 0, errors.ErrUnsupported
+func (*Base) RemoveReady(context.Context, string, protocol.MessageID) ([]driver.StoredMessage, error) {
+	return nil, errors.ErrUnsupported
 }
 
 // BaseConn supplies the methods of driver.Conn that a broker with queues does not use.

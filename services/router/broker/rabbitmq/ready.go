@@ -9,21 +9,48 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// BrowseReady returns the first messages of the main queue. It consumes the whole queue without
-// acknowledging, so the broker requeues the messages in order.
-func (b *Broker) BrowseReady(ctx context.Context, queue string, limit int) ([]driver.StoredMessage, error) {
-	n, err := b.namesOf(queue)
-	if err != nil {
-		return nil, err
-	}
-	return b.browse(ctx, browser{name: n.queue}, n, limit, protocol.MessageID{})
+// BrowseReady returns the first messages of the main queue.
+func (b *Broker) BrowseReady(ctx context.Context, queue string, limit int) (first []driver.StoredMessage, err error) {
+	err = b.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
+		if len(first) < limit {
+			first = append(first, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: r.name})
+		}
+		return nil
+	})
+	return first, err
 }
 
 // RemoveReady deletes a message from the main queue.
-func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) (int64, error) {
+func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) (removed []driver.StoredMessage, err error) {
+	err = b.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
+		if d.Message.ID != id {
+			return nil
+		}
+		err := r.Settle(ctx, []*driver.Delivery{d})
+		if err == nil {
+			removed = append(removed, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: r.name})
+		}
+		return err
+	})
+	return removed, err
+}
+
+// visitReady calls f for every message of the main queue. It always reads to the end, because the
+// messages keep their order only if all of them are requeued together.
+func (b *Broker) visitReady(ctx context.Context, queue string, f func(r *reader, d *driver.Delivery) error) error {
 	n, err := b.namesOf(queue)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	return b.applyOp(ctx, browser{name: n.queue}, n, driver.AdminOp{ID: id}, nil)
+	return b.read(ctx, n.queue, n, func(r *reader) error {
+		for {
+			d, err := r.Next(ctx)
+			if err != nil || d == nil {
+				return err
+			}
+			if err := f(r, d); err != nil {
+				return err
+			}
+		}
+	})
 }

@@ -221,11 +221,9 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *brokerpool.Queue, ste
 			unchecked(protocol.StateReady, reason)
 			return nil
 		}
-		ready, err = c.whileIdle(ctx, rq, func() (_ int64, err error) {
-			if found, err = rq.FindReady(ctx, rq.QueueName, step.ID); err != nil || len(found) == 0 {
-				return 0, err
-			}
-			return rq.RemoveReady(ctx, rq.QueueName, step.ID)
+		ready, err = c.whileIdle(ctx, rq, true, func() (_ int64, err error) {
+			found, err = rq.RemoveReady(ctx, rq.QueueName, step.ID)
+			return int64(len(found)), err
 		})
 	}
 	if delayed+ready == 0 {

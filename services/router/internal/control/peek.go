@@ -160,7 +160,7 @@ func (pk *Peeker) appendFromBroker(ctx context.Context, rq *brokerpool.Queue, li
 		page.PartialReason = fmt.Sprintf("cannot read the %d ready messages inside broker %s: %s", depth.Ready, rq.Name(), reason)
 		return nil
 	}
-	_, err = pk.whileIdle(ctx, rq, func() (int64, error) {
+	_, err = pk.whileIdle(ctx, rq, false, func() (int64, error) {
 		found, err := rq.BrowseReady(ctx, rq.QueueName, wanted+1)
 		page.More = len(found) > wanted
 		for i := range found[:min(len(found), wanted)] {

@@ -146,15 +146,16 @@ func obstacle(rq *brokerpool.Queue, ready int64, supported bool) string {
 }
 
 // whileIdle calls f while the shard does not consume rq, and returns the number of messages that f
-// reports as removed. They are counted as discarded.
-func (s *Shard) whileIdle(ctx context.Context, rq *brokerpool.Queue, f func() (removed int64, err error)) (removed int64, err error) {
+// reports as removed. They are counted as discarded. If removes is set, a failure of f makes the
+// queue's counters uncertain.
+func (s *Shard) whileIdle(ctx context.Context, rq *brokerpool.Queue, removes bool, f func() (removed int64, err error)) (removed int64, err error) {
 	err = s.whileHeld(ctx, rq.QueueName, queue.HoldIdle, func(*queue.Queue) error {
 		if err := s.awaitIdle(ctx, rq); err != nil {
 			return err
 		}
 		end := s.BeginAdminOp(rq.QueueName)
 		removed, err = f()
-		end(ledger.Discarded, removed, err != nil)
+		end(ledger.Discarded, removed, err != nil && removes)
 		return err
 	})
 	return removed, err
