@@ -16,7 +16,7 @@ type queueCmd struct {
 	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
 	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
 	Peek   queuePeekCmd   `cmd:"" help:"Show a queue's next messages without consuming them."`
-	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues. Publishes are still accepted."`
+	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues until they are resumed."`
 	Resume queueResumeCmd `cmd:"" help:"Resume delivering from paused queues."`
 	Purge  queuePurgeCmd  `cmd:"" help:"Delete the ready messages of queues permanently."`
 	Rm     queueRmCmd     `cmd:"" help:"Remove an empty job queue."`

@@ -65,7 +65,7 @@ type commands struct {
 	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
 	Task         taskCmd         `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
-	Cancel       cancelCmd       `cmd:"" group:"manage" help:"Delete a ready, delayed or running message and stop its handler."`
+	Cancel       cancelCmd       `cmd:"" group:"manage" help:"Delete a message and stop its running handler."`
 	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions (pipeline runs)."`
 	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
 	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`
