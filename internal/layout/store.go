@@ -16,6 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+// ConfigKey is the key of the mesh configuration in RegistryBucket.
+const ConfigKey = "config"
+
 // Names of the stores that every mesh has, besides shardmap.LeaseBucket.
 const (
 	MeshBucket     = "WAYBILL_MESH"

@@ -66,11 +66,7 @@ func unownedShardReply[R any](ctx context.Context, conn *nats.Conn) ([]R, error)
 	if len(brokers) == 0 {
 		return nil, nil
 	}
-	unavailable := make([]string, len(brokers))
-	for i := range brokers {
-		unavailable[i] = "the broker " + brokers[i].Name + " is unreachable because some router shards have no owner; start a router or retry after failover"
-	}
-	data, err := json.Marshal(map[string][]string{"unavailable_brokers": unavailable})
+	data, err := json.Marshal(map[string][]string{"unavailable_brokers": unownedReasons(brokers)})
 	if err != nil {
 		return nil, err
 	}

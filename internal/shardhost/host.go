@@ -184,6 +184,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	}
 	h.leases = h.newLeaseManager(conn)
 	h.stop.Add("ledgers", h.closeLedgers)
+	_ = h.Routers.lookup(ctx, js) // so that the first requests cover remote brokers; repeated in the background
 	h.startBackground(js)
 	h.stop.Add("endpoints", h.Mesh.Stop)
 	err = mesh.BroadcastEndpoint(h.Mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {

@@ -30,9 +30,8 @@ func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) err
 	ticker := time.NewTicker(discoverInterval)
 	defer ticker.Stop()
 	for {
-		n, err := layout.ShardCount(ctx, js, "router")
-		if err == nil && n > 0 {
-			l.total.Store(int64(n))
+		err := l.lookup(ctx, js)
+		if l.Known() {
 			return nil
 		}
 		select {
@@ -41,6 +40,15 @@ func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) err
 			return errors.Join(ctx.Err(), err)
 		}
 	}
+}
+
+// lookup reads the number of router shards once.
+func (l *RouterShards) lookup(ctx context.Context, js jetstream.JetStream) error {
+	n, err := layout.ShardCount(ctx, js, "router")
+	if err == nil {
+		l.total.Store(int64(n))
+	}
+	return err
 }
 
 // Known reports whether the number of router shards is known.

@@ -32,7 +32,7 @@ func TestNormalize_ReplacesVariableParts(t *testing.T) {
 		"x509: invalid utf8 in S3 object of user42":                  "x509: invalid utf8 in S3 object of <*>",
 		"java.lang.NullPointerException\n\tat A.run(A.java:17)":      "java.lang.NullPointerException at A.run(A.java:<*>)",
 		"error: 10.0.0.1 sent 1,234 bytes":                           "error: <*> sent <*> bytes",
-		"\x1b[2J bad \xff 注文 17":                                      "[<*> bad \uFFFD 注文 <*>",
+		"\x1b[2J bad \xff 注文 17":                                     "[<*> bad \uFFFD 注文 <*>",
 	} {
 		if got := Normalize(text); got != want {
 			t.Errorf("Normalize(%q) = %q, want %q", text, got, want)

@@ -13,7 +13,7 @@ import (
 
 // sources returns every store that may hold dead letters that match selector. It returns UNSUPPORTED
 // while the mesh may have instances that cannot evaluate selectors.
-func (s *Service) sources(protocol.DLQSelector) (triage.Sources, error) {
+func (s *Service) sources(selector protocol.DLQSelector) (triage.Sources, error) {
 	if err := s.host.Gate().Require(format.DLQTriage); err != nil {
 		return nil, err
 	}
@@ -21,6 +21,7 @@ func (s *Service) sources(protocol.DLQSelector) (triage.Sources, error) {
 	for i := range s.host.Total() {
 		sources[s.host.Name(i)] = shardSource{s.host, s.host.Name(i)}
 	}
+	s.addRouterSources(sources, selector)
 	return sources, nil
 }
 

@@ -55,6 +55,7 @@ func (o *ownedShard) serve(index int) error {
 	}
 	remote := &admin.Messages{Shard: o, Placement: o.host.env.Brokers.Current, MaxPayload: o.host.env.Conn.MaxPayload}
 	writes := &admin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
+	triage := &admin.Triage{Messages: remote, Done: o.Done()}
 	probe := o.host.ingress.ProbeEndpoint(index)
 	controls := o.Controls()
 	return errors.Join(
@@ -71,6 +72,9 @@ func (o *ownedShard) serve(index int) error {
 		serveVerb(o, shardhost.VerbDLQAdmit, writes.Admit),
 		serveVerb(o, shardhost.VerbDLQTransfer, writes.Transfer),
 		serveVerb(o, shardhost.VerbDLQExpire, writes.Expire),
+		serveVerb(o, shardhost.VerbDLQSearch, triage.Search),
+		serveVerb(o, shardhost.VerbDLQCauses, triage.Causes),
+		serveVerb(o, shardhost.VerbDLQApply, triage.Apply),
 		serveVerb(o, protocol.VerbDelayedList, remote.ListDelayed),
 		serveVerb(o, protocol.VerbDelayedOp, remote.ApplyDelayedOp),
 		serveVerb(o, protocol.VerbBrokerHistory, remote.History),

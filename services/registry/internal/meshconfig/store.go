@@ -9,11 +9,12 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // configKey is the bucket key of the configuration.
-const configKey = "config"
+const configKey = layout.ConfigKey
 
 // configDoc is one stored revision of the configuration. The explicitly set keys are stored at the
 // top level, next to the metadata fields.

@@ -52,6 +52,9 @@ type StoredMessage struct {
 	BrokerQueue string // the name on the broker of the queue that holds the message
 	// Size is the body size in bytes when Message does not include the body.
 	Size int
+	// Position is the Page.After that continues after a dead letter that is kept. It is set only in
+	// a Visit with a Page.
+	Position Position
 }
 
 // SizeBytes returns the size of the message body.

@@ -1,6 +1,8 @@
 package driver
 
 import (
+	"bytes"
+	"cmp"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -44,6 +46,8 @@ type Visit struct {
 type Page struct {
 	// After is the VisitResult.Next of the previous page, or the zero value for the first page.
 	After Position
+	// Since, in Unix nanoseconds, allows the driver to omit dead letters that failed earlier.
+	Since int64
 	// Budget is the time after which the visit ends, even if it has not reached a dead letter yet.
 	Budget time.Duration
 	// Done is closed when the caller no longer owns the queue. Until then, the driver may keep the
@@ -60,6 +64,14 @@ type Position struct {
 	// Kept is the number of dead letters with exactly these values that were visited and still
 	// exist. Identical external messages share all three.
 	Kept int
+	// End is the failure time before which the series ends, although dead letters keep arriving. If
+	// it is 0, the visit sets it so that it covers the current dead letters.
+	End int64
+}
+
+// Compare compares the failure times, message IDs and generations of two positions.
+func (p Position) Compare(other Position) int {
+	return cmp.Or(cmp.Compare(p.FailedAt, other.FailedAt), bytes.Compare(p.ID[:], other.ID[:]), cmp.Compare(p.Generation, other.Generation))
 }
 
 // VisitResult is the result of a Visit.

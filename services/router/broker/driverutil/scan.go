@@ -1,10 +1,9 @@
 package driverutil
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"time"
 
@@ -46,20 +45,16 @@ type scan struct {
 
 // entry is a dead letter in the index of a scan.
 type entry struct {
-	at       driver.Position  // Kept is 0
+	at       driver.Position  // Kept and End are 0
 	delivery *driver.Delivery // nil unless cached
 	size     int64            // of delivery
 	read     bool             // by the current reader
 	removed  bool
 }
 
-func comparePositions(a, b driver.Position) int {
-	return cmp.Or(cmp.Compare(a.FailedAt, b.FailedAt), bytes.Compare(a.ID[:], b.ID[:]), cmp.Compare(a.Generation, b.Generation))
-}
-
 // seek returns the offset of the first entry of the index that is not before at.
 func (s *scan) seek(at driver.Position) int {
-	i, _ := slices.BinarySearchFunc(s.index, at, func(e *entry, at driver.Position) int { return comparePositions(e.at, at) })
+	i, _ := slices.BinarySearchFunc(s.index, at, func(e *entry, at driver.Position) int { return e.at.Compare(at) })
 	return i
 }
 
@@ -138,7 +133,7 @@ func (v *scanVisit) completeIndex(ctx context.Context) error {
 		}
 		if !more {
 			v.index = slices.DeleteFunc(append(v.index, v.arrived...), func(e *entry) bool { return e.removed })
-			slices.SortStableFunc(v.index, func(a, b *entry) int { return comparePositions(a.at, b.at) })
+			slices.SortStableFunc(v.index, func(a, b *entry) int { return a.at.Compare(b.at) })
 			v.arrived, v.indexed = nil, true
 		}
 	}
@@ -147,41 +142,54 @@ func (v *scanVisit) completeIndex(ctx context.Context) error {
 
 // run passes the dead letters after the page's start to the visitor.
 func (v *scanVisit) run(ctx context.Context) (driver.VisitResult, error) {
-	next, id := v.page.After, v.changes.visit.ID
-	skip, started := next.Kept, false
-	for _, e := range v.index[v.seek(next):] {
-		if e.removed || id != noID && id != e.at.ID {
-			continue
-		}
-		if skip > 0 && comparePositions(e.at, v.page.After) == 0 {
-			skip--
-			continue
-		}
+	next, started := v.page.After, false
+	if next.End == 0 && len(v.index) > 0 {
+		next.End = v.index[len(v.index)-1].at.FailedAt + 1
+	}
+	for e := range v.remaining(next) {
 		if started && v.isOverdue() {
 			return driver.VisitResult{More: true, Next: next}, nil
 		}
 		started = true
-		action, err := v.decide(ctx, e)
+		after := e.at
+		if after.End = next.End; after.Compare(next) == 0 {
+			after.Kept = next.Kept
+		}
+		after.Kept++
+		action, err := v.decide(ctx, e, after)
 		if err != nil || action == driver.Stop {
 			return driver.VisitResult{More: true, Next: next}, err
 		}
-		if comparePositions(e.at, next) != 0 {
-			next = e.at
-		}
-		if action == driver.Keep || action == driver.Replace {
-			next.Kept++
+		if next = after; action == driver.Redrive || action == driver.Discard {
+			next.Kept--
 		}
 	}
 	return driver.VisitResult{}, nil
 }
 
+// remaining returns the entries after a position that the visit selects.
+func (v *scanVisit) remaining(after driver.Position) iter.Seq[*entry] {
+	return func(yield func(*entry) bool) {
+		id, skip := v.changes.visit.ID, after.Kept
+		for _, e := range v.index[v.seek(after):] {
+			switch {
+			case e.removed, id != noID && id != e.at.ID, e.at.FailedAt > 0 && e.at.FailedAt < v.page.Since:
+			case skip > 0 && e.at.Compare(after) == 0:
+				skip--
+			case e.at.FailedAt >= after.End || !yield(e):
+				return
+			}
+		}
+	}
+}
+
 // decide passes one dead letter to the visitor and applies the action. It returns Discard for a dead
 // letter that another program has removed.
-func (v *scanVisit) decide(ctx context.Context, e *entry) (driver.Action, error) {
+func (v *scanVisit) decide(ctx context.Context, e *entry, after driver.Position) (driver.Action, error) {
 	if err := v.load(ctx, e); err != nil || e.removed {
 		return driver.Discard, err
 	}
-	action := v.changes.decide(e.delivery, v.reader.Name())
+	action := v.changes.decide(e.delivery, v.reader.Name(), after)
 	if action == driver.Keep || action == driver.Stop {
 		return action, nil
 	}
@@ -260,20 +268,22 @@ func (s *scan) unreadEntry(at driver.Position) *entry {
 	return s.arrived[len(s.arrived)-1]
 }
 
-// shrinkCache evicts dead letters until the cache has at most limit bytes. It keeps current, and
-// prefers the dead letters that follow it.
+// shrinkCache evicts dead letters other than current until the cache has at most limit bytes. It
+// begins with the oldest, up to current, and continues with the newest. The dead letters just before
+// current stay if possible, because a caller that merges queues requests them again.
 func (s *scan) shrinkCache(current *entry, limit int64) {
-	s.cache = slices.DeleteFunc(s.cache, func(e *entry) bool {
-		if e != current && comparePositions(e.at, current.at) <= 0 {
+	slices.SortStableFunc(s.cache, func(a, b *entry) int { return a.at.Compare(b.at) })
+	for _, e := range s.cache {
+		if s.cacheBytes > limit && e != current && e.at.Compare(current.at) <= 0 {
 			s.evict(e)
 		}
-		return e.delivery == nil
-	})
-	slices.SortStableFunc(s.cache, func(a, b *entry) int { return comparePositions(a.at, b.at) })
-	for n := len(s.cache); n > 0 && s.cacheBytes > limit && s.cache[n-1] != current; n-- {
-		s.evict(s.cache[n-1])
-		s.cache = s.cache[:n-1]
 	}
+	for _, e := range slices.Backward(s.cache) {
+		if s.cacheBytes > limit && e != current {
+			s.evict(e)
+		}
+	}
+	s.cache = slices.DeleteFunc(s.cache, func(e *entry) bool { return e.delivery == nil })
 }
 
 func (s *scan) evict(e *entry) {

@@ -32,6 +32,8 @@ const (
 	// maxScanAge limits how long dead letters stay unacknowledged. It is below RabbitMQ's default
 	// consumer timeout.
 	maxScanAge = 10 * time.Minute
+	// maxShortScans is the number of open scans above which only long queues stay open.
+	maxShortScans = 32
 	// scanCloseTimeout limits the time to close a queue that no request is using.
 	scanCloseTimeout = 30 * time.Second
 )
@@ -49,6 +51,7 @@ type DeadLetters struct {
 	base   *Base
 	locks  KeyedMutex
 	scans  sync.Map     // the open *scan of each queue; changed only with the queue locked
+	open   atomic.Int64 // number of scans
 	cached atomic.Int64 // bytes in the caches of all scans
 }
 
@@ -70,12 +73,18 @@ func (b *Base) VisitDeadLetters(ctx context.Context, queue string, v driver.Visi
 	}
 	result, err = s.visit(ctx, &v)
 	switch {
-	case err == nil && result.More && v.Page != nil:
+	case err == nil && result.More && v.Page != nil && d.isWorthKeeping(s):
 		s.expires = time.Now().Add(scanIdleTimeout)
 	case err != nil || s.expires.IsZero():
 		err = errors.Join(err, d.closeScan(ctx, s))
 	}
 	return result, err
+}
+
+// isWorthKeeping reports whether a scan should stay open for the next page. Each scan can have its
+// own connection, so a search of many short queues rereads them instead.
+func (d *DeadLetters) isWorthKeeping(s *scan) bool {
+	return d.open.Load() <= maxShortScans || !s.indexed || len(s.index) > AdminBatchSize
 }
 
 // visitOnce visits the dead letters in the broker's order, without an index or cache.
@@ -91,7 +100,7 @@ func (d *DeadLetters) visitOnce(ctx context.Context, queue string, v *driver.Vis
 			break
 		}
 		if v.ID == noID || v.ID == m.Message.ID {
-			result.More = changes.decide(m, r.Name()) == driver.Stop
+			result.More = changes.decide(m, r.Name(), driver.Position{}) == driver.Stop
 		}
 		if changes.isFull() {
 			err = changes.commit(ctx, r)
@@ -191,6 +200,7 @@ func (d *DeadLetters) startScan(ctx context.Context, queue string, done <-chan s
 		return nil, err
 	}
 	d.scans.Store(queue, s)
+	d.open.Add(1)
 	d.base.Running.Go(func() {
 		for wait := scanIdleTimeout; wait > 0; {
 			idle := false
@@ -227,6 +237,7 @@ func (d *DeadLetters) closeScan(ctx context.Context, s *scan) error {
 	if !d.scans.CompareAndDelete(s.queue, s) {
 		return nil
 	}
+	d.open.Add(-1)
 	close(s.closed)
 	return s.closeReader(ctx)
 }
@@ -245,8 +256,8 @@ type changeBatch struct {
 }
 
 // decide passes a dead letter to the visitor and adds the resulting changes to the batch.
-func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string) driver.Action {
-	m := driver.StoredMessage{Message: new(*d.Message), Meta: d.Meta, BrokerQueue: brokerQueue}
+func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string, at driver.Position) driver.Action {
+	m := driver.StoredMessage{Message: new(*d.Message), Meta: d.Meta, BrokerQueue: brokerQueue, Position: at}
 	m.Meta.Queue = c.queue
 	action := c.visit.Decide(&m)
 	switch action {

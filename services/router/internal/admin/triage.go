@@ -1,0 +1,335 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+const (
+	// scanBudget is the time after which a request returns a cursor instead of reading on. A queue that
+	// the request must visit later than that gets minScanBudget.
+	scanBudget    = 500 * time.Millisecond
+	minScanBudget = 50 * time.Millisecond
+	// scanTimeout limits a request that waits for a broker or for another operation on a queue.
+	scanTimeout = shardhost.DLQScanTimeout * 3 / 4
+)
+
+// Triage implements triage.Source for the dead letters that one shard has on remote brokers.
+type Triage struct {
+	Messages *Messages
+	// Done is closed when the shard closes. The drivers then release the queues that they keep open.
+	Done <-chan struct{}
+}
+
+var _ triage.Source = (*Triage)(nil)
+
+// scanCursor is a position in one queue. It depends on no state of the router.
+type scanCursor struct {
+	queue string // see queueKey
+	at    driver.Position
+}
+
+// queueKey identifies a queue on one broker. During a migration, a queue is on several brokers.
+func queueKey(rq *brokerpool.Queue) string { return rq.QueueName + " " + rq.ID }
+
+const cursorFormat = "%d %s %d %d %d %q"
+
+func (c scanCursor) String() string {
+	return fmt.Sprintf(cursorFormat, c.at.FailedAt, c.at.ID, c.at.Generation, c.at.Kept, c.at.End, c.queue)
+}
+
+func parseCursor(text string) (c scanCursor, err error) {
+	if text == "" {
+		return c, nil
+	}
+	var id string
+	if _, err = fmt.Sscanf(text, cursorFormat, &c.at.FailedAt, &id, &c.at.Generation, &c.at.Kept, &c.at.End, &c.queue); err == nil {
+		c.at.ID, err = uuid.Parse(id)
+	}
+	if err != nil {
+		return c, triage.InvalidCursorError(text)
+	}
+	return c, nil
+}
+
+// compare orders the cursors of all queues by failure time.
+func (c scanCursor) compare(other scanCursor) int {
+	return cmp.Or(c.at.Compare(other.at), cmp.Compare(c.queue, other.queue), cmp.Compare(c.at.Kept, other.at.Kept))
+}
+
+// scan is the state of one request.
+type scan struct {
+	*Triage
+
+	selector    *triage.Selector
+	after       scanCursor
+	queues      []brokerpool.Queue // sorted by queueKey
+	unreachable unreachableBrokers
+	deadline    time.Time
+}
+
+func (t *Triage) newScan(ctx context.Context, q protocol.DLQSelector, after string) (s *scan, err error) {
+	s = &scan{Triage: t, unreachable: pendingBrokers(t.Messages.Placement()), deadline: time.Now().Add(scanBudget)}
+	if s.selector, err = triage.Compile(q); err != nil {
+		return nil, err
+	}
+	if s.after, err = parseCursor(after); err != nil {
+		return nil, err
+	}
+	s.queues, err = t.Messages.Shard.RemoteQueues(ctx, s.selector.MatchQueue)
+	s.queues = slices.DeleteFunc(s.queues, func(rq brokerpool.Queue) bool { return !rq.Capabilities().DeadLetters })
+	slices.SortFunc(s.queues, func(a, b brokerpool.Queue) int { return cmp.Compare(queueKey(&a), queueKey(&b)) })
+	return s, err
+}
+
+// matches reports whether the selector selects a dead letter.
+func (s *scan) matches(m *driver.StoredMessage) bool {
+	letter := report.DescribeDeadLetter(m, false)
+	return s.selector.MatchMetadata(&letter) && s.selector.MatchContent(m.Message.Headers, m.Message.Body)
+}
+
+// newVisit returns a visit of the page after a position. It passes the matching dead letters to decide
+// and keeps the others.
+func (s *scan) newVisit(after driver.Position, decide func(*driver.StoredMessage) driver.Action) driver.Visit {
+	since, _ := s.selector.TimeRange()
+	return driver.Visit{
+		Page: &driver.Page{After: after, Since: since, Budget: max(time.Until(s.deadline), minScanBudget), Done: s.Done},
+		Decide: func(m *driver.StoredMessage) driver.Action {
+			if !s.matches(m) {
+				return driver.Keep
+			}
+			return decide(m)
+		},
+	}
+}
+
+// eachQueue calls visit for one queue after another, from the cursor on, until a visit ends early or
+// the budget is spent. It returns the cursor at which to continue, or "" at the end. It skips the
+// queues of unavailable brokers.
+func (s *scan) eachQueue(visit func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error)) (next string, err error) {
+	started := false
+	err = s.unreachable.visit(s.queues, func(rq *brokerpool.Queue) error {
+		at := scanCursor{queue: queueKey(rq)}
+		switch {
+		case next != "" || at.queue < s.after.queue:
+			return nil
+		case started && time.Now().After(s.deadline):
+			next = at.String()
+			return nil
+		case at.queue == s.after.queue:
+			at = s.after
+		}
+		started = true
+		result, err := visit(rq, at.at)
+		if err == nil && result.More {
+			next = scanCursor{at.queue, result.Next}.String()
+		}
+		return err
+	})
+	return next, err
+}
+
+// Causes groups the next matching dead letters.
+func (t *Triage) Causes(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	s, err := t.newScan(ctx, q.Selector, q.After)
+	if err != nil {
+		return protocol.DLQCausesReply{}, err
+	}
+	var causes triage.Causes
+	next, err := s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
+		return rq.VisitDeadLetters(ctx, rq.QueueName, s.newVisit(after, func(m *driver.StoredMessage) driver.Action {
+			causes.Add(new(report.DescribeDeadLetter(m, false)))
+			return driver.Keep
+		}))
+	})
+	reply := causes.Reply(max(q.Limit, 1))
+	reply.Next, reply.UnavailableBrokers = next, s.unreachable.messages()
+	return reply, err
+}
+
+// Apply redrives or discards the next matching dead letters of one queue. UNAVAILABLE means that it
+// changed none. After TIMEOUT, it may have changed up to q.Limit.
+func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply protocol.DLQApplyReply, err error) {
+	action, valid := map[string]driver.Action{opRedrive: driver.Redrive, opDiscard: driver.Discard}[q.Action]
+	if !valid {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
+	}
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	s, err := t.newScan(ctx, q.Selector, q.After)
+	if err != nil {
+		return reply, err
+	}
+	selected := 0
+	reply.Next, err = s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
+		if selected > 0 || len(s.unreachable) > 0 { // an error in another queue would hide the count
+			return driver.VisitResult{More: true, Next: after}, nil
+		}
+		v := s.newVisit(after, func(*driver.StoredMessage) driver.Action {
+			switch {
+			case rq.ExecutionClosed && action == driver.Redrive:
+				reply.Refused++
+				return driver.Keep
+			case selected >= q.Limit:
+				return driver.Stop
+			}
+			selected++
+			return action
+		})
+		v.Actor = q.Actor
+		result, err := t.Messages.removeDeadLetters(ctx, rq, action, v)
+		reply.Count += result.Changed
+		return result, err
+	})
+	err = cmp.Or(err, shardhost.BrokersUnavailableError(s.unreachable.messages()))
+	if selected > 0 && protocol.CodeOf(err) == protocol.CodeUnavailable {
+		err = protocol.Errorf(protocol.CodeTimeout, "the broker confirmed only %d of %d dead letters of the batch: %s", reply.Count, selected, protocol.AsError(err).Message)
+	}
+	return reply, err
+}
+
+// Search returns the next matching dead letters.
+func (t *Triage) Search(ctx context.Context, q protocol.DLQSearchRequest) (triage.Page, error) {
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	s, err := t.newScan(ctx, q.Selector, q.After)
+	if err != nil {
+		return triage.Page{}, err
+	}
+	p := &searchPage{scan: s, limit: max(q.Limit, 1), full: q.Full}
+	page := triage.Page{DLQSearchPage: protocol.DLQSearchPage{DeadLetters: []protocol.DeadLetter{}}}
+	if q.Unordered {
+		page.Next, err = p.readInTurn(ctx)
+	} else if err = p.readMerged(ctx); p.end != nil {
+		page.Next, page.Reached = p.end.String(), time.Unix(0, p.end.at.FailedAt).UTC()
+	}
+	for _, item := range p.items {
+		page.DeadLetters, page.Cursors = append(page.DeadLetters, item.letter), append(page.Cursors, item.cursor.String())
+	}
+	page.UnavailableBrokers = s.unreachable.messages()
+	return page, err
+}
+
+// searchPage collects the result of a search.
+type searchPage struct {
+	*scan
+
+	limit int
+	full  bool
+	items []searchItem
+	bytes int
+	end   *scanCursor // in a merged search, the last position that the page covers; nil for all
+}
+
+// searchItem is a dead letter and the cursor that continues the search after it.
+type searchItem struct {
+	letter protocol.DeadLetter
+	cursor scanCursor
+	bytes  int
+}
+
+// insert adds a dead letter at offset i, and reports whether the page is still within its limits.
+func (p *searchPage) insert(i int, rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) bool {
+	rq.DeadLetterLocations.Add(m.Message.ID, rq.QueueName)
+	letters := []protocol.DeadLetter{report.DescribeDeadLetter(m, p.full)}
+	p.Messages.truncatePayloads(letters)
+	letters[0].Cause = triage.CauseOf(m.Meta.Reason, m.Meta.Error).String()
+	item := searchItem{letters[0], cursor, triage.EncodedSize(&letters[0]) + 2*len(cursor.String())}
+	p.items, p.bytes = slices.Insert(p.items, i, item), p.bytes+item.bytes
+	return p.fits()
+}
+
+func (p *searchPage) fits() bool {
+	return len(p.items) <= 1 || len(p.items) <= p.limit && p.bytes <= triage.MaxPageBytes
+}
+
+func (p *searchPage) last() *searchItem { return &p.items[len(p.items)-1] }
+
+func (p *searchPage) removeLast() {
+	p.bytes -= p.last().bytes
+	p.items = p.items[:len(p.items)-1]
+}
+
+// readInTurn fills the page from one queue after another.
+func (p *searchPage) readInTurn(ctx context.Context) (next string, err error) {
+	return p.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
+		return rq.VisitDeadLetters(ctx, rq.QueueName, p.newVisit(after, func(m *driver.StoredMessage) driver.Action {
+			if !p.insert(len(p.items), rq, m, scanCursor{queueKey(rq), m.Position}) {
+				p.removeLast()
+				return driver.Stop
+			}
+			return driver.Keep
+		}))
+	})
+}
+
+// readMerged fills the page with the oldest matches of all queues. One cursor serves all queues,
+// because they are all sorted in the same way.
+func (p *searchPage) readMerged(ctx context.Context) error {
+	return p.unreachable.visit(p.queues, func(rq *brokerpool.Queue) error {
+		key, after := queueKey(rq), p.after.at
+		switch {
+		case key < p.after.queue:
+			after.Kept = math.MaxInt
+		case key > p.after.queue:
+			after.Kept = 0
+		}
+		cursorAt := func(at driver.Position) scanCursor {
+			at.End = 0 // it applies to one queue only
+			return scanCursor{key, at}
+		}
+		v := p.newVisit(after, func(m *driver.StoredMessage) driver.Action {
+			p.merge(rq, m, cursorAt(m.Position))
+			return driver.Keep
+		})
+		decide, stopped := v.Decide, false
+		v.Decide = func(m *driver.StoredMessage) driver.Action {
+			if stopped = p.end != nil && cursorAt(m.Position).compare(*p.end) > 0; stopped {
+				return driver.Stop
+			}
+			return decide(m)
+		}
+		result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
+		if err == nil && result.More && !stopped {
+			p.endAt(cursorAt(result.Next))
+		}
+		return err
+	})
+}
+
+// merge adds a dead letter in order, and ends the page earlier if it is then too large.
+func (p *searchPage) merge(rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) {
+	i, _ := slices.BinarySearchFunc(p.items, cursor, func(item searchItem, c scanCursor) int { return item.cursor.compare(c) })
+	for fits := p.insert(i, rq, m, cursor); !fits; fits = p.fits() {
+		p.removeLast()
+		p.end = new(p.last().cursor)
+	}
+}
+
+// endAt ends the page at the position up to which a queue was read, unless it already ends earlier.
+func (p *searchPage) endAt(end scanCursor) {
+	if end.compare(p.after) < 0 {
+		end = p.after
+	}
+	if p.end == nil || end.compare(*p.end) < 0 {
+		p.end = &end
+	}
+	for len(p.items) > 0 && p.last().cursor.compare(end) > 0 {
+		p.removeLast()
+	}
+}
