@@ -75,6 +75,8 @@ var parallelCases = []testCase{
 	{"FirstOutcomeCounts", (*suite).firstOutcome},
 	{"DeadLetter", (*suite).deadLetter},
 	{"DeadLettersByExecution", (*suite).deadLettersByExecution},
+	{"DeadLetterSelectors", forEachQueueKind((*incident).selectors)},
+	{"DeadLetterExport", (*suite).exportPages},
 	{"Redrive", (*suite).redrive},
 	{"Discard", (*suite).discard},
 	{"Edit", (*suite).edit},

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -26,6 +27,7 @@ type fakeRemote struct {
 
 	down          bool
 	opErr         error // returned by operations after they have been applied
+	perVisit      int   // if not 0, the number of dead letters after which a visit has spent its budget
 	ready         int64
 	dead, delayed map[string][]driver.StoredMessage
 }
@@ -54,21 +56,31 @@ func browse(all []driver.StoredMessage, n int, id protocol.MessageID) ([]driver.
 	return slices.DeleteFunc(slices.Clone(all), func(m driver.StoredMessage) bool { return m.Message.ID != id }), nil
 }
 
-// VisitDeadLetters does not remove dead letters, and uses their offsets as positions.
+// VisitDeadLetters does not remove dead letters. Pages require them to be sorted.
 func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.Visit) (result driver.VisitResult, err error) {
-	for i, m := range r.dead[queue] {
-		if v.Page != nil && i < v.Page.After.Kept || v.ID != (protocol.MessageID{}) && v.ID != m.Message.ID {
+	if v.Page != nil {
+		result.Next = v.Page.After
+	}
+	visited := 0
+	for _, m := range r.dead[queue] {
+		m.Position = driver.Position{FailedAt: m.Meta.LastFailure, ID: m.Message.ID, Kept: 1}
+		if v.Page != nil && cmp.Or(m.Position.Compare(v.Page.After), 1-v.Page.After.Kept) <= 0 || v.ID != (protocol.MessageID{}) && v.ID != m.Message.ID {
 			continue
 		}
+		if result.More = r.perVisit > 0 && visited == r.perVisit; result.More {
+			return result, nil
+		}
+		visited++
 		m.Meta.Queue = queue
 		switch v.Decide(&m) {
 		case driver.Keep:
 		case driver.Stop:
-			result.More, result.Next.Kept = true, i
+			result.More = true
 			return result, nil
 		default:
 			result.Changed++
 		}
+		result.Next = m.Position
 	}
 	return result, r.opErr
 }

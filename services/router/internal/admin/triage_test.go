@@ -1,0 +1,99 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// newTriage returns a source whose queues a and b have the messages 1 to 8, of which 4 is in both. It
+// has no queue on the unreachable broker.
+func newTriage(t *testing.T) (*fixture, *Triage) {
+	t.Helper()
+	f := newFixture(t)
+	f.shard.queues = f.shard.queues[1:]
+	f.up.dead = map[string][]driver.StoredMessage{
+		"a": {stored(1, 1), stored(4, 4), stored(5, 5), stored(6, 6), stored(8, 8)},
+		"b": {stored(2, 2), stored(3, 3), stored(4, 4), stored(7, 7)},
+	}
+	return f, &Triage{Messages: f.Messages}
+}
+
+func TestSearch_ReturnsEachDeadLetterOnceForAnyPageSize(t *testing.T) {
+	for unordered, want := range map[bool]string{false: "[a1 b2 b3 a4 b4 a5 a6 b7 a8]", true: "[a1 a4 a5 a6 a8 b2 b3 b4 b7]"} {
+		for i := range 4 * 4 * 2 {
+			limit, perVisit, useFirst := 1+i%4*3, i/4%4, i >= 16
+			f, source := newTriage(t)
+			f.up.perVisit = perVisit
+			var got []string
+			for q, more := (protocol.DLQSearchRequest{Limit: limit, Unordered: unordered}), true; more; more = q.After != "" {
+				page, err := source.Search(t.Context(), q)
+				if err != nil || len(page.DeadLetters) > limit || len(got) > 9 {
+					t.Fatalf("got %+v and %v after %v, want at most %d dead letters", page, err, got, limit)
+				}
+				if q.After = page.Next; useFirst && len(page.DeadLetters) > 1 { // as a merge with another source does
+					page.DeadLetters, q.After = page.DeadLetters[:1], page.Cursors[0]
+				}
+				for _, l := range page.DeadLetters {
+					got = append(got, fmt.Sprint(l.Queue, l.LastFailure.UnixNano()))
+				}
+			}
+			if fmt.Sprint(got) != want {
+				t.Errorf("limit %d, %d per visit, first only = %v: got %v, want %s", limit, perVisit, useFirst, got, want)
+			}
+		}
+	}
+}
+
+func TestTriage_ReportsUnavailableBroker(t *testing.T) {
+	f := newFixture(t)
+	source := &Triage{Messages: f.Messages}
+	page, err := source.Search(t.Context(), protocol.DLQSearchRequest{Limit: 10})
+	if err != nil || len(page.DeadLetters) != 3 || len(page.UnavailableBrokers) != 1 {
+		t.Errorf("Search: got %+v and %v, want 3 dead letters and one unavailable broker", page, err)
+	}
+	causes, err := source.Causes(t.Context(), protocol.DLQCausesRequest{Limit: 10})
+	if err != nil || causes.Total != 3 || len(causes.UnavailableBrokers) != 1 {
+		t.Errorf("Causes: got %+v and %v, want 3 dead letters and one unavailable broker", causes, err)
+	}
+	q, count := protocol.DLQApplyRequest{Action: triage.Discard, Limit: 10}, int64(0)
+	for range 3 {
+		var reply protocol.DLQApplyReply
+		reply, err = source.Apply(t.Context(), q)
+		q.After, count = reply.Next, count+reply.Count
+	}
+	if count != 3 || protocol.CodeOf(err) != protocol.CodeUnavailable {
+		t.Errorf("Apply: got %d and %v, want 3 and then UNAVAILABLE", count, err)
+	}
+}
+
+func TestApply_ReportsUncertainBatchAsTimeout(t *testing.T) {
+	f, source := newTriage(t)
+	f.up.opErr = errDown
+	_, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Discard, Limit: 10})
+	if want := []adminOp{{ledger.Discarded, 5, true}}; protocol.CodeOf(err) != protocol.CodeTimeout || !slices.Equal(f.shard.ops, want) {
+		t.Errorf("got %v and %v, want TIMEOUT and %v", err, f.shard.ops, want)
+	}
+}
+
+func TestApply_RefusesOnlySelectedDeadLettersOfClosedExecution(t *testing.T) {
+	f, source := newTriage(t)
+	f.shard.queues[0].ExecutionClosed = true
+	selector := protocol.DLQSelector{MessageIDs: []string{idOf(1), idOf(4), idOf(7)}}
+	got, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Redrive, Selector: selector, Limit: 1})
+	if err != nil || got.Count != 1 || got.Refused != 2 || got.Next == "" {
+		t.Errorf("got %+v and %v, want 1 redriven, 2 refused and a cursor", got, err)
+	}
+}
+
+func TestTriage_RejectsInvalidCursor(t *testing.T) {
+	_, source := newTriage(t)
+	if _, err := source.Causes(t.Context(), protocol.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		t.Errorf("got %v, want INVALID_ARGS", err)
+	}
+}
