@@ -142,7 +142,7 @@ func decode(f *frame.Frame) driver.Delivery {
 	d := driver.Delivery{Message: &message.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
 	d.Redelivered = f.Header.Get("redelivered") == "true"
 	if all := headersOf(f); !driverutil.DecodeHeaders(&d, all) {
-		decodeExternal(f, all, d.Message)
+		decodeExternal(f, all, &d)
 	}
 	return d
 }
@@ -171,12 +171,13 @@ func headersOf(f *frame.Frame) map[string]string {
 	return all
 }
 
-// decodeExternal fills in m from a message written by an external producer.
-func decodeExternal(f *frame.Frame, all map[string]string, m *message.Message) {
+// decodeExternal fills in d from a message written by an external producer.
+func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
+	m := d.Message
 	m.ID = externalID(f)
-	m.PublishedAt = time.Now().UnixNano()
+	m.PublishedAt, d.Undated = time.Now().UnixNano(), true
 	if ms, err := strconv.ParseInt(f.Header.Get(headerTimestamp), 10, 64); err == nil && ms > 0 {
-		m.PublishedAt = ms * int64(time.Millisecond)
+		m.PublishedAt, d.Undated = ms*int64(time.Millisecond), false
 	}
 	if n := driverutil.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
 		m.Priority = uint8(n)

@@ -77,6 +77,7 @@ var parallelCases = []testCase{
 	{"DeadLettersByExecution", (*suite).deadLettersByExecution},
 	{"DeadLetterSelectors", forEachQueueKind((*incident).selectors)},
 	{"DeadLetterExport", (*suite).exportPages},
+	{"DeadLetterTasks", forEachQueueKind((*incident).selectiveTasks)},
 	{"Redrive", (*suite).redrive},
 	{"Discard", (*suite).discard},
 	{"Edit", (*suite).edit},

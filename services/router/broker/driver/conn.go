@@ -159,6 +159,7 @@ type Delivery struct {
 	Copy        uint32       // the Outgoing.Copy value with which the message was written
 	Segment     uint64       // the Outgoing.Segment value with which the message was written
 	Redelivered bool         // the message may have been delivered before
+	Undated     bool         // the message has no timestamp, so Message.PublishedAt is the time of this delivery
 	Tag         string       // identifies the delivery to its Session
 	// BrokerID identifies the message within its queue across redeliveries. It is empty if the
 	// broker provides no such ID.

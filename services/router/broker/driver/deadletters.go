@@ -58,7 +58,9 @@ type Page struct {
 // Position is a place in the order of a queue's dead letters: by the time of the last failure, then
 // by message ID and generation. It stays valid when dead letters are added or removed.
 type Position struct {
-	FailedAt   int64 // Unix nanoseconds; 0 if the dead letter does not record it
+	// FailedAt is in Unix nanoseconds. It is the time of the publish if the dead letter records no
+	// failure, and 0 if it has no timestamp at all.
+	FailedAt   int64
 	ID         protocol.MessageID
 	Generation uint32
 	// Kept is the number of dead letters with exactly these values that were visited and still

@@ -1,6 +1,7 @@
 package driverutil
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -242,7 +243,11 @@ func (s *scan) readNext(ctx context.Context, current *entry) (bool, error) {
 		return false, err
 	}
 	s.held++
-	e := s.unreadEntry(driver.Position{FailedAt: max(0, d.Meta.LastFailure), ID: d.Message.ID, Generation: d.Meta.Generation})
+	at := driver.Position{ID: d.Message.ID, Generation: d.Meta.Generation}
+	if !d.Undated {
+		at.FailedAt = max(0, cmp.Or(d.Meta.LastFailure, d.Message.PublishedAt))
+	}
+	e := s.unreadEntry(at)
 	e.read, e.delivery = true, d
 	e.size = int64(d.Message.Size()) + int64(len(d.Message.History)+len(d.Meta.Error)) + deliveryOverhead
 	s.cache = append(s.cache, e)

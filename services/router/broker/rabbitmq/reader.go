@@ -207,7 +207,7 @@ const (
 func decodeBrowsed(from *amqp.Delivery, queue string) *driver.Delivery {
 	d := &driver.Delivery{Copy: headerCount(from.Headers[driverutil.HeaderCopy]), Tag: strconv.FormatUint(from.DeliveryTag, 10)}
 	if d.Message, d.Meta, d.Own = decodeMessage(from); !d.Own {
-		d.Fingerprint = d.Message.ID
+		d.Fingerprint, d.Undated = d.Message.ID, from.Timestamp.IsZero()
 	}
 	d.Meta.Queue = queue
 	return d

@@ -98,7 +98,10 @@ func (t *Triage) newScan(ctx context.Context, q protocol.DLQSelector, after stri
 // matches reports whether the selector selects a dead letter.
 func (s *scan) matches(m *driver.StoredMessage) bool {
 	letter := report.DescribeDeadLetter(m, false)
-	return s.selector.MatchMetadata(&letter) && s.selector.MatchContent(m.Message.Headers, m.Message.Body)
+	if m.Position.FailedAt == 0 { // its time is that of the read, which no task would select
+		letter.LastFailure = time.Time{}
+	}
+	return s.selector.MatchMetadata(&letter) && s.selector.MatchHistory(m.Message, &m.Meta) && s.selector.MatchContent(m.Message.Headers, m.Message.Body)
 }
 
 // newVisit returns a visit of the page after a position. It passes the matching dead letters to decide
