@@ -174,6 +174,15 @@ func TestDeadLetters_ListRedriveAndDiscard(t *testing.T) {
 	if string(letter.Payload) != "0" || letter.Error != "no" {
 		t.Errorf("shown: %+v", letter)
 	}
+	causes := read[protocol.DLQCausesReply](t, call(t, m.HTTP, "GET", api+"/dead-letters/causes?execution=e", ""), http.StatusOK)
+	if len(causes.Causes) != 1 || causes.Causes[0].ID != letter.Cause || causes.Causes[0].Count != 5 {
+		t.Errorf("got the causes %+v, want %s with 5 dead letters", causes, letter.Cause)
+	}
+	exported := call(t, m.HTTP, "GET", api+"/dead-letters/export?message_ids="+ids[0], "")
+	if got := read[protocol.DeadLetter](t, exported, http.StatusOK); fmt.Sprint(got) != fmt.Sprint(letter) {
+		t.Errorf("exported %+v, want %+v", got, letter)
+	}
+	wantProblem(t, call(t, m.HTTP, "GET", api+"/dead-letters/export?execution=typo", ""), http.StatusNotFound, protocol.CodeNotFound)
 	wantProblem(t, call(t, m.HTTP, "GET", api+"/dead-letters/01900000-0000-7000-8000-000000000000", ""), http.StatusNotFound, protocol.CodeNotFound)
 	act := func(verb string, document map[string]any) response {
 		t.Helper()

@@ -63,6 +63,18 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	run(t, b, url, "reconcile")
 }
 
+func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
+	dir, _ := unpack(t)
+	b := harness.Current
+	url, _ := startSecured(t, b, dir)
+	if result := b.Run(t, url, "dlq", "causes"); !strings.Contains(result.Stderr, "waybill upgrade finalize") {
+		t.Errorf("causes before finalizing: got %+v, want UNSUPPORTED", result)
+	}
+	run(t, b, url, "upgrade", "finalize")
+	harness.Await(t, "the dlq service has the new level", func() bool { return strings.Contains(b.Run(t, url, "dlq", "causes").Stdout, "exit status 65") })
+	expect(t, b, url, `"payload":"ZGVhZA=="`, "dlq", "export", "saved/dead")
+}
+
 // consumeSavedData receives the saved messages as the saved user "worker".
 func consumeSavedData(t *testing.T, url, dir string) {
 	t.Helper()
