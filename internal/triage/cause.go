@@ -59,7 +59,7 @@ func NewCause(l *protocol.DeadLetter) protocol.DLQCause {
 		Count: 1, FirstSeen: l.LastFailure, LastSeen: l.LastFailure, Queues: []string{l.Queue}, Sample: *l,
 	}
 	c.Sample.Cause, c.Sample.Error = c.ID, message.Truncate(l.Error, maxSampleError)
-	c.Sample.Headers, c.Sample.HeadersBase64, c.Sample.Payload, c.Sample.Truncated = nil, nil, nil, false
+	c.Sample.Headers, c.Sample.HeadersBase64, c.Sample.Payload, c.Sample.OriginalPayload, c.Sample.Truncated = nil, nil, nil, nil, false
 	return c
 }
 

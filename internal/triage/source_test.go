@@ -79,11 +79,11 @@ func TestCauses_KeepsFrequentCausesInBoundedMemory(t *testing.T) {
 	const n = 3 * maxTrackedCauses
 	for i := range n {
 		causes.Add(&protocol.DeadLetter{Reason: protocol.Reason(strconv.Itoa(i))})
-		causes.Add(&protocol.DeadLetter{Queue: strconv.Itoa(i % 9), Error: "order " + strconv.Itoa(i), LastFailure: time.Unix(int64(n-i), 0), Payload: []byte{1}})
+		causes.Add(&protocol.DeadLetter{Queue: strconv.Itoa(i % 9), Error: "order " + strconv.Itoa(i), LastFailure: time.Unix(int64(n-i), 0), Payload: []byte{1}, OriginalPayload: []byte{2}})
 	}
 	got := causes.Reply(1)
 	if top := got.Causes[0]; len(causes.byID) > maxTrackedCauses || got.Total != 2*n || got.OmittedCauses < maxTrackedCauses ||
-		top.Count != n || top.FirstSeen.Unix() != 1 || top.LastSeen.Unix() != n || len(top.Queues) != MaxCauseQueues || top.Sample.Payload != nil {
+		top.Count != n || top.FirstSeen.Unix() != 1 || top.LastSeen.Unix() != n || len(top.Queues) != MaxCauseQueues || len(top.Sample.Payload)+len(top.Sample.OriginalPayload) > 0 {
 		t.Errorf("got %+v with %d causes in memory", got, len(causes.byID))
 	}
 }

@@ -111,7 +111,9 @@ func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (
 		if !s.needsLog() {
 			size = min(size, limit)
 		}
-		step, err := shardhost.Await(ctx, s.shard, func(d *dlqShard, respond func(scanStep)) { s.step(d, size, respond) })
+		step, err := shardhost.Await(ctx, s.shard, func(d *dlqShard, respond func(scanStep)) {
+			d.writes.whenIdle(func() { s.step(d, size, respond) }) // the indexes lack a dead letter during its edit
+		})
 		if err != nil {
 			return "", err
 		}
@@ -144,11 +146,9 @@ func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (
 func (s *scan) matches(item *scanItem) (bool, error) {
 	switch {
 	case !s.needsLog():
-		return !s.read || item.message != nil || item.err != nil, nil
+		return true, nil
 	case item.err != nil:
 		return false, item.readError()
-	case item.message == nil: // removed during the read
-		return false, nil
 	default:
 		return s.selector.MatchError(item.meta.Error) && s.selector.MatchHistory(item.message, &item.meta) &&
 			s.selector.MatchContent(item.message.Headers, item.message.Body), nil
@@ -175,7 +175,16 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 		}
 	}
 	if read {
+		start := s.cursor.after
 		d.loadItems(letters, func(items []scanItem) {
+			// An edit may have replaced a dead letter that was removed during the read, so the next step
+			// returns to its position.
+			if i := slices.IndexFunc(items, func(item scanItem) bool { return item.message == nil && item.err == nil }); i >= 0 {
+				items, result.end.after, result.more = items[:i], start, true
+				if i > 0 {
+					result.end.after = items[i-1].letter.sortKey()
+				}
+			}
 			result.items = items
 			respond(result)
 		})

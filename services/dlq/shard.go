@@ -161,14 +161,8 @@ func (d *dlqShard) Closed(error, []any) {}
 func (*dlqShard) Classify(meta *message.Meta) any { return triage.CauseOf(meta.Reason, meta.Error) }
 
 func newDeadLetter(e *ledger.Entry) *deadLetter {
-	l := &deadLetter{entry: e, failedAt: e.Due, id: e.ID, key: e.Key}
-	switch state := e.OwnerState.(type) {
-	case triage.CauseID:
-		l.cause = state
-	case *deadLetter: // the entry has been indexed before
-		l.cause = state.cause
-	}
-	return l
+	cause, _ := e.OwnerState.(triage.CauseID) // set by Classify
+	return &deadLetter{entry: e, failedAt: e.Due, id: e.ID, key: e.Key, cause: cause}
 }
 
 func (d *dlqShard) insert(l *deadLetter) {
