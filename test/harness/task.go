@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -69,10 +70,12 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 	}
 
 	task := m.StartTask(protocol.TaskRedrive, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Execution: execution}, Rate: float64(n) / seconds})
+	random := Random(t)
 	for kill := range kills {
 		task = m.AwaitTask(task.ID, func(now protocol.Task) bool {
 			return now.State != protocol.TaskRunning || now.Done > task.Done+int64(n/(2*kills))
 		})
+		Wait(t, time.Duration(random.Int64N(int64(50*time.Millisecond)))) // the poll ends just after a batch
 		t.Logf("kill %d: the task is %s after %d messages", kill+1, task.State, task.Done)
 		for _, i := range m.Instances() {
 			if i.Service == "dlq" {

@@ -61,6 +61,18 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	}
 	consumeSavedData(t, url, dir)
 	run(t, b, url, "reconcile")
+	checkFinalize(t, b, url)
+}
+
+// checkFinalize finalizes the upgrade of the saved mesh, and then uses a task, which needs level 2.
+func checkFinalize(t *testing.T, b *harness.Build, url string) {
+	t.Helper()
+	run(t, b, url, "pub", "queue", "saved/dead", "again")
+	run(t, b, url, "work", "saved/dead", "--count", "1", "--exec", "exit 65")
+	harness.Await(t, "the dead letter is stored", func() bool { return strings.Contains(run(t, b, url, "dlq", "ls", "--json"), "rejected") })
+	run(t, b, url, "upgrade", "finalize")
+	harness.Await(t, "the dlq service has the new level", func() bool { return b.Run(t, url, "task", "ls").Code == 0 })
+	expect(t, b, url, "redrove 1 dead letter", "dlq", "redrive", "saved/dead", "--rate", "10")
 }
 
 func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
