@@ -185,6 +185,16 @@ func TestLimit_HoldsAcrossFailoversAndLostReplies(t *testing.T) {
 	})
 }
 
+func TestLimit_UsedUpByLostRepliesFailsTask(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 10)
+		w.lostReply = true
+		if got := w.after(time.Minute, w.add(protocol.Task{Limit: 1}), protocol.TaskFailed); got.Unconfirmed != 1 || w.count() != 1 {
+			t.Errorf("got %+v and %d processed messages, want one unconfirmed message", got, w.count())
+		}
+	})
+}
+
 func TestStop_StoresResultOfLastBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 5000)

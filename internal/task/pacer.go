@@ -8,8 +8,10 @@ import (
 const (
 	// maxBatch limits a batch, and therefore the time for which it delays other work and a pause.
 	maxBatch = 1000
-	// batchInterval is the time between the batches of a task that has a rate.
+	// A task with a rate runs a batch every batchInterval, or more often to keep its batches within
+	// maxPacedBatch messages. Short bursts delay the messages of other queues less.
 	batchInterval = 50 * time.Millisecond
+	maxPacedBatch = 100
 	// maxCatchUp is the longest delay that a task makes up for with larger batches.
 	maxCatchUp = time.Second
 )
@@ -30,7 +32,7 @@ func newPacer(rate float64) pacer {
 }
 
 func (p *pacer) usualBatch() float64 {
-	return min(math.Ceil(p.rate*batchInterval.Seconds()), maxBatch)
+	return min(math.Ceil(p.rate*batchInterval.Seconds()), maxPacedBatch)
 }
 
 // next returns the size of the batch that may start now, or else the time to wait.
@@ -45,6 +47,12 @@ func (p *pacer) next() (size int64, wait time.Duration) {
 		return 0, time.Duration((usual-p.tokens)/p.rate*float64(time.Second)) + 1
 	}
 	return int64(min(p.tokens, maxBatch)), 0
+}
+
+// forgetDelay keeps the pacer from making up for the time that has passed.
+func (p *pacer) forgetDelay() {
+	p.next()
+	p.tokens = min(p.tokens, p.usualBatch())
 }
 
 // charge records that n messages were processed.

@@ -43,8 +43,7 @@ type runner struct {
 // run returns when ctx ends or the task is no longer running. ctx does not end a batch.
 func (r *runner) run(ctx context.Context) {
 	first := r.snapshot()
-	rate := first.Task.Rate
-	r.pacer = newPacer(rate)
+	r.pacer = newPacer(first.Task.Rate)
 	if first.Task.Done+first.Task.Unconfirmed == 0 && first.FailedAtResume != unknownCount {
 		r.nextCheck = time.Now().Add(checkInterval) // no message can have failed yet
 	}
@@ -56,9 +55,9 @@ func (r *runner) run(ctx context.Context) {
 		switch cause := protocol.AsError(err); cause.Code {
 		case protocol.CodeUnavailable, protocol.CodeTimeout, protocol.CodeInternal:
 			r.setState(protocol.TaskRunning, "waiting: "+cause.Message)
-			_, wait := r.pacer.next()
-			mesh.Sleep(ctx, max(retryInterval, wait))
-			r.pacer, r.nextCheck = newPacer(rate), time.Time{} // an outage must not end with a burst
+			mesh.Sleep(ctx, retryInterval)
+			r.pacer.forgetDelay() // an outage must not end with a burst
+			r.nextCheck = time.Time{}
 		default:
 			r.setState(protocol.TaskFailed, cause.Error())
 		}
@@ -75,6 +74,7 @@ func (r *runner) advance(ctx context.Context) error {
 	}
 	size, wait := r.pacer.next()
 	if wait > 0 {
+		r.setState(protocol.TaskRunning, "")
 		mesh.Sleep(ctx, min(wait, time.Until(r.nextCheck)))
 		return nil
 	}
@@ -131,42 +131,45 @@ func (r *runner) batch(size int64) error {
 		})
 	}
 	r.pacer.charge(result.Count)
-	// The result needs no wait of its own: the next write follows it.
 	r.m.mu.Lock()
-	complete := r.e.record(result, err == nil)
+	r.e.record(result, err)
 	wait := r.m.store(r.e)
+	after := r.e.Task
 	r.m.mu.Unlock()
-	if complete {
-		r.log.Info("task completed", "count", before.Task.Done+result.Count)
+	if after.State.IsFinal() {
+		r.log.Info("task ended", "state", after.State, "count", after.Done)
 	}
-	if complete || r.m.stopping.Err() != nil {
-		_ = wait(r.m.ctx) // if the write is lost, the next manager repeats the step
+	// Otherwise, the reservation of the next batch follows this write and waits for both.
+	if after.State != protocol.TaskRunning || r.m.stopping.Err() != nil {
+		_ = wait(r.m.ctx) // if the write is lost, the next manager counts the batch as unconfirmed
 	}
 	return err
 }
 
-// record applies the result of a step, and reports whether it completed the task.
-func (rec *Record) record(result Result, succeeded bool) (complete bool) {
+// record applies the result of a step, which may end the task.
+func (rec *Record) record(result Result, err error) {
 	t := &rec.Task
 	t.Done += result.Count
-	if !succeeded && !result.Exact {
+	if err == nil {
+		t.Refused += result.Refused
+		rec.Cursor = result.Next
+	} else if !result.Exact {
 		t.Unconfirmed += max(rec.Reserved-result.Count, 0)
 	}
 	rec.Reserved = 0
-	if !succeeded {
-		return false
-	}
-	t.Refused += result.Refused
-	rec.Cursor = result.Next
-	if t.State == protocol.TaskRunning {
+	atLimit := t.Limit > 0 && t.Done+t.Unconfirmed >= t.Limit
+	switch {
+	case t.State.IsFinal():
+	case err != nil && atLimit:
+		t.State, t.Reason = protocol.TaskFailed, "batches with unknown results have used up the limit; start a new task for the rest: "+err.Error()
+	case err == nil && (atLimit || result.Next == ""):
+		t.State, t.Reason = protocol.TaskCompleted, ""
+	case err == nil && t.State == protocol.TaskRunning:
 		t.Reason = ""
 	}
-	if t.State.IsFinal() || result.Next != "" && (t.Limit == 0 || t.Done+t.Unconfirmed < t.Limit) {
-		return false
+	if t.Limit == 0 || t.State.IsFinal() { // Total improves the estimate, but the limit must not depend on it
+		t.Unconfirmed = min(t.Unconfirmed, max(t.Total-t.Done, 0))
 	}
-	t.State, t.Reason = protocol.TaskCompleted, ""
-	t.Unconfirmed = min(t.Unconfirmed, max(t.Total-t.Done, 0))
-	return true
 }
 
 // call calls a method of the task's Kind with a timeout, and reports a long wait in the task's reason.
@@ -196,7 +199,9 @@ func (r *runner) setState(state protocol.TaskState, reason string) {
 	if t.State != protocol.TaskRunning || t.State == state && t.Reason == reason {
 		return
 	}
-	r.log.Warn("task is not making progress", "state", state, "reason", reason)
+	if reason != "" {
+		r.log.Warn("task is not making progress", "state", state, "reason", reason)
+	}
 	t.State, t.Reason = state, reason
 	r.m.store(r.e) // if the write is lost, the next manager reaches the same state
 }

@@ -129,7 +129,7 @@ func (s taskStore) Put(id string, value []byte) func(context.Context) error {
 	result := make(chan error, 1)
 	// Send fails only if the shard is closing, which the returned function reports.
 	s.shard.Send(func(d *dlqShard) {
-		if err := d.ledger.PutMetadata(taskKeyPrefix+id, value, ownershipConfirmed(func() { result <- nil })); err != nil {
+		if err := d.ledger.PutMetadata(taskKeyPrefix+id, value, onCommit(func() { result <- nil })); err != nil {
 			result <- err
 		}
 	})

@@ -14,7 +14,7 @@ func TestRedriveTask_SurvivesDLQKills(t *testing.T) {
 	if harness.Soak(t) > 0 {
 		n = 100_000
 	}
-	if duplicates := harness.StartSeparate(t, nil).CheckRedriveAcrossKills("redrive", n); duplicates > 0 {
+	if duplicates := harness.StartSeparate(t, map[string]int{"dlq": 2}).CheckRedriveAcrossKills("redrive", n); duplicates > 0 {
 		t.Errorf("got %d duplicate deliveries, want none", duplicates)
 	}
 }

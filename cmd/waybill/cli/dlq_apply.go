@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -140,7 +141,14 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 	if err != nil {
 		return err
 	}
-	return action.follow(a, &started)
+	ctx, cancel := context.WithTimeout(a.ctx, longTimeout)
+	defer cancel()
+	limited := *a
+	limited.ctx = ctx
+	if err = action.follow(&limited, &started); err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return protocol.Errorf(protocol.CodeTimeout, "%v", err)
+	}
+	return err
 }
 
 // suitsTask reports whether the mesh can run q as a task, and whether q matches any dead letters.

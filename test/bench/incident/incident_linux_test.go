@@ -141,6 +141,7 @@ func BenchmarkIncident(b *testing.B) {
 		compare(b, small, large, causes)
 		b.ReportMetric(recovery.Seconds(), "s-restart")
 	})
+	b.Run("redrive", large.measureRedrives)
 }
 
 // compare reports the median time of request on both meshes, and their ratio. It alternates between
