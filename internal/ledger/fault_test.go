@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/porttest"
 )
 
 // process is a NATS server running in a child process.
@@ -35,14 +36,7 @@ type process struct {
 
 func startProcess(t *testing.T) *process {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &process{t: t, port: l.Addr().(*net.TCPAddr).Port, dir: t.TempDir()}
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	p := &process{t: t, port: porttest.Port(t), dir: t.TempDir()}
 	p.start()
 	t.Cleanup(p.kill)
 	return p

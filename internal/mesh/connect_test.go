@@ -13,21 +13,15 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestConnect_ErrorNamesUnreachableServer(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := l.Addr().String()
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	address := porttest.Address(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err = mesh.Connect(ctx, mesh.ConnectOptions{URL: "nats://" + address})
+	_, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: "nats://" + address})
 	if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), address) {
 		t.Errorf("got %v, want UNAVAILABLE naming %s", err, address)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -26,27 +26,17 @@ func nodeOptions(dir string) natsserver.Options {
 func startUntilWaiting(t *testing.T, o natsserver.Options) {
 	t.Helper()
 	onWait := o.OnWait
-	for {
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		check(t, err)
-		o.Cluster.Listen = l.Addr().String()
-		check(t, l.Close())
-		ctx, cancel := context.WithCancel(t.Context())
-		o.OnWait = func(reason string) {
-			if onWait != nil && ctx.Err() == nil {
-				onWait(reason)
-			}
-			cancel()
+	o.Cluster.Listen = porttest.Address(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	o.OnWait = func(reason string) {
+		if onWait != nil && ctx.Err() == nil {
+			onWait(reason)
 		}
-		_, err = natsserver.Start(ctx, o)
 		cancel()
-		if err != nil && strings.Contains(err.Error(), "address already in use") { // another process took the port
-			continue
-		}
-		if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no quorum") {
-			t.Fatalf("got %v, want an interrupted wait for quorum", err)
-		}
-		return
+	}
+	if _, err := natsserver.Start(ctx, o); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no quorum") {
+		t.Fatalf("got %v, want an interrupted wait for quorum", err)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -458,20 +458,13 @@ func TestRestart_KeepsWorkers(t *testing.T) {
 // new server and a time just before the restart.
 func mustRestart(t *testing.T, first *natsserver.Server, dir string, downtime time.Duration) (second *natsserver.Server, back time.Time) {
 	t.Helper()
-	u, err := url.Parse(first.URL())
-	if err != nil {
-		t.Fatal(err)
-	}
-	port, err := strconv.Atoi(u.Port())
-	if err != nil {
-		t.Fatal(err)
-	}
+	port := first.Port()
 	if err := first.Stop(meshtest.Context(t)); err != nil {
 		t.Fatal(err)
 	}
 	sleepUntil(t, time.Now().Add(downtime))
 	back = time.Now()
-	second, err = natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: port})
+	second, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: port})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -486,7 +479,7 @@ func mustRestart(t *testing.T, first *natsserver.Server, dir string, downtime ti
 func TestKeepalive_NATSOutageDoesNotExpireWorkers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	first, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: -1})
+	first, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: porttest.Port(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

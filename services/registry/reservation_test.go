@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -136,7 +137,7 @@ func TestObserverGrace_RestartsWithRegistry(t *testing.T) {
 func TestObserverGrace_RestartsAfterNATSOutage(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	first, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: -1})
+	first, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: porttest.Port(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -18,7 +19,7 @@ import (
 func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
-	port := harness.FreePort(t)
+	port := porttest.Port(t)
 	const acceptor = "acceptorConfigurations.tls."
 	server := live.StartArtemis(t,
 		acceptor+"factoryClassName=org.apache.activemq.artemis.core.remoting.impl.netty.NettyAcceptorFactory",

@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/internal/porttest"
 )
 
 // server is a system's server: one process, or one per node of a cluster. A nil server has no process.
@@ -86,11 +86,11 @@ func (s *server) arguments(ctx context.Context, sys system) ([][]string, error) 
 	}
 	peers := make([]string, clusterNodes)
 	for i := range peers {
-		address, release, err := harness.Reserve(ctx)
+		port, release, err := porttest.Reserve(ctx)
 		if err != nil {
 			return nil, err
 		}
-		peers[i], s.releases = address, append(s.releases, release)
+		peers[i], s.releases = porttest.Loopback(port), append(s.releases, release)
 	}
 	all := make([][]string, len(peers))
 	for i, address := range peers {

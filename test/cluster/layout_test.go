@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -32,7 +33,7 @@ func newStockServers(t *testing.T) *stockServers {
 	c := &stockServers{t: t}
 	var routes []*url.URL
 	for i := range 3 {
-		address := harness.ReserveAddress(t) // a server may start long after its port was chosen
+		address := porttest.Address(t) // a server may start long after its port was chosen
 		port := int(netip.MustParseAddrPort(address).Port())
 		routes = append(routes, &url.URL{Scheme: "nats", Host: address})
 		c.options = append(c.options, &server.Options{

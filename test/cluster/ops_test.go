@@ -22,6 +22,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -263,7 +264,7 @@ func documentedServer(t *testing.T, i int, routes []string) *server.Options {
 	}
 	config := strings.NewReplacer(
 		"server_name: n1", "server_name: n"+strconv.Itoa(i+1), "/var/lib/nats", strconv.Quote(t.TempDir()),
-		"10.0.0.1:4222", harness.ReserveAddress(t), "listen: 10.0.0.1:6222", "listen: "+routes[i],
+		"10.0.0.1:4222", porttest.Address(t), "listen: 10.0.0.1:6222", "listen: "+routes[i],
 		"10.0.0.1:6222", routes[0], "10.0.0.2:6222", routes[1], "10.0.0.3:6222", routes[2],
 	).Replace(regexp.MustCompile("server_name: [^`]+").FindString(string(guide)))
 	o := &server.Options{NoSigs: true, NoLog: true}
@@ -285,7 +286,7 @@ func TestExternalCluster_HasStatusAndBalancedLeaders(t *testing.T) {
 		t.Cleanup(stop)
 		return stop
 	}
-	routes := []string{harness.ReserveAddress(t), harness.ReserveAddress(t), harness.ReserveAddress(t)}
+	routes := []string{porttest.Address(t), porttest.Address(t), porttest.Address(t)}
 	n1, n3 := documentedServer(t, 0, routes), documentedServer(t, 2, routes)
 	start(n1)
 	start(documentedServer(t, 1, routes))

@@ -8,10 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -24,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -66,7 +65,7 @@ type service interface {
 type Mesh struct {
 	opts Options
 	data string
-	port int // -1 before the first start
+	port int
 	log  *slog.Logger
 	site *secured.Site // nil unless opts.Secured is set
 
@@ -82,7 +81,7 @@ func Start(t *testing.T, opts Options) *Mesh {
 	t.Helper()
 	opts.Instances = max(opts.Instances, 1)
 	m := &Mesh{
-		opts: opts, data: t.TempDir(), port: -1, instances: make(map[string][]service),
+		opts: opts, data: t.TempDir(), port: porttest.Port(t), instances: make(map[string][]service),
 		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 	if opts.Secured {
@@ -228,13 +227,6 @@ func (m *Mesh) startNATS(t *testing.T) {
 		t.Fatalf("start NATS: %v", err)
 	}
 	m.server = server
-	address, err := url.Parse(m.URL())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if m.port, err = strconv.Atoi(address.Port()); err != nil {
-		t.Fatal(err)
-	}
 }
 
 func (m *Mesh) natsOptions(t *testing.T) natsserver.Options {

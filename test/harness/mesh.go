@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
@@ -52,7 +53,7 @@ func Start(t testing.TB, args ...string) *Mesh {
 func StartOn(t testing.TB, data string, args ...string) *Mesh {
 	t.Helper()
 	m := &Mesh{Data: data, t: t, args: args}
-	m.start("127.0.0.1:0", "127.0.0.1:0")
+	m.start(porttest.Address(t), porttest.Address(t))
 	m.connect()
 	return m
 }

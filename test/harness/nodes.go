@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/waybill-mq/waybill/internal/porttest"
 )
 
 // NodeOptions configures StartNodes. The zero value starts three nodes of `waybill up`.
@@ -99,8 +101,8 @@ func (c *Nodes) newNode() *Node {
 	c.t.Helper()
 	return &Node{
 		Name: "n" + strconv.Itoa(len(c.All)+1), Data: filepath.Join(c.t.TempDir(), "data"), Args: slices.Clone(c.options.Args),
-		HTTP: "http://" + ReserveAddress(c.t), ClusterListen: ReserveAddress(c.t), Build: Current,
-		cluster: c, listen: ReserveAddress(c.t),
+		HTTP: "http://" + porttest.Address(c.t), ClusterListen: porttest.Address(c.t), Build: Current,
+		cluster: c, listen: porttest.Address(c.t),
 	}
 }
 

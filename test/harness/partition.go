@@ -1,5 +1,7 @@
 package harness
 
+import "github.com/waybill-mq/waybill/internal/porttest"
+
 // nodeNetwork holds the proxies of one node.
 //
 // The node dials each peer through a proxy of its own, so a proxy carries the routes of exactly one
@@ -18,7 +20,7 @@ func (n *Node) wireProxies() {
 		p.stallCloses()
 		return p
 	}
-	n.network = &nodeNetwork{clients: proxy(n.listen), routes: make(map[*Node]*Proxy), deadEnd: ReserveAddress(t)}
+	n.network = &nodeNetwork{clients: proxy(n.listen), routes: make(map[*Node]*Proxy), deadEnd: porttest.Address(t)}
 	n.URL = n.network.clients.URL()
 	for _, peer := range n.Others() {
 		n.network.routes[peer] = proxy(peer.ClusterListen)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -58,7 +59,7 @@ func (b *Build) StartSeparate(t testing.TB, data string, instances map[string]in
 	t.Helper()
 	m := newSeparate(t, data)
 	m.Build = b
-	m.startNATS("127.0.0.1:0")
+	m.startNATS(porttest.Address(t))
 	m.startServices(instances)
 	t.Cleanup(m.logStateOnFailure)
 	return m

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -40,7 +41,7 @@ func token(until time.Time) string {
 func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
-	port, over := harness.FreePort(t), harness.FreePort(t)
+	port, over := porttest.Port(t), porttest.Port(t)
 	good := token(time.Now().Add(time.Hour))
 	live.StartPulsar(t,
 		fmt.Sprintf("brokerServicePortTls=%d", port), fmt.Sprintf("webServicePortTls=%d", over),

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -17,7 +18,7 @@ import (
 func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
-	port := harness.FreePort(t)
+	port := porttest.Port(t)
 	live.StartRabbitMQ(t, fmt.Sprintf("listeners.ssl.default = 127.0.0.1:%d", port),
 		"ssl_options.cacertfile = "+cert.CA, "ssl_options.certfile = "+cert.Cert, "ssl_options.keyfile = "+cert.Key, "ssl_options.verify = verify_none")
 	config := func(scheme, user string, port int, ca string) string {

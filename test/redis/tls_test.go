@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -20,7 +21,7 @@ import (
 func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
-	port := harness.FreePort(t)
+	port := porttest.Port(t)
 	server := live.StartRedis(t, fmt.Sprintf("tls-port %d", port), "tls-cert-file "+cert.Cert, "tls-key-file "+cert.Key,
 		"tls-ca-cert-file "+cert.CA, "tls-auth-clients no", "requirepass secret")
 	at, err := url.Parse(server.URL())

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -68,7 +69,7 @@ func (f *flow) awaitAllHandled(t *testing.T) {
 }
 
 func TestRestart_SecuredMeshLosesNothing(t *testing.T) {
-	m := secured.Start(t)
+	m := secured.Start(t, func(o *up.Options) { o.Listen = porttest.Address(t) })
 	var f flow
 	_, stop := f.start(t, m, m.AddUser(t, "alice", protocol.RoleWorker, only("a")))
 	f.awaitProgress(t)

@@ -1,12 +1,16 @@
 package live
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/waybill-mq/waybill/internal/porttest"
 )
 
 // kind describes how to run one kind of broker.
@@ -27,14 +31,16 @@ func (k *kind) new(dir string, environment ...string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	free, err := ports(len(k.ports))
-	if err != nil {
-		return nil, err
+	s := &server{kind: k, script: script, dir: dir, environment: environment}
+	for _, name := range k.ports {
+		port, release, err := porttest.Reserve(context.Background())
+		if err != nil {
+			return nil, err
+		}
+		s.environment = append(s.environment, name+"="+strconv.Itoa(port))
+		s.releasePorts = append(s.releasePorts, release)
 	}
-	for i, port := range k.ports {
-		environment = append(environment, port+"="+free[i])
-	}
-	return &server{kind: k, script: script, dir: dir, environment: environment}, nil
+	return s, nil
 }
 
 // run starts a server that stops, and removes its data, when this process exits. The data is stored

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -31,9 +30,9 @@ func TestServer_RestartsAfterKill(t *testing.T) {
 		if isListening(address) {
 			t.Errorf("%s still accepts connections", address)
 		}
-		_, text, _ := strings.Cut(address, ":")
-		if port, err := strconv.Atoi(text); err != nil || portsFree(port, 1) {
-			t.Errorf("port %s is not reserved (%v)", text, err)
+		if lock, err := net.ListenPacket("udp", address); err == nil { // see porttest.Reserve
+			lock.Close()
+			t.Errorf("%s is not reserved", address)
 		}
 		r.Start(t)
 		if r.Address() != address || !isListening(address) {

@@ -21,14 +21,14 @@ import (
 // server is a broker run by a script. The script stops the broker when its standard input closes,
 // so the broker never outlives this process.
 type server struct {
-	kind        *kind
-	script      string
-	dir         string
-	environment []string
-	cmd         *exec.Cmd
-	stdin       io.Closer
-	addresses   []string
-	reserved    []int // sockets that reserve the ports after a kill
+	kind         *kind
+	script       string
+	dir          string
+	environment  []string
+	cmd          *exec.Cmd
+	stdin        io.Closer
+	addresses    []string
+	releasePorts []func()
 }
 
 // Start starts the broker, or restarts it after Kill, and waits until it is ready.
@@ -82,9 +82,6 @@ func (s *server) Address() string {
 
 // start starts the broker and waits until it is ready.
 func (s *server) start() error {
-	if err := s.release(); err != nil {
-		return err
-	}
 	s.cmd = exec.Command(s.script, "hold")
 	s.cmd.Env = s.environ()
 	output, err := os.Create(filepath.Join(s.dir, "output"))
@@ -140,8 +137,11 @@ func (s *server) readAddresses(stdout io.Reader) error {
 
 // end stops the broker and removes its data.
 func (s *server) end() error {
+	for _, release := range s.releasePorts {
+		defer release()
+	}
 	if s.cmd == nil {
-		return s.release()
+		return nil
 	}
 	closed := s.stdin.Close()
 	ended := s.cmd.Wait()
@@ -160,7 +160,6 @@ func (s *server) kill() error {
 	}
 	err = s.cmd.Wait()
 	s.cmd = nil
-	s.reserve()
 	return errors.Join(err, ignoreClosed(s.stdin.Close()))
 }
 
