@@ -24,7 +24,12 @@ func (m *Mesh) OfflineObserver(c *client.Client, topic, id string) (receive func
 		}
 		return w
 	}
-	if err := observe().Stop(m.t.Context()); err != nil {
+	// The delivery shows that the router's consumer is connected. A consumer that connected later
+	// would declare the queue again.
+	w := observe()
+	Publish(m.t, c, client.Topic(topic), "first")
+	Receive(m.t, "the first message for observer "+id, received)
+	if err := w.Stop(m.t.Context()); err != nil {
 		m.t.Fatal(err)
 	}
 	return func(ids []string) {
