@@ -340,10 +340,22 @@ func (s *Server) shutDown() {
 	}
 	s.conn.Close() // does nothing if it is nil
 	s.system.Close()
+	s.awaitAPIRequests()
 	s.nats.Shutdown()
 	s.nats.WaitForShutdown()
 	if s.secure != nil {
 		s.secure.stop()
+	}
+}
+
+// awaitAPIRequests waits up to a second until JetStream has handled its queued API requests. In
+// nats-server 2.15.3, an API worker that first runs after the shutdown has begun panics if it finds a
+// request. That can happen if a server is stopped right after its start on a busy machine.
+func (s *Server) awaitAPIRequests() {
+	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		if info, err := s.nats.Jsz(nil); err != nil || info.API.Inflight == 0 {
+			return
+		}
 	}
 }
 
