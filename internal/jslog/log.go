@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -69,7 +70,7 @@ type Log struct {
 	subject string
 	post    func(func())
 	inbox   string
-	term    leaderTerm
+	term    jswait.Term
 
 	// The following fields are used only in the publishing goroutine.
 	serial     uint64
@@ -121,6 +122,16 @@ func (s *Log) ConnectionLost() bool {
 // AckSubject returns the subject on which the acknowledgments of Publish arrive. The caller must
 // subscribe HandleAck to it.
 func (s *Log) AckSubject() string { return s.inbox + ".*" }
+
+// ElectionSubject returns the subject on which JetStream announces a new leader of the log's stream.
+// The caller should subscribe HandleElection to it before the first request.
+func (s *Log) ElectionSubject() string { return jswait.ElectionSubject(s.stream) }
+
+// HandleElection makes pending calls of Publish, Append and Newest fail with jswait.ErrLeaderChanged.
+func (s *Log) HandleElection(*nats.Msg) {
+	s.term.End()
+	s.post(func() { s.completePublish(s.serial, 0, jswait.ErrLeaderChanged) })
+}
 
 // Scan calls f with every frame of a stream's ledgers in order, until f returns false.
 func Scan(ctx context.Context, conn *nats.Conn, stream string, f func(Frame) bool) error {
@@ -191,7 +202,7 @@ func parseFencedError(e *apiError) error {
 func (s *Log) Append(ctx context.Context, expected uint64, frame []byte) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	m, err := duringTerm(ctx, &s.term, func(ctx context.Context) (*nats.Msg, error) {
+	m, err := jswait.DuringTerm(ctx, &s.term, func(ctx context.Context) (*nats.Msg, error) {
 		return requestOnConnection(ctx, s.conn, s.message(expected, frame))
 	})
 	if err != nil {
@@ -221,7 +232,7 @@ func requestOnConnection(ctx context.Context, conn *nats.Conn, request *nats.Msg
 // Newest returns the ledger's newest frame according to the stream's leader, with sequence 0 if
 // there is none. It returns ErrUnreadable if the frame exists but cannot be read.
 func (s *Log) Newest(ctx context.Context) (Frame, error) {
-	newest, err := duringTerm(ctx, &s.term, func(ctx context.Context) (Frame, error) { return NewestOf(ctx, s.conn, s.stream, s.subject) })
+	newest, err := jswait.DuringTerm(ctx, &s.term, func(ctx context.Context) (Frame, error) { return NewestOf(ctx, s.conn, s.stream, s.subject) })
 	if err != nil || newest.Seq > 0 {
 		return newest, err
 	}

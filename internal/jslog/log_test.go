@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/jswait"
 )
 
 func must(t *testing.T, err error) {
@@ -168,8 +169,8 @@ func TestHandleElection_FailsUnansweredWrites(t *testing.T) {
 	}
 	log.HandleElection(nil)
 	(<-posts)()
-	if err := <-appended; !errors.Is(err, jslog.ErrLeaderChanged) || !errors.Is(published, jslog.ErrLeaderChanged) {
-		t.Errorf("got %v from Append and %v from Publish, want %v", err, published, jslog.ErrLeaderChanged)
+	if err := <-appended; !errors.Is(err, jswait.ErrLeaderChanged) || !errors.Is(published, jswait.ErrLeaderChanged) {
+		t.Errorf("got %v from Append and %v from Publish, want %v", err, published, jswait.ErrLeaderChanged)
 	}
 }
 

@@ -80,10 +80,12 @@ func (o Options) heartbeatInterval() time.Duration { return o.Lease / 5 }
 // their streams. Leases only decide which instance tries to open a ledger. The log's fencing
 // guarantees a single writer.
 type Manager struct {
-	o       Options
-	streams *streamSet
-	kv      jetstream.KeyValue
-	all     []string // names of all ledgers of the service
+	o         Options
+	streams   *streamSet
+	kv        jetstream.KeyValue
+	term      jswait.Term        // of the lease bucket
+	elections *nats.Subscription // ends term; nil before Start
+	all       []string           // names of all ledgers of the service
 
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup // the heartbeat goroutine and streamSet.run
@@ -131,6 +133,9 @@ func (m *Manager) Start(ctx context.Context) error {
 		return err
 	}
 	m.subs = append(m.subs, checked)
+	if m.elections, err = m.o.Conn.Subscribe(jswait.ElectionSubject("KV_"+shardmap.LeaseBucket), func(*nats.Msg) { m.term.End() }); err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
+	}
 	beacons, err := m.beacon.subscribe()
 	if err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
@@ -237,6 +242,7 @@ func (m *Manager) Stop(ctx context.Context) error {
 }
 
 func (m *Manager) shutdown(ctx context.Context) error {
+	defer m.elections.Unsubscribe() //nolint:errcheck // fails only if it is nil or the connection is closed
 	for _, sub := range m.subs {
 		_ = sub.Unsubscribe() // fails only if the connection is closed
 	}

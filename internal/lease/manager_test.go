@@ -15,6 +15,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -525,5 +527,23 @@ func TestManager_CannotLeaseAfterLevelWasRaised(t *testing.T) {
 	defer older.Stop(testContext(t))
 	if err := older.Start(testContext(t)); protocol.CodeOf(err) != protocol.CodeUnsupported || len(older.Owned()) > 0 {
 		t.Errorf("got %v and the shards %v, want UNSUPPORTED and none", err, older.Owned())
+	}
+}
+
+// The lease is so long that only the election can end the wait for the dropped write.
+func TestManager_RepeatsWriteAfterElection(t *testing.T) {
+	nc := connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
+	m := lease.NewManager(lease.Options{Conn: nc, Service: "dlq", Ledgers: 1, Instance: "a", Lease: time.Hour, Open: newFakes(t).Open})
+	ctx := testContext(t)
+	if err := m.Start(ctx); err != nil {
+		t.Fatal(err)
+	}
+	const stream = "KV_" + shardmap.LeaseBucket
+	awaitAndRestore := jslogtest.DropWrites(t, nc, stream)
+	stopped := make(chan error, 1)
+	go func() { stopped <- m.Stop(ctx) }()
+	awaitAndRestore()
+	if err := errors.Join(nc.Publish(jswait.ElectionSubject(stream), nil), <-stopped); err != nil {
+		t.Fatal(err)
 	}
 }

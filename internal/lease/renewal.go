@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -158,8 +159,8 @@ func (m *Manager) wakeUp() {
 	}
 }
 
-// updateLeases applies change to the lease table with compare-and-set. It retries on conflicts
-// until ctx ends.
+// updateLeases applies change to the lease table with compare-and-set. It retries after conflicts
+// and leader changes until ctx ends.
 func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 	for {
 		var t table
@@ -175,7 +176,7 @@ func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 		if err == nil {
 			return nil
 		}
-		if !errors.Is(err, jetstream.ErrKeyExists) && !errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
+		if !errors.Is(err, jetstream.ErrKeyExists) && !errors.Is(err, jetstream.ErrKeyRevisionMismatch) && !errors.Is(err, jswait.ErrLeaderChanged) {
 			return m.wrapWriteError(err)
 		}
 		mesh.Sleep(ctx, rand.N(20*time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
@@ -204,10 +205,11 @@ func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
 	if err != nil {
 		return err
 	}
-	if revision == 0 {
-		_, err = m.kv.Create(ctx, m.o.Service, data)
-		return err
-	}
-	_, err = m.kv.Update(ctx, m.o.Service, data, revision)
+	_, err = jswait.DuringTerm(ctx, &m.term, func(ctx context.Context) (uint64, error) {
+		if revision == 0 {
+			return m.kv.Create(ctx, m.o.Service, data)
+		}
+		return m.kv.Update(ctx, m.o.Service, data, revision)
+	})
 	return err
 }

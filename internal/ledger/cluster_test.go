@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
@@ -46,5 +47,26 @@ func stepDown(t *testing.T, nc *nats.Conn) {
 		case ctx.Err() != nil:
 			t.Fatal(err)
 		}
+	}
+}
+
+// Without the subscription, an epoch record that a leader drops as it steps down delays Open by 5 s.
+func TestOpen_WatchesElectionsDuringRecovery(t *testing.T) {
+	server := jslogtest.RunServer(t, t.TempDir())
+	nc := jslogtest.Connect(t, server.ClientURL())
+	jslogtest.MakeStream(t, nc)
+	awaitAndRestore := jslogtest.DropWrites(t, nc, jslogtest.StreamName)
+	opened := make(chan error, 1)
+	go func() {
+		_, err := tryOpen(t, nc, "test-00")
+		opened <- err
+	}()
+	awaitAndRestore()
+	elections := jswait.ElectionSubject(jslogtest.StreamName)
+	if !server.GlobalAccount().SubscriptionInterest(elections) {
+		t.Errorf("recovery has no subscription to %s", elections)
+	}
+	if err := errors.Join(nc.Publish(elections, nil), <-opened); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -54,7 +54,11 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
 	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss}
+	if err := r.store.watchElections(); err != nil {
+		return nil, err
+	}
 	if err := t.run(ctx); err != nil {
+		r.store.unsubscribe()
 		return nil, err
 	}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())

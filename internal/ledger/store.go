@@ -55,11 +55,21 @@ func newNatsStore(conn *nats.Conn, stream, ledger string, post func(func())) *na
 	return &natsStore{Log: jslog.New(conn, stream, ledger, post), conn: conn, ledger: ledger, post: post}
 }
 
-// subscribe subscribes to commit acknowledgments, elections of the stream's leader, incoming handovers
-// and announcements of opened ledgers, and then announces this ledger.
+// watchElections subscribes to the elections of the stream's leader. Recovery needs them too, because
+// a node that stops hands over its shards and its stream leaders at almost the same time.
+func (s *natsStore) watchElections() error {
+	sub, err := s.conn.Subscribe(s.ElectionSubject(), s.HandleElection)
+	if err != nil {
+		return fmt.Errorf("ledger %s: %w", s.ledger, err)
+	}
+	s.subs = append(s.subs, sub)
+	return nil
+}
+
+// subscribe subscribes to commit acknowledgments, incoming handovers and announcements of opened
+// ledgers, and then announces this ledger.
 func (s *natsStore) subscribe(l *Ledger) error {
 	handlers := map[string]nats.MsgHandler{
-		s.ElectionSubject():                 s.HandleElection,
 		s.AckSubject():                      s.HandleAck,
 		protocol.SubjectHandover + s.ledger: func(m *nats.Msg) { s.onHandover(l, m) },
 		subjectOpened: func(m *nats.Msg) {

@@ -3,6 +3,7 @@ package jslogtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"testing"
@@ -141,5 +142,37 @@ func MakeReplicatedStream(t *testing.T, nc *nats.Conn) {
 		case <-ctx.Done():
 			t.Fatal(err)
 		}
+	}
+}
+
+// DropWrites makes a stream behave like one whose leader is stepping down: its writes receive no
+// reply. The returned function waits for such a write, and then makes the stream accept writes again.
+func DropWrites(t testing.TB, nc *nats.Conn, stream string) (awaitAndRestore func()) {
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	t.Cleanup(cancel)
+	js, err := jetstream.New(nc)
+	check(err)
+	s, err := js.Stream(ctx, stream)
+	check(err)
+	original := s.CachedInfo().Config
+	writes, err := nc.SubscribeSync(original.Subjects[0])
+	check(err)
+	changed := original
+	changed.Subjects = []string{"unused"}
+	_, err = js.UpdateStream(ctx, changed)
+	check(err)
+	return func() {
+		t.Helper()
+		_, err := writes.NextMsgWithContext(ctx)
+		check(errors.Join(err, writes.Unsubscribe()))
+		_, err = js.UpdateStream(ctx, original)
+		check(err)
 	}
 }
