@@ -17,6 +17,9 @@ import (
 const (
 	// leaderResendInterval is how long a JetStream API request waits for its reply before it is sent again.
 	leaderResendInterval = 400 * time.Millisecond
+	// displacedResendDelay replaces leaderResendInterval after a reply from a replica. It doubles with
+	// each copy of the request.
+	displacedResendDelay = 25 * time.Millisecond
 	// leaderReadTimeout applies to a read whose context has no deadline, as in nats.go.
 	leaderReadTimeout = 5 * time.Second
 	// staleReadDelay is how long a KV read with AllowStale waits for the leader.
@@ -49,14 +52,20 @@ func RequestLeader(ctx context.Context, nc *nats.Conn, verb string, body []byte)
 
 // resendUntilLeader calls send once per leaderResendInterval until next returns a leader's reply. All
 // copies share one reply subject, so a slow reply to an earlier copy is accepted.
+//
+// NATS passes on only the first reply to each copy, so a replica that has not yet learned of a new
+// leader can displace the leader's reply. The next copy is then sent sooner.
 func resendUntilLeader(ctx context.Context, send func() error, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
+	wait := displacedResendDelay
 	for ctx.Err() == nil {
 		if err := send(); err != nil {
 			return nil, err
 		}
-		if body, err := awaitLeader(ctx, next); !errors.Is(err, context.DeadlineExceeded) {
+		body, err := awaitLeader(ctx, next, wait)
+		if !errors.Is(err, context.DeadlineExceeded) {
 			return body, err
 		}
+		wait = min(2*wait, leaderResendInterval)
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, ctx.Err()
@@ -64,18 +73,20 @@ func resendUntilLeader(ctx context.Context, send func() error, next func(context
 	return nil, errNoLeader
 }
 
-func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
+// awaitLeader waits for a leader's reply until leaderResendInterval has passed, or until afterReplica
+// has passed since another reply.
+func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, error), afterReplica time.Duration) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderResendInterval)
 	defer cancel()
-	for {
-		reply, err := next(ctx)
-		if err != nil {
-			return nil, err
-		}
+	reply, err := next(ctx)
+	ctx, cancel = context.WithTimeout(ctx, afterReplica)
+	defer cancel()
+	for ; err == nil; reply, err = next(ctx) {
 		if isFromLeader(reply.Data) {
 			return reply.Data, nil
 		}
 	}
+	return nil, err
 }
 
 // isFromLeader reports whether a JetStream API reply is authoritative. While a stream has no leader, its
