@@ -50,6 +50,8 @@ suite-redis     = $(1) ./test/redis
 suite-brokers   = $(1) ./test/brokers
 suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
+# The code under test runs in the browser.
+suite-console   = $(1) -race=false ./test/console
 suite-stocknats = $(1) ./test/stocknats
 suite-security  = $(1) ./test/conformance -run Secured && $(1) ./test/security -run Overload
 suite-deploy    = $(1) ./test/deploy
@@ -61,7 +63,7 @@ suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 # test-extended starts the suites in this order. The cluster and skew suites need most of two cores, so
 # they run next to lint and the release suite, which have a low priority. The others follow, longest first.
-EXTENDED    := test-cluster lint $(addprefix test-,release skew race rabbitmq artemis brokers pulsar chaos security scale redis contracts deploy languages stocknats)
+EXTENDED    := test-cluster lint $(addprefix test-,release skew race rabbitmq artemis brokers pulsar chaos security scale redis contracts deploy console languages stocknats)
 INTEGRATION := $(filter-out lint test-race,$(EXTENDED))
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.

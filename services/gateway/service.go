@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/upgrade"
+	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
@@ -74,7 +75,7 @@ type Options struct {
 	// that it stays ready while another node is not.
 	OwnServices bool
 	// Auth requires the bearer token of a user with a sufficient role on every request, except
-	// for the health probes and the API documentation.
+	// for the health probes, the API documentation and the console's files.
 	Auth bool
 	// TLS makes the gateway serve HTTPS instead of HTTP. It must provide a server certificate.
 	TLS *tls.Config
@@ -85,6 +86,9 @@ type Options struct {
 	// request may name. Loopback hosts are always allowed, and "*" allows every host. If the list is
 	// empty, a gateway with Auth allows every host, and one with only Insecure every IP address.
 	AllowedHosts []string
+	// TraceURL is the template of the console's links to traces: an HTTP or HTTPS URL in which {trace_id}
+	// and {span_id} are replaced. If it is empty, the console shows trace IDs without links.
+	TraceURL string
 	// Reconcile is the interval between background reconciliations for /metrics. A negative value
 	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
@@ -122,6 +126,7 @@ type Service struct {
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
 // subject token, INVALID_ARGS if Listen, AllowedHosts or MetricsRoutes is invalid, and FORBIDDEN if
+// subject token, INVALID_ARGS if Listen, AllowedHosts or TraceURL is malformed, and FORBIDDEN if
 // Listen is not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
@@ -150,6 +155,9 @@ func New(o Options) (*Service, error) {
 	}
 	hosts, err := httpapi.NewHosts(o.AllowedHosts, o.Auth, o.Insecure)
 	if err != nil {
+		return nil, err
+	}
+	if err := console.CheckTraceURL(o.TraceURL); err != nil {
 		return nil, err
 	}
 	targets, err := egress.New(egress.Options{Allow: o.WebhookAllow, Deny: o.WebhookDeny, DenyPrivate: o.Auth || !bind.IsLoopback(host)})
@@ -222,7 +230,7 @@ func (s *Service) start(ctx context.Context) error {
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
 		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
-		Instance: s.o.Instance, OwnServices: s.o.OwnServices,
+		Instance: s.o.Instance, OwnServices: s.o.OwnServices, TraceURL: s.o.TraceURL,
 	}))
 	if err != nil {
 		return err

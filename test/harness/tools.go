@@ -48,6 +48,19 @@ func NodeModules(t testing.TB, packages ...string) string {
 	})
 }
 
+// Chromium returns the path of the Chromium browser. If it is not in PATH, Debian's package is installed.
+func Chromium(t testing.TB) string {
+	t.Helper()
+	if path, err := exec.LookPath("chromium"); err == nil {
+		return path
+	}
+	// Other suites may be installing packages, so wait for the package manager's lock.
+	if err := aptInstall("-o", "DPkg::Lock::Timeout=600", "chromium", "fonts-dejavu-core"); err != nil {
+		t.Fatalf("failed to install chromium, which this test needs; install it yourself and put it in PATH: %v", err)
+	}
+	return "/usr/bin/chromium"
+}
+
 // installed returns a cache directory that fill has populated. Only the first process on the
 // machine that needs the directory calls fill.
 func installed(t testing.TB, kind string, packages []string, fill func(dir string) error) string {

@@ -148,6 +148,7 @@ var operationAccess = map[string]string{
 	"list-subscriptions": "viewer", "list-workers": "viewer", "list-observers": "viewer", "show-observer": "viewer",
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
 	"peek-queue": "viewer", "list-webhooks": "viewer", "show-webhook": "viewer",
+	"show-cluster": "viewer", "show-upgrade": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",
 	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
@@ -188,10 +189,12 @@ func TestAccess_EveryRoleAgainstEveryOperation(t *testing.T) {
 	}
 	for path, level := range map[string]string{
 		"/healthz": "open", "/readyz": "open", "/openapi.json": "open", "/openapi.yaml": "open", "/docs/": "open", "/metrics": "viewer", "/%6detrics": "viewer",
+		"/": "open", "/console/main.js": "open",
 	} {
 		g.checkAccess(level, "GET "+path, "")
 	}
 	g.expect("anonymous", "GET /docs/../metrics", "", http.StatusNotFound, "")
+	g.expect("anonymous", "GET /console/../metrics", "", http.StatusNotFound, "")
 	g.expect("anonymous", "GET /unknown", "", http.StatusUnauthorized, "")
 }
 

@@ -166,7 +166,7 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 
 // serve keeps the mesh and the demo's workers running until Ctrl-C.
 func serve(a *app, m *up.Mesh) error {
-	a.printf("\nrunning until Ctrl-C; try these commands in another terminal:")
+	a.printf("\nrunning until Ctrl-C; open the console at %s/ or try these commands in another terminal:", m.HTTP())
 	for _, rest := range []string{"queue ls", "subscription ls", "dlq ls", "stats"} {
 		a.printf("  %s", a.command(rest))
 	}

@@ -21,7 +21,7 @@ import (
 type upCmd struct {
 	Data                  string        `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
 	Listen                string        `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
-	HTTP                  string        `name:"http" help:"HTTP listen address for the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
+	HTTP                  string        `name:"http" help:"HTTP listen address for the console, the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
 	Config                string        `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
 	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
 	Replicas              int           `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
@@ -37,6 +37,7 @@ type upCmd struct {
 	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
 	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
 	MetricsRoutes         int           `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
+	TraceURL              string        `name:"trace-url" help:"URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced." placeholder:"URL"`
 	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	AwaitRestore          bool          `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
@@ -137,6 +138,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	overrideList(&o.WebhookDeny, c.WebhookDeny)
 	overrideList(&o.AllowedHosts, c.AllowedHosts)
 	override(&o.MetricsRoutes, c.MetricsRoutes)
+	override(&o.TraceURL, c.TraceURL)
 	override(&o.Replicas, c.Replicas)
 	override(&o.Shards, c.Shards)
 	override(&o.Drain, c.DrainTimeout)
@@ -182,7 +184,8 @@ func announce(a *app, m *up.Mesh) {
 	a.printf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
 	if m.RequiresLogin() {
 		a.printf("%s; clients must log in; check the status with %s/readyz", m.Durability(), m.HTTP())
-		return
+	} else {
+		a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
 	}
-	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
+	a.printf("open the console at %s/", m.HTTP())
 }

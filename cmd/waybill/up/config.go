@@ -79,6 +79,7 @@ func keys(o *Options, dir string) []config.Key {
 			path("ca_file", "PEM file with the only CAs that may issue node certificates. It is read at startup.", &o.ClusterCAFile),
 		}},
 		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: into(&o.AllowedHosts)},
+		{Name: "trace_url", Doc: "URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced.", Set: into(&o.TraceURL)},
 		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),

@@ -334,7 +334,7 @@ func (m *Mesh) router() (service, error) {
 func (m *Mesh) http() (service, error) {
 	o := gateway.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
-		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
+		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts, TraceURL: m.o.TraceURL,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
 		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close, MetricsRoutes: m.o.MetricsRoutes,
 	}

@@ -59,6 +59,8 @@ type Options struct {
 	AllowedHosts []string
 	// MetricsRoutes is the number of routes that have their own series in /metrics; see gateway.Options.
 	MetricsRoutes int
+	// TraceURL is the template of the console's links to traces; see gateway.Options.
+	TraceURL string
 	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call; see
 	// gateway.Options.
 	WebhookAllow, WebhookDeny []string

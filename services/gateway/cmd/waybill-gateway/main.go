@@ -26,6 +26,7 @@ type flags struct {
 	HTTPKey        string           `name:"http-key-file" and:"https" help:"PEM private key of --http-cert-file." placeholder:"FILE" type:"path"`
 	Insecure       bool             `help:"Allow an --http address other than loopback without both --auth and HTTPS, and allow omitting --auth although NATS requires credentials."`
 	AllowedHosts   []string         `name:"allowed-host" help:"Host name or IP address that clients use to reach the gateway, or * for all. Repeatable. Loopback hosts are always allowed. Default: every host with --auth, every IP address with --insecure." placeholder:"HOST"`
+	TraceURL       string           `name:"trace-url" help:"URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced." placeholder:"URL"`
 	WebhookSecrets string           `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
 	WebhookAllow   []string         `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
 	WebhookDeny    []string         `help:"Deny these webhook targets, even if --webhook-allow lists them." placeholder:"TARGET"`
@@ -63,6 +64,6 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return gateway.New(gateway.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
 		Auth: f.Auth, TLS: https, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts, MetricsRoutes: f.MetricsRoutes,
-		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny,
+		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny, TraceURL: f.TraceURL,
 	})
 }

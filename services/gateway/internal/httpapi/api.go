@@ -83,6 +83,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		editAPI{ac, o.Conn.MaxPayload()}.register,
 		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
+		system.registerCluster,
 		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,
 	} {
 		register(api)

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
 
 // lookupTimeout limits the lookup of a token in the user records.
@@ -28,9 +29,9 @@ type guard struct {
 }
 
 // protect returns a handler that passes only admitted requests to next, and adds the authenticated
-// user to their context. Every path needs a token, except for the health probes and the API
-// documentation. It also rejects cross-origin requests that modify state, based on Sec-Fetch-Site
-// and Origin.
+// user to their context. Every path needs a token, except for the health probes, the API
+// documentation and the console's files and login. It also rejects cross-origin requests that modify
+// state, based on Sec-Fetch-Site and Origin.
 func (g *guard) protect(next http.Handler) http.Handler {
 	origin := http.NewCrossOriginProtection()
 	origin.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -45,7 +46,8 @@ func (g *guard) protect(next http.Handler) http.Handler {
 		var err error
 		switch path := r.URL.Path; {
 		case path == "/healthz", path == "/readyz":
-		case strings.HasPrefix(path, "/openapi"), path == "/docs", strings.HasPrefix(path, "/docs/"):
+		case strings.HasPrefix(path, "/openapi"), path == "/docs", strings.HasPrefix(path, "/docs/"),
+			path == "/", strings.HasPrefix(path, console.Prefix):
 			err = g.hosts.check(r.Host)
 		default:
 			user, err = g.admit(r)
@@ -76,14 +78,20 @@ func refuse(w http.ResponseWriter, r *http.Request, err error) {
 	writeError(w, err)
 }
 
-// admit checks the request's Host header and returns the user that its token belongs to. The user is
-// nil if the gateway does not authenticate.
+// admit checks the request's Host header and returns the user that its token or console session
+// belongs to. The user is nil if the gateway does not authenticate.
 func (g *guard) admit(r *http.Request) (*protocol.User, error) {
 	if err := g.hosts.check(r.Host); err != nil {
 		return nil, err
 	}
 	token := bearerToken(r)
 	if g.users != nil {
+		if token == "" {
+			var err error
+			if token, err = console.SessionToken(r); err != nil {
+				return nil, err
+			}
+		}
 		return g.authenticate(r.Context(), token)
 	}
 	// Other credentials may be meant for a proxy in front of the gateway.

@@ -1,4 +1,4 @@
-// Package httpapi serves the gateway's HTTP API, its OpenAPI document and the health endpoints.
+// Package httpapi serves the gateway's HTTP API, its OpenAPI document, the health endpoints and the console.
 package httpapi
 
 import (
@@ -40,6 +40,8 @@ type Options struct {
 	// OwnServices, which is optional, limits /readyz to the service instances named Instance.
 	OwnServices bool
 	Instance    string
+	// TraceURL, which is optional, is the template of the console's links to traces.
+	TraceURL string
 }
 
 // NewServer returns an HTTP server with all routes, limits and timeouts. It is not yet listening.
@@ -49,6 +51,7 @@ func NewServer(o Options) *http.Server {
 	mux.Handle("GET /metrics", requireRole(viewer, o.Metrics))
 	g := &guard{hosts: o.Hosts, users: o.Users, nc: o.Conn, log: o.Logger}
 	addAPI(mux, o, g)
+	addConsole(mux, o, g)
 	return &http.Server{
 		Handler:           g.protect(withTraceContext(withProblemErrors(mux))),
 		ReadHeaderTimeout: readTimeout / 3, // also limits the TLS handshake

@@ -1,0 +1,105 @@
+// The dialogs that redrive, discard, export and import dead letters.
+
+import { APIError, post, readJSON, request } from '../lib/api.js';
+import { causeName } from '../lib/causes.js';
+import { openDialog, perform, toast } from '../lib/dialog.js';
+import { download, h, update } from '../lib/dom.js';
+import { duration, label, number, plural, queueName } from '../lib/format.js';
+import { isJSON } from '../lib/payload.js';
+import { navigate } from '../lib/route.js';
+import { errorNotice, facts, field, notice } from '../lib/ui.js';
+
+/** Returns a selector as [name, value] pairs. */
+export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, since, until, filter } = {}) {
+  const pairs = [
+    ['Messages', ids && (ids.length === 1 ? ids[0] : `${ids.length} selected`)],
+    ['Cause', cause && causeName(cause)], ['Queue', queue && queueName(queue)], ['Topic', topic], ['Execution', execution],
+    ['Error contains', error], ['Payload contains', search], ['Failed since', since], ['Failed before', until],
+    ['Filter', filter && (typeof filter === 'string' ? filter : JSON.stringify(filter))],
+  ].filter(([, value]) => value);
+  return pairs.length ? pairs : [['Selection', 'All dead letters']];
+}
+
+/** Returns the body of a request that starts a task. */
+function taskRequest(kind, { filter, ...selector }, settings) {
+  // The filter is passed as text, because parsing it would round large numbers.
+  if (filter && !isJSON(filter)) throw new APIError('INVALID_ARGS', 'The filter is not valid JSON.');
+  const fields = [...Object.entries(selector).map(([name, value]) => `"${name}":${JSON.stringify(value)}`), ...(filter ? [`"filter":${filter}`] : [])];
+  return `{${fields.length ? `"selector":{${fields}}` : '"all":true'},${JSON.stringify({ kind, ...settings }).slice(1)}`;
+}
+
+/** Opens the dialog that counts the selected dead letters and then starts a redrive or discard task. */
+export async function startTask(kind, selector) {
+  const isRedrive = kind === 'redrive';
+  const summary = h('div', { role: 'status' }, notice('neutral', 'Counting the matching dead letters…'));
+  let matching;
+  const describe = () => {
+    if (matching === undefined) return;
+    const affected = Math.min(matching, Number(limit.value) || Infinity);
+    const estimate = rate.value > 0 && `At this rate, the task takes about ${duration(Math.max((1000 * affected) / rate.value, 1000))}.`;
+    update(summary, notice(isRedrive ? 'info' : 'warn', `${plural(matching, 'dead letter')} ${matching === 1 ? 'matches' : 'match'}`,
+      isRedrive ? 'Redriven messages return to their queues with their attempts reset.' : 'Discarded messages are deleted permanently. Export them first to keep a copy.', estimate));
+    update(confirmButton, `${label(kind)} ${plural(affected, 'message')}`);
+    confirmButton.disabled = matching === 0;
+  };
+  const limit = h('input', { type: 'number', name: 'limit', min: 1, placeholder: 'All', oninput: describe });
+  const rate = h('input', { type: 'number', name: 'rate', min: 0.01, step: 'any', placeholder: 'Unlimited', oninput: describe });
+  const { dialog, confirmButton } = openDialog({
+    title: `${label(kind)} dead letters`,
+    content: [
+      facts(describeSelector(selector)),
+      selector.message_ids?.length !== 1 && [
+        h('div.pair', field('Limit', limit, 'Maximum number of messages'), field('Rate', rate, 'Messages per second')),
+        isRedrive && failureLimitField(20),
+      ],
+      summary,
+    ],
+    confirm: label(kind),
+    style: isRedrive ? 'primary' : 'destructive',
+    submit: async (values) => navigate('tasks', {}, (await post('/tasks', taskRequest(kind, selector, numbersOf(values)))).id),
+  });
+  confirmButton.disabled = true;
+  const closed = new AbortController();
+  dialog.addEventListener('close', () => closed.abort());
+  try {
+    const dryRun = await post('/tasks', taskRequest(kind, selector, { dry_run: true }), closed.signal);
+    matching = dryRun.total;
+    // A discard must not delete dead letters that arrive while the dialog is open.
+    if (!isRedrive && !selector.message_ids) selector = { until: dryRun.created_at, ...selector };
+    describe();
+  } catch (error) {
+    if (dialog.open) update(summary, errorNotice(error));
+  }
+}
+
+export const failureLimitField = (value) =>
+  field('Failure limit', h('input', { type: 'number', name: 'max_failed_percent', min: 1, max: 100, value }), 'The task pauses if more than this percentage fails again. 100 never pauses.');
+
+/** Converts a form's values to numbers and omits the empty ones. */
+export const numbersOf = (values) => Object.fromEntries(Object.entries(values).filter(([, value]) => value).map(([name, value]) => [name, Number(value)]));
+
+export function exportDeadLetters(selector) {
+  toast(notice('info', 'Exporting…', 'The download starts when the export is complete.'));
+  perform(async () => {
+    const response = await request('GET', '/dead-letters/export', selector);
+    const content = await response.blob().catch(() => {
+      throw new APIError('UNAVAILABLE', 'The export was interrupted, so no file was saved. Try again, or use waybill dlq export.');
+    });
+    download('dead-letters.jsonl', content);
+    return 'Exported to dead-letters.jsonl';
+  });
+}
+
+export function importDeadLetters() {
+  openDialog({
+    title: 'Import dead letters',
+    content: field('Export file', h('input', { type: 'file', name: 'file', required: true }),
+      'A JSON Lines file from an export. The messages become dead letters of their original queues. Existing ones are skipped.'),
+    confirm: 'Import file',
+    submit: async ({ file }) => {
+      const response = await request('POST', '/dead-letters/import', {}, { body: file, headers: { 'Content-Type': 'application/jsonl' } });
+      const { imported, skipped } = await readJSON(response);
+      return `Imported ${plural(imported, 'dead letter')} and skipped ${number(skipped)}`;
+    },
+  });
+}

@@ -1,0 +1,52 @@
+import { get, post } from '../lib/api.js';
+import { openDialog, perform } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { label, plural, queueName } from '../lib/format.js';
+import { live } from '../lib/live.js';
+import { table } from '../lib/table.js';
+import { action, badge, card, emptyState, incompleteNotice, messageLink, pageHeader, pager, queueLink, time } from '../lib/ui.js';
+import { cancelMessage } from './message.js';
+
+export const delayedPage = ({ query, signal }) => [
+  pageHeader({ title: 'Delayed', description: 'Messages that are held for a retry or until a scheduled time, earliest first.' }),
+  delayedCard({ after: query.after }, signal),
+];
+
+const release = async (selection) => `Released ${plural((await post('/delayed/release', selection)).count, 'message')}`;
+
+/** Returns the card with the delayed messages of one queue, or of all queues. */
+export function delayedCard({ queue, after }, signal) {
+  const releaseAll = () => openDialog({
+    title: `Release all delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
+    content: h('p', 'Retries and scheduled messages become ready immediately. This does not consume an attempt.'),
+    confirm: 'Release messages',
+    submit: () => release(queue ? { queue } : { all: true }),
+  });
+  return live(signal, {
+    load: () => get('/delayed', { queue, after, limit: queue ? 10 : 50 }, signal),
+    render: (page) => card({ title: 'Delayed messages', note: plural(page.total, 'message'), actions: page.total > 0 && action('Release all', releaseAll, { symbol: 'play' }) },
+      incompleteNotice(page),
+      table({
+        rows: page.messages,
+        key: (m) => `${m.queue} ${m.message_id}`,
+        empty: emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
+        columns: [
+          { name: 'Message', cell: (m) => messageLink(m.message_id) },
+          !queue && { name: 'Queue', cell: (m) => queueLink(m.queue) },
+          { name: 'Reason', cell: (m) => badge(label(m.reason), m.reason === 'retry' ? 'warn' : 'neutral') },
+          { name: 'Last error', style: 'main', cell: (m) => m.error && h('span.clamp.one', m.error) },
+          { name: 'Next attempt', style: 'number', cell: (m) => m.attempt },
+          { name: 'Due', cell: (m) => time(m.due) },
+          {
+            name: 'Actions',
+            style: 'buttons',
+            cell: (m) => [
+              action('Release', () => perform(() => release({ message_id: m.message_id }))),
+              action('Cancel', () => cancelMessage(m.message_id, m.queue), { style: 'danger' }),
+            ],
+          },
+        ],
+      }),
+      pager(page.next)),
+  });
+}

@@ -1,0 +1,100 @@
+import { APIError, get, post } from '../lib/api.js';
+import { addSample, trafficCharts } from '../lib/chart.js';
+import { openDialog, perform } from '../lib/dialog.js';
+import { h, update } from '../lib/dom.js';
+import { bytes, duration, number, plural, queueName } from '../lib/format.js';
+import { live, refresh } from '../lib/live.js';
+import { headersCard, payloadCard, payloadSummary } from '../lib/payload.js';
+import { href } from '../lib/route.js';
+import { table } from '../lib/table.js';
+import { action, button, card, emptyState, incompleteNotice, messageLink, notice, pageHeader, tiles, time } from '../lib/ui.js';
+import { delayedCard } from './delayed.js';
+import { cancelMessage } from './message.js';
+import { queueBadges, queueKind } from './queues.js';
+
+const peekLimit = 10;
+
+export function queuePage({ id: queue, query, signal }) {
+  const header = h('div');
+  const charts = trafficCharts();
+  const details = h('div.stack');
+  const showHeader = (q) => update(header, pageHeader({
+    title: queueName(queue),
+    parent: { title: 'Queues', href: href('queues') },
+    description: q && h('span.badges', [queueKind(q), q.type, plural(q.consumers, 'consumer'), bytes(q.bytes)].filter(Boolean).join(' · '), queueBadges(q)),
+    actions: q && queueActions(q),
+  }));
+  let samples = [];
+  const load = async () => {
+    const page = await get('/queues', { queue }, signal);
+    const q = page.queues?.[0];
+    if (!q) throw page.missing ? new APIError('UNAVAILABLE', page.missing.join('; ')) : new APIError('NOT_FOUND', 'This queue does not exist. It may have been deleted.');
+    if (!page.missing) samples = addSample(samples, { at: Date.now(), gauges: q, counters: q.counters ?? {} });
+    return { q, page };
+  };
+  const render = ({ q, page }) => {
+    showHeader(q);
+    charts.show(samples);
+    if (!details.hasChildNodes()) details.append(charts, readyCard(queue, signal), delayedCard({ queue, after: query.after }, signal));
+    return [incompleteNotice(page), queueNotices(q), queueTiles(q)];
+  };
+  showHeader();
+  return [header, live(signal, { load, render, interval: 2000 }), details];
+}
+
+const queueNotices = (q) => [
+  q.paused && notice('warn', `This queue is paused${q.paused_by ? ` by ${q.paused_by}` : ''}`, 'It accepts messages but delivers none. Its workers stay connected.'),
+  q.partial_reason && notice('warn', 'A broker is unavailable, so the counts are too low', q.partial_reason),
+  q.unserved && notice('warn', 'No worker serves some of the functions that have jobs here', q.unserved.slice(0, 5).map((f) => `${f.namespace}/${f.id}`)),
+];
+
+const queueTiles = (q) => tiles([
+  { name: 'Ready', series: 'ready', value: number(q.ready), note: q.oldest_ready_ms ? `Oldest has waited ${duration(q.oldest_ready_ms)}` : `${number(q.counters?.published)} published in total` },
+  { name: 'In flight', series: 'in_flight', value: number(q.in_flight), note: `${number(q.counters?.acknowledged)} acknowledged in total` },
+  { name: 'Delayed', series: 'delayed', value: number(q.delayed), note: `${number(q.counters?.retried)} retried in total` },
+  { name: 'Dead letters', series: 'dead', value: number(q.dead), note: 'Show by cause →', url: href('dead-letters', { queue: q.queue }) },
+]);
+
+function queueActions({ queue, paused, ready, delayed }) {
+  const name = queueName(queue);
+  const change = (verb, done) => () => perform(() => post(`/queues/${verb}`, { queue }).then(() => `${done} ${name}`));
+  const purge = () => openDialog({
+    title: `Purge ${name}?`,
+    content: [
+      h('p', `This permanently deletes the queue's ready messages, currently ${number(ready)}. Messages in flight and dead letters are kept.`),
+      h('label.checkbox', h('input', { type: 'checkbox', name: 'delayed' }), `Also delete the delayed messages, currently ${number(delayed)}`),
+    ],
+    confirm: 'Purge queue',
+    style: 'destructive',
+    submit: async (values) => {
+      const deleted = await post('/queues/purge', { queue, delayed: 'delayed' in values });
+      return `Purged ${plural(deleted.ready + deleted.delayed, 'message')}`;
+    },
+  });
+  return [
+    paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
+    action('Purge', purge, { symbol: 'trash', style: 'danger' }),
+  ];
+}
+
+/** Returns the card with the next ready messages. It loads only on request, so that rows stay in place. */
+function readyCard(queue, signal) {
+  const inspect = (m) => openDialog({ title: `Message ${m.message_id}`, content: [payloadCard(m), headersCard(m)], wide: true });
+  return card({ title: 'Ready messages', note: `The next ${peekLimit}. Viewing them does not affect delivery.`, actions: button('Refresh', refresh, { symbol: 'redrive' }) },
+    live(signal, {
+      interval: 0,
+      load: () => get('/queues/peek', { queue, limit: peekLimit }, signal),
+      render: (page) => [h('div.notices', page.partial_reason && notice('info', 'Some messages cannot be shown', page.partial_reason)), table({
+        rows: page.messages,
+        key: (m) => m.message_id,
+        empty: !page.partial_reason && emptyState('No ready messages', 'No message is waiting for delivery.'),
+        columns: [
+          { name: 'Message', cell: (m) => messageLink(m.message_id) },
+          { name: 'Payload', style: 'main', cell: (m) => h('span.mono.clamp.one', m.read_error ?? payloadSummary(m.payload)) },
+          { name: 'Size', style: 'number', cell: (m) => bytes(m.size_bytes) },
+          { name: 'Published', cell: (m) => m.published_at && time(m.published_at) },
+          { name: 'Actions', style: 'buttons', cell: (m) => [button('View', () => inspect(m), { disabled: Boolean(m.read_error) }), action('Cancel', () => cancelMessage(m.message_id, queue), { style: 'danger' })] },
+        ],
+      })],
+    }));
+}

@@ -1,0 +1,68 @@
+import { list } from '../lib/api.js';
+import { h } from '../lib/dom.js';
+import { bytes, duration, number, queueName } from '../lib/format.js';
+import { live } from '../lib/live.js';
+import { href } from '../lib/route.js';
+import { matchesFilter, nameFilter, numberColumn, table } from '../lib/table.js';
+import { badge, count, deadLetterCount, emptyState, incompleteNotice, notice, pageHeader, queueLink } from '../lib/ui.js';
+
+export const loadQueues = (query, signal) => list('/queues', 'queues', 'queue', query, signal);
+
+export const noQueues = () => emptyState('No queues yet', 'A queue appears when a message is published to it or a worker subscribes to it.', 'queues');
+
+export const noMatches = () => emptyState('Nothing matches the filter', 'Check the spelling, or clear the filter.', 'search');
+
+/** Returns the warnings for a result of list(). */
+export const listNotices = (result) => [
+  incompleteNotice(result),
+  result.more && notice('info', `Only the first ${number(result.items.length)} entries, by name, are loaded`, 'The waybill command lists all of them.'),
+];
+
+export function queueKind(q) {
+  if (q.topic) return 'Topic subscriber';
+  return q.queue.startsWith('/jobs/') ? 'Named queue' : 'Route';
+}
+
+/** Returns badges for the conditions that keep a queue's messages from being delivered or counted. */
+export const queueBadges = (q) => [
+  q.paused && badge('Paused', 'warn'),
+  !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),
+  q.blocked_groups > 0 && badge('Blocked groups', 'bad'),
+  q.partial_reason && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
+];
+
+/** Returns the columns with the message counts of a queue or an execution. */
+export const depthColumns = (deadLetterQuery) => [
+  numberColumn('Ready', (q) => q.ready, (q) => count(q.ready)),
+  numberColumn('In flight', (q) => q.in_flight, (q) => count(q.in_flight)),
+  numberColumn('Delayed', (q) => q.delayed, (q) => count(q.delayed)),
+  numberColumn('Dead', (q) => q.dead, (q) => deadLetterCount(q.dead, deadLetterQuery(q))),
+  numberColumn('Consumers', (q) => q.consumers, (q) => count(q.consumers)),
+];
+
+export const oldestColumn = () => numberColumn('Oldest ready', (q) => q.oldest_ready_ms, (q) => q.oldest_ready_ms > 0 && duration(q.oldest_ready_ms));
+
+export function queuesPage({ query, signal }) {
+  const view = live(signal, {
+    load: () => loadQueues({ execution: query.execution }, signal),
+    render: (queues) => [listNotices(queues), h('section.card', table({
+      rows: queues.items.filter((q) => matchesFilter(q.queue)).toSorted((a, b) => queueName(a.queue).localeCompare(queueName(b.queue))),
+      key: (q) => q.queue,
+      empty: queues.items.length ? noMatches() : noQueues(),
+      columns: [
+        { name: 'Queue', style: 'name', sort: (q) => queueName(q.queue), cell: (q) => h('span.badges', queueLink(q.queue), queueBadges(q)) },
+        { name: 'Kind', style: 'minor', sort: queueKind, cell: (q) => h('span.muted', queueKind(q), q.type && `, ${q.type}`) },
+        ...depthColumns((q) => ({ queue: q.queue })),
+        oldestColumn(),
+        numberColumn('Size', (q) => q.bytes, (q) => h('span.muted', bytes(q.bytes))),
+      ],
+    }))],
+  });
+  return [
+    pageHeader(query.execution
+      ? { title: query.execution, description: 'The queues of this execution.', parent: { title: 'Executions', href: href('executions') } }
+      : { title: 'Queues', description: 'The routes of executions, named queues and the queues of topic subscribers.' }),
+    h('div.filters', nameFilter('Filter by name', view)),
+    view,
+  ];
+}

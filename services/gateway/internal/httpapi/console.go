@@ -1,0 +1,88 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/internal/console"
+)
+
+// sessionPath is where the console reads, starts and ends its session. It is not part of the API.
+const sessionPath = console.Prefix + "session"
+
+// sessionInfo describes the gateway and the caller to the console.
+type sessionInfo struct {
+	// LoginRequired is true if the caller must log in first. All other fields are then empty.
+	LoginRequired bool          `json:"login_required,omitempty"`
+	User          string        `json:"user,omitempty"` // empty if the gateway does not authenticate
+	Role          protocol.Role `json:"role,omitempty"`
+	CanOperate    bool          `json:"can_operate,omitempty"`
+	Version       string        `json:"version,omitempty"`
+	TraceURL      string        `json:"trace_url,omitempty"`
+	Key           string        `json:"key,omitempty"` // only in the response to a login
+}
+
+// sessionAPI handles the console's requests to sessionPath. The guard does not authenticate them.
+type sessionAPI struct {
+	guard             *guard
+	version, traceURL string
+}
+
+// addConsole registers the console's files and its session endpoint on mux.
+func addConsole(mux *http.ServeMux, o Options, g *guard) {
+	files := console.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeError(w, pathNotFoundError(r)) }))
+	mux.Handle("GET /{$}", files)
+	mux.Handle("GET "+console.Prefix, files)
+	s := &sessionAPI{guard: g, version: o.Version, traceURL: o.TraceURL}
+	mux.HandleFunc("GET "+sessionPath, s.show)
+	mux.HandleFunc("POST "+sessionPath, s.login)
+	mux.HandleFunc("DELETE "+sessionPath, func(w http.ResponseWriter, r *http.Request) {
+		console.EndSession(w, r)
+		w.WriteHeader(http.StatusNoContent)
+	})
+}
+
+func (s *sessionAPI) show(w http.ResponseWriter, r *http.Request) {
+	info, err := s.describeCaller(r)
+	switch {
+	case protocol.CodeOf(err) == protocol.CodeUnauthenticated:
+		writeJSON(w, http.StatusOK, sessionInfo{LoginRequired: true})
+	case err != nil:
+		writeError(w, err)
+	default:
+		writeJSON(w, http.StatusOK, info)
+	}
+}
+
+// login exchanges the request's bearer token for a session. It does not accept a session instead of the
+// token, so that a session cannot extend itself.
+func (s *sessionAPI) login(w http.ResponseWriter, r *http.Request) {
+	if s.guard.users == nil {
+		refuse(w, r, protocol.Errorf(protocol.CodeInvalidArgs, "this gateway does not authenticate: open the console without logging in"))
+		return
+	}
+	r = r.Clone(r.Context())
+	r.Header.Del(console.KeyHeader)
+	info, err := s.describeCaller(r)
+	if err == nil {
+		info.Key, err = console.StartSession(w, bearerToken(r))
+	}
+	if err != nil {
+		refuse(w, r, err)
+		return
+	}
+	writeJSON(w, http.StatusOK, info)
+}
+
+// describeCaller authenticates a request. It returns FORBIDDEN if the user may not read the state of
+// the mesh.
+func (s *sessionAPI) describeCaller(r *http.Request) (sessionInfo, error) {
+	info := sessionInfo{CanOperate: true, Version: s.version, TraceURL: s.traceURL}
+	user, err := s.guard.admit(r)
+	if err != nil || user == nil {
+		return info, err
+	}
+	info.User, info.Role, info.CanOperate = user.Name, user.Role, access.Includes(user.Role, operator)
+	return info, access.CheckRole(user, viewer)
+}

@@ -1,0 +1,133 @@
+//go:build integration
+
+package console_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/secured"
+)
+
+var serve = flag.Bool("serve", false, "make TestPages serve its mesh for up to an hour, with the console's files read from disk")
+
+func TestDrill_RecoversFromIncident(t *testing.T) {
+	m := startMesh(t)
+	s := startIncident(t, m.NATS())
+	browse(t, "drill.mjs", m.HTTP())
+	if got, want := harness.Receive(t, "the edited order", s.invoiced), orderJSON(842, "EUR"); !bytes.Equal(got, want) {
+		t.Errorf("the worker got the edited payload %s, want %s", got, want)
+	}
+}
+
+func TestPages_AreAccessibleInBothThemesAndFitPhones(t *testing.T) {
+	m := startMesh(t)
+	s := startIncident(t, m.NATS())
+	if *serve {
+		serveFromDisk(t, m.HTTP(), s)
+		return
+	}
+	browse(t, "pages.mjs", m.HTTP())
+}
+
+// serveFromDisk proxies the gateway until Ctrl-C, but serves the console's files from the working tree.
+func serveFromDisk(t *testing.T, gateway string, s *shop) {
+	t.Helper()
+	target, err := url.Parse(gateway)
+	must(t, err)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name, isAsset := strings.CutPrefix(r.URL.Path, "/console/")
+		if !isAsset || name == "session" {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Cache-Control", "no-store")
+		http.ServeFileFS(w, r, os.DirFS(filepath.Join("..", "..", "services", "gateway", "internal", "console", "assets")), name)
+	}))
+	defer server.Close()
+	t.Logf("open %s/", server.URL)
+	interrupted, stop := signal.NotifyContext(t.Context(), os.Interrupt)
+	defer stop()
+	ctx, cancel := context.WithTimeout(interrupted, time.Hour)
+	defer cancel()
+	s.sendTraffic(ctx)
+}
+
+func TestHostileMessages_DisplayHarmlessly(t *testing.T) {
+	const markup = `<script>window.pwned=1</script><img src="https://evil.example/x" onerror="window.pwned=1">`
+	m := startMesh(t)
+	c := harness.Connect(t, m.NATS(), client.Name("hostile"))
+	_, err := c.Work(t.Context(), "hostile", "dead", func(context.Context, *client.Delivery) error {
+		return client.Reject(errors.New(markup + "\u202e\x1b[2J"))
+	})
+	must(t, err)
+	payloads := map[string]string{
+		"MARKUP": markup,
+		"LARGE":  `{"blob":"` + strings.Repeat("x", protocol.DefaultMaxPayload-len(`{"blob":""}`)) + `"}`,
+		"BINARY": "\xff\xfe\x00caf\xc3",
+		"NESTED": strings.Repeat("[", 3000) + strings.Repeat("]", 3000),
+	}
+	var env []string
+	for name, payload := range payloads {
+		receipt, err := c.Publish(t.Context(), client.Queue("hostile", "dead"), []byte(payload), client.Header("x-markup", markup), client.Header("x-binary", "caf\xc3"))
+		must(t, err)
+		env = append(env, name+"_ID="+receipt.MessageID)
+		_, err = c.Publish(t.Context(), client.Queue("hostile", "ready"), []byte(payload))
+		must(t, err)
+	}
+	awaitDeadLetters(t, m.NATS(), len(payloads))
+	browse(t, "hostile.mjs", m.HTTP(), append(env, "MARKUP="+markup)...)
+}
+
+func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
+	m := secured.Start(t, func(o *up.Options) { o.Shards = 2 })
+	viewer := m.AddUser(t, "vera", protocol.RoleViewer, protocol.Restrictions{})
+	operator := m.AddUser(t, "otto", protocol.RoleOperator, protocol.Restrictions{})
+	_, err := harness.Connect(t, m.NATS(), client.Auth(operator.Auth)).Publish(t.Context(), charges, []byte("{}"))
+	must(t, err)
+	browse(t, "login.mjs", m.HTTP(), "VIEWER_TOKEN="+viewer.Token, "OPERATOR_TOKEN="+operator.Token)
+}
+
+func TestStates_ExplainEmptyMeshAndFailures(t *testing.T) {
+	browse(t, "states.mjs", startMesh(t).HTTP(), "LEVEL_1_URL="+startUnfinalizedMesh(t).HTTP())
+}
+
+// startUnfinalizedMesh starts a mesh at the first format level, as after an upgrade from 0.1.0.
+func startUnfinalizedMesh(t *testing.T) *up.Mesh {
+	t.Helper()
+	first := startMesh(t)
+	nc, err := nats.Connect(first.NATS(), nats.Timeout(harness.Timeout))
+	must(t, err)
+	defer nc.Close()
+	js, err := jetstream.New(nc)
+	must(t, err)
+	record, err := layout.Read(meshtest.Context(t), js)
+	must(t, err)
+	record.Level = format.First
+	must(t, layout.Write(meshtest.Context(t), js, record))
+	must(t, first.Stop(meshtest.Context(t)))
+	return startMesh(t, func(o *up.Options) { o.Data = first.Data() })
+}

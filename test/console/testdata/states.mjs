@@ -1,0 +1,46 @@
+// Checks the empty states on a new mesh, and the error states. The unavailable broker is simulated.
+
+import { expectedErrors, inspect, open, run, see } from './browser.mjs';
+
+await run(async (page) => {
+  for (const [route, text] of Object.entries({
+    '': 'No queues yet', topics: 'No topics yet', executions: 'No executions yet', delayed: 'No delayed messages', tasks: 'No tasks yet',
+    workers: 'No workers are connected', nowhere: 'Page not found', 'dead-letters': 'No dead letters',
+  })) {
+    await open(page, route);
+    await see(page, text);
+  }
+  await inspect(page, 'state-empty');
+
+  expectedErrors.push(/Failed to load resource/);
+  await open(page, 'queues/%2Fjobs%2Ftypo');
+  await see(page, 'This queue does not exist');
+  await open(page, 'dead-letters?filter=%7B');
+  await see(page, 'The filter is not valid');
+
+  const broker = { id: '1', name: 'rabbit', kind: 'rabbitmq', address: 'amqp://mq:5672', state: 'active', counted: false, unavailable_reason: 'connection refused' };
+  await page.route('**/api/v1/brokers', (route) => route.fulfill({ json: { brokers: [broker] } }));
+  await open(page, 'cluster');
+  await see(page, 'Broker rabbit is unavailable');
+  await see(page.getByRole('row', { name: 'rabbit' }), 'Unknown');
+  await inspect(page, 'state-broker-unavailable');
+
+  await page.route('**/api/v1/dead-letters/causes', (route) => route.fulfill({ json: { causes: [], total: 0, unavailable_brokers: ['rabbit: connection refused'] } }));
+  await open(page, 'dead-letters');
+  await see(page, 'rabbit: connection refused');
+  await see(page, 'No dead letters on the available brokers');
+
+  await page.unrouteAll();
+  await open(page, 'queues');
+  await page.context().setOffline(true);
+  await see(page, 'The gateway is unreachable');
+  await see(page, 'The data below is from');
+  await page.context().setOffline(false);
+  await page.getByText('The gateway is unreachable').waitFor({ state: 'detached' });
+
+  await page.goto(`${process.env.LEVEL_1_URL}/#/dead-letters`);
+  await see(page, 'waybill upgrade finalize');
+  await inspect(page, 'state-unsupported');
+  await page.getByRole('link', { name: 'pending upgrades' }).click();
+  await see(page, 'from format level 1 to');
+});
