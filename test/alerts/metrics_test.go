@@ -112,6 +112,30 @@ func TestMetrics_CoverEveryQueueKindAndPassPromtool(t *testing.T) {
 	}
 }
 
+func TestMetrics_PausedQueueRaisesNoStallAlert(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	startTraffic(t, m).round()
+	control := func(verb string) {
+		if r := m.Run("queue", verb, "execution-1/idle"); r.Code != 0 {
+			t.Fatalf("queue %s: %+v", verb, r)
+		}
+	}
+	alertGauges := []string{`waybill_route_oldest_ready_seconds{route="idle"}`, "waybill_stalled_seconds", "waybill_queues_without_consumers"}
+	control("pause")
+	awaitSamples(t, m, `queues_paused{route="idle"} 1`, `messages_paused{route="idle"} 1`, `messages_ready{route="idle"} 1`, `oldest_ready_seconds{route="idle"} 0`)
+	for _, name := range alertGauges {
+		if got := m.Metric(name); got != 0 {
+			t.Errorf("%s: got %v while the queue is paused, want 0", name, got)
+		}
+	}
+	control("resume")
+	awaitSamples(t, m, `queues_paused{route="idle"} 0`, `messages_paused{route="idle"} 0`)
+	for _, name := range alertGauges {
+		harness.Await(t, name+" to rise", func() bool { return m.Metric(name) > 0 })
+	}
+}
+
 func TestMetrics_SumRoutesBeyondLimit(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t, "--metrics-routes", "1")

@@ -81,7 +81,7 @@ var routeGauges = []struct {
 	{"messages_delayed", "retry", gaugeHelp["messages_delayed"], func(d protocol.RouteDepth) float64 { return float64(d.Delayed) }},
 	{"messages_dead", "dlq", gaugeHelp["messages_dead"], func(d protocol.RouteDepth) float64 { return float64(d.Dead) }},
 	{"consumers", routerService, "Subscriptions that consume the route's queues.", func(d protocol.RouteDepth) float64 { return float64(d.Consumers) }},
-	{"queues_paused", routerService, "Queues that an operator has paused.", func(d protocol.RouteDepth) float64 { return float64(d.PausedQueues) }},
+	{"queues_paused", routerService, gaugeHelp["queues_paused"], func(d protocol.RouteDepth) float64 { return float64(d.PausedQueues) }},
 	{
 		"oldest_ready_seconds", routerService, "Seconds for which the oldest message in a queue that is not paused has been ready. It is an estimate on remote brokers.",
 		func(d protocol.RouteDepth) float64 { return float64(d.OldestReadyMs) / 1e3 },
