@@ -85,8 +85,8 @@ func (s *suite) pauseAndResume() {
 	running := w.next()
 	s.setPaused(protocol.SubjectQueuePause, selected, 1)
 	s.setPaused(protocol.SubjectQueuePause, selected, 0)
+	s.publish("r", []byte("3"), protocol.HeaderGroup, "g") // the prefetched messages must return ahead of this one
 	running.end(protocol.Acknowledged)
-	s.publish("r", []byte("3"), protocol.HeaderGroup, "g")
 	q := s.await("r", "the outcome to be applied", func(q protocol.QueueInfo) bool { return q.Ready == 3 && q.InFlight == 0 })
 	equal(s, "paused", q.Paused, true)
 	equal(s, "consumers", q.Consumers, 1)
@@ -279,6 +279,9 @@ func (s *suite) cancelStored() {
 	case err != nil || reply.Ready != 1:
 		s.Fatalf("got %+v, %v; want one ready message", reply, err)
 	}
+	if len(remaining) == 2 {
+		s.expectCanceledInHistory(ids[1])
+	}
 	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
 	w.expectInOrder(remaining...)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], uint64(3-len(remaining)))
@@ -298,4 +301,16 @@ func (s *suite) cancelRetry() {
 	reply := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
 	equal(s, "canceled", reply.Delayed, 1)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
+}
+
+// controlsRefusePause checks that a broker that stores no messages refuses a pause, and that a running
+// message can still be canceled.
+func (s *suite) controlsRefusePause() {
+	topic := s.topic()
+	w := s.worker(pubSubObserver(topic, "o"))
+	_, err := request[protocol.QueuePauseReply](s, protocol.SubjectQueuePause, protocol.QueuePauseRequest{Topic: topic})
+	s.unsupported("a pause", protocol.AsError(err))
+	s.publishTopic(topic, []byte("x"))
+	s.cancel(w.next().id(), 0, 0, 1)
+	equal(s, "discarded", s.settled(s.observerQueue(topic, "o"), 0).Counters[protocol.CountDiscarded], 1)
 }

@@ -18,6 +18,7 @@ var pubSubCases = []testCase{
 	{"TopicMissed", (*suite).topicMissed},
 	{"TopicSingleAttempt", (*suite).topicSingleAttempt},
 	{"TopicNoDLQ", (*suite).topicNoDLQ},
+	{"Control_PauseRefused", (*suite).controlsRefusePause},
 	{"TopicFiltered", (*suite).topicFiltered},
 	{"PoisonMessage", (*suite).poisonMessage},
 	{"Revalidation", (*suite).revalidation},

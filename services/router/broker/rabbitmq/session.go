@@ -109,12 +109,16 @@ func (x *session) settle(tag string, requeue bool, done func(written bool)) {
 	}
 }
 
-// run consumes and settles until the channel closes or ctx ends.
+// run consumes and settles until the channel closes or ctx ends. It returns nil if it has closed the
+// channel to requeue the messages of a FIFO queue.
 func (x *session) run(ctx context.Context) error {
 	closed := x.ch.NotifyClose(make(chan *amqp.Error, 1))
 	for {
 		if err := x.adjust(); err != nil {
 			return closeReason(closed, err)
+		}
+		if x.holdsOnlyRequeues() {
+			return x.requeueInOrder(ctx)
 		}
 		select {
 		case d := <-x.incoming:
@@ -129,6 +133,11 @@ func (x *session) run(ctx context.Context) error {
 		case <-x.c.Changed():
 		case reply := <-x.c.IdleChecks():
 			err := x.adjust()
+			if x.flush(); err == nil && x.holdsOnlyRequeues() {
+				err = x.requeueInOrder(ctx)
+				reply <- false
+				return err
+			}
 			reply <- err == nil && len(x.consumers)+len(x.requeueBuffer) == 0 && !x.rejected
 			if err != nil {
 				return closeReason(closed, err)
@@ -198,6 +207,9 @@ func (x *session) adjust() error {
 	if window := min(x.c.Window(), math.MaxUint16); window != x.window {
 		if err := x.cancelConsumers(); err != nil {
 			return err
+		}
+		if x.window == 0 {
+			x.flush() // buffers the requeues that were requested while consumption was stopped
 		}
 		x.window = window
 		x.redeliverBuffered()
@@ -374,8 +386,8 @@ func (x *session) flush() {
 	report(all, err == nil)
 }
 
-// bufferRequeues holds the requeues of a paused FIFO queue until no other message is in flight,
-// because requeuing them one by one would reorder them. It returns the settlements to send now.
+// bufferRequeues holds the requeues of a paused FIFO queue for requeueInOrder, because a quorum queue
+// puts a rejected message behind all others. It returns the settlements to send now.
 func (x *session) bufferRequeues(all []settlement) []settlement {
 	if !x.fifo || x.window > 0 {
 		return all
@@ -389,16 +401,23 @@ func (x *session) bufferRequeues(all []settlement) []settlement {
 		}
 	}
 	x.c.buffered.Store(int64(len(x.requeueBuffer)))
-	if len(x.requeueBuffer)+len(now) < x.unsettled() {
-		return now
-	}
-	slices.Sort(x.requeueBuffer)
-	for _, tag := range x.requeueBuffer {
-		now = append(now, settlement{tag: tag, requeue: true})
-	}
-	x.requeueBuffer = nil
-	x.c.buffered.Store(0)
 	return now
+}
+
+// holdsOnlyRequeues reports whether all unsettled deliveries are waiting in requeueBuffer.
+func (x *session) holdsOnlyRequeues() bool {
+	return len(x.requeueBuffer) > 0 && len(x.requeueBuffer) == x.unsettled()
+}
+
+// requeueInOrder closes the channel, which returns its deliveries to the head of the queue. It waits until
+// the broker counts them, so that the next consumer cannot receive later messages first.
+func (x *session) requeueInOrder(ctx context.Context) error {
+	queue := x.c.handle.queue
+	before, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+	if err = errors.Join(err, x.shutdown()); err == nil {
+		_, err = x.c.b.awaitRequeued(ctx, queue, int64(before.Messages+len(x.requeueBuffer)), maxDLQRequeuePolls)
+	}
+	return err
 }
 
 // redeliverBuffered passes the messages that were waiting to be requeued to the shard again, once

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -173,7 +172,7 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 // cancelOnBrokers removes the message from the queues inside remote brokers. It adds those that cannot
 // be searched to result.Unchecked.
 func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result *CancelResult) error {
-	var queues []brokerpool.Queue
+	var queues []remoteQueue
 	down := make(map[string]string) // errors by broker ID
 	err := c.Exec(ctx, func() {
 		queues = c.storingQueues(step.selects)
@@ -197,7 +196,7 @@ func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result
 	return nil
 }
 
-func (c *Canceler) cancelOnBroker(ctx context.Context, rq *brokerpool.Queue, step *CancelStep, result *CancelResult) error {
+func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *CancelStep, result *CancelResult) error {
 	depth, err := rq.DepthWithTimeout(ctx)
 	if err != nil {
 		return err

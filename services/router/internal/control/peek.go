@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
@@ -32,7 +31,7 @@ type peek struct {
 	page    protocol.PeekPage
 	exists  bool
 	pending int // messages that are being read from the log
-	remote  []brokerpool.Queue
+	remote  []remoteQueue
 }
 
 // Peek returns the first ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
@@ -147,7 +146,7 @@ func (pk *Peeker) OnLoaded(e *broker.Entry, m *broker.Message, err error) bool {
 }
 
 // appendFromBroker adds the ready messages inside a broker to page, or the reason why it cannot.
-func (pk *Peeker) appendFromBroker(ctx context.Context, rq *brokerpool.Queue, limit int, page *protocol.PeekPage) error {
+func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit int, page *protocol.PeekPage) error {
 	depth, err := rq.DepthWithTimeout(ctx)
 	if err != nil || depth.Ready == 0 {
 		return err

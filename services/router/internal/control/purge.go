@@ -9,7 +9,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -65,7 +64,7 @@ type purge struct {
 	*Purger
 	delayed bool
 	deleted int64
-	remote  []brokerpool.Queue
+	remote  []remoteQueue
 }
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
@@ -147,13 +146,13 @@ func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
 	if err := p.Exec(ctx, func() { p.setHold(q, queue.HoldPurge) }); err != nil {
 		return err
 	}
-	for lastProgress := time.Now(); n > 0; {
+	for lastProgress, empty := time.Now(), false; n > 0; {
 		discarded, err := p.discardReceived(ctx, q, n)
 		if err != nil {
 			return err
 		}
 		if discarded > 0 {
-			n, p.deleted, lastProgress = n-discarded, p.deleted+discarded, time.Now()
+			n, p.deleted, lastProgress, empty = n-discarded, p.deleted+discarded, time.Now(), false
 			continue
 		}
 		wait := pollInterval
@@ -164,27 +163,15 @@ func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
 				return err
 			case left > 0 && idle >= stallTimeout:
 				return protocol.Errorf(protocol.CodeUnavailable, "the broker has not delivered the remaining %d messages for %v: check `waybill broker ls` and purge again", left, stallTimeout)
-			case left == 0: // the final step takes what has arrived meanwhile
-				return p.finish(ctx, q, n)
+			case left == 0 && empty:
+				n = 0
 			}
+			empty = left == 0 // one more round takes the messages that arrived during the query
 			wait = quietPeriod / 10
 		}
 		mesh.Sleep(ctx, wait)
 	}
-	return p.finish(ctx, q, 0)
-}
-
-// finish discards up to n more messages, and returns the other prefetched ones to their broker. A FIFO
-// queue keeps its order only if consumption stops before its prefetch changes.
-func (p *purge) finish(ctx context.Context, q *queue.Queue, n int64) error {
-	discarded, err := p.discardReceived(ctx, q, n)
-	if p.deleted += discarded; err != nil {
-		return err
-	}
-	return p.Commit(ctx, func() error {
-		p.setHold(q, queue.HoldIdle)
-		return nil
-	})
+	return p.Commit(ctx, func() error { return nil }) // commits the counters
 }
 
 // discardReceived discards the oldest ready entries of q that came from remote brokers, at most limit.

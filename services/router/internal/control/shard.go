@@ -7,6 +7,7 @@ package control
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -74,16 +75,40 @@ func (s *Shard) isReady(e *broker.Entry) bool {
 	}
 }
 
+// remoteQueue is a snapshot of a queue on a remote broker.
+type remoteQueue struct {
+	brokerpool.Queue
+	// searchLimit is the number of ready messages up to which the queue may be read inside its broker. A
+	// read can requeue all of them, and RabbitMQ puts a message that is requeued later behind those. A FIFO
+	// queue therefore keeps its order only if its next consumer prefetches them all.
+	searchLimit int64
+}
+
 // storingQueues returns snapshots of the matching queues on the remote brokers that store messages.
-func (s *Shard) storingQueues(match func(name string) bool) (all []brokerpool.Queue) {
+func (s *Shard) storingQueues(match func(name string) bool) (all []remoteQueue) {
 	for _, rq := range s.Stores.RemoteQueues(match) {
 		if r := s.Stores.Active(rq.ID); r != nil && r.Broker == rq.Broker && !r.Caps.TopicsOnly {
 			q := s.Queues.Lookup(rq.QueueName)
-			rq.Consumed = rq.Live > 0 || q != nil && q.Demand().Window > 0
-			all = append(all, rq)
+			rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && hasEntry(r, rq.QueueName)
+			limit := maxSearchDepth
+			if q != nil && q.IsFIFO() {
+				limit = q.FifoPrefetch()
+			}
+			all = append(all, remoteQueue{rq, int64(limit)})
 		}
 	}
 	return all
+}
+
+// hasEntry reports whether the shard holds a message of the queue from r. The store's LiveCount also
+// includes messages that are being returned to the broker.
+func hasEntry(r *stores.Remote, name string) bool {
+	for e := range r.Store.Entries() {
+		if e.Queue.Name == name {
+			return true
+		}
+	}
+	return false
 }
 
 // whileHeld calls f while the queue has the given hold. It first waits for the end of any other hold.
@@ -132,14 +157,14 @@ const maxSearchDepth = 10_000
 
 // obstacle returns why the given number of ready messages inside rq's broker cannot be read or
 // removed, or "" if they can. supported is the broker's capability.
-func obstacle(rq *brokerpool.Queue, ready int64, supported bool) string {
+func obstacle(rq *remoteQueue, ready int64, supported bool) string {
 	switch {
 	case !supported:
 		return "the broker does not support this (see `waybill broker capabilities`)"
 	case rq.Consumed:
 		return "the queue is being consumed; run `waybill queue pause` and wait for its running handlers"
-	case ready > maxSearchDepth:
-		return "only queues with at most 10,000 ready messages can be searched"
+	case ready > rq.searchLimit:
+		return fmt.Sprintf("this queue can be searched only while it has at most %d ready messages", rq.searchLimit)
 	default:
 		return ""
 	}
@@ -148,10 +173,12 @@ func obstacle(rq *brokerpool.Queue, ready int64, supported bool) string {
 // whileIdle calls f while the shard does not consume rq, and returns the number of messages that f
 // reports as removed. They are counted as discarded. If removes is set, a failure of f makes the
 // queue's counters uncertain.
-func (s *Shard) whileIdle(ctx context.Context, rq *brokerpool.Queue, removes bool, f func() (removed int64, err error)) (removed int64, err error) {
+func (s *Shard) whileIdle(ctx context.Context, rq *remoteQueue, removes bool, f func() (removed int64, err error)) (removed int64, err error) {
 	err = s.whileHeld(ctx, rq.QueueName, queue.HoldIdle, func(*queue.Queue) error {
-		if err := s.awaitIdle(ctx, rq); err != nil {
-			return err
+		for range 2 { // the first round receives the deliveries on the wire, and the second returns them
+			if err := s.awaitIdle(ctx, rq); err != nil {
+				return err
+			}
 		}
 		end := s.BeginAdminOp(rq.QueueName)
 		removed, err = f()
@@ -162,7 +189,7 @@ func (s *Shard) whileIdle(ctx context.Context, rq *brokerpool.Queue, removes boo
 }
 
 // awaitIdle waits until the shard's consumer has returned its prefetched messages to the broker.
-func (s *Shard) awaitIdle(ctx context.Context, rq *brokerpool.Queue) error {
+func (s *Shard) awaitIdle(ctx context.Context, rq *remoteQueue) error {
 	idle := make(chan struct{})
 	err := s.Exec(ctx, func() {
 		if r := s.Stores.Active(rq.ID); r != nil {
