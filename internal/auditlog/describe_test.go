@@ -38,6 +38,10 @@ var samples = map[string]struct {
 	protocol.SubjectQueueRemove: {
 		protocol.QueueRemoveRequest{Queue: "q", Purge: true}, protocol.QueueRemoveReply{Removed: true, Discarded: 4}, "queue=q purge=true", "removed=true discarded=4",
 	},
+	protocol.SubjectQueuePause:  {protocol.QueuePauseRequest{Topic: "t"}, protocol.QueuePauseReply{Queues: 2, Changed: 1}, "topic=t", "queues=2 changed=1"},
+	protocol.SubjectQueueResume: {protocol.QueuePauseRequest{Queue: "q"}, protocol.QueuePauseReply{Queues: 1}, "queue=q", "queues=1 changed=0"},
+	protocol.SubjectQueuePurge:  {protocol.QueuePurgeRequest{Execution: "e", Delayed: true}, protocol.QueuePurgeReply{Queues: 1, Delayed: 2}, "execution=e delayed=true", "queues=1 ready=0 delayed=2"},
+	protocol.SubjectCancel:      {protocol.CancelRequest{MessageID: "m"}, protocol.CancelReply{Running: 1}, "message=m", "running=1"},
 	protocol.SubjectTaskRedrive: {
 		protocol.TaskStartRequest{Selector: protocol.DLQSelector{Cause: "c", Since: time.Unix(0, 0), Search: secret, Filter: secretJSON}, Limit: 5, Rate: 0.5},
 		protocol.Task{ID: "t", State: protocol.TaskRunning, Total: 5},

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -245,33 +247,37 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 	history.SizeBytes = stored.SizeBytes()
 	value, err := json.Marshal(history)
 	if err == nil {
-		err = c.Ledger.PutMetadata(historyKeyPrefix+stored.Message.ID.String()+"\n"+queueName, value, nil)
-	}
-	for _, key := range c.expiredHistories() {
-		if err == nil {
-			err = c.Ledger.PutMetadata(key, nil, nil)
-		}
+		err = errors.Join(c.makeRoomForHistory(), c.Ledger.PutMetadata(historyKeyPrefix+stored.Message.ID.String()+"\n"+queueName, value, nil))
 	}
 	if err != nil {
 		c.Log.Error("failed to store the history of a canceled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
 	}
 }
 
-// expiredHistories returns the keys of the oldest histories, which must make room for one more.
-func (c *Canceler) expiredHistories() (keys []string) {
-	ended := make(map[string]time.Time)
+// makeRoomForHistory deletes the oldest histories until the shard has fewer than maxHistories.
+func (c *Canceler) makeRoomForHistory() error {
+	values := make(map[string][]byte)
 	for key, value := range c.Ledger.AllMetadata() {
-		if !strings.HasPrefix(key, historyKeyPrefix) {
-			continue
+		if strings.HasPrefix(key, historyKeyPrefix) {
+			values[key] = value
 		}
-		var history struct {
-			EndedAt time.Time `json:"ended_at"`
-		}
-		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
-		keys, ended[key] = append(keys, key), history.EndedAt
 	}
-	slices.SortFunc(keys, func(a, b string) int { return ended[a].Compare(ended[b]) })
-	return keys[:max(0, len(keys)+1-maxHistories)]
+	if len(values) < maxHistories {
+		return nil
+	}
+	ended := make(map[string]time.Time, len(values))
+	for key, value := range values {
+		var history protocol.History
+		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
+		ended[key] = history.EndedAt
+	}
+	keys := slices.SortedFunc(maps.Keys(ended), func(a, b string) int { return ended[a].Compare(ended[b]) })
+	for _, key := range keys[:len(keys)+1-maxHistories] {
+		if err := c.Ledger.PutMetadata(key, nil, nil); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Histories returns the stored histories of a canceled remote message. It must be called on the shard's

@@ -32,7 +32,7 @@ func TestCancel_FIFOGroupWaitsForHandler(t *testing.T) {
 				shardtest.Equal(t, "deliveries while the handler runs", len(f.dispatch()), 0)
 
 				stop(t, f, &sent)
-				shardtest.Equal(t, "store", f.Builtin.Ops(), "discarded first")
+				shardtest.Equal(t, "store", f.Builtin.Ops(), "sync discarded first")
 				shardtest.Equal(t, "failures", len(f.failed), 0)
 				shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount()+f.worker.InFlight.Load(), 0)
 				shardtest.Equal(t, "deliveries afterwards", len(f.dispatch()), 1)
