@@ -4,21 +4,34 @@ package artemis
 
 import (
 	"context"
+	"slices"
+	"time"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// RemoveReady deletes a message from the queue, using the management API. The result has no body.
+// RemoveReady deletes a message from the queue, using the management API. The result has no body. The
+// broker lists only the first messages of a queue, so for a later one the result has only what the ID
+// encodes.
 func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return nil, err
 	}
-	found, err := b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listMessagesAsJSON", arguments: []any{withID(id)}})
-	if err != nil || len(found) == 0 {
+	listed, err := b.FindReady(ctx, queue, id)
+	if err != nil {
 		return nil, err
 	}
-	n, err := b.remove(ctx, s, found)
-	return storedMessages(found[:n]), err
+	replies, err := b.call(ctx, request{resource: onQueue(s.address), operation: "removeMessages", arguments: []any{withID(id)}})
+	if err != nil {
+		return nil, err
+	}
+	n, err := replies[0].number()
+	if len(listed) == 0 {
+		m := &message.Message{ID: id, PublishedAt: time.Unix(id.Time().UnixTime()).UnixNano()}
+		listed = []driver.StoredMessage{{Message: m, BrokerQueue: s.address}}
+	}
+	return slices.Repeat(listed[:1], int(n)), b.Wrap("failed to remove a message from "+s.address, err)
 }
