@@ -10,7 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -60,20 +60,28 @@ func (s *suite) cancel(id string, ready, delayed, running int64) {
 	equal(s, "canceled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, delayed, running})
 }
 
-// expectCanceledInHistory checks that a message's history ends with its cancellation and names the actor.
-func (s *suite) expectCanceledInHistory(id string) {
+// expectCanceledInHistory checks that the history of a message of the given route ends with its
+// cancellation and names the actor. It searches the brokers only for the route's shard, because the
+// queues of all other cases would make the search slow.
+func (s *suite) expectCanceledInHistory(route, id string) {
 	s.Helper()
-	operator := s.userFor(protocol.SubjectCancel)
-	history, err := admin.New(operator.nc).History(s.callContext(), id)
-	if err != nil || len(history.Queues) != 1 || len(history.Queues[0].Events) == 0 {
-		s.Fatalf("got history %+v, %v; want one queue with events", history, err)
-	}
-	h, actor := history.Queues[0], "alice"
+	q, actor := protocol.HistoryRequest{MessageID: id}, "alice"
 	if s.AddUser != nil {
-		actor = operator.name
+		actor = s.userFor(protocol.SubjectCancel).name
 	}
-	last := h.Events[len(h.Events)-1]
-	equal(s, "end of the history", [3]string{last.Kind, last.Actor, h.FinalState}, [3]string{protocol.EventCancelled, actor, protocol.CountDiscarded})
+	shards := mustRequest[protocol.Storage](s, protocol.SubjectStorage, protocol.StorageRequest{}).Shards["router"]
+	shard := shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route))
+	all := slices.Concat(
+		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), q).Histories,
+		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("retry"), q).Histories,
+		mustRequest[protocol.BrokerHistory](s, protocol.SubjectRouterShard+shard+"."+protocol.VerbBrokerHistory, q).Histories,
+	)
+	i := slices.IndexFunc(all, func(h protocol.History) bool { return h.FinalState == protocol.CountDiscarded && len(h.Events) > 0 })
+	if i < 0 {
+		s.Fatalf("got histories %+v, want one that ends as discarded and has events", all)
+	}
+	last := all[i].Events[len(all[i].Events)-1]
+	equal(s, "last event and its actor", last.Kind+" "+last.Actor, protocol.EventCancelled+" "+actor)
 }
 
 // pauseAndResume checks that a paused queue accepts publishes and outcomes, delivers nothing, and keeps
@@ -250,7 +258,7 @@ func (s *suite) cancelRunning() {
 	q := s.awaitEmpty("r", 0)
 	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 2)
 	equal(s, "retried or dead-lettered", q.Counters[protocol.CountRetried]+q.Counters[protocol.CountDeadLettered], 0)
-	s.expectCanceledInHistory(ids[0])
+	s.expectCanceledInHistory("r", ids[0])
 }
 
 // cancelStored cancels delayed and ready messages of a paused queue, or expects UNSUPPORTED.
@@ -270,7 +278,7 @@ func (s *suite) cancelStored() {
 	}
 	_, err := cancel(scheduled, scope.ScopedName(s.execution, "later"))
 	equal(s, "second cancellation", protocol.CodeOf(err), protocol.CodeNotFound)
-	s.expectCanceledInHistory(scheduled)
+	s.expectCanceledInHistory("later", scheduled)
 	remaining := []string{"0", "2"}
 	switch reply, err := cancel(ids[1], queue); {
 	case s.Capabilities.Cancel == driver.ReadyNever:
@@ -280,7 +288,7 @@ func (s *suite) cancelStored() {
 		s.Fatalf("got %+v, %v; want one ready message", reply, err)
 	}
 	if len(remaining) == 2 {
-		s.expectCanceledInHistory(ids[1])
+		s.expectCanceledInHistory("r", ids[1])
 	}
 	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
 	w.expectInOrder(remaining...)

@@ -190,7 +190,7 @@ var parallelCases = []testCase{
 // serialCases restart or disconnect the mesh, so they run one at a time. Diverted is included
 // because it checks the order of dead letters, which changes if another case makes the broker close
 // the connection during a listing. Three Control cases are included because a search for a message ID
-// reads the remote queues of all cases.
+// reads the remote queues of other cases.
 var serialCases = []testCase{
 	{"Diverted", (*suite).diverted},
 	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // runs before the other restarts, which would delay the expiry that it waits for
