@@ -44,10 +44,6 @@ func (minimalBroker) VisitDeadLetters(context.Context, string, driver.Visit) (dr
 	panic("minimalBroker has no DLQ")
 }
 
-func (minimalBroker) AddDeadLetters(context.Context, string, []driver.StoredMessage) error {
-	panic("minimalBroker has no DLQ")
-}
-
 func (minimalBroker) BrowseDelayed(context.Context, string, []int64, int, protocol.MessageID) ([]driver.StoredMessage, error) {
 	return nil, errors.ErrUnsupported
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strconv"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -102,6 +103,19 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 	}
 	t.Logf("redrove %d messages (%d unconfirmed) with %d duplicates", len(redelivered), task.Unconfirmed, duplicates)
 	return duplicates
+}
+
+// CheckRemoteRedrive runs CheckRedriveAcrossKills on a new mesh whose configuration key adapter has the
+// given value. It redrives 10,000 dead letters in a soak run, and 400 otherwise.
+func CheckRemoteRedrive(t *testing.T, adapter string) {
+	t.Helper()
+	n := 400
+	if Soak(t) > 0 {
+		n = 10_000
+	}
+	m := StartSeparate(t, nil)
+	m.Apply("adapter: " + adapter + "\n")
+	m.CheckRedriveAcrossKills("redrive-kills", n)
 }
 
 // publishWindow is the number of concurrent publishes with which CheckRedriveAcrossKills fills the queues.

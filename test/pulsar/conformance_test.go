@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/test/conformance"
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestConformance(t *testing.T) {
@@ -94,5 +95,6 @@ func TestDriver(t *testing.T) {
 	drivertest.Run(t, drivertest.Options{
 		Adapter: adapter.Adapter, Config: map[string]any{"url": server.URL(), "admin_url": server.AdminURL(), "tenant": live.Tenant, "namespace": namespace},
 		Disconnect: func(t *testing.T) { server.Unload(t, namespace) },
+		Soak:       harness.Soak(t) > 0,
 	})
 }

@@ -118,5 +118,6 @@ func TestDriver(t *testing.T) {
 	drivertest.Run(t, drivertest.Options{
 		Adapter: rabbitmq.Adapter, Config: map[string]any{"amqp_url": address},
 		Disconnect: func(t *testing.T) { server.CloseConnections(t, address) },
+		Soak:       harness.Soak(t) > 0,
 	})
 }

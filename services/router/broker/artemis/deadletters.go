@@ -51,7 +51,7 @@ const readBufferSize = 1 << 16
 type deadLetterReader struct {
 	b         *Broker
 	s         *queueHandle
-	conn      *connection // nil until it is needed
+	conn      *connection // nil until the first read
 	selector  string
 	arrived   chan deadLetter
 	subs      []string
@@ -200,39 +200,25 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 	return r.b.Wrap("failed to requeue dead letters in "+r.s.deadletter, errors.Join(errs...))
 }
 
-// Write writes messages to the main queue or the dead-letter queue, which it recreates if necessary,
-// and waits for the broker to confirm them.
+// Write writes messages to the main queue, which it recreates if necessary, and waits for the broker
+// to confirm them.
 func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) error {
-	frames, dead := make([]*frame.Frame, len(all)), false
-	for i, w := range all {
-		w.Target, dead = r.s, dead || w.Kind == driver.KindDeadLetter
-		var err error
-		if frames[i], err = encode(r.b, w); err != nil {
-			return err
-		}
-		frames[i].Header.Del(headerDuplicateID) // the broker would drop a dead letter that it once had
-	}
-	err := r.s.restore(ctx)
-	if err == nil && dead {
-		err = r.s.DeclareDLQ(ctx)
-	}
-	if err == nil {
-		err = r.connect(ctx)
-	}
-	if err != nil {
+	if err := r.s.restore(ctx); err != nil {
 		return err
 	}
 	results := make(chan error, len(all))
-	for i, f := range frames {
+	for _, w := range all {
+		w.Target = r.s
+		f, err := encode(r.b, w)
+		if err != nil {
+			return err
+		}
 		r.conn.send(f, func(err error) {
-			r.b.uncounted.confirm(addressOf(all[i]))
+			r.b.uncounted.confirm(r.s.address)
 			results <- err
 		})
 	}
-	if err = driverutil.AwaitConfirms(ctx, len(all), results); err == nil && dead {
-		_, err = r.b.flushedCounts(ctx, r.s) // the next visit must find the new dead letters
-	}
-	return r.b.Wrap("failed to write dead letters of "+r.s.address+" (none was removed from the dead-letter queue)", err)
+	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", driverutil.AwaitConfirms(ctx, len(all), results))
 }
 
 // Settle acknowledges dead letters, which removes them, and waits for the receipt of the last

@@ -20,9 +20,6 @@ type Admin interface {
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
 	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
 	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
-	// AddDeadLetters stores new dead letters, and creates the dead-letter queue if necessary. After
-	// an error, any of them may have been stored.
-	AddDeadLetters(ctx context.Context, queue string, all []StoredMessage) error
 	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays. If id is
 	// nonzero, it returns only that message.
 	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)

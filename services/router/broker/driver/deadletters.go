@@ -11,8 +11,8 @@ import (
 // Action is a visitor's decision on one dead letter.
 type Action int
 
-// The actions of a Visit. A redriven or replaced dead letter is removed only after the broker has
-// confirmed its copy, so a failure can duplicate it but cannot lose it.
+// The actions of a Visit. A redriven dead letter is removed only after the broker has confirmed its
+// copy, so a failure can duplicate it but cannot lose it.
 const (
 	// Keep leaves the dead letter unchanged.
 	Keep Action = iota
@@ -22,15 +22,11 @@ const (
 	Redrive
 	// Discard removes the dead letter.
 	Discard
-	// Replace stores the message and metadata as Visit.Decide has changed them, as a dead letter at
-	// the end of the broker's queue, and removes the original.
-	Replace
 )
 
 // Visit describes one pass over the dead letters of a queue. Visits of one queue run one at a time.
 type Visit struct {
-	// Decide returns the action for a dead letter. It may assign to the fields of m and m.Message,
-	// but must not modify the contents of their maps and slices. It must not call the driver.
+	// Decide returns the action for a dead letter. It must not modify the message or call the driver.
 	Decide func(m *StoredMessage) Action
 	// ID limits the visit to the dead letters of one message. The zero value selects all.
 	ID protocol.MessageID
@@ -78,8 +74,8 @@ func (p Position) Compare(other Position) int {
 
 // VisitResult is the result of a Visit.
 type VisitResult struct {
-	// Changed is the number of dead letters that were redriven, discarded or replaced. It is also
-	// set if the visit fails.
+	// Changed is the number of dead letters that were redriven or discarded. It is also set
+	// if the visit fails.
 	Changed int64
 	// More reports that the visit ended before the end of the queue. Next is then the Page.After of
 	// the next page.

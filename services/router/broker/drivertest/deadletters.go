@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -107,47 +108,59 @@ func (s *suite) deadLetterPages() {
 	q.wantVisit(q.page(redriving), driver.Redrive, false)
 }
 
-// deadLetterWrites replaces and adds dead letters, with and without an unfinished series of pages.
-// A broker must not mistake the new copies for duplicates.
-func (s *suite) deadLetterWrites() {
+// deadLetterBacklog discards every other one of n dead letters in small pages, while a second series
+// reads them.
+func (s *suite) deadLetterBacklog(n int) {
+	const limit = 50
 	q := s.newQueue()
-	s.must("AddDeadLetters", s.driver.AddDeadLetters(s.ctx, q.name, storedOf(Sample())))
-	q.wantDepth(0, 0, 1)
-	_, _, err := q.tryVisit(driver.Visit{}, driver.Discard, 1)
-	s.must("discarding", err)
-	q.wantDepth(0, 0, 0)
-	all := q.writeDeadLetters(2)
-	w := all[1]
-	wantBody := func(want string) {
-		s.Helper()
-		seen, _, err := q.tryVisit(driver.Visit{ID: w.Message.ID}, driver.Keep, 2)
-		if err != nil || len(seen) != 1 || string(seen[0].Message.Body) != want || seen[0].Meta.Error != w.Meta.Error {
-			s.Fatalf("got %+v and %v, want one dead letter with the body %q and its original error", seen, err, want)
+	all := q.writeDeadLetters(n)
+	began := time.Now()
+	var reading, discarding driver.Position
+	for i := 0; i < n; i += 2 * limit {
+		end := min(i+2*limit, n)
+		reading = q.wantVisit(q.page(reading), driver.Keep, end < n, all[i:end]...)
+		if i == 0 {
+			s.Logf("read the first page of %d dead letters in %v", n, time.Since(began))
 		}
-		q.wantDepth(0, 0, 2)
-	}
-	for range 2 {
-		for _, body := range []string{"edited", "edited again"} {
-			result, err := s.driver.VisitDeadLetters(s.ctx, q.name, driver.Visit{ID: w.Message.ID, Decide: func(m *driver.StoredMessage) driver.Action {
-				m.Message.Body = []byte(body)
-				return driver.Replace
-			}})
-			if result.Changed != 1 || err != nil {
-				s.Fatalf("got %+v and %v, want one replaced dead letter", result, err)
+		v, seen := q.page(discarding), i
+		v.Decide = func(*driver.StoredMessage) driver.Action {
+			if seen++; seen > end {
+				return driver.Stop
 			}
-			wantBody(body)
+			return []driver.Action{driver.Discard, driver.Keep}[seen%2]
 		}
-		q.wantVisit(driver.Visit{ID: w.Message.ID}, driver.Discard, false, w)
-		s.must("AddDeadLetters", s.driver.AddDeadLetters(s.ctx, q.name, storedOf(w)))
-		wantBody("1")
-		q.wantVisit(q.page(driver.Position{}), driver.Keep, true, all[0])
+		result, err := s.driver.VisitDeadLetters(s.ctx, q.name, v)
+		s.must("VisitDeadLetters", err)
+		discarding = result.Next
 	}
+	s.Logf("visited all pages in %v", time.Since(began))
+	q.wantDepth(0, 0, int64(n-n/2))
 }
 
-func storedOf(w *driver.Outgoing) []driver.StoredMessage {
-	meta := *w.Meta
-	meta.Reason = protocol.ReasonFailed
-	return []driver.StoredMessage{{Message: w.Message, Meta: meta}}
+// deadLetterFailover checks that the queue's next owner never misses the dead letters that the
+// previous owner still holds, and can continue its series once they are released.
+func (s *suite) deadLetterFailover(o Options) {
+	q := s.newQueue()
+	all := q.writeDeadLetters(3)
+	done := make(chan struct{})
+	after := q.wantVisit(driver.Visit{Page: &driver.Page{Done: done}}, driver.Keep, true, all[0])
+
+	next := &queue{s: newSuite(s.T, open(s.T, o)), name: q.name}
+	if d, err := next.s.driver.Depth(s.ctx, q.name, nil); err == nil && d.Dead != 3 {
+		s.Errorf("got %d dead letters, want 3 or an error", d.Dead)
+	}
+	read := func() error {
+		seen, _, err := next.tryVisit(next.page(after), driver.Keep, 3)
+		if err == nil {
+			s.wantStored(q, seen, all[1:]...)
+		}
+		return err
+	}
+	if err := read(); err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
+		s.Errorf("got %v, want UNAVAILABLE or all dead letters", err)
+	}
+	close(done)
+	s.eventually(read)
 }
 
 // deadLetterDisconnect checks that a series of pages continues after a lost connection.

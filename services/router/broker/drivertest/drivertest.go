@@ -30,6 +30,8 @@ type Options struct {
 	Config map[string]any
 	// Disconnect optionally closes all of the driver's connections from the broker's side.
 	Disconnect func(t *testing.T)
+	// Soak adds the cases that take long.
+	Soak bool
 }
 
 const (
@@ -65,7 +67,8 @@ func Run(t *testing.T, o Options) {
 			{"DelayedAdmin", delays && caps.DelayedAdmin, (*suite).delayedAdmin},
 			{"DeadLetters", caps.DeadLetters, (*suite).deadLetters},
 			{"DeadLetterPages", caps.DeadLetters, (*suite).deadLetterPages},
-			{"DeadLetterWrites", caps.DeadLetters, (*suite).deadLetterWrites},
+			{"DeadLetterFailover", caps.DeadLetters && caps.Durable, func(s *suite) { s.deadLetterFailover(o) }},
+			{"DeadLetterBacklog", caps.DeadLetters && o.Soak, func(s *suite) { s.deadLetterBacklog(20_000) }},
 		} {
 			if c.applies {
 				t.Run(c.name, func(t *testing.T) {

@@ -28,7 +28,7 @@ type Base struct {
 	// Ctx ends when the driver is closed. Close then waits for Running.
 	Ctx     context.Context //nolint:containedctx // the driver's lifetime
 	Running sync.WaitGroup
-	// DeadLetters implements VisitDeadLetters and AddDeadLetters once its field Open is set.
+	// DeadLetters implements VisitDeadLetters once its field Open is set.
 	DeadLetters DeadLetters
 
 	cancel    context.CancelFunc

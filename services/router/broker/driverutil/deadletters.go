@@ -13,9 +13,8 @@ import (
 type Reader interface {
 	// Next returns the next message, or nil at the end.
 	Next(ctx context.Context) (*driver.Delivery, error)
-	// Write writes at most AdminBatchSize messages and returns once the broker has confirmed all of
-	// them. Those of KindDeadLetter go to the dead-letter queue, even if it has or had one with the
-	// same ID, and the others to the main queue. Write creates a missing queue.
+	// Write writes at most AdminBatchSize messages to the main queue, which it creates if necessary,
+	// and returns once the broker has confirmed all of them.
 	Write(ctx context.Context, all []*driver.Outgoing) error
 	// Settle removes messages that Next has returned.
 	Settle(ctx context.Context, all []*driver.Delivery) error

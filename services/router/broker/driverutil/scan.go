@@ -161,7 +161,7 @@ func (v *scanVisit) run(ctx context.Context) (driver.VisitResult, error) {
 		if err != nil || action == driver.Stop {
 			return driver.VisitResult{More: true, Next: next}, err
 		}
-		if next = after; action == driver.Redrive || action == driver.Discard {
+		if next = after; action != driver.Keep {
 			next.Kept--
 		}
 	}
@@ -196,9 +196,6 @@ func (v *scanVisit) decide(ctx context.Context, e *entry, after driver.Position)
 	}
 	e.removed = true
 	v.evict(e)
-	if action == driver.Replace {
-		v.indexed = false
-	}
 	if v.changes.isFull() {
 		return action, v.commit(ctx)
 	}

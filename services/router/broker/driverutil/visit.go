@@ -38,7 +38,7 @@ const (
 	scanCloseTimeout = 30 * time.Second
 )
 
-// DeadLetters implements the dead-letter methods of driver.Admin with a driver's DeadLetterReader.
+// DeadLetters implements driver.Admin.VisitDeadLetters with a driver's DeadLetterReader.
 //
 // Brokers cannot resume reading at a position, so DeadLetters keeps a queue's reader open between
 // the pages of a series. All operations on that queue then share this open scan, and none misses
@@ -111,37 +111,6 @@ func (d *DeadLetters) visitOnce(ctx context.Context, queue string, v *driver.Vis
 	}
 	result.Changed = changes.committed
 	return result, errors.Join(err, r.Close(ctx))
-}
-
-// AddDeadLetters implements driver.Admin with b.DeadLetters.
-func (b *Base) AddDeadLetters(ctx context.Context, queue string, all []driver.StoredMessage) error {
-	d := &b.DeadLetters
-	s, unlock, err := d.lock(ctx, queue)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	write := func(r Reader) error {
-		changes := changeBatch{queue: queue}
-		for i := range all {
-			changes.addDeadLetter(&all[i], 0)
-			if changes.isFull() || i == len(all)-1 {
-				if err := changes.commit(ctx, r); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	}
-	if s != nil {
-		s.indexed = false
-		return write(s.reader)
-	}
-	r, err := d.Open(queue, noID)
-	if err != nil {
-		return err
-	}
-	return errors.Join(write(r), r.Close(ctx))
 }
 
 // Count returns the number of dead letters of a queue, on a broker that does not count
@@ -257,14 +226,12 @@ type changeBatch struct {
 
 // decide passes a dead letter to the visitor and adds the resulting changes to the batch.
 func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string, at driver.Position) driver.Action {
-	m := driver.StoredMessage{Message: new(*d.Message), Meta: d.Meta, BrokerQueue: brokerQueue, Position: at}
+	m := driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue, Position: at}
 	m.Meta.Queue = c.queue
 	action := c.visit.Decide(&m)
 	switch action {
 	case driver.Redrive:
 		c.writes = append(c.writes, redriven(d, c.visit.Actor))
-	case driver.Replace:
-		c.addDeadLetter(&m, d.Copy)
 	case driver.Discard:
 	default:
 		return action
@@ -274,13 +241,8 @@ func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string, at driver.P
 	return action
 }
 
-func (c *changeBatch) addDeadLetter(m *driver.StoredMessage, copyNumber uint32) {
-	c.writes = append(c.writes, &driver.Outgoing{Kind: driver.KindDeadLetter, Queue: c.queue, Message: m.Message, Meta: &m.Meta, Copy: copyNumber})
-	c.bytes += len(m.Message.Body)
-}
-
 func (c *changeBatch) isFull() bool {
-	return max(len(c.writes), len(c.removals)) >= AdminBatchSize || c.bytes >= maxBatchBytes
+	return len(c.removals) >= AdminBatchSize || c.bytes >= maxBatchBytes
 }
 
 // commitTimeout limits the time to commit one batch.

@@ -42,20 +42,15 @@ func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	if _, err := s.b.topicOf(w); err != nil {
 		return err
 	}
-	w.Encoded, err = s.b.encodeWithinLimit(w)
-	return err
-}
-
-// encodeWithinLimit converts w to a Pulsar message, or returns PAYLOAD_TOO_LARGE.
-func (b *Broker) encodeWithinLimit(w *driver.Outgoing) (*pulsar.ProducerMessage, error) {
 	m, err := encode(w)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if size := sizeOf(m); size > b.maxMessageSize {
-		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "the message is %d bytes including its properties, above the broker's limit of %d; send a reference to the data instead", size, b.maxMessageSize)
+	if size := sizeOf(m); size > s.b.maxMessageSize {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message is %d bytes including its properties, above the broker's limit of %d; send a reference to the data instead", size, s.b.maxMessageSize)
 	}
-	return m, nil
+	w.Encoded = m
+	return nil
 }
 
 // topicOf returns the Pulsar topic to write a message to.

@@ -188,34 +188,21 @@ func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	return &d, nil
 }
 
-// Write writes messages to the queue's own topic or its dead-letter topic, which it creates if
-// necessary, and waits for the broker to confirm them.
+// Write writes messages to the queue's own topic, which it creates if necessary, and waits for the
+// broker to confirm them.
 func (r *backlogReader) Write(ctx context.Context, all []*driver.Outgoing) error {
-	var dead, live []*pulsar.ProducerMessage
-	for _, w := range all {
+	if err := r.s.Declare(ctx, driver.QueueSpec{}, ""); err != nil {
+		return err
+	}
+	messages := make([]*pulsar.ProducerMessage, len(all))
+	for i, w := range all {
 		w.Target = r.s
-		m, err := r.b.encodeWithinLimit(w)
-		if err != nil {
+		var err error
+		if messages[i], err = encode(w); err != nil {
 			return err
 		}
-		if w.Kind == driver.KindDeadLetter {
-			dead = append(dead, m)
-		} else {
-			live = append(live, m)
-		}
 	}
-	var err error
-	if len(dead) > 0 {
-		if err = r.s.DeclareDLQ(ctx); err == nil {
-			err = r.b.writeAll(ctx, r.s.dead, dead)
-		}
-	}
-	if len(live) > 0 && err == nil {
-		if err = r.s.Declare(ctx, driver.QueueSpec{}, ""); err == nil {
-			err = r.b.writeAll(ctx, r.s.topic, live)
-		}
-	}
-	return r.b.Wrap("failed to write dead letters of "+r.s.topic+" (none was removed from the dead-letter queue)", err)
+	return r.b.Wrap("failed to redrive dead letters of "+r.s.topic+" (they remain in the dead-letter queue)", r.b.writeAll(ctx, r.s.topic, messages))
 }
 
 // Settle acknowledges dead letters, which removes them from the dead-letter topic.

@@ -26,10 +26,9 @@ import (
 // Each window has its own channel, because the broker requeues the consumers of one channel in an
 // arbitrary order.
 type deadLetterReader struct {
-	b      *Broker
-	n      names
-	conn   *connection // nil until it is needed
-	writer republisher // its channel also holds the lock queue
+	republisher // its channel also declares the lock queue
+
+	conn *connection // nil until the first read
 
 	windows  []*window       // those with unsettled dead letters, oldest first
 	buffered []amqp.Delivery // the part of the last window that Next has not returned
@@ -71,7 +70,7 @@ func (b *Broker) openDeadLetters(queue string, _ protocol.MessageID) (driverutil
 	if err != nil {
 		return nil, err
 	}
-	return &deadLetterReader{b: b, n: n, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]struct{}{}}, nil
+	return &deadLetterReader{republisher: republisher{b: b, n: n}, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]struct{}{}}, nil
 }
 
 // Name returns the name of the dead-letter queue.
@@ -88,7 +87,7 @@ func (r *deadLetterReader) Unread(ctx context.Context) (n int64, err error) {
 	if err == nil && ready+consumers == 0 {
 		_, exists, err = r.b.passive(ctx, r.n.dead)
 	}
-	if err == nil && (!exists || r.writer.ch.IsClosed() || slices.ContainsFunc(r.windows, func(w *window) bool { return w.ch.IsClosed() })) {
+	if err == nil && (!exists || r.ch.IsClosed() || slices.ContainsFunc(r.windows, func(w *window) bool { return w.ch.IsClosed() })) {
 		err = amqp.ErrClosed
 	}
 	r.ready = ready
@@ -151,10 +150,9 @@ func (r *deadLetterReader) connect(ctx context.Context) error {
 	if err != nil {
 		return r.wrap(err)
 	}
-	r.writer = republisher{b: r.b, n: r.n}
 	err = r.b.awaitUnlocked(ctx, r.n, func() (err error) {
-		if r.writer.ch, err = conn.Channel(); err == nil {
-			_, err = r.writer.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
+		if r.ch, err = conn.Channel(); err == nil {
+			_, err = r.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
 		}
 		return err
 	})
@@ -251,19 +249,6 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 	return nil
 }
 
-// Write writes messages and waits for their confirmations.
-func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) error {
-	if err := r.connect(ctx); err != nil {
-		return err
-	}
-	for _, w := range all {
-		if w.Kind == driver.KindDeadLetter { // it replaces the dead letter that was read
-			delete(r.seen, seenKey{w.Message.ID, w.Meta.Generation})
-		}
-	}
-	return r.writer.Write(ctx, all)
-}
-
 // Settle acknowledges dead letters and waits until the broker has received the acknowledgments.
 func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) error {
 	var changed []*window
@@ -307,7 +292,7 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		_, err = r.writer.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
+		_, err = r.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
 	}
 	if err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout))); err != nil {
 		r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported

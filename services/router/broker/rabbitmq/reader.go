@@ -79,7 +79,7 @@ func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
 	return nil
 }
 
-// republisher writes the copies of browsed messages to a queue or its dead-letter queue.
+// republisher writes the copies of browsed messages to their main queue.
 type republisher struct {
 	b       *Broker
 	n       names
@@ -87,50 +87,45 @@ type republisher struct {
 	returns chan amqp.Return // nil until the first copy is written
 }
 
-// Write writes messages and waits for their confirmations.
+// Write writes messages to the main queue and waits for their confirmations.
 func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
-	if r.returns == nil {
-		if err := r.ch.Confirm(false); err != nil {
-			return r.b.Wrap("failed to enable publisher confirms", err)
-		}
-		r.returns = r.ch.NotifyReturn(make(chan amqp.Return, 2*driverutil.AdminBatchSize))
+	if err := r.prepareWrites(ctx); err != nil {
+		return err
 	}
-	confirms, declared := make([]*amqp.DeferredConfirmation, len(all)), ""
+	confirms := make([]*amqp.DeferredConfirmation, len(all))
 	for i, w := range all {
-		to := r.n.queue
-		if w.Kind == driver.KindDeadLetter {
-			to = r.n.dead
-		}
 		p, err := r.b.encodeOutgoing(w)
-		if err == nil && to != declared {
-			declared, err = to, r.declare(ctx, to)
-		}
 		if err != nil {
 			return err
 		}
-		if confirms[i], err = r.ch.PublishWithDeferredConfirm("", to, true, false, p); err != nil {
+		if confirms[i], err = r.ch.PublishWithDeferredConfirm("", r.n.queue, true, false, p); err != nil {
 			return r.b.Wrap("failed to republish a message", err)
 		}
 	}
 	for _, confirm := range confirms {
 		if confirmed, err := confirm.WaitContext(ctx); err != nil || !confirmed || len(r.returns) > 0 {
-			return protocol.Errorf(protocol.CodeUnavailable, "failed to write messages to %s: the broker did not accept them; none was removed from its previous queue", declared)
+			return protocol.Errorf(protocol.CodeUnavailable, "failed to move messages to %s: the broker did not accept them; they remain in their previous queue", r.n.queue)
 		}
 	}
 	return nil
 }
 
-// declare ensures that the main queue or the dead-letter queue exists and accepts messages.
-func (r *republisher) declare(ctx context.Context, name string) (err error) {
-	if name == r.n.dead {
-		err = r.b.declareDead(ctx, r.n)
-	} else {
-		err = r.b.restore(ctx, r.n)
+// prepareWrites enables confirms and ensures that the main queue exists, once.
+func (r *republisher) prepareWrites(ctx context.Context) error {
+	if r.returns != nil {
+		return nil
 	}
-	if err != nil {
+	if err := r.ch.Confirm(false); err != nil {
+		return r.b.Wrap("failed to enable publisher confirms", err)
+	}
+	if err := r.b.restore(ctx, r.n); err != nil {
 		return err
 	}
-	return r.b.Wrap("failed to write to queue "+name, r.b.newQueues.wait(ctx, name))
+	if err := r.b.newQueues.wait(ctx, r.n.queue); err != nil {
+		return r.b.Wrap("failed to write to queue "+r.n.queue, err)
+	}
+	r.returns = r.ch.NotifyReturn(make(chan amqp.Return, 2*driverutil.AdminBatchSize))
+	return nil
 }
 
 // browserTag is the tag of consumers that only inspect a queue.

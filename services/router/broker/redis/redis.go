@@ -173,8 +173,3 @@ var errNoDLQ = protocol.Errorf(protocol.CodeUnsupported, "RedisAdapter does not 
 func (b *Broker) VisitDeadLetters(context.Context, string, driver.Visit) (driver.VisitResult, error) {
 	return driver.VisitResult{}, errNoDLQ
 }
-
-// AddDeadLetters returns an UNSUPPORTED error.
-func (b *Broker) AddDeadLetters(context.Context, string, []driver.StoredMessage) error {
-	return errNoDLQ
-}

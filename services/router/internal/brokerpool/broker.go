@@ -132,16 +132,6 @@ func (b *Broker) VisitDeadLetters(ctx context.Context, queue string, v driver.Vi
 	return result, err
 }
 
-// AddDeadLetters stores new dead letters through the circuit breaker.
-func (b *Broker) AddDeadLetters(ctx context.Context, queue string, all []driver.StoredMessage) error {
-	if err := b.QueryError(); err != nil {
-		return err
-	}
-	err := b.Remote.AddDeadLetters(ctx, queue, all)
-	b.breaker.record(err)
-	return err
-}
-
 // BrowseDeadLetters returns the oldest n dead letters of a queue or, if id is not zero, the oldest
 // one of that message.
 func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) (found []driver.StoredMessage, err error) {

@@ -1,0 +1,16 @@
+//go:build integration
+
+package rabbitmq_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestRedriveTask_SurvivesDLQKills(t *testing.T) {
+	t.Parallel()
+	harness.CheckRemoteRedrive(t, fmt.Sprintf("{name: rabbitmq, config: {amqp_url: %q}}", live.SharedRabbitMQ(t).VirtualHost(t)))
+}
