@@ -108,6 +108,13 @@ func (s *suite) deadLetterPages() {
 	q.wantVisit(q.page(redriving), driver.Redrive, false)
 }
 
+// deadLetterBulk checks that no acknowledgment is lost when the reader closes right after many.
+func (s *suite) deadLetterBulk() {
+	q := s.newQueue()
+	q.wantVisit(driver.Visit{}, driver.Discard, false, q.writeDeadLetters(2*driverutil.AdminBatchSize)...)
+	q.wantDepth(0, 0, 0)
+}
+
 // deadLetterBacklog discards every other one of n dead letters in small pages, while a second series
 // reads them.
 func (s *suite) deadLetterBacklog(n int) {

@@ -250,6 +250,9 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 }
 
 // Settle acknowledges dead letters and waits until the broker has received the acknowledgments.
+//
+// It uses a transaction, whose acknowledgments the broker passes to the queue as one command. A channel
+// holds back separate ones while 32 commands to a quorum queue are pending, and drops them when it closes.
 func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) error {
 	var changed []*window
 	var errs []error
@@ -257,13 +260,14 @@ func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) err
 		at := r.held[d.Tag]
 		delete(r.held, d.Tag)
 		at.window.unsettled--
-		errs = append(errs, at.window.ch.Ack(at.tag, false))
 		if !slices.Contains(changed, at.window) {
 			changed = append(changed, at.window)
+			errs = append(errs, at.window.ch.Tx())
 		}
+		errs = append(errs, at.window.ch.Ack(at.tag, false))
 	}
 	for _, w := range changed {
-		errs = append(errs, w.ch.Qos(0, 0, false)) // affects no consumer; the reply follows the acknowledgments
+		errs = append(errs, w.ch.TxCommit())
 		if w.unsettled == 0 {
 			errs = append(errs, w.ch.Close())
 			r.windows = slices.DeleteFunc(r.windows, func(other *window) bool { return other == w })

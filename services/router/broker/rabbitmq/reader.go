@@ -24,6 +24,7 @@ type reader struct {
 	deliveries <-chan amqp.Delivery
 
 	unread, unsettled int64
+	missing           int64               // messages that were counted but did not arrive
 	discarded         func(driver.CopyID) // receives each settled message, if not nil
 }
 
@@ -54,27 +55,33 @@ func (r *reader) Next(ctx context.Context) (*driver.Delivery, error) {
 	}
 	d, received, err := nextDelivery(ctx, r.ch, r.deliveries)
 	if !received {
-		r.unread = 0
+		r.unread, r.missing = 0, r.missing+r.unread
 		return nil, r.b.Wrap("failed to read messages in "+r.name, err)
 	}
 	r.unread--
 	return decodeBrowsed(&d, r.n.ledger), nil
 }
 
-// Settle acknowledges messages.
+// Settle acknowledges messages, with one frame if no message that was read must stay. A channel holds
+// back separate acknowledgments while 32 commands to a quorum queue are pending, and drops them when it
+// closes.
 func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
-	for _, d := range all {
+	acks, multiple := all, int64(len(all)) == r.unsettled-r.unread-r.missing
+	if multiple {
+		acks = all[len(all)-1:]
+	}
+	for _, d := range acks {
 		tag, err := strconv.ParseUint(d.Tag, 10, 64)
 		if err == nil {
-			err = r.ch.Ack(tag, false)
+			err = r.ch.Ack(tag, multiple)
 		}
 		if err != nil {
 			return r.b.Wrap("failed to remove messages from "+r.name, err)
 		}
-		r.unsettled--
-		if r.discarded != nil {
-			r.discarded(driver.CopyID{Queue: r.n.ledger, ID: d.Message.ID, Generation: d.Meta.Generation, Copy: d.Copy})
-		}
+	}
+	r.unsettled -= int64(len(all))
+	for i := 0; i < len(all) && r.discarded != nil; i++ {
+		r.discarded(driver.CopyID{Queue: r.n.ledger, ID: all[i].Message.ID, Generation: all[i].Meta.Generation, Copy: all[i].Copy})
 	}
 	return nil
 }
