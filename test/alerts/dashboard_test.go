@@ -17,6 +17,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -104,7 +105,7 @@ type prometheus struct {
 
 func startPrometheus(t *testing.T, m *harness.Mesh) *prometheus {
 	t.Helper()
-	dir, address := t.TempDir(), harness.ReserveAddress(t)
+	dir, address := t.TempDir(), porttest.Address(t)
 	// The interval also limits the duration of a scrape.
 	config := fmt.Sprintf("scrape_configs: [{job_name: waybill, scrape_interval: 4s, static_configs: [{targets: [%q]}]}]", strings.TrimPrefix(m.HTTP, "http://"))
 	if err := os.WriteFile(filepath.Join(dir, "prometheus.yaml"), []byte(config), 0o600); err != nil {
