@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -78,4 +79,31 @@ func TestLedger_WritesNewKindOnlyAfterFinalize(t *testing.T) {
 	}
 	_, err := tryOpen(t, nc, "test-00")
 	wantNewerFormat(t, "Open by the older build", err)
+}
+
+func TestReplace_NeedsLevelAndSurvivesRestart(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	gate := format.NewGate(format.Current())
+	withGate := func(o *ledger.Options) { o.Gate = gate }
+	l := openLedger(t, nc, "test-00", withGate)
+	e := l.publish(1, "q")[0]
+	edited := &message.Message{ID: e.ID, Body: []byte("new"), Edits: 1, Original: []byte("old")}
+	for _, step := range []struct {
+		level format.Level
+		want  protocol.Code
+	}{{format.First, protocol.CodeUnsupported}, {format.Newest, ""}, {format.Newest, protocol.CodeConflict}} {
+		gate.Set(step.level)
+		l.do(func(led *ledger.Ledger) {
+			if err := led.Replace(e, edited, message.Meta{}, nil); protocol.CodeOf(err) != step.want {
+				t.Errorf("at level %d: got %v, want %q", step.level, err, step.want)
+			}
+		})
+	}
+	l.stop()
+	openLedger(t, nc, "test-00", withGate).do(func(led *ledger.Ledger) {
+		if q := led.Queue("q"); q.Live != 1 || q.Bytes != int64(edited.Size()) || q.Counters[ledger.Published] != 1 {
+			t.Errorf("got %+v, want one published message of %d bytes", q, edited.Size())
+		}
+	})
 }

@@ -409,6 +409,14 @@ func (o *simOwner) one() {
 				w.oracle.copies[copyOf{e.ID, e.Queue.Name}].settleStaged = true
 			}
 		})
+	case n < 64:
+		o.with(func(e *Entry) {
+			if m := l.Message(e); m != nil && e.isMutable() {
+				edited := *m
+				edited.Edits, edited.Original = m.Edits+1, make([]byte, w.rng.IntN(200))
+				must(l.Replace(e, &edited, l.Meta(e), nil))
+			}
+		})
 	case n < 70:
 		o.with(func(e *Entry) {
 			m := l.Meta(e)

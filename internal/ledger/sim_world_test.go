@@ -12,6 +12,7 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
@@ -339,7 +340,9 @@ func (p *proc) tookOver(t *recovery, err error) {
 	}
 	p.w.tracef("%s#%d owns epoch %d", p.ledger, p.id, t.state.epoch)
 	p.owner = &simOwner{p: p}
-	p.l = newLedger(&Options{Name: p.ledger, BodyCache: p.bodies, Logger: slog.New(slog.DiscardHandler)}, t.state, p, p, p.owner)
+	gate := format.NewGate(format.Current())
+	gate.Set(format.Newest)
+	p.l = newLedger(&Options{Name: p.ledger, BodyCache: p.bodies, Gate: gate, Logger: slog.New(slog.DiscardHandler)}, t.state, p, p, p.owner)
 	p.l.start()
 }
 

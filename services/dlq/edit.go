@@ -202,7 +202,7 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 	if err != nil || len(patch) == 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid JSON Patch: use a list of operations (RFC 6902), such as [{"op":"replace","path":"/amount","value":5}]`)
 	}
-	if trimmed := bytes.TrimSpace(payload); !json.Valid(trimmed) || trimmed[0] != '{' && trimmed[0] != '[' {
+	if trimmed := bytes.TrimSpace(payload); !json.Valid(trimmed) || !utf8.Valid(trimmed) || trimmed[0] != '{' && trimmed[0] != '[' {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the payload is not a JSON object or array, so it cannot be patched: replace the whole payload instead")
 	}
 	patched, err := patch.ApplyWithOptions(bytes.TrimSpace(payload), &jsonpatch.ApplyOptions{AccumulatedCopySizeLimit: int64(maxGrowth)})

@@ -307,9 +307,11 @@ func (s *suite) deadLetterRetention() {
 	equal(s, "expired by age", s.awaitEmpty("old", 1).Counters[protocol.CountExpired], 1)
 	equal(s, "kept", s.awaitDeadLetters("old", 1)[0].MessageID, recent.MessageID)
 
-	configure(`{"max_bytes":null,"max_age_ms":1}`)
-	left = s.awaitEmpty("r", 0)
+	if s.Capabilities.ExternalProducers { // the imported dead letters were not on the broker
+		configure(`{"max_bytes":null,"max_age_ms":1}`)
+		left = s.awaitEmpty("r", 0)
+		equal(s, "expired by age on the broker", left.Counters[protocol.CountExpired], 3)
+		s.wantCounted(left, 0)
+	}
 	configure(`null`)
-	equal(s, "expired", left.Counters[protocol.CountExpired], 3)
-	s.wantCounted(left, 0)
 }

@@ -1,0 +1,94 @@
+package dlq
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestApplyPatch_ReportsInvalidInput(t *testing.T) {
+	const add = `[{"op":"add","path":"/a","value":1}]`
+	doubling := "[" + strings.Repeat(`{"op":"copy","from":"/a","path":"/a/-"},`, 40) + `{"op":"remove","path":"/a"}]`
+	for _, c := range []struct {
+		patch, payload string
+		want           protocol.Code
+	}{
+		{add, " {}\n", ""},
+		{`[{"op":"replace","path":"","value":[1]}]`, `{}`, ""},
+		{add, "", protocol.CodeInvalidArgs},
+		{add, "null", protocol.CodeInvalidArgs},
+		{add, "{\xff", protocol.CodeInvalidArgs},
+		{add, "{\"b\":\"\xff\"}", protocol.CodeInvalidArgs},
+		{`null`, `{}`, protocol.CodeInvalidArgs},
+		{`{"a":1}`, `{}`, protocol.CodeInvalidArgs},
+		{`[null]`, `{}`, protocol.CodeInvalidArgs},
+		{`[{"op":"increment","path":"/a"}]`, `{"a":1}`, protocol.CodeInvalidArgs},
+		{`[{"op":"replace","path":"/typo","value":1}]`, `{"a":1}`, protocol.CodeInvalidArgs},
+		{`[{"op":"add","path":"/a/b","value":1}]`, `{"a":null}`, protocol.CodeInvalidArgs},
+		{`[{"op":"test","path":"/a","value":2}]`, `{"a":1}`, protocol.CodeConflict},
+		{doubling, `{"a":[1]}`, protocol.CodeInvalidArgs},
+	} {
+		if got, err := applyPatch([]byte(c.patch), []byte(c.payload), 4096); protocol.CodeOf(err) != c.want {
+			t.Errorf("%.60s on %q: got %q and %v, want %q", c.patch, c.payload, got, err, c.want)
+		}
+	}
+}
+
+func TestEdit_KeepsOriginalWithinLimit(t *testing.T) {
+	random := func(seed byte) []byte {
+		b := make([]byte, 10_000)
+		rand.NewChaCha8([32]byte{seed}).Read(b)
+		return b
+	}
+	edit := func(m *message.Message, payload []byte) (*message.Message, error) {
+		q := editRequest{protocol.DLQEditRequest{Payload: payload}, sizeLimits{Payload: 10_000, Stored: 15_000}}
+		return q.apply(m)
+	}
+	for _, original := range [][]byte{nil, []byte("x"), random(0)} {
+		m := &message.Message{Body: original}
+		for _, payload := range [][]byte{[]byte("y"), {}, random(0)[1:]} {
+			var err error
+			if m, err = edit(m, payload); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := originalOf(m); err != nil || !bytes.Equal(got, original) {
+				t.Errorf("edit %d: got an original of %d bytes and %v, want %d bytes", m.Edits, len(got), err, len(original))
+			}
+		}
+	}
+	if _, err := edit(&message.Message{Body: random(0)}, random(1)); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
+		t.Errorf("unrelated payloads: got %v, want PAYLOAD_TOO_LARGE", err)
+	}
+}
+
+func TestParseExported_RefusesInvalidDeadLetters(t *testing.T) {
+	header := func(name, value string) map[string][]string { return map[string][]string{name: {value}} }
+	for name, change := range map[string]func(l *protocol.DeadLetter){
+		"topic":           func(l *protocol.DeadLetter) { l.Queue = "/topic/t" },
+		"short name":      func(l *protocol.DeadLetter) { l.Queue = "e/r" },
+		"listed only":     func(l *protocol.DeadLetter) { l.SizeBytes = 5 },
+		"truncated":       func(l *protocol.DeadLetter) { l.Truncated = true },
+		"time":            func(l *protocol.DeadLetter) { l.LastFailure = time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC) },
+		"no header value": func(l *protocol.DeadLetter) { l.Headers = map[string][]string{"a": nil} },
+		"line break":      func(l *protocol.DeadLetter) { l.HeadersBase64 = map[string][][]byte{"a": {[]byte("b\r\nc: d")}} },
+		"job header":      func(l *protocol.DeadLetter) { l.Headers = header(protocol.HeaderFunction, "f") },
+		"no function":     func(l *protocol.DeadLetter) { l.Queue = "/jobs/a" },
+		"built-in function": func(l *protocol.DeadLetter) {
+			l.Queue, l.Headers = "/jobs/a", header(protocol.HeaderFunction, protocol.FunctionRedrive)
+		},
+	} {
+		l := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000001", Queue: "/queue/e/r"}
+		if _, err := parseExported(&l, "", time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		change(&l)
+		if _, err := parseExported(&l, "", time.Now()); protocol.CodeOf(err) == "" {
+			t.Errorf("%s: got %v, want a coded error", name, err)
+		}
+	}
+}
