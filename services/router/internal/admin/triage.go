@@ -251,7 +251,6 @@ func (p *searchPage) insert(i int, rq *brokerpool.Queue, m *driver.StoredMessage
 	rq.DeadLetterLocations.Add(m.Message.ID, rq.QueueName)
 	letters := []protocol.DeadLetter{report.DescribeDeadLetter(m, p.full)}
 	p.Messages.truncatePayloads(letters)
-	letters[0].Cause = triage.CauseOf(m.Meta.Reason, m.Meta.Error).String()
 	item := searchItem{letters[0], cursor, triage.EncodedSize(&letters[0]) + 2*len(cursor.String())}
 	p.items, p.bytes = slices.Insert(p.items, i, item), p.bytes+item.bytes
 	return p.fits()

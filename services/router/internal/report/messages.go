@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -47,7 +48,7 @@ func DescribeDeadLetter(stored *driver.StoredMessage, includeBody bool) protocol
 		MessageID: m.ID.String(), Queue: meta.Queue, Source: meta.Source, Reason: meta.Reason, Error: meta.Error,
 		Attempts: meta.Attempt, Generation: meta.Generation, PublishedAt: timeFromNanos(m.PublishedAt),
 		FirstFailure: timeFromNanos(meta.FirstFailure), LastFailure: timeFromNanos(cmp.Or(meta.LastFailure, m.PublishedAt)),
-		SizeBytes: stored.SizeBytes(), Group: m.Group, Priority: m.Priority,
+		SizeBytes: stored.SizeBytes(), Group: m.Group, Priority: m.Priority, Cause: triage.CauseOf(meta.Reason, meta.Error).String(),
 	}
 	deadLetter.Execution, deadLetter.Route, _ = scope.ParseScoped(meta.Queue)
 	deadLetter.Topic = scope.SubscribedTopic(meta.Queue)
