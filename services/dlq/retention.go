@@ -16,12 +16,13 @@ import (
 
 var expireRPC = rpc[shardhost.DLQExpireRequest, shardhost.DLQExpireReply]{Verb: "expire", Handle: handleExpire}
 
-// A sweep may have to read every dead letter on a remote broker. The pause after it is therefore
-// sweepPauseFactor times its duration, within these bounds.
 const (
-	minSweepPause    = 5 * time.Second
-	maxSweepPause    = 5 * time.Minute
+	// checkInterval is how often the limits are read.
+	checkInterval = 5 * time.Second
+	// A sweep may have to read every dead letter on a remote broker. Unless the limits change, the
+	// pause after it is therefore sweepPauseFactor times its duration, up to maxSweepPause.
 	sweepPauseFactor = 20
+	maxSweepPause    = 5 * time.Minute
 	sweepTimeout     = 10 * time.Minute
 )
 
@@ -34,43 +35,45 @@ type retention struct {
 // run sweeps until ctx ends. Only the owner of the first shard sweeps. Sweeps that overlap during a
 // failover are harmless, because each keeps the same newest dead letters.
 func (r retention) run(ctx context.Context) {
-	for pause := minSweepPause; mesh.Sleep(ctx, pause); {
+	var applied protocol.DLQRetention
+	var due time.Time
+	for mesh.Sleep(ctx, checkInterval) {
 		if r.host.Owned.Get(r.host.Name(0)) == nil || r.host.Gate().Require(format.DLQRetention) != nil {
 			continue
 		}
+		// The limits are read before every sweep, so that an outdated configuration deletes nothing.
+		limits, err := r.readLimits(ctx)
+		if err != nil {
+			r.log.Debug("failed to read dead-letter retention", "error", err) // most meshes have none
+			continue
+		}
 		began := time.Now()
-		if err := r.sweep(ctx); err != nil && ctx.Err() == nil {
+		if limits == (protocol.DLQRetention{}) || limits == applied && began.Before(due) {
+			continue
+		}
+		if err := r.sweep(ctx, limits); err != nil && ctx.Err() == nil {
 			r.log.Warn("failed to apply dead-letter retention", "error", err)
 		}
-		pause = min(max(sweepPauseFactor*time.Since(began), minSweepPause), maxSweepPause)
+		applied, due = limits, time.Now().Add(min(sweepPauseFactor*time.Since(began), maxSweepPause))
 	}
 }
 
-// sweep applies the current limits once. It reads them each time, so that an outdated configuration
-// never deletes a dead letter.
-func (r retention) sweep(ctx context.Context) error {
-	limits, err := r.readLimits(ctx)
-	if err != nil {
-		r.log.Debug("failed to read dead-letter retention", "error", err) // most meshes have none
-		return nil
-	}
-	if limits == (protocol.DLQRetention{}) {
-		return nil
-	}
+// sweep applies the limits once.
+func (r retention) sweep(ctx context.Context, limits protocol.DLQRetention) error {
 	q := shardhost.DLQExpireRequest{MaxBytes: limits.MaxBytes}
 	if limits.MaxAgeMs > 0 {
 		q.Before = time.Now().Add(-time.Duration(limits.MaxAgeMs) * time.Millisecond).UnixNano()
 	}
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
-	err = r.expire(limits, func() ([]shardhost.DLQExpireReply, error) { return shardhost.Broadcast(ctx, r.host, expireRPC, q) })
+	err := r.expire(limits, func() ([]shardhost.DLQExpireReply, error) { return shardhost.Broadcast(ctx, r.host, expireRPC, q) })
 	return cmp.Or(err, r.expire(limits, func() ([]shardhost.DLQExpireReply, error) {
 		return shardhost.QueryRouterShards[shardhost.DLQExpireReply](ctx, r.host.Conn, &r.host.Routers, "", shardhost.VerbDLQExpire, q)
 	}))
 }
 
 func (r retention) readLimits(ctx context.Context) (protocol.DLQRetention, error) {
-	ctx, cancel := context.WithTimeout(ctx, minSweepPause)
+	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
 	stored, err := mesh.Query[protocol.StoredConfig](ctx, r.host.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 	return stored.Config.DeadLetters, err
