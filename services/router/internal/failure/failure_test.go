@@ -61,7 +61,7 @@ func newFixture(t *testing.T) *fixture {
 // fail delivers the deliverable messages to w, declares w lost, and requests retry decisions for
 // the failed deliveries.
 func (f *fixture) fail(w *workers.Worker) {
-	sender := delivery.Sender{Ledger: f.Ledger, Tracker: &f.tracker, SendMsg: func(*nats.Msg) error { return nil }}
+	sender := delivery.Sender{Clock: &f.Clock, Ledger: f.Ledger, Tracker: &f.tracker, SendMsg: func(*nats.Msg) error { return nil }}
 	sender.Open()
 	f.Dispatch(sender.Deliver)
 	f.tracker.HandleWorkerLost(w)
