@@ -22,7 +22,9 @@ func (q *queue) writeDeadLetters(n int) []*driver.Outgoing {
 		w.Meta.LastFailure += int64(i)
 		all = append(all, &w)
 	}
-	q.s.write(all...)
+	for batch := range slices.Chunk(all, driverutil.AdminBatchSize) { // a broker must confirm each write in time
+		q.s.write(batch...)
+	}
 	q.wantDepth(0, 0, int64(n))
 	return all
 }
