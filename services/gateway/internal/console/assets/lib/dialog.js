@@ -13,6 +13,7 @@ export function openDialog({ title, content, confirm, submit, style = 'primary',
   const onsubmit = async (event) => {
     event.preventDefault();
     if (form.ariaBusy) return;
+    const page = location.hash;
     form.ariaBusy = 'true';
     update(problem);
     try {
@@ -24,7 +25,7 @@ export function openDialog({ title, content, confirm, submit, style = 'primary',
       else toast(errorNotice(error));
     }
     form.ariaBusy = null;
-    refresh();
+    if (location.hash === page) refresh(); // a page that submit has left may describe something that no longer exists
   };
   const form = h('form.stack', { onsubmit }, h('h2', { id: 'dialog-title' }, title), content, problem,
     h('div.actions', button(submit ? 'Back' : 'Close', () => dialog.close()), confirmButton));
