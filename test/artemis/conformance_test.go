@@ -160,6 +160,6 @@ func TestDriver(t *testing.T) {
 	drivertest.Run(t, drivertest.Options{
 		Adapter: artemis.Adapter, Config: map[string]any{"url": strings.Replace(server.URL(), server.Address(), proxy.Address(), 1)},
 		Disconnect: func(*testing.T) { proxy.Cut() },
-		Soak:       harness.Soak(t) > 0,
+		// Soak stays unset, because the shared broker stops responding when it stores 20,000 dead letters.
 	})
 }
