@@ -107,3 +107,26 @@ func TestReplace_NeedsLevelAndSurvivesRestart(t *testing.T) {
 		}
 	})
 }
+
+func TestSetCanceledBy_NeedsLevel(t *testing.T) {
+	for level, want := range map[format.Level]string{format.First: "", format.Newest: "alice"} {
+		nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+		jslogtest.MakeStream(t, nc)
+		gate := format.NewGate(format.Current())
+		gate.Set(level)
+		l := openLedger(t, nc, "test-00", func(o *ledger.Options) { o.Gate = gate })
+		e := l.publish(1, "q")[0]
+		l.do(func(led *ledger.Ledger) {
+			led.Settle(e, ledger.Discarded, nil)
+			led.SetCanceledBy(e, "alice")
+		})
+		l.stop()
+		histories, _, err := ledger.Search(t.Context(), nc, []string{jslogtest.StreamName}, e.ID)
+		if err != nil || len(histories) != 1 {
+			t.Fatalf("at level %d: got %d histories and %v, want one", level, len(histories), err)
+		}
+		if got := histories[0]; got.FinalState != ledger.Discarded || got.SettledBy.Name != want {
+			t.Errorf("at level %d: got %+v, want a message discarded by %q", level, got, want)
+		}
+	}
+}
