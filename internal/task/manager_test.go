@@ -32,6 +32,7 @@ type world struct {
 	failing   bool          // every processed message fails again
 	latency   time.Duration // between the effect of a step and its reply
 	err       error         // returned by Step and Check, without effect
+	slowCheck time.Duration // duration of the next Check
 	lostReply bool          // the next Step takes effect but times out
 }
 
@@ -94,7 +95,12 @@ func (w *world) Step(ctx context.Context, _ *protocol.Task, _ string, limit int)
 	return result, nil
 }
 
-func (w *world) Check(context.Context, *protocol.Task) (int64, error) {
+func (w *world) Check(ctx context.Context, _ *protocol.Task) (int64, error) {
+	var delay time.Duration
+	w.set(func() { delay, w.slowCheck = w.slowCheck, 0 })
+	if delay > 0 {
+		mesh.Sleep(ctx, delay)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.failed, w.err
@@ -306,6 +312,17 @@ func TestFailures_PauseTaskUntilFixed(t *testing.T) {
 			w.ok(w.m.Resume(t.Context(), protocol.TaskResumeRequest{ID: q.ID}))
 		}
 		w.after(time.Hour, q, protocol.TaskCompleted)
+	})
+}
+
+func TestFailures_PauseTaskSoonAfterOneSlowCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 100_000)
+		w.slowCheck = 10 * time.Second
+		q := w.add(protocol.Task{Rate: 100, MaxFailedPercent: 20})
+		w.after(11*time.Second, q, protocol.TaskRunning)
+		w.set(func() { w.failing = true })
+		w.after(5*time.Second, q, protocol.TaskPaused)
 	})
 }
 

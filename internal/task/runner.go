@@ -15,7 +15,8 @@ const (
 	// minFailures is the smallest number of failed messages that pauses a task.
 	minFailures = 10
 	// The time between two calls of Kind.Check is at least checkInterval, and checkSpacing times the
-	// duration of the last call, so that slow checks do not reduce the rate.
+	// duration of a call, so that slow checks do not reduce the rate. The shorter of the last two calls
+	// counts, because one call that waits for a failover must not suspend the automatic pause for minutes.
 	checkInterval = 250 * time.Millisecond
 	checkSpacing  = 20
 	retryInterval = time.Second
@@ -38,6 +39,7 @@ type runner struct {
 	log       *slog.Logger
 	pacer     pacer
 	nextCheck time.Time
+	checkTook time.Duration // duration of the last successful check
 }
 
 // run returns when ctx ends or the task is no longer running. ctx does not end a batch.
@@ -88,7 +90,8 @@ func (r *runner) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.nextCheck = time.Now().Add(max(checkInterval, checkSpacing*time.Since(began)))
+	took := time.Since(began)
+	r.nextCheck, r.checkTook = time.Now().Add(max(checkInterval, checkSpacing*min(took, r.checkTook))), took
 	if failed != now.Task.FailedAgain || now.FailedAtResume == unknownCount {
 		now, err = r.update(func(rec *Record) {
 			rec.Task.FailedAgain = failed
