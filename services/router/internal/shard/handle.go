@@ -272,7 +272,7 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
-	if err == nil && q.Config == nil && !q.Check {
+	if err == nil && q.Config == nil && !q.Check && q.Queue != protocol.DefaultQueue { // the default queue outlives its definition
 		err = o.exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
 	}
 	return reply, err

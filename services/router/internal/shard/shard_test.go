@@ -139,3 +139,13 @@ func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 	}
 	shardtest.Equal(t, "Post accepted a task", f.shard.Post(func() {}), false)
 }
+
+func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
+	f := newFixture(t, nil)
+	ctx, name := meshtest.Context(t), scope.JobsQueue(protocol.DefaultQueue)
+	_, err := f.Controls().Pauses.Pause(ctx, protocol.QueuePauseRequest{Queue: name})
+	f.must(err)
+	_, err = f.Define(ctx, protocol.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
+	f.must(err)
+	f.run(func(sh *shard) { shardtest.Equal(t, "paused queues", sh.controls.Pauses.Count(), 1) })
+}
