@@ -43,6 +43,8 @@ func Compile(q protocol.DLQSelector) (*Selector, error) {
 	switch {
 	case q.Queue != "" && q.Topic != "" || q.Execution != "" && q.Queue+q.Topic != "":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "queue, topic and execution are mutually exclusive: set at most one")
+	case q.MessageIDs != nil && len(q.MessageIDs) == 0:
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "message_ids is empty: list at least one id, or omit the field to select every message")
 	case len(q.MessageIDs) > MaxMessageIDs:
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the selector has %d message ids: use at most %d at a time", len(q.MessageIDs), MaxMessageIDs)
 	case len(q.Error) > MaxText || len(q.Search) > MaxText:

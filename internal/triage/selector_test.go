@@ -21,7 +21,7 @@ func TestCompile_RejectsInvalidSelectors(t *testing.T) {
 	now := time.Now()
 	for _, q := range []protocol.DLQSelector{
 		{Queue: "/jobs/a", Topic: "t"}, {Topic: "t", Execution: "e"}, {Execution: "a/b"},
-		{MessageIDs: []string{"x"}}, {MessageIDs: make([]string, MaxMessageIDs+1)},
+		{MessageIDs: []string{}}, {MessageIDs: []string{"x"}}, {MessageIDs: make([]string, MaxMessageIDs+1)},
 		{Cause: "6d10"}, {Cause: "000000000000"}, {Search: strings.Repeat("x", MaxText+1)}, {Search: "\xff"},
 		{Since: now, Until: now}, {Filter: []byte(`null`)}, {Filter: []byte(`{"payload.n":{"$eq":1}}`)},
 	} {

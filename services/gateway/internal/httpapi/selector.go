@@ -3,12 +3,14 @@ package httpapi
 import (
 	"time"
 
+	"github.com/danielgtaylor/huma/v2"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // SelectorQuery holds the query parameters that select dead letters. A request body has a
-// protocol.DLQSelector instead, which must be passed to admin.ResolveSelector.
+// TaskSelector instead.
 type SelectorQuery struct {
 	Source
 
@@ -28,4 +30,19 @@ func (q *SelectorQuery) selector() (protocol.DLQSelector, error) {
 		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
 		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
 	})
+}
+
+// TaskSelector selects the dead letters of a task. It must be passed to admin.ResolveSelector.
+type TaskSelector protocol.DLQSelector
+
+// TransformSchema implements huma.SchemaTransformer. It rejects empty strings, which decode like omitted
+// fields. An unset variable in a script would otherwise make a task discard more than was meant.
+func (TaskSelector) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
+	for _, field := range s.Properties {
+		if field.Type == huma.TypeString {
+			field.MinLength = new(1)
+			field.PrecomputeMessages()
+		}
+	}
+	return s
 }

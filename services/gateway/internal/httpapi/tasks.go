@@ -15,13 +15,13 @@ type taskAPI struct{ admin *admin.Client }
 
 // NewTask is the body of a request that starts a task.
 type NewTask struct {
-	Kind             string               `json:"kind" enum:"redrive,discard" doc:"What to do with the selected dead letters."`
-	Selector         protocol.DLQSelector `json:"selector,omitzero" required:"false" doc:"The dead letters to select. A dead letter must satisfy every field."`
-	All              bool                 `json:"all,omitempty" doc:"Select all dead letters. Required if selector is empty."`
-	Limit            int64                `json:"limit,omitempty" minimum:"0" doc:"Maximum number of messages. 0 is unlimited."`
-	Rate             float64              `json:"rate,omitempty" minimum:"0" doc:"Messages per second. 0 is unlimited."`
-	MaxFailedPercent int                  `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"Pause a redrive when more than this percentage of its messages, and at least 10, have failed again. 0 selects the default of 20, and 100 never pauses."`
-	DryRun           bool                 `json:"dry_run,omitempty" doc:"Only count the messages. The response has total but no id."`
+	Kind             string       `json:"kind" enum:"redrive,discard" doc:"What to do with the selected dead letters."`
+	Selector         TaskSelector `json:"selector,omitzero" required:"false" doc:"The dead letters to select. A dead letter must satisfy every field."`
+	All              bool         `json:"all,omitempty" doc:"Select all dead letters. Required if selector is empty."`
+	Limit            int64        `json:"limit,omitempty" minimum:"0" doc:"Maximum number of messages. 0 is unlimited."`
+	Rate             float64      `json:"rate,omitempty" minimum:"0" doc:"Messages per second. 0 is unlimited."`
+	MaxFailedPercent int          `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"Pause a redrive when more than this percentage of its messages, and at least 10, have failed again. 0 selects the default of 20, and 100 never pauses."`
+	DryRun           bool         `json:"dry_run,omitempty" doc:"Only count the messages. The response has total but no id."`
 }
 
 // TaskSettings is the optional body of a request that resumes a task.
@@ -81,7 +81,7 @@ func byTaskID(op func(context.Context, protocol.TaskRequest) (protocol.Task, err
 
 func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[protocol.Task], error) {
 	b := &in.Body
-	selector, err := admin.ResolveSelector(b.Selector)
+	selector, err := admin.ResolveSelector(protocol.DLQSelector(b.Selector))
 	if err != nil {
 		return nil, err
 	}

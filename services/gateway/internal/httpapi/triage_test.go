@@ -78,3 +78,15 @@ func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
 		t.Errorf("read status %d and %d bytes without an error, want an aborted response", response.StatusCode, len(body))
 	}
 }
+
+func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
+	a := newTestAPI(t)
+	meshtest.Respond(t, a.nc, protocol.SubjectTaskDiscard, func(protocol.TaskStartRequest) (protocol.Task, error) {
+		return protocol.Task{ID: "started"}, nil
+	})
+	const start = `{"kind":"discard","selector":{"since":"2026-01-02T03:04:05Z",`
+	for field, empty := range map[string]string{"message_ids": `[]`, "queue": `""`, "execution": `""`, "cause": `""`, "error": `""`} {
+		a.expect("POST /tasks", start+`"`+field+`":`+empty+`}}`, http.StatusBadRequest, field)
+	}
+	a.expect("POST /tasks", start+`"error":"x","filter":{"input.n":{"$eq":1}}}}`, http.StatusOK, "started")
+}
