@@ -160,6 +160,6 @@ func TestDriver(t *testing.T) {
 	drivertest.Run(t, drivertest.Options{
 		Adapter: artemis.Adapter, Config: map[string]any{"url": strings.Replace(server.URL(), server.Address(), proxy.Address(), 1)},
 		Disconnect: func(*testing.T) { proxy.Cut() },
-		// Soak stays unset, because the shared broker stops responding when it stores 20,000 dead letters.
+		// Soak stays unset, because 20,000 dead letters need more than the default heap of the broker (HEAP=1G is enough).
 	})
 }
