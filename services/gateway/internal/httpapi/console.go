@@ -17,7 +17,7 @@ type sessionInfo struct {
 	LoginRequired bool          `json:"login_required,omitempty"`
 	User          string        `json:"user,omitempty"` // empty if the gateway does not authenticate
 	Role          protocol.Role `json:"role,omitempty"`
-	CanOperate    bool          `json:"can_operate,omitempty"`
+	CanModify     bool          `json:"can_modify,omitempty"`
 	Version       string        `json:"version,omitempty"`
 	TraceURL      string        `json:"trace_url,omitempty"`
 	Key           string        `json:"key,omitempty"` // only in the response to a login
@@ -78,11 +78,11 @@ func (s *sessionAPI) login(w http.ResponseWriter, r *http.Request) {
 // describeCaller authenticates a request. It returns FORBIDDEN if the user may not read the state of
 // the mesh.
 func (s *sessionAPI) describeCaller(r *http.Request) (sessionInfo, error) {
-	info := sessionInfo{CanOperate: true, Version: s.version, TraceURL: s.traceURL}
+	info := sessionInfo{CanModify: true, Version: s.version, TraceURL: s.traceURL}
 	user, err := s.guard.admit(r)
 	if err != nil || user == nil {
 		return info, err
 	}
-	info.User, info.Role, info.CanOperate = user.Name, user.Role, access.Includes(user.Role, operator)
+	info.User, info.Role, info.CanModify = user.Name, user.Role, access.Includes(user.Role, operator)
 	return info, access.CheckRole(user, viewer)
 }

@@ -109,7 +109,7 @@ func TestConsoleSession_RefusesForgedRequests(t *testing.T) {
 func TestConsole_WithoutAuthenticationRefusesOtherOrigins(t *testing.T) {
 	a := newTestAPI(t)
 	meshtest.Reply(t, a.nc, protocol.SubjectExecutionClose, protocol.Execution{})
-	a.browse("GET "+sessionPath, http.StatusOK, `"can_operate":true`, console.KeyHeader, "left over from another mesh")
+	a.browse("GET "+sessionPath, http.StatusOK, `"can_modify":true`, console.KeyHeader, "left over from another mesh")
 	a.browse("POST "+sessionPath, http.StatusBadRequest, "does not authenticate")
 	a.browse("GET /console/missing.js", http.StatusNotFound, "NOT_FOUND")
 	a.expect("POST /executions/run/close", "", http.StatusOK, "", "Sec-Fetch-Site", "same-origin", "Origin", "http://localhost")

@@ -84,7 +84,7 @@ async function start() {
     return;
   }
   const main = h('main', { tabindex: -1 });
-  const links = routes.filter((r) => r.list && (session.can_operate || !r.needsOperator));
+  const links = routes.filter((r) => r.list && (session.can_modify || !r.needsOperator));
   const onLogOut = async () => {
     running.abort();
     await logOut();

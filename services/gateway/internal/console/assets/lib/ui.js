@@ -37,7 +37,7 @@ export const button = (text, onclick, { symbol, style = 'secondary', ...attribut
 
 /** Returns a button that changes the mesh. It is disabled unless the user is at least an operator. */
 export const action = (text, onclick, options) =>
-  button(text, onclick, { ...options, ...(!session.can_operate && { disabled: true, title: 'Requires the operator role' }) });
+  button(text, onclick, { ...options, ...(!session.can_modify && { disabled: true, title: 'Requires the operator role' }) });
 
 export const time = (at) => h('time', { datetime: at, title: localTime(at) }, relativeTime(at));
 
