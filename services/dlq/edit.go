@@ -200,7 +200,8 @@ func checkEditedJob(m *message.Message) error {
 func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 	patch, err := jsonpatch.DecodePatch(text)
 	if err != nil || len(patch) == 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid JSON Patch: use a list of operations (RFC 6902), such as [{"op":"replace","path":"/amount","value":5}]`)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid JSON Patch: use a list of operations (RFC 6902), such as [{"op":"replace","path":"/amount","value":5}]; `+
+			`"op" is add, replace or test with a "value", move or copy with a "from", or remove`)
 	}
 	if trimmed := bytes.TrimSpace(payload); !json.Valid(trimmed) || !utf8.Valid(trimmed) || trimmed[0] != '{' && trimmed[0] != '[' {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the payload is not a JSON object or array, so it cannot be patched: replace the whole payload instead")

@@ -63,7 +63,7 @@ func (c *dlqLsCmd) fetch(a *app) (protocol.DLQPage, error) {
 		}
 	}
 	if err != nil {
-		return protocol.DLQPage{}, err
+		return protocol.DLQPage{}, suggestCauseFlag(err, name)
 	}
 	page, err := longRequest(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
@@ -126,7 +126,7 @@ func (c *dlqLsCmd) report(a *app, page *protocol.DLQPage) {
 		case page.Total > 0:
 			a.printf("no dead letters after the first %v", count(page.Total))
 		case len(page.UnavailableBrokers) == 0:
-			a.printf("no dead letters")
+			a.printf("%s", c.emptyResult(a))
 		}
 		return
 	}

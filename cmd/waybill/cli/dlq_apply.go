@@ -50,15 +50,18 @@ const discardQuestion = "Discard the dead letters"
 type dlqApplyFlags struct {
 	dlqSelector
 
-	All    bool    `help:"Select the dead letters of all queues."`
-	DryRun bool    `help:"Count the selected dead letters and change nothing."`
-	Limit  *int64  `help:"Maximum number of dead letters. Default unlimited." placeholder:"N"`
-	Rate   float64 `help:"Maximum number of dead letters per second. Default unlimited." placeholder:"N"`
-	Detach bool    `short:"d" help:"Print the task's id and return without waiting for the task."`
+	All    bool     `help:"Select the dead letters of all queues."`
+	DryRun bool     `help:"Count the selected dead letters and change nothing."`
+	Limit  *int64   `help:"Maximum number of dead letters. Default unlimited." placeholder:"N"`
+	Rate   *float64 `help:"Maximum number of dead letters per second. Default unlimited." placeholder:"N"`
+	Detach bool     `short:"d" help:"Print the task's id and return without waiting for the task."`
 }
 
 func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
-	if !f.hasConditions() && len(f.Targets) <= 1 && !f.DryRun && f.Limit == nil && f.Rate == 0 && !f.Detach && action.maxFailedPercent == 0 {
+	if !f.All && len(f.Targets) == 0 && f.Execution == "" && !f.hasConditions() {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "no messages selected: specify EXECUTION/ROUTE, a named queue, a topic, message ids, a flag such as --cause, or --all")
+	}
+	if !f.hasConditions() && len(f.Targets) <= 1 && !f.DryRun && f.Limit == nil && f.Rate == nil && !f.Detach && action.maxFailedPercent == 0 {
 		return action.runPlain(a, target{What: strings.Join(f.Targets, ""), All: f.All, Execution: f.Execution})
 	}
 	q, err := f.request(a)
@@ -94,17 +97,18 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 
 // request returns the request that the flags describe.
 func (f *dlqApplyFlags) request(a *app) (q protocol.TaskStartRequest, err error) {
-	switch scoped := len(f.Targets) > 0 || f.Execution != ""; {
-	case f.All && scoped:
+	switch {
+	case f.All && (len(f.Targets) > 0 || f.Execution != ""):
 		return q, protocol.Errorf(protocol.CodeInvalidArgs, "--all cannot be combined with a queue, a message id or --execution")
-	case !f.All && !scoped && !f.hasConditions():
-		return q, protocol.Errorf(protocol.CodeInvalidArgs, "no messages selected: specify a queue, a topic, message ids, a flag such as --cause, or --all")
 	case f.Limit != nil && *f.Limit < 1:
 		return q, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be at least 1; omit the flag for no limit", *f.Limit)
 	}
-	q = protocol.TaskStartRequest{All: f.All && !f.hasConditions(), Rate: f.Rate, DryRun: f.DryRun, Actor: actorName()}
+	q = protocol.TaskStartRequest{All: f.All && !f.hasConditions(), DryRun: f.DryRun, Actor: actorName()}
 	if f.Limit != nil {
 		q.Limit = *f.Limit
+	}
+	if q.Rate, err = taskRate(f.Rate); err != nil {
+		return q, err
 	}
 	if err := task.CheckSettings(q.Limit, q.Rate, 0); err != nil {
 		return q, err
@@ -122,7 +126,7 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.deadLetterCounter(a)))
 	}
 	if err != nil {
-		return err
+		return suggestCauseFlag(err, t.What)
 	}
 	q := protocol.TaskStartRequest{All: of.all, Actor: actorName()}
 	if len(of.sources) == 1 {
@@ -195,7 +199,7 @@ func (action *dlqAction) follow(a *app, t *protocol.Task) error {
 			a.hintf("%v failed again while the task ran; see %s", count(t.FailedAgain), a.command("dlq causes --task "+t.ID))
 		}
 		if t.Total == 0 {
-			a.hintf("no dead letters match %s; see %s", describeSelector(&t.Selector), a.command("dlq ls"))
+			a.hintf("no dead letters match %s; see %s", describeSelector(&t.Selector), a.command("dlq causes"))
 		}
 	}), checkCompleted(a, t))
 }

@@ -31,22 +31,22 @@ func (c *dlqCausesCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(reply, func() { reportCauses(a, &reply) })
+	return a.show(reply, func() { c.report(a, &reply) })
 }
 
-func reportCauses(a *app, reply *protocol.DLQCausesReply) {
+func (c *dlqCausesCmd) report(a *app, reply *protocol.DLQCausesReply) {
 	defer printUnavailableBrokers(a, reply.UnavailableBrokers)
 	if reply.Total == 0 {
 		if len(reply.UnavailableBrokers) == 0 {
-			a.printf("no dead letters")
+			a.printf("%s", c.emptyResult(a))
 		}
 		return
 	}
 	g := newGrid("CAUSE", "COUNT", "REASON", "FIRST SEEN", "LAST SEEN", "QUEUES", "SAMPLE", "ERROR")
 	var listed int64
-	for _, c := range reply.Causes {
-		g.row(c.ID, c.Count, string(c.Reason), ago(c.FirstSeen), ago(c.LastSeen), causeQueues(c.Queues), c.Sample.MessageID, c.Pattern)
-		listed += c.Count
+	for _, cause := range reply.Causes {
+		g.row(cause.ID, cause.Count, string(cause.Reason), ago(cause.FirstSeen), ago(cause.LastSeen), causeQueues(cause.Queues), cause.Sample.MessageID, cause.Pattern)
+		listed += cause.Count
 	}
 	g.write(a.stdout)
 	summary := plural(reply.Total, "dead letter", "dead letters")

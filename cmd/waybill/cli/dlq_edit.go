@@ -38,7 +38,7 @@ func (c *dlqEditCmd) Run(a *app) error {
 			a.printf("edited and redrove %s in %s", edited.MessageID, printable(edited.Queue))
 		default:
 			a.printf("edited %s in %s", edited.MessageID, printable(edited.Queue))
-			a.hintf("to redrive it, see %s", a.command("dlq redrive --help"))
+			a.hintf("it is still a dead letter; redrive it with %s", a.command("dlq redrive "+edited.MessageID+" "+shellQuote(printable(edited.Queue))))
 		}
 	})
 }

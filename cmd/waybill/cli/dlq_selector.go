@@ -7,6 +7,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -28,6 +29,26 @@ type dlqSelector struct {
 // Services of version 0.1.0 cannot evaluate these flags.
 func (s *dlqSelector) hasConditions() bool {
 	return s.Cause+s.Error+s.Search+s.Task+s.Since+s.Until+s.Filter != ""
+}
+
+// emptyResult returns the text for a listing without dead letters. If a condition was set, the text
+// must not suggest that the queues have none, because the condition may be mistyped.
+func (s *dlqSelector) emptyResult(a *app) string {
+	if !s.hasConditions() {
+		return "no dead letters"
+	}
+	return "no dead letters match the selector; list all causes with " + a.command("dlq causes")
+}
+
+// suggestCauseFlag adds a remedy to the NOT_FOUND error for an argument that has the form of a cause id.
+func suggestCauseFlag(err error, argument string) error {
+	if protocol.CodeOf(err) != protocol.CodeNotFound || argument == "" {
+		return err
+	}
+	if _, invalid := triage.Compile(protocol.DLQSelector{Cause: argument}); invalid != nil {
+		return err
+	}
+	return protocol.Errorf(protocol.CodeNotFound, "unknown execution, queue or topic %q: to select a cause, use --cause %s", argument, argument)
 }
 
 // resolve returns the validated selector. A name must refer to exactly one queue, topic or execution.
@@ -65,7 +86,7 @@ func (s *dlqSelector) resolve(a *app) (protocol.DLQSelector, error) {
 	sources, err := resolveSources(a, name, s.Execution)
 	switch {
 	case err != nil:
-		return selector, err
+		return selector, suggestCauseFlag(err, name)
 	case len(sources) > 1:
 		return selector, protocol.Errorf(protocol.CodeInvalidArgs, "%q is ambiguous: use %s", name, explicitForms(sources))
 	case len(sources) == 1:

@@ -62,7 +62,7 @@ type commands struct {
 	Serve   serveCmd   `cmd:"" group:"functions" help:"Run a worker that handles a function's calls and queued jobs."`
 
 	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect, pause and purge queues, and define job queues."`
-	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
+	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
 	Task         taskCmd         `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
 	Cancel       cancelCmd       `cmd:"" group:"manage" help:"Delete a message and stop its running handler."`

@@ -87,8 +87,8 @@ func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, (*admin.Client).Ca
 type taskResumeCmd struct {
 	taskID
 
-	Rate      float64 `help:"Change the rate to this many messages per second." placeholder:"N"`
-	MaxFailed *int    `help:"Change the percentage of redriven messages that may fail again before the task pauses; 100 never pauses." placeholder:"PERCENT"`
+	Rate      *float64 `help:"Change the rate to this many messages per second." placeholder:"N"`
+	MaxFailed *int     `help:"Change the percentage of redriven messages that may fail again before the task pauses; 100 never pauses." placeholder:"PERCENT"`
 }
 
 func (c *taskResumeCmd) Run(a *app) error {
@@ -96,9 +96,26 @@ func (c *taskResumeCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	rate, err := taskRate(c.Rate)
+	if err != nil {
+		return err
+	}
 	return c.apply(a, func(ac *admin.Client, ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
-		return ac.ResumeTask(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: c.Rate, MaxFailedPercent: percent})
+		return ac.ResumeTask(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: rate, MaxFailedPercent: percent})
 	})
+}
+
+// taskRate returns the value of --rate, or 0 if the flag is not set. It rejects an explicit 0, which
+// the mesh would treat as no limit.
+func taskRate(flag *float64) (float64, error) {
+	switch {
+	case flag == nil:
+		return 0, nil
+	case *flag == 0:
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --rate 0: must be above 0; to stop a task, use `waybill task pause`")
+	default:
+		return *flag, nil
+	}
 }
 
 // maxFailedPercent returns the value of --max-failed, or 0 if the flag is not set.
