@@ -151,6 +151,7 @@ var operationAccess = map[string]string{
 	"show-cluster": "viewer", "show-upgrade": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",
+	"edit-dead-letter": "operator", "import-dead-letters": "operator",
 	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
 
 	"remove-job-queue": "operator", "close-execution": "operator", "purge-execution": "operator", "reopen-execution": "operator",
