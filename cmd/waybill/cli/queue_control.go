@@ -14,19 +14,25 @@ import (
 
 // queueTarget selects the queues of a command that changes them.
 type queueTarget struct {
-	Queue     string `arg:"" optional:"" help:"Queues to select: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers)."`
-	Execution string `help:"Select the queues of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
+	Queue     *string `arg:"" optional:"" help:"Queues to select: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers)."`
+	Execution string  `help:"Select the queues of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 }
 
 func (t *queueTarget) resolve(a *app) (admin.Source, error) {
-	sources, err := resolveSources(a, t.Queue, t.Execution)
+	var name string
+	if t.Queue != nil {
+		if name = *t.Queue; name == "" {
+			return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the queue argument is empty: name a queue or omit the argument")
+		}
+	}
+	sources, err := resolveSources(a, name, t.Execution)
 	switch {
 	case err != nil:
 		return admin.Source{}, err
 	case len(sources) == 0:
 		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "no queue selected: specify EXECUTION/ROUTE, a named queue, a topic, or --execution")
 	case len(sources) > 1:
-		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q is ambiguous and nothing was changed: use %s", t.Queue, explicitForms(sources))
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q is ambiguous and nothing was changed: use %s", name, explicitForms(sources))
 	}
 	return sources[0], nil
 }

@@ -24,7 +24,7 @@ type editAPI struct {
 
 // DeadLetterEdit is the body of an edit.
 type DeadLetterEdit struct {
-	Queue   string          `json:"queue,omitempty" doc:"The dead letter's queue. Required if the message is dead-lettered in several queues."`
+	Queue   string          `json:"queue,omitempty" minLength:"1" doc:"The dead letter's queue. Required if the message is dead-lettered in several queues."`
 	Payload *string         `json:"payload,omitempty" doc:"The new payload in base64, which may be empty. Excludes patch."`
 	Patch   json.RawMessage `json:"patch,omitempty" doc:"A JSON Patch (RFC 6902) for the current payload."`
 	IfEdits *uint32         `json:"if_edits,omitempty" maximum:"4294967295" doc:"Fail with CONFLICT unless the dead letter was edited exactly this many times before."`

@@ -12,9 +12,9 @@ import (
 
 // QueueSelection selects existing queues. Exactly one field must be set.
 type QueueSelection struct {
-	Queue     string `json:"queue,omitempty" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
-	Topic     string `json:"topic,omitempty" doc:"Select the queues of all subscribers of a topic."`
-	Execution string `json:"execution,omitempty" doc:"Select all queues of an execution."`
+	Queue     string `json:"queue,omitempty" minLength:"1" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `json:"topic,omitempty" minLength:"1" doc:"Select the queues of all subscribers of a topic."`
+	Execution string `json:"execution,omitempty" minLength:"1" doc:"Select all queues of an execution."`
 }
 
 // PurgeSelection selects the messages to purge.
@@ -36,6 +36,15 @@ type peekInput struct {
 type cancelInput struct {
 	ID    string `path:"id" format:"uuid" doc:"The message's id."`
 	Queue string `query:"queue" doc:"Cancel the message only in this queue, such as that of one topic subscriber."`
+}
+
+// Resolve implements huma.Resolver. It rejects an empty queue parameter, which decodes like an omitted
+// one and would cancel the copies of all topic subscribers.
+func (in *cancelInput) Resolve(ctx huma.Context) []error {
+	if u := ctx.URL(); in.Queue == "" && u.Query().Has("queue") {
+		return []error{problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "queue is empty: name a queue, or omit the parameter to cancel the message in all queues"))}
+	}
+	return nil
 }
 
 func (s *queueAPI) registerQueueControls(api huma.API) {

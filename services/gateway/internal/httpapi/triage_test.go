@@ -90,3 +90,17 @@ func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
 	}
 	a.expect("POST /tasks", start+`"error":"x","filter":{"input.n":{"$eq":1}}}}`, http.StatusOK, "started")
 }
+
+func TestControls_RejectEmptyNarrowingParameters(t *testing.T) {
+	a := newTestAPI(t)
+	const id = "01900000-0000-7000-8000-000000000000"
+	meshtest.Reply(t, a.nc, protocol.SubjectCancel, protocol.CancelReply{Ready: 1})
+	a.expect("POST /messages/"+id+"/cancel", "", http.StatusOK, `"ready":1`)
+	a.expect("POST /messages/"+id+"/cancel?queue=", "", http.StatusBadRequest, "queue is empty")
+	a.expect("POST /dead-letters/"+id+"/edit", `{"queue":"","payload":""}`, http.StatusBadRequest, "queue")
+	for _, verb := range []string{"pause", "resume", "purge"} {
+		a.expect("POST /queues/"+verb, `{"queue":"","execution":"run"}`, http.StatusBadRequest, "queue")
+		a.expect("POST /queues/"+verb, `{"topic":"","execution":"run"}`, http.StatusBadRequest, "topic")
+		a.expect("POST /queues/"+verb, `{"topic":"orders","execution":""}`, http.StatusBadRequest, "execution")
+	}
+}
