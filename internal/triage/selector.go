@@ -72,12 +72,29 @@ func Compile(q protocol.DLQSelector) (*Selector, error) {
 		s.cause, err = parseCauseID(q.Cause)
 	}
 	if err == nil && len(q.Filter) > 0 {
-		s.filter, err = filter.Compile(q.Filter)
+		s.filter, err = compileFilter(q.Filter)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return s, nil
+}
+
+// compileFilter rejects paths that no dead letter has, because $ne and $not on such a path would
+// select every dead letter.
+func compileFilter(raw []byte) (*filter.Filter, error) {
+	f, err := filter.Compile(raw)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range f.Paths() {
+		isHeader := strings.HasPrefix(path+".", "metadata.headers.") && path == strings.ToLower(path)
+		if !isHeader && !strings.HasPrefix(path+".", "input.") {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs,
+				"dead letters have no path %.100q: filter on input or on metadata.headers with lowercase names, and select errors with --error or --cause", path)
+		}
+	}
+	return f, nil
 }
 
 func parseIDs(texts []string) (map[protocol.MessageID]struct{}, error) {

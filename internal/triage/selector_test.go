@@ -78,3 +78,15 @@ func TestSelector_MatchesContent(t *testing.T) {
 		t.Error("the empty filter does not match everything")
 	}
 }
+
+func TestCompile_RejectsPathsThatDeadLettersLack(t *testing.T) {
+	for _, path := range []string{"error", "output.n", "caller.id", "metadata.queue", "metadata.headers.X-Tenant"} {
+		clause := `{"` + path + `":{"$ne":1}}`
+		for _, f := range []string{clause, `{"$or":[{"input":{"$eq":1}},{"$not":` + clause + `}]}`} {
+			if _, err := Compile(protocol.DLQSelector{Filter: []byte(f)}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+				t.Errorf("%s: got %v, want INVALID_ARGS", f, err)
+			}
+		}
+	}
+	mustCompile(t, protocol.DLQSelector{Filter: []byte(`{"input.Items":{"$any":{"@.error":{"$eq":1}}}}`)})
+}

@@ -32,7 +32,7 @@ func Compile(raw []byte) (*Filter, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Filter{root: root, raw: compact.Bytes()}, nil
+	return &Filter{root: root, raw: compact.Bytes(), paths: c.paths}, nil
 }
 
 // invalidFilterError returns the error for input that is not a JSON object.
@@ -48,6 +48,7 @@ func invalidFilterError(raw []byte) error {
 type compiler struct {
 	d         Document
 	operators int
+	paths     []string // see Filter.Paths
 }
 
 // clausePath is the location of a clause, for error messages.
@@ -121,6 +122,9 @@ func (c *compiler) clause(at clausePath, key string, v uint32, depth int, elemen
 	p, err := parsePath(at, key, element)
 	if err != nil {
 		return nil, err
+	}
+	if !element {
+		c.paths = append(c.paths, key)
 	}
 	if k := c.kind(v); k != object {
 		return nil, at.errorf("expected an object of operators such as {\"$eq\": %s}, not %s", c.d.bytes(v), k)

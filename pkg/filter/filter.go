@@ -1,6 +1,9 @@
 package filter
 
-import "encoding/json"
+import (
+	"encoding/json"
+	"slices"
+)
 
 // Limits of a filter. $or, $not and $any each add a nesting level; $and does not.
 const (
@@ -16,8 +19,18 @@ const (
 // Filter is a compiled filter. The zero value matches every document. A Filter is safe for
 // concurrent use if each goroutine has its own Document.
 type Filter struct {
-	root group
-	raw  json.RawMessage
+	root  group
+	raw   json.RawMessage
+	paths []string
+}
+
+// Paths returns the paths that f tests, as written, such as "input.total". It omits the paths inside
+// $any, which begin at an array element.
+func (f *Filter) Paths() []string {
+	if f == nil {
+		return nil
+	}
+	return slices.Clone(f.paths)
 }
 
 // group is a filter object. It matches if all its clauses match.

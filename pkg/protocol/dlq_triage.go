@@ -25,7 +25,8 @@ type DLQSelector struct {
 	Since time.Time `json:"since,omitzero"`
 	Until time.Time `json:"until,omitzero"`
 	// Filter is a filter in the language of package filter. The root "input" is the payload, and
-	// "metadata.headers" has the first value of each header under its lowercase name.
+	// "metadata.headers" has the first value of each header under its lowercase name. Other paths are
+	// rejected with INVALID_ARGS.
 	Filter json.RawMessage `json:"filter,omitempty"`
 }
 
