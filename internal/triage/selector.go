@@ -61,6 +61,10 @@ func Compile(q protocol.DLQSelector) (*Selector, error) {
 	if !q.Until.IsZero() {
 		s.until = nanoseconds(q.Until)
 	}
+	if !q.Since.IsZero() || !q.Until.IsZero() {
+		// An external message without a timestamp has the failure time 0, and is in no time range.
+		s.since, s.until = max(s.since, 1), max(s.until, 1)
+	}
 	if q.Task != "" {
 		s.taskActor = TaskActor("", q.Task)
 	}

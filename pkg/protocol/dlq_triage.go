@@ -21,7 +21,8 @@ type DLQSelector struct {
 	Search string `json:"search,omitempty"`
 	// Task selects the dead letters that the task with this ID has redriven and that have failed again.
 	Task string `json:"task,omitempty"`
-	// Since (inclusive) and Until (exclusive) limit the time of the last failure.
+	// Since (inclusive) and Until (exclusive) limit the time of the last failure. If either is set,
+	// external messages without a timestamp are not selected.
 	Since time.Time `json:"since,omitzero"`
 	Until time.Time `json:"until,omitzero"`
 	// Filter is a filter in the language of package filter. The root "input" is the payload, and
@@ -99,6 +100,9 @@ type DLQApplyRequest struct {
 	After    string      `json:"after,omitempty"` // DLQApplyReply.Next of the previous batch
 	Limit    int         `json:"limit"`           // maximum number of dead letters to affect
 	Actor    string      `json:"actor,omitempty"`
+	// FailedBefore makes a router skip the dead letters that last failed at or after this time. Unlike
+	// Selector.Until, it does not exclude external messages without a timestamp.
+	FailedBefore time.Time `json:"failed_before,omitzero"`
 }
 
 // DLQApplyReply is the reply to DLQApplyRequest. The work of one batch is bounded, so Count may be

@@ -125,8 +125,6 @@ func (s failedBefore) Apply(ctx context.Context, q protocol.DLQApplyRequest) (pr
 	if !q.Selector.Since.Before(s.until) {
 		return protocol.DLQApplyReply{}, nil
 	}
-	if q.Selector.Until.IsZero() || q.Selector.Until.After(s.until) {
-		q.Selector.Until = s.until
-	}
+	q.FailedBefore = s.until
 	return s.Source.Apply(ctx, q)
 }

@@ -74,11 +74,12 @@ func (c scanCursor) compare(other scanCursor) int {
 type scan struct {
 	*Triage
 
-	selector    *triage.Selector
-	after       scanCursor
-	queues      []brokerpool.Queue // sorted by queueKey
-	unreachable unreachableBrokers
-	deadline    time.Time
+	selector     *triage.Selector
+	after        scanCursor
+	queues       []brokerpool.Queue // sorted by queueKey
+	unreachable  unreachableBrokers
+	deadline     time.Time
+	failedBefore time.Time // see protocol.DLQApplyRequest
 }
 
 func (t *Triage) newScan(ctx context.Context, q protocol.DLQSelector, after string) (s *scan, err error) {
@@ -100,6 +101,9 @@ func (s *scan) matches(m *driver.StoredMessage) bool {
 	letter := report.DescribeDeadLetter(m, false)
 	if m.Position.FailedAt == 0 { // its time is that of the read, which no task would select
 		letter.LastFailure = time.Time{}
+	}
+	if !s.failedBefore.IsZero() && !letter.LastFailure.Before(s.failedBefore) {
+		return false
 	}
 	return s.selector.MatchMetadata(&letter) && s.selector.MatchHistory(m.Message, &m.Meta) && s.selector.MatchContent(m.Message.Headers, m.Message.Body)
 }
@@ -178,6 +182,7 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 	if err != nil {
 		return reply, err
 	}
+	s.failedBefore = q.FailedBefore
 	selected := 0
 	reply.Next, err = s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		if selected > 0 || len(s.unreachable) > 0 { // an error in another queue would hide the count

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/triage"
@@ -95,5 +96,16 @@ func TestTriage_RejectsInvalidCursor(t *testing.T) {
 	_, source := newTriage(t)
 	if _, err := source.Causes(t.Context(), protocol.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("got %v, want INVALID_ARGS", err)
+	}
+}
+
+func TestApply_ReachesUndatedDeadLettersOnlyWithoutTimeRange(t *testing.T) {
+	for want, selector := range map[int64]protocol.DLQSelector{1: {Until: time.Unix(0, 9)}, 2: {}} {
+		f, source := newTriage(t)
+		f.up.dead = map[string][]driver.StoredMessage{"a": {stored(1, 0), stored(2, 2), stored(5, 5)}}
+		got, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Discard, Selector: selector, Limit: 10, FailedBefore: time.Unix(0, 5)})
+		if err != nil || got.Count != want {
+			t.Errorf("%+v: got %+v and %v, want %d discarded", selector, got, err, want)
+		}
 	}
 }
