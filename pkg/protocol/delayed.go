@@ -66,6 +66,9 @@ type DelayedOpRequest struct {
 // an error.
 type DelayedOpReply struct {
 	Count int64 `json:"count"`
+	// InHandover is set when a single message is cancelled. It counts the copies that were skipped
+	// because they are being transferred back to their queues.
+	InHandover int64 `json:"in_handover,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

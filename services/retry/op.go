@@ -47,7 +47,14 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 		step.Until = s.newest
 	}
 	taken, more := s.takeBatch(step)
-	b := shardhost.NewBatchTracker(step, more, respond)
+	var inHandover int64
+	if step.Action == opCancel && step.ID != uuid.Nil {
+		inHandover = s.countCopies(step) - int64(len(taken))
+	}
+	b := shardhost.NewBatchTracker(step, more, func(result shardhost.AdminBatchResult) {
+		result.Refused = inHandover
+		respond(result)
+	})
 	for _, e := range taken {
 		if step.Action == opRelease {
 			b.Stage(s.releaseEarly(e, step.Actor, b))
@@ -59,6 +66,17 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 		}
 	}
 	b.FinishStaging()
+}
+
+// countCopies returns the number of the shard's entries for the message that step selects. It includes
+// those that have left the heaps and whose transfer to a router shard is not complete.
+func (s *delayQueue) countCopies(step shardhost.AdminBatch) (n int64) {
+	for e := range s.ledger.Entries() {
+		if e.ID == step.ID && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
+			n++
+		}
+	}
+	return n
 }
 
 // releaseEarly sends a message back to its queue before its due time and records by, the requesting
@@ -116,8 +134,8 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRe
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
 	done.Count += paused
 	if err != nil || q.MessageID != "" && done.Count > 0 {
-		return protocol.DelayedOpReply{Count: done.Count}, err
+		return protocol.DelayedOpReply{Count: done.Count, InHandover: done.Refused}, err
 	}
 	remote, err := s.applyRemote(ctx, op, q)
-	return protocol.DelayedOpReply{Count: done.Count + remote}, cmp.Or(pausedErr, err)
+	return protocol.DelayedOpReply{Count: done.Count + remote, InHandover: done.Refused}, cmp.Or(pausedErr, err)
 }

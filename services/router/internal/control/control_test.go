@@ -4,11 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -85,5 +87,27 @@ func TestCoordinator_RefusesBeforeFinalize(t *testing.T) {
 	_, cancelErr := c.cancel(t.Context(), protocol.CancelRequest{})
 	for _, err := range []error{pauseErr, purgeErr, peekErr, cancelErr} {
 		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnsupported)
+	}
+}
+
+func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	var requests atomic.Int64 // the handover ends with the third request to the retry service
+	meshtest.Respond(t, nc, protocol.SubjectDelayedCancel, func(protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+		if requests.Add(1) < 3 {
+			return protocol.DelayedOpReply{InHandover: 1}, nil
+		}
+		return protocol.DelayedOpReply{}, nil
+	})
+	meshtest.Respond(t, nc, protocol.SubjectRouterShard+"*."+VerbCancel, func(CancelStep) (CancelResult, error) {
+		if requests.Load() < 3 {
+			return CancelResult{}, nil
+		}
+		return CancelResult{Ready: 1, Queue: "/queue/e/r"}, nil
+	})
+	c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+	got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
+	if err != nil || got.Ready != 1 {
+		t.Errorf("got %+v and %v, want one ready copy", got, err)
 	}
 }

@@ -91,7 +91,9 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 		return sum, unknownQueues(selector)
 	}
 	if err == nil && r.Delayed {
-		sum.Delayed, err = c.cancelDelayed(ctx, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+		var delayed protocol.DelayedOpReply
+		delayed, err = c.cancelDelayed(ctx, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+		sum.Delayed = delayed.Count
 	}
 	if err == nil && r.Delayed {
 		err = purgeReady() // delayed messages may have become due in the meantime
@@ -102,9 +104,8 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 	return sum, err
 }
 
-func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpRequest) (int64, error) {
-	reply, err := mesh.Request[protocol.DelayedOpReply](ctx, c.Conn, protocol.SubjectDelayedCancel, r)
-	return reply.Count, err
+func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+	return mesh.Request[protocol.DelayedOpReply](ctx, c.Conn, protocol.SubjectDelayedCancel, r)
 }
 
 func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
@@ -158,15 +159,7 @@ func (c *Coordinator) cancelEverywhere(ctx context.Context, step CancelStep) (su
 			step.Brokers = true
 			return c.cancelInShards(ctx, step, &sum)
 		},
-		func(step CancelStep) error {
-			n, err := c.cancelDelayed(ctx, protocol.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor})
-			sum.Delayed += n
-			return err
-		},
-		func(step CancelStep) error {
-			mesh.Sleep(ctx, retryInterval) // for a handover from the retry service
-			return c.cancelInShards(ctx, step, &sum)
-		},
+		func(step CancelStep) error { return c.cancelDelayedOrDue(ctx, step, &sum) },
 	} {
 		if err := search(step); err != nil {
 			return sum, err
@@ -184,17 +177,47 @@ func (c *Coordinator) cancelEverywhere(ctx context.Context, step CancelStep) (su
 // cancelInShards sends step to the shards and adds the results to sum. It repeats the step while a copy
 // of the message is changing its place.
 func (c *Coordinator) cancelInShards(ctx context.Context, step CancelStep, sum *CancelResult) error {
-	for deadline := time.Now().Add(settleTimeout); ; step.Brokers = false {
-		results, err := send[CancelResult](ctx, c, protocol.QueuesRequest{Queue: step.Queue, Topic: step.Topic}, VerbCancel, step)
-		sum.Moving = false
-		for i := range results {
-			sum.add(&results[i])
+	return repeatWhileMoving(ctx, step.ID, func() (bool, error) { return c.sendCancel(ctx, &step, sum) })
+}
+
+// cancelDelayedOrDue cancels the message in the retry service, and then in the shards, because it may
+// have become due meanwhile. It repeats both while a copy is in handover in either direction.
+func (c *Coordinator) cancelDelayedOrDue(ctx context.Context, step CancelStep, sum *CancelResult) error {
+	request := protocol.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor}
+	return repeatWhileMoving(ctx, step.ID, func() (bool, error) {
+		reply, err := c.cancelDelayed(ctx, request)
+		sum.Delayed += reply.Count
+		switch {
+		case err != nil || step.Queue != "" && reply.Count > 0:
+			return false, err
+		case reply.InHandover > 0:
+			step.Brokers = true // the handover may end inside a remote broker
+			return true, nil
 		}
-		if err != nil || !sum.Moving {
+		return c.sendCancel(ctx, &step, sum)
+	})
+}
+
+// sendCancel sends step to the shards once, adds the results to sum, and reports whether a copy is
+// changing its place. It clears step.Brokers, so that a repetition skips the slow search of the brokers.
+func (c *Coordinator) sendCancel(ctx context.Context, step *CancelStep, sum *CancelResult) (moving bool, err error) {
+	results, err := send[CancelResult](ctx, c, protocol.QueuesRequest{Queue: step.Queue, Topic: step.Topic}, VerbCancel, *step)
+	step.Brokers, sum.Moving = false, false
+	for i := range results {
+		sum.add(&results[i])
+	}
+	return sum.Moving, err
+}
+
+// repeatWhileMoving calls search until no copy of the message is changing its place. It returns
+// UNAVAILABLE after settleTimeout.
+func repeatWhileMoving(ctx context.Context, id uuid.UUID, search func() (moving bool, err error)) error {
+	for deadline := time.Now().Add(settleTimeout); ; {
+		if moving, err := search(); err != nil || !moving {
 			return err
 		}
 		if time.Now().After(deadline) || !mesh.Sleep(ctx, retryInterval) {
-			return protocol.Errorf(protocol.CodeUnavailable, "message %s is waiting for the retry or dlq service: check them with `waybill stats` and cancel it again", step.ID)
+			return protocol.Errorf(protocol.CodeUnavailable, "message %s is waiting for the retry or dlq service: check them with `waybill stats` and cancel it again", id)
 		}
 	}
 }
