@@ -177,7 +177,7 @@ func (m *Manager) Pause(ctx context.Context, q protocol.TaskRequest) (protocol.T
 
 // Cancel is like Pause, but ends the task. Messages that were processed stay processed.
 func (m *Manager) Cancel(ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
-	return m.halt(ctx, q, protocol.TaskCanceled)
+	return m.halt(ctx, q, protocol.TaskCancelled)
 }
 
 func (m *Manager) halt(ctx context.Context, q protocol.TaskRequest, state protocol.TaskState) (protocol.Task, error) {

@@ -250,7 +250,7 @@ func TestCancel_IsFinal(t *testing.T) {
 			t.Errorf("got %v and %v, want CONFLICT", errPause, errResume)
 		}
 		w.takeOver()
-		if w.after(time.Hour, q, protocol.TaskCanceled); w.count() != canceled.Done {
+		if w.after(time.Hour, q, protocol.TaskCancelled); w.count() != canceled.Done {
 			t.Errorf("got %d processed messages, want %d", w.count(), canceled.Done)
 		}
 	})

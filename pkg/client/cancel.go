@@ -14,10 +14,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// ErrMessageCanceled is wrapped by the context.Cause of a handler's context when an operator cancels
+// ErrMessageCancelled is wrapped by the context.Cause of a handler's context when an operator cancels
 // the message with `waybill cancel`. The message is then neither retried nor dead-lettered, whatever the
 // handler returns.
-var ErrMessageCanceled = errors.New("the message was canceled")
+var ErrMessageCancelled = errors.New("the message was cancelled")
 
 // handlerParent is the parent of one running handler's context.
 type handlerParent struct {
@@ -84,8 +84,8 @@ func (p *session) onCancelSignal(msg *nats.Msg) {
 		return
 	}
 	if w, j := p.tracker.findOrRevoke(protocol.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
-		p.c.log.Info("canceling the handler of a canceled message", "message_id", signal.MessageID, "queue", w.source(), "actor", signal.Actor)
-		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCanceled, signal.Actor))
+		p.c.log.Info("cancelling the handler of a cancelled message", "message_id", signal.MessageID, "queue", w.source(), "actor", signal.Actor)
+		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCancelled, signal.Actor))
 	}
 }
 

@@ -15,17 +15,17 @@ func TestHandlerParents_CancelAffectsOnlyItsDelivery(t *testing.T) {
 	ps.acquire(finished)
 	ps.release(finished)
 	parent := ps.acquire(running)
-	ps.cancel(finished, ErrMessageCanceled)
-	ps.cancel(queued, ErrMessageCanceled)
+	ps.cancel(finished, ErrMessageCancelled)
+	ps.cancel(queued, ErrMessageCancelled)
 	if err := parent.ctx.Err(); err != nil {
-		t.Fatalf("got %v after canceling other deliveries, want no error", err)
+		t.Fatalf("got %v after cancelling other deliveries, want no error", err)
 	}
 	if ps.acquire(queued) != nil {
-		t.Error("a canceled delivery may start, want it refused")
+		t.Error("a cancelled delivery may start, want it refused")
 	}
-	ps.cancel(running, ErrMessageCanceled)
-	if cause := context.Cause(parent.unsampled); !errors.Is(cause, ErrMessageCanceled) {
-		t.Errorf("got cause %v, want %v", cause, ErrMessageCanceled)
+	ps.cancel(running, ErrMessageCancelled)
+	if cause := context.Cause(parent.unsampled); !errors.Is(cause, ErrMessageCancelled) {
+		t.Errorf("got cause %v, want %v", cause, ErrMessageCancelled)
 	}
 	ps.release(running)
 	if err := ps.acquire(&deliveryRecord{}).ctx.Err(); err != nil {

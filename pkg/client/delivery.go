@@ -29,7 +29,7 @@ import (
 //
 // ctx is also canceled when the delivery is revoked, for example because it was reassigned while
 // this process was paused. The handler's result is then ignored. The same applies when an operator
-// cancels the message, in which case context.Cause(ctx) wraps ErrMessageCanceled.
+// cancels the message, in which case context.Cause(ctx) wraps ErrMessageCancelled.
 type Handler func(ctx context.Context, d *Delivery) error
 
 // Delivery is one attempt to process a message.
@@ -196,7 +196,7 @@ func outcomeOf(ctx context.Context, err error) settlement {
 	switch cause := context.Cause(ctx); {
 	case err == nil:
 		return settlement{outcome: protocol.Acknowledged}
-	case errors.Is(cause, ErrMessageCanceled):
+	case errors.Is(cause, ErrMessageCancelled):
 		return settlement{outcome: protocol.Revoked}
 	case isInactive(err):
 		return requeued(errorText(err.Error()))

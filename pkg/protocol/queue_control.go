@@ -91,7 +91,7 @@ type ReadyMessage struct {
 }
 
 // CancelRequest deletes a ready, delayed or running message. A message that was published to a topic
-// is canceled for every subscriber, unless Queue selects one. If there is no such message, the reply
+// is cancelled for every subscriber, unless Queue selects one. If there is no such message, the reply
 // is NOT_FOUND, or UNSUPPORTED if it may be inside a remote broker that cannot remove it.
 type CancelRequest struct {
 	MessageID string `json:"message_id"`
@@ -99,7 +99,7 @@ type CancelRequest struct {
 	Actor     string `json:"actor,omitempty"` // identifies the requester in the message's history
 }
 
-// CancelReply gives the numbers of canceled copies of a message by their state. They are counted as
+// CancelReply gives the numbers of cancelled copies of a message by their state. They are counted as
 // discarded.
 type CancelReply struct {
 	Ready   int64 `json:"ready"`
@@ -109,7 +109,7 @@ type CancelReply struct {
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
-// CancelSignal notifies a worker that the message of one of its deliveries was canceled. The worker
+// CancelSignal notifies a worker that the message of one of its deliveries was cancelled. The worker
 // should stop the handler. Any outcome of the delivery is ignored.
 type CancelSignal struct {
 	Shard     string `json:"shard"`

@@ -30,12 +30,12 @@ const (
 	TaskRunning   TaskState = "running"
 	TaskPaused    TaskState = "paused" // by an operator or automatically; Task.Reason has the cause
 	TaskCompleted TaskState = "completed"
-	TaskCanceled  TaskState = "canceled"
+	TaskCancelled TaskState = "cancelled"
 	TaskFailed    TaskState = "failed"
 )
 
 // IsFinal reports whether a task in this state has ended.
-func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCanceled || s == TaskFailed }
+func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCancelled || s == TaskFailed }
 
 // Task is a bulk operation that runs in the mesh, independently of the client that started it, and
 // that survives restarts.

@@ -53,8 +53,8 @@ func TestQueueControls_WorkAcrossKill(t *testing.T) {
 	if got := read[protocol.CancelReply](t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusOK); got.Running != 1 {
 		t.Errorf("got %+v, want 1 running message", got)
 	}
-	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCanceled) {
-		t.Errorf("got cause %v, want %v", cause, client.ErrMessageCanceled)
+	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCancelled) {
+		t.Errorf("got cause %v, want %v", cause, client.ErrMessageCancelled)
 	}
 	wantProblem(t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusNotFound, protocol.CodeNotFound)
 	m.Balanced()

@@ -193,7 +193,7 @@ var details = map[string]string{
 	"diagnose":            "Tests every named queue and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
 	"dlq edit":            "The message keeps its id, headers, history and original payload. Only the dead letter of one queue changes, so other subscribers of a topic are not affected.",
 	"dlq import":          "A dead letter is skipped if its queue already has one with the same message id, so an import can be repeated. One that was redriven since the export is imported again. The import stops at the first invalid line, after storing the earlier ones.",
-	"dlq redrive":         "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is canceled or fails. Ctrl-C leaves the task running.",
+	"dlq redrive":         "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is cancelled or fails. Ctrl-C leaves the task running.",
 	"dlq discard":         "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive.",
 	"enqueue":             "Returns when the job is stored.",
 	"execution purge":     "Discards the execution's ready messages, delayed messages and dead letters.",

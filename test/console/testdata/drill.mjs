@@ -97,7 +97,7 @@ await run(async (page) => {
   await confirm(page, 'Redrive 210 messages');
   await click(main, 'Cancel');
   await confirm(page, 'Cancel task');
-  await state('Canceled');
+  await state('Cancelled');
 
   // Control a queue, delayed messages and an execution.
   await click(page, 'Queues', 'link');

@@ -57,7 +57,7 @@ func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads 
 func (s *suite) cancel(id string, ready, delayed, running int64) {
 	s.Helper()
 	r := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Actor: "alice"})
-	equal(s, "canceled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, delayed, running})
+	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, delayed, running})
 }
 
 // expectCanceledInHistory checks that the history of a message of the given route ends with its
@@ -307,7 +307,7 @@ func (s *suite) cancelRetry() {
 	w.next().end(protocol.Failed)
 	s.await("r", "the retry", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
 	reply := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
-	equal(s, "canceled", reply.Delayed, 1)
+	equal(s, "cancelled", reply.Delayed, 1)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
 }
 

@@ -86,7 +86,7 @@ func (c Capabilities) List() []Capability {
 		boolCapability("external_producers", c.ExternalProducers, "messages that other programs write directly to a queue or topic channel are also handled", "only Waybill can write to queues"),
 		c.maxName(),
 		c.Peek.capability("peek", "read"),
-		c.Cancel.capability("cancel", "canceled"),
+		c.Cancel.capability("cancel", "cancelled"),
 	}
 }
 

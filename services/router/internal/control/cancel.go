@@ -71,7 +71,7 @@ type CancelLedger interface {
 // A message on a remote broker leaves no record in the ledger, so its history is stored as a metadata
 // entry when it is canceled. The key is historyKeyPrefix, the message ID, a newline and the queue name.
 const (
-	historyKeyPrefix = "canceled/"
+	historyKeyPrefix = "cancelled/"
 	maxHistories     = 256 // per shard; older ones are deleted
 )
 
@@ -116,7 +116,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 			err = c.Send(protocol.WorkerSubject(worker, protocol.VerbCancel), data)
 		}
 		if err != nil {
-			c.Log.Warn("failed to notify worker of a canceled message", "worker", worker, "message_id", signal.MessageID, "error", err)
+			c.Log.Warn("failed to notify worker of a cancelled message", "worker", worker, "message_id", signal.MessageID, "error", err)
 		}
 	}
 	return result, nil
@@ -250,7 +250,7 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 		err = errors.Join(c.makeRoomForHistory(), c.Ledger.PutMetadata(historyKeyPrefix+stored.Message.ID.String()+"\n"+queueName, value, nil))
 	}
 	if err != nil {
-		c.Log.Error("failed to store the history of a canceled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
+		c.Log.Error("failed to store the history of a cancelled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
 	}
 }
 

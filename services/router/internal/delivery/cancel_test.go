@@ -26,7 +26,7 @@ func TestCancel_FIFOGroupWaitsForHandler(t *testing.T) {
 				f.tracker.Expire()
 
 				worker, token, canceled := f.tracker.Cancel(e)
-				shardtest.Equal(t, "canceled at the worker", canceled && worker == f.worker && token == sent.Reply, true)
+				shardtest.Equal(t, "cancelled at the worker", canceled && worker == f.worker && token == sent.Reply, true)
 				f.Queues.Of(e).MarkFinished(e) // the settlement is committed
 				f.auditor.applyReport("w", f.Clock.Now, reportOf(t, token))
 				shardtest.Equal(t, "deliveries while the handler runs", len(f.dispatch()), 0)

@@ -18,10 +18,10 @@ export function traceLink(trace, span) {
 export function cancelMessage(id, queue) {
   openDialog({
     title: 'Cancel this message?',
-    content: [h('p.mono', id), h('p', `This permanently removes the message from ${queueName(queue)}. If a worker is handling it, the handler's context is canceled.`)],
+    content: [h('p.mono', id), h('p', `This permanently removes the message from ${queueName(queue)}. If a worker is handling it, the handler's context is cancelled.`)],
     confirm: 'Cancel message',
     style: 'destructive',
-    submit: () => post(`/messages/${id}/cancel${queryString({ queue })}`).then(({ unchecked = [] }) => ['Canceled the message', ...unchecked].join('. ')),
+    submit: () => post(`/messages/${id}/cancel${queryString({ queue })}`).then(({ unchecked = [] }) => ['Cancelled the message', ...unchecked].join('. ')),
   });
 }
 

@@ -88,7 +88,7 @@ function taskActions(task) {
     content: h('p', 'The remaining messages stay dead letters. Messages that were already processed are not restored.'),
     confirm: 'Cancel task',
     style: 'destructive',
-    submit: () => change('cancel').then(() => 'Canceled the task'),
+    submit: () => change('cancel').then(() => 'Cancelled the task'),
   });
   return [
     isPaused ? action('Resume', resume, { symbol: 'play', style: 'primary' }) : action('Pause', () => perform(() => change('pause').then(() => 'Paused the task')), { symbol: 'pause' }),
