@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -17,7 +18,7 @@ func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
 	defer cancel()
-	t, err := m.admin.StartTask(ctx, kind, q)
+	t, err := admin.NewTaskClient(m.admin).Start(ctx, kind, q)
 	if err != nil {
 		m.t.Fatalf("start %s task %+v: %v", kind, q, err)
 	}
@@ -27,7 +28,7 @@ func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task
 // AwaitTask waits until a task satisfies the predicate, and returns it.
 func (m *Mesh) AwaitTask(id string, is func(protocol.Task) bool) protocol.Task {
 	m.t.Helper()
-	return requestUntil(m, m.admin.Task, protocol.TaskRequest{ID: id}, is)
+	return requestUntil(m, admin.NewTaskClient(m.admin).Get, protocol.TaskRequest{ID: id}, is)
 }
 
 // CheckRedriveAcrossKills dead-letters n messages in a new execution, and redrives them with a task

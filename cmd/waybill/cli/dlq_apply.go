@@ -173,7 +173,7 @@ func (action *dlqAction) count(a *app, q protocol.TaskStartRequest) (int64, erro
 
 func (action *dlqAction) start(a *app, q protocol.TaskStartRequest) (protocol.Task, error) {
 	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.Task, error) {
-		return ac.StartTask(ctx, action.kind, q)
+		return admin.NewTaskClient(ac).Start(ctx, action.kind, q)
 	})
 }
 

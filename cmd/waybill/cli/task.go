@@ -21,12 +21,17 @@ type taskCmd struct {
 	Cancel taskCancelCmd `cmd:"" help:"End a task without processing its remaining messages."`
 }
 
+// requestTasks is like request for a method of admin.TaskClient.
+func requestTasks[Q, R any](a *app, method func(*admin.TaskClient, context.Context, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(admin.NewTaskClient(ac), ctx, q) })
+}
+
 type taskLsCmd struct{ watchFlags }
 
 func (c *taskLsCmd) Run(a *app) error { return c.watchFlags.run(a, listTasks) }
 
 func listTasks(a *app) error {
-	page, err := request(a, (*admin.Client).Tasks, protocol.TasksRequest{})
+	page, err := requestTasks(a, (*admin.TaskClient).List, protocol.TasksRequest{})
 	if err != nil {
 		return err
 	}
@@ -48,8 +53,8 @@ type taskID struct {
 }
 
 // apply sends a request about the task and prints the task.
-func (c *taskID) apply(a *app, op func(*admin.Client, context.Context, protocol.TaskRequest) (protocol.Task, error)) error {
-	t, err := request(a, op, protocol.TaskRequest{ID: c.ID, Actor: actorName()})
+func (c *taskID) apply(a *app, op func(*admin.TaskClient, context.Context, protocol.TaskRequest) (protocol.Task, error)) error {
+	t, err := requestTasks(a, op, protocol.TaskRequest{ID: c.ID, Actor: actorName()})
 	if err != nil {
 		return err
 	}
@@ -64,9 +69,9 @@ type taskShowCmd struct {
 
 func (c *taskShowCmd) Run(a *app) error {
 	if !c.Follow {
-		return c.apply(a, (*admin.Client).Task)
+		return c.apply(a, (*admin.TaskClient).Get)
 	}
-	t, err := request(a, (*admin.Client).Task, protocol.TaskRequest{ID: c.ID})
+	t, err := requestTasks(a, (*admin.TaskClient).Get, protocol.TaskRequest{ID: c.ID})
 	if err == nil {
 		err = followTask(a, &t)
 	}
@@ -78,11 +83,11 @@ func (c *taskShowCmd) Run(a *app) error {
 
 type taskPauseCmd struct{ taskID }
 
-func (c *taskPauseCmd) Run(a *app) error { return c.apply(a, (*admin.Client).PauseTask) }
+func (c *taskPauseCmd) Run(a *app) error { return c.apply(a, (*admin.TaskClient).Pause) }
 
 type taskCancelCmd struct{ taskID }
 
-func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, (*admin.Client).CancelTask) }
+func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, (*admin.TaskClient).Cancel) }
 
 type taskResumeCmd struct {
 	taskID
@@ -100,8 +105,8 @@ func (c *taskResumeCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return c.apply(a, func(ac *admin.Client, ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
-		return ac.ResumeTask(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: rate, MaxFailedPercent: percent})
+	return c.apply(a, func(tasks *admin.TaskClient, ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
+		return tasks.Resume(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: rate, MaxFailedPercent: percent})
 	})
 }
 
@@ -189,11 +194,11 @@ func followTask(a *app, t *protocol.Task) error {
 		return fmt.Errorf("cannot follow task %s, which continues: %w", t.ID, err)
 	}
 	defer nc.Close()
-	ac, display := admin.New(nc), progressLine{a: a, began: time.Now(), first: t.Done}
+	tasks, display := admin.NewTaskClient(admin.New(nc)), progressLine{a: a, began: time.Now(), first: t.Done}
 	defer display.clear()
 	for interval := progressEvery / 16; t.State == protocol.TaskRunning && mesh.Sleep(a.ctx, interval); interval = min(2*interval, progressEvery) {
 		ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
-		next, err := ac.Task(ctx, protocol.TaskRequest{ID: t.ID})
+		next, err := tasks.Get(ctx, protocol.TaskRequest{ID: t.ID})
 		cancel()
 		switch {
 		case err == nil:

@@ -11,7 +11,7 @@ import (
 )
 
 // taskAPI handles the operations on tasks.
-type taskAPI struct{ admin *admin.Client }
+type taskAPI struct{ tasks *admin.TaskClient }
 
 // NewTask is the body of a request that starts a task.
 type NewTask struct {
@@ -42,7 +42,7 @@ type resumeTaskInput struct {
 }
 
 func registerTasks(api huma.API, ac *admin.Client) {
-	s, tags := &taskAPI{ac}, []string{"tasks"}
+	s, tags := &taskAPI{admin.NewTaskClient(ac)}, []string{"tasks"}
 	addOperation(api, operator, huma.Operation{
 		OperationID: "start-task", Method: http.MethodPost, Path: "/tasks", Tags: tags,
 		Summary:     "Start a task that redrives or discards dead letters",
@@ -52,16 +52,16 @@ func registerTasks(api huma.API, ac *admin.Client) {
 		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
 		Summary: "List the active tasks and the last 100 that ended, newest first",
 	}, func(ctx context.Context, _ *struct{}) (*response[protocol.TasksPage], error) {
-		return respond(ac.Tasks(ctx, protocol.TasksRequest{}))
+		return respond(s.tasks.List(ctx, protocol.TasksRequest{}))
 	})
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-task", Method: http.MethodGet, Path: "/tasks/{id}", Tags: tags,
 		Summary: "Show a task's settings and progress",
-	}, byTaskID(ac.Task))
+	}, byTaskID(s.tasks.Get))
 	addOperation(api, operator, huma.Operation{
 		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
-	}, byTaskID(ac.PauseTask))
+	}, byTaskID(s.tasks.Pause))
 	addOperation(api, operator, huma.Operation{
 		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT.",
@@ -69,7 +69,7 @@ func registerTasks(api huma.API, ac *admin.Client) {
 	addOperation(api, operator, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
 		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
-	}, byTaskID(ac.CancelTask))
+	}, byTaskID(s.tasks.Cancel))
 }
 
 // byTaskID returns the handler of an operation whose only input is a task's id.
@@ -85,7 +85,7 @@ func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[prot
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.StartTask(ctx, b.Kind, protocol.TaskStartRequest{
+	return respond(s.tasks.Start(ctx, b.Kind, protocol.TaskStartRequest{
 		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
 	}))
 }
@@ -95,5 +95,5 @@ func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[pr
 	if in.Body != nil {
 		q.Rate, q.MaxFailedPercent = in.Body.Rate, in.Body.MaxFailedPercent
 	}
-	return respond(s.admin.ResumeTask(ctx, q))
+	return respond(s.tasks.Resume(ctx, q))
 }
