@@ -36,12 +36,13 @@ func (c clock) at(t *testing.T, now time.Time) (left int, next time.Duration) {
 	return a.left, a.next.Sub(now)
 }
 
-// The ledger's own clock is frozen, so only the times passed to Tick have an effect.
-func TestTick_HandlesClockJumps(t *testing.T) {
+// openFrozen returns a shard with one message that is due a minute after start. The ledger's own clock
+// is frozen, so only the times passed to Tick have an effect.
+func openFrozen(t *testing.T, start time.Time) (*shardhosttest.Mesh, *shardhost.Shard[*delayQueue]) {
+	t.Helper()
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	ctx := meshtest.Context(t)
-	start := time.Now()
 
 	conn, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: m.URL, NoBuffer: true})
 	if err != nil {
@@ -79,6 +80,25 @@ func TestTick_HandlesClockJumps(t *testing.T) {
 		Message: shardhosttest.Message(nil, nil),
 		Meta:    message.Meta{Queue: "/queue/e/r", Attempt: 2, Due: start.Add(time.Minute).UnixNano()},
 	})
+	return m, shard
+}
+
+func TestCancel_ReportsMessageInHandover(t *testing.T) {
+	start := time.Now()
+	_, shard := openFrozen(t, start)
+	got, err := shardhost.Await(meshtest.Context(t), shard, func(s *delayQueue, respond func(shardhost.AdminBatchResult)) {
+		id := s.later.peek().ID
+		s.Tick(start.Add(time.Minute))
+		s.applyBatch(shardhost.AdminBatch{Action: opCancel, ID: id}, respond)
+	})
+	if err != nil || got.Count != 0 || got.Refused != 1 {
+		t.Errorf("got %+v and %v, want none cancelled and one refused", got, err)
+	}
+}
+
+func TestTick_HandlesClockJumps(t *testing.T) {
+	start := time.Now()
+	m, shard := openFrozen(t, start)
 	for _, step := range []struct {
 		name      string
 		now, next time.Duration
