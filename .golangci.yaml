@@ -134,6 +134,7 @@ linters:
           files: ["${base-path}/services/router/internal/{delivery,reconcile,topic}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/control, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/failure, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
@@ -142,7 +143,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
         router-components:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{failure,inspect,migrate,staging}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{control,failure,inspect,migrate,staging}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }
@@ -186,7 +187,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: the registry connects these packages through interfaces }
         gateway-components:
           list-mode: lax
-          files: ["${base-path}/services/gateway/internal/{metrics,webhook}/*.go", "!$test"]
+          files: ["${base-path}/services/gateway/internal/{console,metrics,webhook}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/services/gateway/internal/egress$
           deny:
