@@ -72,8 +72,8 @@ func newWorld(seed uint64, ledgers int) *world {
 
 func (w *world) chance(p float64) bool { return w.rng.Float64() < p }
 
-func (w *world) tracef(format string, args ...any) {
-	w.trace = append(w.trace, fmt.Sprintf("%d: ", w.steps)+fmt.Sprintf(format, args...))
+func (w *world) tracef(template string, args ...any) {
+	w.trace = append(w.trace, fmt.Sprintf("%d: ", w.steps)+fmt.Sprintf(template, args...))
 	if len(w.trace) > 400 {
 		w.trace = w.trace[200:]
 	}

@@ -352,7 +352,9 @@ func (s *Server) shutDown() {
 // nats-server 2.15.3, an API worker that first runs after the shutdown has begun panics if it finds a
 // request. That can happen if a server is stopped right after its start on a busy machine.
 func (s *Server) awaitAPIRequests() {
-	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	tick := time.NewTicker(time.Millisecond)
+	defer tick.Stop()
+	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); <-tick.C {
 		if info, err := s.nats.Jsz(nil); err != nil || info.API.Inflight == 0 {
 			return
 		}

@@ -250,7 +250,8 @@ func TestCancel_IsFinal(t *testing.T) {
 			t.Errorf("got %v and %v, want CONFLICT", errPause, errResume)
 		}
 		w.takeOver()
-		if w.after(time.Hour, q, protocol.TaskCancelled); w.count() != canceled.Done {
+		w.after(time.Hour, q, protocol.TaskCancelled)
+		if w.count() != canceled.Done {
 			t.Errorf("got %d processed messages, want %d", w.count(), canceled.Done)
 		}
 	})
@@ -380,7 +381,8 @@ func TestAdd_IsIdempotentAndBounded(t *testing.T) {
 		if err := add("extra", ""); protocol.CodeOf(err) != protocol.CodeLimitExceeded {
 			t.Errorf("got %v for too many tasks, want LIMIT_EXCEEDED", err)
 		}
-		if synctest.Wait(); w.count() != task.MaxActive {
+		synctest.Wait()
+		if w.count() != task.MaxActive {
 			t.Errorf("got %d processed messages, want one for each of %d tasks", w.count(), task.MaxActive)
 		}
 	})

@@ -108,7 +108,8 @@ func searchNext(ctx context.Context, at cursor, search func(context.Context, str
 		}
 		next.DeadLetters = append(next.DeadLetters, page.DeadLetters...)
 		next.UnavailableBrokers = union(next.UnavailableBrokers, page.UnavailableBrokers)
-		if at.advance(name, page.Next); page.Next != "" || len(page.DeadLetters) > 0 {
+		at.advance(name, page.Next)
+		if page.Next != "" || len(page.DeadLetters) > 0 {
 			break
 		}
 	}
@@ -201,7 +202,8 @@ func (s Sources) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protoco
 		if reply, err = s[name].Apply(ctx, q); err != nil {
 			return protocol.DLQApplyReply{}, err
 		}
-		if at.advance(name, reply.Next); reply.Next != "" || reply.Count+reply.Refused > 0 {
+		at.advance(name, reply.Next)
+		if reply.Next != "" || reply.Count+reply.Refused > 0 {
 			break
 		}
 	}

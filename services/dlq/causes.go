@@ -98,7 +98,8 @@ func (c *causeSummary) findQueues(since, until int64) []string {
 	names := []string{c.oldest.entry.Queue.Name, c.newest.entry.Queue.Name}
 	examined := 0
 	for q := range c.group.queues {
-		if examined++; examined > maxQueuesExamined {
+		examined++
+		if examined > maxQueuesExamined {
 			break
 		}
 		if c.count == c.group.total() || hasCause(q, c.newest.cause, since, until) {

@@ -241,7 +241,7 @@ func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequ
 	old, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(editSnapshot)) {
 		d.writes.whenIdle(func() { d.snapshot(q, respond) })
 	})
-	if err = cmp.Or(err, old.err); err != nil {
+	if err := cmp.Or(err, old.err); err != nil {
 		return none, err
 	}
 	edited, err := q.apply(old.Message)

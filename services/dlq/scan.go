@@ -251,7 +251,8 @@ func (d *dlqShard) loadItems(letters []*deadLetter, done func([]scanItem)) {
 	d.load(letters, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
 		i, _ := slices.BinarySearchFunc(letters, l, compareDeadLetters)
 		items[i] = scanItem{l, m, meta, err}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			done(items)
 		}
 	})

@@ -79,12 +79,14 @@ func (c causeGroups) add(l *deadLetter) {
 
 func (c causeGroups) remove(l *deadLetter) {
 	g := c[l.cause]
-	if g.markRemoved(); g.total() == 0 {
+	g.markRemoved()
+	if g.total() == 0 {
 		delete(c, l.cause)
 		return
 	}
 	if g.queues != nil {
-		if g.queues[l.entry.Queue]--; g.queues[l.entry.Queue] == 0 {
+		g.queues[l.entry.Queue]--
+		if g.queues[l.entry.Queue] == 0 {
 			delete(g.queues, l.entry.Queue)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -113,7 +114,8 @@ func (in *incident) check(name string, selector protocol.DLQSelector, selected f
 		gotIDs = append(gotIDs, l.MessageID)
 	}
 	slices.Sort(gotIDs)
-	if slices.Sort(wantIDs); !slices.Equal(gotIDs, wantIDs) {
+	slices.Sort(wantIDs)
+	if !slices.Equal(gotIDs, wantIDs) {
 		in.t.Errorf("%s: got %d dead letters, want %d others", name, len(gotIDs), len(wantIDs))
 	}
 	if got, want := describeCauses(in.causes(selector)), describeCauses(want.Reply(triage.MaxCauses)); got != want {
@@ -122,11 +124,12 @@ func (in *incident) check(name string, selector protocol.DLQSelector, selected f
 }
 
 func describeCauses(reply protocol.DLQCausesReply) string {
-	text := fmt.Sprintln(reply.Total, reply.OmittedCauses)
+	var text strings.Builder
+	fmt.Fprintln(&text, reply.Total, reply.OmittedCauses)
 	for _, c := range reply.Causes {
-		text += fmt.Sprintln(c.ID, c.Reason, c.Pattern, c.Count, c.FirstSeen, c.LastSeen, c.Queues, c.Sample.Cause, c.Sample.LastFailure)
+		fmt.Fprintln(&text, c.ID, c.Reason, c.Pattern, c.Count, c.FirstSeen, c.LastSeen, c.Queues, c.Sample.Cause, c.Sample.LastFailure)
 	}
-	return text
+	return text.String()
 }
 
 func (in *incident) checkSelectors(exists func(i int) bool) {
@@ -239,7 +242,7 @@ func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
 	const unique = 1100 // more than one step of a scan
 	letters := newTestDeadLetters(unique+3, 1)
 	for i := range letters[:unique] {
-		letters[i].Meta.Error = "no user " + strings.Map(func(digit rune) rune { return digit - '0' + 'g' }, fmt.Sprint(i))
+		letters[i].Meta.Error = "no user " + strings.Map(func(digit rune) rune { return digit - '0' + 'g' }, strconv.Itoa(i))
 	}
 	in.HandOver(letters...)
 	for _, selector := range []protocol.DLQSelector{{}, {Search: "body"}} {
@@ -259,7 +262,8 @@ func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
 	for range 3 {
 		overlapping.Go(func() {
 			sum := in.apply(q)
-			if total.Add(sum.Count); sum.Refused != 30 {
+			total.Add(sum.Count)
+			if sum.Refused != 30 {
 				t.Errorf("%d dead letters were refused, want the 30 of the closed execution", sum.Refused)
 			}
 		})

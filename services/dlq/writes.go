@@ -123,7 +123,8 @@ func (d *dlqShard) store(all []storedMessage, fromBroker bool, done func(stored 
 	var err error
 	staged, committed := map[location]bool{}, 0
 	tag := onCommit(func() {
-		if committed++; committed == len(staged) {
+		committed++
+		if committed == len(staged) {
 			done(int64(committed), err)
 			d.writes.finish()
 		}

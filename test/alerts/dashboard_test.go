@@ -24,15 +24,20 @@ import (
 // dashboard is the part of a Grafana dashboard that holds queries.
 type dashboard struct {
 	Panels []struct {
-		Title, Type string
-		Targets     []struct {
-			Expr     string
-			Exemplar bool
-		}
-	}
+		Title   string `json:"title"`
+		Type    string `json:"type"`
+		Targets []struct {
+			Expr     string `json:"expr"`
+			Exemplar bool   `json:"exemplar"`
+		} `json:"targets"`
+	} `json:"panels"`
 	Templating struct {
-		List []struct{ Name, Type, Query string }
-	}
+		List []struct {
+			Name  string `json:"name"`
+			Type  string `json:"type"`
+			Query string `json:"query"`
+		} `json:"list"`
+	} `json:"templating"`
 }
 
 // variables replaces the dashboard's variables as Grafana does when all routes are selected.
@@ -84,7 +89,8 @@ func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 			t.Fatalf("variable %s: got query %q, want label_values(SELECTOR, LABEL)", v.Name, v.Query)
 		}
 		var values []string
-		if p.get("label/"+match[2]+"/values", url.Values{"match[]": {match[1]}}, &values); len(values) == 0 {
+		p.get("label/"+match[2]+"/values", url.Values{"match[]": {match[1]}}, &values)
+		if len(values) == 0 {
 			t.Errorf("variable %s has no values", v.Name)
 		}
 	}
@@ -122,7 +128,10 @@ func startPrometheus(t *testing.T, m *harness.Mesh) *prometheus {
 func (p *prometheus) get(path string, query url.Values, data any) {
 	p.t.Helper()
 	body := get(p.t, p.url+"/api/v1/"+path+"?"+query.Encode())
-	if err := json.Unmarshal([]byte(body), &struct{ Data any }{data}); err != nil {
+	response := struct {
+		Data any `json:"data"`
+	}{data}
+	if err := json.Unmarshal([]byte(body), &response); err != nil {
 		p.t.Fatalf("%s: %v", body, err)
 	}
 }

@@ -79,12 +79,7 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 		})
 		Wait(t, time.Duration(random.Int64N(int64(50*time.Millisecond)))) // the poll ends just after a batch
 		t.Logf("kill %d: the task is %s after %d messages", kill+1, task.State, task.Done)
-		for _, i := range m.Instances() {
-			if i.Service == "dlq" {
-				i.Kill()
-				i.Start()
-			}
-		}
+		m.killAndRestart("dlq")
 	}
 	task = m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State != protocol.TaskRunning })
 	if task.State != protocol.TaskCompleted || task.Total != int64(n) || task.Done+task.Unconfirmed != task.Total {
@@ -104,6 +99,17 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 	}
 	t.Logf("redrove %d messages (%d unconfirmed) with %d duplicates", len(redelivered), task.Unconfirmed, duplicates)
 	return duplicates
+}
+
+// killAndRestart kills each instance of a service and starts it again.
+func (m *Separate) killAndRestart(service string) {
+	m.t.Helper()
+	for _, i := range m.Instances() {
+		if i.Service == service {
+			i.Kill()
+			i.Start()
+		}
+	}
 }
 
 // CheckRemoteRedrive runs CheckRedriveAcrossKills on a new mesh whose configuration key adapter has the

@@ -27,7 +27,8 @@ func TestDeadLetters_ImportAndEdit(t *testing.T) {
 		t.Errorf("got %+v, want %d imported", got, n)
 	}
 	refused := importLines(lines.String() + `{"message_id":"x"}`)
-	if wantProblem(t, refused, http.StatusBadRequest, protocol.CodeInvalidArgs); !strings.Contains(string(refused.body), "line 1002: invalid message_id") {
+	wantProblem(t, refused, http.StatusBadRequest, protocol.CodeInvalidArgs)
+	if !strings.Contains(string(refused.body), "line 1002: invalid message_id") {
 		t.Errorf("got %s, want an error for line 1002", refused.body)
 	}
 	if got := listDeadLetters(t, m, "").Total; got != n {

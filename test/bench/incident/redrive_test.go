@@ -117,7 +117,8 @@ func (p *probe) p99(b *testing.B, during func()) float64 {
 	b.Cleanup(probing.Wait)
 	during()
 	cancel()
-	if probing.Wait(); b.Failed() {
+	probing.Wait()
+	if b.Failed() {
 		b.FailNow()
 	}
 	slices.Sort(times)

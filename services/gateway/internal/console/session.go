@@ -36,7 +36,7 @@ func StartSession(w http.ResponseWriter, token string) (key string, err error) {
 		return "", err
 	}
 	plain := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Add(SessionLifetime).Unix()))
-	sealed := aead.Seal(nil, nil, append(plain, token...), nil)
+	sealed := aead.Seal(nil, nil, append(plain, token...), nil) //nolint:gosec // G407: the cipher generates a random nonce and requires nil here
 	setCookie(w, key, base64.RawURLEncoding.EncodeToString(sealed), int(SessionLifetime.Seconds()))
 	return key, nil
 }

@@ -22,12 +22,12 @@ func (s *suite) setPaused(subject string, q protocol.QueuePauseRequest, changed 
 	equal(s, "queues changed by "+subject, mustRequest[protocol.QueuePauseReply](s, subject, q).Changed, changed)
 }
 
-// publishNumbered publishes the payloads 0 to n-1 to a route and returns the message IDs.
-func (s *suite) publishNumbered(route string, n int, headers ...string) []string {
+// publishNumbered publishes the payloads 0 to n-1 to route "r" and returns the message IDs.
+func (s *suite) publishNumbered(n int, headers ...string) []string {
 	s.Helper()
 	ids := make([]string, n)
 	for i := range ids {
-		ids[i] = s.publish(route, []byte(strconv.Itoa(i)), headers...).MessageID
+		ids[i] = s.publish("r", []byte(strconv.Itoa(i)), headers...).MessageID
 	}
 	return ids
 }
@@ -53,11 +53,11 @@ func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads 
 	return page, strings.Join(all, " ")
 }
 
-// cancel cancels a message and checks the numbers of its canceled copies.
-func (s *suite) cancel(id string, ready, delayed, running int64) {
+// cancel cancels a message and checks the numbers of its canceled copies. None may be delayed.
+func (s *suite) cancel(id string, ready, running int64) {
 	s.Helper()
 	r := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Actor: "alice"})
-	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, delayed, running})
+	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, 0, running})
 }
 
 // expectCanceledInHistory checks that the history of a message of the given route ends with its
@@ -89,7 +89,7 @@ func (s *suite) expectCanceledInHistory(route, id string) {
 func (s *suite) pauseAndResume() {
 	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
 	w := s.worker(s.fifo("r"))
-	s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	s.publishNumbered(3, protocol.HeaderGroup, "g")
 	running := w.next()
 	s.setPaused(protocol.SubjectQueuePause, selected, 1)
 	s.setPaused(protocol.SubjectQueuePause, selected, 0)
@@ -128,8 +128,8 @@ func (s *suite) controlsOfEveryKind() {
 		running[i] = w.next()
 		equal(s, "payload in "+queues[i], string(running[i].Data), "2")
 	}
-	s.cancel(running[0].id(), 0, 0, 2)
-	s.cancel(running[2].id(), 0, 0, 1)
+	s.cancel(running[0].id(), 0, 2)
+	s.cancel(running[2].id(), 0, 1)
 	for _, queue := range queues {
 		equal(s, "discarded from "+queue, s.settled(queue, 0).Counters[protocol.CountDiscarded], 2)
 	}
@@ -140,7 +140,7 @@ func (s *suite) pausedOverRestart() {
 	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
 	w := s.worker(s.fifo("r"))
 	s.setPaused(protocol.SubjectQueuePause, selected, 1)
-	s.publishNumbered("r", 2, protocol.HeaderGroup, "g")
+	s.publishNumbered(2, protocol.HeaderGroup, "g")
 	s.Restart(s.T)
 	q := s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
 	equal(s, "paused", q.Paused, true)
@@ -158,7 +158,7 @@ func (s *suite) peekChangesNothing() {
 	queue := scope.ScopedName(s.execution, "r")
 	w := s.worker(s.fifo("r"))
 	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
-	ids := s.publishNumbered("r", 5, protocol.HeaderGroup, "g", "x-own", "kept")
+	ids := s.publishNumbered(5, protocol.HeaderGroup, "g", "x-own", "kept")
 	before := fmt.Sprint(s.wantReady(queue, 5).Counters)
 	for range 2 {
 		page, payloads := s.peek(queue, 3)
@@ -194,7 +194,7 @@ func (s *suite) purgeKeepsRunningAndDelayed() {
 	s.publish("r", []byte("running"))
 	running := w.next()
 	s.publish("r", []byte("scheduled"), protocol.HeaderDelayMs, "3600000")
-	s.publishNumbered("r", backlog)
+	s.publishNumbered(backlog)
 	s.await("r", "the backlog", func(q protocol.QueueInfo) bool { return q.Ready == backlog && q.Delayed == 1 })
 	purge := protocol.QueuePurgeRequest{Execution: s.execution}
 	equal(s, "purge", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, purge), protocol.QueuePurgeReply{Queues: 1, Ready: backlog})
@@ -241,14 +241,14 @@ func (s *suite) cancelRunning() {
 		signals <- signal
 	})
 	w.register(s.fifo("r"))
-	ids := s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	d := w.next()
 	s.eventually("the successors to be prefetched", func() bool {
 		_, payloads := s.peek(scope.ScopedName(s.execution, "r"), 0)
 		return payloads == "1 2"
 	})
-	s.cancel(ids[1], 1, 0, 0)
-	s.cancel(ids[0], 0, 0, 1)
+	s.cancel(ids[1], 1, 0)
+	s.cancel(ids[0], 0, 1)
 	s.eventually("the signal", func() bool { return len(signals) == 1 })
 	signal := <-signals
 	equal(s, "signaled delivery", protocol.SubjectOutcome+signal.Shard+"."+signal.Token, d.Reply)
@@ -266,7 +266,7 @@ func (s *suite) cancelStored() {
 	queue := scope.ScopedName(s.execution, "r")
 	w := s.worker(s.fifo("r"))
 	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
-	ids := s.publishNumbered("r", 3, protocol.HeaderGroup, "g")
+	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	scheduled := s.publish("later", []byte("x"), protocol.HeaderDelayMs, "3600000").MessageID
 	s.wantReady(queue, 3)
 	s.await("later", "the message to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
@@ -319,6 +319,6 @@ func (s *suite) controlsRefusePause() {
 	_, err := request[protocol.QueuePauseReply](s, protocol.SubjectQueuePause, protocol.QueuePauseRequest{Topic: topic})
 	s.unsupported("a pause", protocol.AsError(err))
 	s.publishTopic(topic, []byte("x"))
-	s.cancel(w.next().id(), 0, 0, 1)
+	s.cancel(w.next().id(), 0, 1)
 	equal(s, "discarded", s.settled(s.observerQueue(topic, "o"), 0).Counters[protocol.CountDiscarded], 1)
 }

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -19,12 +20,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// rejectOne publishes a message that w rejects, and returns its ID once it is the route's n-th dead letter.
-func (s *suite) rejectOne(w *worker, route string, n int64, payload []byte, headers ...string) string {
+// rejectOne publishes a message to route "r", which w rejects, and returns its ID once it is the route's
+// n-th dead letter.
+func (s *suite) rejectOne(w *worker, n int64, payload []byte, headers ...string) string {
 	s.Helper()
-	ack := s.publish(route, payload, headers...)
+	ack := s.publish("r", payload, headers...)
 	w.next().endWith(protocol.Rejected, "invalid order")
-	s.awaitEmpty(route, n)
+	s.awaitEmpty("r", n)
 	return ack.MessageID
 }
 
@@ -63,7 +65,7 @@ func (s *suite) wantCounted(q protocol.QueueInfo, n uint64) {
 func (s *suite) edit() {
 	const original, patched = `{ "sku": "<a>", "n": 12345678901234567890 }`, `{"sku":"<a>","n":12345678901234567890,"ok":true}`
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, "r", 1, []byte(original), trickyHeaders...)
+	id := s.rejectOne(w, 1, []byte(original), trickyHeaders...)
 	patch := protocol.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"add","path":"/ok","value":true}]`), DryRun: true, Actor: "ada"}
 	equal(s, "dry run", string(s.editDeadLetter(patch).Payload), patched)
 	s.wantEditError(protocol.CodeInvalidArgs, protocol.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"remove","path":"/sku"},{"op":"remove","path":"/x"}]`)})
@@ -88,7 +90,7 @@ func (s *suite) edit() {
 
 	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: []byte{0xff, 0}, Actor: "ada"})
 	s.wantEdited(id, "\xff\x00", original, 3)
-	equal(s, "history", s.eventKinds(id), "attempt dead_lettered edited edited redriven attempt dead_lettered edited")
+	equal(s, "history", s.eventKinds(id), "attempt dead_lettered edited edited redriven attempt dead_lettered edited") //nolint:dupword // one event for each edit
 	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
 	d = w.next()
 	equal(s, "payload", string(d.Data), "\xff\x00")
@@ -120,7 +122,7 @@ func (s *suite) editLargest() {
 	rand.NewChaCha8([32]byte{}).Read(original)
 	fixed := slices.Concat([]byte("fixed"), original[9:])
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, "r", 1, original)
+	id := s.rejectOne(w, 1, original)
 	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: fixed, Redrive: true})
 	d := w.next()
 	equal(s, "the delivery is the edited payload", bytes.Equal(d.Data, fixed), true)
@@ -133,7 +135,7 @@ func (s *suite) editLargest() {
 // delivers the message once, with exactly the edits that succeeded.
 func (s *suite) editConcurrently() {
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, "r", 1, []byte(`[]`))
+	id := s.rejectOne(w, 1, []byte(`[]`))
 	appendOne := protocol.DLQEditRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Patch: []byte(`[{"op":"add","path":"/-","value":1}]`)}
 	errs := make([]error, 8)
 	var editing sync.WaitGroup
@@ -252,7 +254,7 @@ func (s *suite) importDeadLetters() {
 	w := s.worker(s.on("r"))
 	payloads := [][]byte{{0, 255, 13, 10}, nil, []byte(`{"a": 1}`)}
 	for i, payload := range payloads {
-		s.rejectOne(w, "r", int64(i+1), payload, append([]string{protocol.HeaderGroup, "g", protocol.HeaderPriority, "3"}, trickyHeaders...)...)
+		s.rejectOne(w, int64(i+1), payload, append([]string{protocol.HeaderGroup, "g", protocol.HeaderPriority, "3"}, trickyHeaders...)...)
 	}
 	exported := s.awaitDeadLetters("r", 3)
 	s.wantImport(exported, 0, 3)
@@ -289,7 +291,7 @@ func (s *suite) deadLetterRetention() {
 	w := s.worker(spec)
 	var ids []string
 	for i := range 3 {
-		ids = append(ids, s.rejectOne(w, "r", int64(i+1), make([]byte, 1000), protocol.HeaderGroup, fmt.Sprint(i)))
+		ids = append(ids, s.rejectOne(w, int64(i+1), make([]byte, 1000), protocol.HeaderGroup, strconv.Itoa(i)))
 	}
 	s.publish("r", []byte("blocked"), protocol.HeaderGroup, "0")
 	old := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "old"), LastFailure: time.Now().Add(-48 * time.Hour)}

@@ -30,7 +30,8 @@ func (in *incident) wantRedriven(want ...int) {
 		equal(in.s, "generation", d.Header.Get(protocol.HeaderGeneration), "1")
 		d.end(protocol.Acknowledged)
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		in.s.Fatalf("%s: got deliveries of the messages %v, want %v", in.queue, got, want)
 	}
 }

@@ -114,7 +114,8 @@ func (in *incident) wantFound(selector protocol.DLQSelector, want ...int) map[in
 			in.s.Errorf("got %+v, want a dead letter of %s with a cause and no payload", l, in.queue)
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		in.s.Fatalf("%s: selector %+v found the messages %v, want %v", in.queue, selector, got, want)
 	}
 	return found

@@ -133,7 +133,8 @@ func (s *suite) deadLetterBacklog(n int) {
 		}
 		v, seen := q.page(discarding), i
 		v.Decide = func(*driver.StoredMessage) driver.Action {
-			if seen++; seen > end {
+			seen++
+			if seen > end {
 				return driver.Stop
 			}
 			return []driver.Action{driver.Discard, driver.Keep}[seen%2]

@@ -156,8 +156,8 @@ func (d *DeadLetters) lock(ctx context.Context, queue string) (s *scan, unlock f
 		unlock()
 		return nil, nil, d.base.Wrap("failed to count the dead letters of "+queue, ctx.Err())
 	case err != nil || time.Since(s.opened) > maxScanAge:
-		d.abandon(s)
-		return nil, unlock, nil
+		d.abandon(s) // the caller starts a new scan
+		s = nil
 	}
 	return s, unlock, nil
 }

@@ -107,7 +107,8 @@ const maxDedupScan = 10_000 // the number of dead letters that DedupDeadLetters 
 func (s *queueHandle) DedupDeadLetters(ctx context.Context) error {
 	n := 0
 	_, err := s.b.VisitDeadLetters(ctx, s.ledger, driver.Visit{Decide: func(*driver.StoredMessage) driver.Action {
-		if n++; n >= maxDedupScan {
+		n++
+		if n >= maxDedupScan {
 			return driver.Stop
 		}
 		return driver.Keep // the reader deletes the duplicates that it passes

@@ -133,7 +133,8 @@ func (x *session) run(ctx context.Context) error {
 		case <-x.c.Changed():
 		case reply := <-x.c.IdleChecks():
 			err := x.adjust()
-			if x.flush(); err == nil && x.holdsOnlyRequeues() {
+			x.flush()
+			if err == nil && x.holdsOnlyRequeues() {
 				err = x.requeueInOrder(ctx)
 				reply <- false
 				return err

@@ -67,7 +67,7 @@ func TestCanceler_KeepsNewestHistories(t *testing.T) {
 
 func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 	const maxPayload = 64 << 10
-	for size, want := range map[int]string{100: "3 false false", 30 << 10: "1 true false", 60 << 10: "1 true true"} {
+	for size, want := range map[int]string{100: "3 more=false truncated=false", 30 << 10: "1 more=true truncated=false", 60 << 10: "1 more=true truncated=true"} {
 		m := protocol.ReadyMessage{Payload: make([]byte, size)}
 		page := protocol.PeekPage{Messages: []protocol.ReadyMessage{m, m, m}}
 		if err := trimToReply(&page, maxPayload); err != nil {
@@ -75,7 +75,7 @@ func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 		}
 		encoded, _ := json.Marshal(page)
 		shardtest.Equal(t, "reply fits", len(encoded) <= maxPayload, true)
-		shardtest.Equal(t, "messages, more and truncated", fmt.Sprint(len(page.Messages), page.More, page.Messages[0].Truncated), want)
+		shardtest.Equal(t, "messages, more and truncated", fmt.Sprintf("%d more=%t truncated=%t", len(page.Messages), page.More, page.Messages[0].Truncated), want)
 	}
 }
 

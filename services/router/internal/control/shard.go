@@ -87,15 +87,17 @@ type remoteQueue struct {
 // storingQueues returns snapshots of the matching queues on the remote brokers that store messages.
 func (s *Shard) storingQueues(match func(name string) bool) (all []remoteQueue) {
 	for _, rq := range s.Stores.RemoteQueues(match) {
-		if r := s.Stores.Active(rq.ID); r != nil && r.Broker == rq.Broker && !r.Caps.TopicsOnly {
-			q := s.Queues.Lookup(rq.QueueName)
-			rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && hasEntry(r, rq.QueueName)
-			limit := maxSearchDepth
-			if q != nil && q.IsFIFO() {
-				limit = q.FifoPrefetch()
-			}
-			all = append(all, remoteQueue{rq, int64(limit)})
+		r := s.Stores.Active(rq.ID)
+		if r == nil || r.Broker != rq.Broker || r.Caps.TopicsOnly {
+			continue
 		}
+		q := s.Queues.Lookup(rq.QueueName)
+		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && hasEntry(r, rq.QueueName)
+		limit := maxSearchDepth
+		if q != nil && q.IsFIFO() {
+			limit = q.FifoPrefetch()
+		}
+		all = append(all, remoteQueue{rq, int64(limit)})
 	}
 	return all
 }

@@ -137,9 +137,11 @@ func (s *server) readAddresses(stdout io.Reader) error {
 
 // end stops the broker and removes its data.
 func (s *server) end() error {
-	for _, release := range s.releasePorts {
-		defer release()
-	}
+	defer func() {
+		for _, release := range s.releasePorts {
+			release()
+		}
+	}()
 	if s.cmd == nil {
 		return nil
 	}
