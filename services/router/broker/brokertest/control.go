@@ -16,6 +16,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
+// pausedWorker starts a FIFO worker and pauses its empty queue. The queue exists only once the router
+// has learned of the worker, which can be after the registration has returned.
+func (s *suite) pausedWorker(route string) *worker {
+	s.Helper()
+	w := s.worker(s.fifo(route))
+	s.await(route, "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, route)}, 1)
+	return w
+}
+
 // setPaused sends a pause or resume request and checks the number of changed queues.
 func (s *suite) setPaused(subject string, q protocol.QueuePauseRequest, changed int) {
 	s.Helper()
@@ -138,8 +148,7 @@ func (s *suite) controlsOfEveryKind() {
 // pausedOverRestart checks that a pause survives a restart, and that stored messages can then be read.
 func (s *suite) pausedOverRestart() {
 	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
-	w := s.worker(s.fifo("r"))
-	s.setPaused(protocol.SubjectQueuePause, selected, 1)
+	w := s.pausedWorker("r")
 	s.publishNumbered(2, protocol.HeaderGroup, "g")
 	s.Restart(s.T)
 	q := s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
@@ -156,8 +165,7 @@ func (s *suite) pausedOverRestart() {
 // peekChangesNothing checks that a peek returns messages in delivery order and has no side effects.
 func (s *suite) peekChangesNothing() {
 	queue := scope.ScopedName(s.execution, "r")
-	w := s.worker(s.fifo("r"))
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	w := s.pausedWorker("r")
 	ids := s.publishNumbered(5, protocol.HeaderGroup, "g", "x-own", "kept")
 	before := fmt.Sprint(s.wantReady(queue, 5).Counters)
 	for range 2 {
@@ -264,8 +272,7 @@ func (s *suite) cancelRunning() {
 // cancelStored cancels delayed and ready messages of a paused queue, or expects UNSUPPORTED.
 func (s *suite) cancelStored() {
 	queue := scope.ScopedName(s.execution, "r")
-	w := s.worker(s.fifo("r"))
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	w := s.pausedWorker("r")
 	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	scheduled := s.publish("later", []byte("x"), protocol.HeaderDelayMs, "3600000").MessageID
 	s.wantReady(queue, 3)
