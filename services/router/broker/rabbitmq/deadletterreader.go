@@ -36,7 +36,7 @@ type deadLetterReader struct {
 	size     int64           // of the next window
 	held     map[string]heldLetter
 	lastTag  int64
-	seen     map[seenKey]struct{}
+	seen     map[seenKey]firstCopy
 }
 
 // window is a channel with the dead letters that one consumer has received.
@@ -57,6 +57,12 @@ type seenKey struct {
 	generation uint32
 }
 
+// firstCopy describes the dead letter with a seenKey that the reader returned.
+type firstCopy struct {
+	tag      string
+	failedAt int64
+}
+
 const (
 	// The number of dead letters in a window adapts to their size, within these limits.
 	firstWindow, maxWindow, windowBytes = 16, 512, 8 << 20
@@ -70,7 +76,7 @@ func (b *Broker) openDeadLetters(queue string, _ protocol.MessageID) (driverutil
 	if err != nil {
 		return nil, err
 	}
-	return &deadLetterReader{republisher: republisher{b: b, n: n}, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]struct{}{}}, nil
+	return &deadLetterReader{republisher: republisher{b: b, n: n}, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]firstCopy{}}, nil
 }
 
 // Name returns the name of the dead-letter queue.
@@ -174,15 +180,25 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 		}
 		d := r.decode(&r.buffered[0])
 		r.buffered[0], r.buffered = amqp.Delivery{}, r.buffered[1:]
-		key := seenKey{d.Message.ID, d.Meta.Generation}
-		if _, repeated := r.seen[key]; !repeated || !d.Own {
-			r.seen[key] = struct{}{}
+		if !r.isDuplicate(d) {
 			return d, nil
 		}
 		if err := r.Settle(ctx, []*driver.Delivery{d}); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// isDuplicate reports whether d repeats an earlier dead letter, and records it otherwise. Once the first
+// copy has been removed, a message with the same key can fail anew, for example after an import.
+func (r *deadLetterReader) isDuplicate(d *driver.Delivery) bool {
+	key := seenKey{d.Message.ID, d.Meta.Generation}
+	first, seen := r.seen[key]
+	if _, isHeld := r.held[first.tag]; seen && d.Own && (isHeld || first.failedAt == d.Meta.LastFailure) {
+		return true
+	}
+	r.seen[key] = firstCopy{d.Tag, d.Meta.LastFailure}
+	return false
 }
 
 // decode converts a delivery of the last window. If the broker itself dead-lettered the message, the

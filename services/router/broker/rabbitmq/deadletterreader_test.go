@@ -1,0 +1,26 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+func TestDeadLetterReader_KeepsNewFailureOfRemovedDeadLetter(t *testing.T) {
+	r := &deadLetterReader{held: map[string]heldLetter{"1": {}}, seen: map[seenKey]firstCopy{}}
+	check := func(tag string, failedAt int64, want bool) {
+		t.Helper()
+		d := &driver.Delivery{Message: &message.Message{}, Meta: message.Meta{LastFailure: failedAt}, Own: true, Tag: tag}
+		if got := r.isDuplicate(d); got != want {
+			t.Errorf("delivery %s: got duplicate = %v, want %v", tag, got, want)
+		}
+	}
+	check("1", 10, false)
+	check("2", 20, true)
+	delete(r.held, "1")
+	check("3", 10, true)
+	check("4", 30, false)
+}
