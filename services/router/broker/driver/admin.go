@@ -52,6 +52,8 @@ type StoredMessage struct {
 	// Position is the Page.After that continues after a dead letter that is kept. It is set only in
 	// a Visit with a Page.
 	Position Position
+	// Undated is Delivery.Undated. It is set only in a Visit.
+	Undated bool
 }
 
 // SizeBytes returns the size of the message body.

@@ -86,7 +86,7 @@ func (s *scan) closeReader(ctx context.Context) error {
 		e.read = false
 	}
 	s.reader, s.held, s.arrived, s.cache = nil, 0, nil, nil
-	return r.Close(ctx)
+	return closeDeadLetters(ctx, r)
 }
 
 // scanVisit is the state of one visit of a scan.
@@ -106,6 +106,12 @@ func (v *scanVisit) resetDeadline() {
 	}
 }
 
+// indexMargin is how long before its deadline a visit without a page stops extending the index and fails
+// with errStillIndexing. A timeout would close the scan, and its other users would have to start again.
+const indexMargin = time.Second
+
+var errStillIndexing = errors.New("the index of the dead letters is incomplete")
+
 func (s *scan) visit(ctx context.Context, visit *driver.Visit) (result driver.VisitResult, err error) {
 	v := &scanVisit{scan: s, changes: changeBatch{queue: s.queue, visit: visit}}
 	if visit.Page != nil {
@@ -115,8 +121,16 @@ func (s *scan) visit(ctx context.Context, visit *driver.Visit) (result driver.Vi
 	if v.page.After == (driver.Position{}) {
 		s.indexed = false // a new series includes the dead letters that have arrived since the last one began
 	}
-	if err := v.completeIndex(ctx); err != nil || !s.indexed {
+	if deadline, ok := ctx.Deadline(); ok && visit.Page == nil {
+		v.deadline = deadline.Add(-indexMargin)
+	}
+	switch err := v.completeIndex(ctx); {
+	case err == nil && !s.indexed && visit.Page == nil:
+		return result, errStillIndexing
+	case err != nil || !s.indexed:
 		return driver.VisitResult{More: true, Next: v.page.After}, err
+	case visit.Page == nil:
+		v.deadline = time.Time{}
 	}
 	if result, err = v.run(ctx); err == nil {
 		err = v.commit(ctx)

@@ -73,6 +73,8 @@ func (b *Base) VisitDeadLetters(ctx context.Context, queue string, v driver.Visi
 	}
 	result, err = s.visit(ctx, &v)
 	switch {
+	case errors.Is(err, errStillIndexing):
+		err = b.Errorf(protocol.CodeUnavailable, "is still reading the dead letters of %s for a search or task; retry shortly", queue)
 	case err == nil && result.More && v.Page != nil && d.isWorthKeeping(s):
 		s.expires = time.Now().Add(scanIdleTimeout)
 	case err != nil || s.expires.IsZero():
@@ -110,7 +112,18 @@ func (d *DeadLetters) visitOnce(ctx context.Context, queue string, v *driver.Vis
 		err = changes.commit(ctx, r)
 	}
 	result.Changed = changes.committed
-	return result, errors.Join(err, r.Close(ctx))
+	return result, errors.Join(err, closeDeadLetters(ctx, r))
+}
+
+// closeDeadLetters closes r even if ctx has ended. Otherwise the next reader could miss the dead letters
+// that the broker is still requeuing.
+func closeDeadLetters(ctx context.Context, r DeadLetterReader) error {
+	if ctx.Err() == nil {
+		return r.Close(ctx)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanCloseTimeout)
+	defer cancel()
+	return r.Close(ctx)
 }
 
 // Count returns the number of dead letters of a queue, on a broker that does not count
@@ -226,7 +239,7 @@ type changeBatch struct {
 
 // decide passes a dead letter to the visitor and adds the resulting changes to the batch.
 func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string, at driver.Position) driver.Action {
-	m := driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue, Position: at}
+	m := driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue, Position: at, Undated: d.Undated}
 	m.Meta.Queue = c.queue
 	action := c.visit.Decide(&m)
 	switch action {

@@ -71,6 +71,9 @@ func (r *fakeReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	if r.b.perRead > 0 {
 		Sleep(ctx, r.b.perRead)
 	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	if n := r.b.DeadLetters.cached.Load(); n > maxCacheBytes {
 		r.b.t.Fatalf("got %d cached bytes, want at most %d", n, maxCacheBytes)
 	}
@@ -98,7 +101,10 @@ func (r *fakeReader) Settle(_ context.Context, all []*driver.Delivery) error {
 	return nil
 }
 
-func (r *fakeReader) Close(context.Context) error {
+func (r *fakeReader) Close(ctx context.Context) error {
+	if ctx.Err() != nil {
+		r.b.t.Error("the reader was closed with an expired context")
+	}
 	r.b.letters, r.b.reader = slices.DeleteFunc(r.b.letters, func(d *driver.Delivery) bool { return d == nil }), nil
 	return nil
 }
@@ -161,6 +167,32 @@ func TestVisit_ReadsQueueOnceForOverlappingSeries(t *testing.T) {
 		}
 		if all := slices.Concat(even.times, third.times); len(all) != n*2/3 || len(b.redriven) != len(all) || b.reads != n {
 			t.Errorf("got %d decisions, %d redrives and %d reads, want %d, %[4]d and %d", len(all), len(b.redriven), b.reads, n*2/3, n)
+		}
+	})
+}
+
+func TestVisit_TimeoutDoesNotRestartOtherSeries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 1000
+		b := newFakeBroker(t, n, 1)
+		b.perRead = 20 * time.Millisecond
+		visitBriefly := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			_, err := b.VisitDeadLetters(ctx, "q", driver.Visit{Decide: func(*driver.StoredMessage) driver.Action { return driver.Keep }})
+			return err
+		}
+		if err := visitBriefly(); !errors.Is(err, context.DeadlineExceeded) || b.reader != nil {
+			t.Fatalf("without an open scan: got %v and open = %v, want a timeout and a closed queue", err, b.reader != nil)
+		}
+		b.reads = 0
+		s := &series{b: b, action: driver.Keep, step: 1}
+		s.next()
+		if err := visitBriefly(); protocol.CodeOf(err) != protocol.CodeUnavailable {
+			t.Errorf("during indexing: got %v, want UNAVAILABLE", err)
+		}
+		if s.finish(n, func() {}); b.reads != n {
+			t.Errorf("got %d reads, want %d", b.reads, n)
 		}
 	})
 }

@@ -155,6 +155,7 @@ type retained struct {
 	key      retainedKey
 	failedAt int64 // Unix nanoseconds
 	size     int64
+	undated  bool // failedAt is only the time at which the dead letter was read
 }
 
 // retainedKey identifies a dead letter. It differs for a message that was redriven and failed again.
@@ -164,7 +165,7 @@ type retainedKey struct {
 }
 
 func retainedOf(m *driver.StoredMessage) retained {
-	return retained{retainedKey{m.Message.ID, m.Meta.Generation}, cmp.Or(m.Meta.LastFailure, m.Message.PublishedAt), int64(m.Message.Size())}
+	return retained{retainedKey{m.Message.ID, m.Meta.Generation}, cmp.Or(m.Meta.LastFailure, m.Message.PublishedAt), int64(m.Message.Size()), m.Undated}
 }
 
 // selectExpired sorts a queue's dead letters, and counts the expired ones by key. Identical external
@@ -174,7 +175,7 @@ func selectExpired(all []retained, q shardhost.DLQExpireRequest) map[retainedKey
 	expired := map[retainedKey]int{}
 	var size int64
 	for _, one := range slices.Backward(all) {
-		if size += one.size; one.failedAt < q.Before || q.MaxBytes > 0 && size > q.MaxBytes {
+		if size += one.size; !one.undated && one.failedAt < q.Before || q.MaxBytes > 0 && size > q.MaxBytes {
 			expired[one.key]++
 		}
 	}
