@@ -252,11 +252,12 @@ func (c *fakeConn) Consume(_ context.Context, handle driver.Queue, sink driver.S
 type fakeQueue struct {
 	driverutil.BaseQueue
 
-	exists   bool
-	topic    string
-	verified int
-	deduped  int
-	err      error // the result of Verify, Unbind and Remove
+	exists     bool
+	topic      string
+	verified   int
+	deduped    int
+	removeTime time.Duration // the duration of Remove
+	err        error         // the result of Verify, Unbind and Remove
 
 	delay    int64   // the result of HoldingDelay
 	foreign  int64   // the delay whose holding queue conflicts
@@ -297,7 +298,8 @@ func (q *fakeQueue) Unbind(context.Context, string) error {
 	return q.err
 }
 
-func (q *fakeQueue) Remove(_ context.Context, delays []int64) error {
+func (q *fakeQueue) Remove(ctx context.Context, delays []int64) error {
+	driverutil.Sleep(ctx, q.removeTime)
 	if q.err == nil {
 		q.exists, q.holdings = false, slices.DeleteFunc(q.holdings, func(ms int64) bool { return slices.Contains(delays, ms) })
 	}

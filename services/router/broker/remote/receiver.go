@@ -36,10 +36,26 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 		if d.Window == 0 {
 			return
 		}
+		if p.followsRemoval {
+			s.consumeAfterRemoval(p)
+			return
+		}
 		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
 		p.consumer.SetTopic(p.topic)
 	}
 	p.consumer.SetPrefetch(d.Window, s.topology.resolveSpec(p), driver.QueueSpec{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
+}
+
+// consumeAfterRemoval starts a queue's consumer once the earlier queue of the same name is deleted. The
+// consumer would otherwise receive the messages of the deleted queue.
+func (s *receiver) consumeAfterRemoval(p *queueState) {
+	s.setup.Do(p.queue, func(context.Context) {
+		s.post(func() {
+			if p.followsRemoval = false; s.topology.queues[p.queue] == p {
+				s.Demand(p.queue, p.demand)
+			}
+		})
+	})
 }
 
 // pauseTimeout limits the wait for a consumer to become idle.

@@ -48,6 +48,8 @@ type queueState struct {
 	spec     driver.QueueSpec
 	consumer driver.Consumer
 	arrivals int // deliveries received by this shard owner
+	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
+	followsRemoval bool
 
 	lastArrival     time.Time
 	lastUnconfirmed time.Time // of the last publish with an unknown result
@@ -114,6 +116,7 @@ func (s *topology) newQueueState(queue string) (*queueState, error) {
 	}
 	p := &queueState{queue: queue, handle: handle, ledgerQueue: ledger.Queue{Name: queue}, holding: make(map[int64]struct{}), declaredAt: make(declaredCache)}
 	s.queues[queue] = p
+	p.followsRemoval = s.removals[queue] != nil
 	delete(s.removals, queue)
 	s.owner.inTransit.deleteQueue(queue)
 	return p, nil

@@ -3,6 +3,7 @@ package remote
 import (
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -68,5 +69,19 @@ func TestDeleteQueue_StopsRetryingWhenQueueIsReused(t *testing.T) {
 		f.advance(minRemoveBackoff)
 		want(f, "queue exists", q.exists, true)
 		want(f, "metadata entries", len(f.ledger.metadata), 1)
+	})
+}
+
+func TestDeleteQueue_DelaysConsumerOfReusedName(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		q.removeTime, q.sink = time.Second, nil
+		f.DeleteQueue("q")
+		f.Demand("q", broker.Demand{Window: 7})
+		f.advance(0)
+		want(f, "consuming during the removal", q.sink != nil, false)
+		f.advance(time.Second)
+		want(f, "consuming after the removal", q.sink != nil, true)
+		want(f, "window", q.window, 7)
 	})
 }
