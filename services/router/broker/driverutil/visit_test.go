@@ -191,7 +191,8 @@ func TestVisit_TimeoutDoesNotRestartOtherSeries(t *testing.T) {
 		if err := visitBriefly(); protocol.CodeOf(err) != protocol.CodeUnavailable {
 			t.Errorf("during indexing: got %v, want UNAVAILABLE", err)
 		}
-		if s.finish(n, func() {}); b.reads != n {
+		s.finish(n, func() {})
+		if b.reads != n {
 			t.Errorf("got %d reads, want %d", b.reads, n)
 		}
 	})
