@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -24,6 +25,8 @@ const (
 	leaderReadTimeout = 5 * time.Second
 	// staleReadDelay is how long a KV read with AllowStale waits for the leader.
 	staleReadDelay = time.Second
+	// replicaResendInterval is how long that read then waits for a replica before it asks another.
+	replicaResendInterval = 100 * time.Millisecond
 	// errCodeNoLeader is JetStream's error code while a stream or the cluster has no leader.
 	errCodeNoLeader = 10008
 )
@@ -157,13 +160,47 @@ func (kv LeaderKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntry
 	if ctx.Value(staleKey{}) == nil {
 		return GetFromLeader(ctx, kv.Conn, kv.Bucket(), key)
 	}
-	limited, cancel := context.WithTimeout(ctx, staleReadDelay)
-	defer cancel()
-	entry, err := GetFromLeader(limited, kv.Conn, kv.Bucket(), key)
-	if errors.Is(err, errNoLeader) {
-		return kv.KeyValue.Get(ctx, key)
+	return hedge(ctx,
+		func(ctx context.Context) (jetstream.KeyValueEntry, error) {
+			return GetFromLeader(ctx, kv.Conn, kv.Bucket(), key)
+		},
+		func(ctx context.Context) (jetstream.KeyValueEntry, error) { return kv.KeyValue.Get(ctx, key) })
+}
+
+type kvRead func(context.Context) (jetstream.KeyValueEntry, error)
+
+// hedge returns the result of fromLeader, or the first answer of a replica if that arrives earlier. It
+// calls fromReplica after staleReadDelay and then once per replicaResendInterval, because each
+// request goes to a random replica, which may be the one that has failed.
+func hedge(ctx context.Context, fromLeader, fromReplica kvRead) (jetstream.KeyValueEntry, error) {
+	type result struct {
+		entry jetstream.KeyValueEntry
+		err   error
 	}
-	return entry, err
+	first := make(chan result, 1)
+	var reads sync.WaitGroup
+	defer reads.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	start := func(read kvRead, final bool) {
+		reads.Go(func() {
+			if entry, err := read(ctx); final || err == nil || errors.Is(err, jetstream.ErrKeyNotFound) {
+				select {
+				case first <- result{entry, err}:
+				default:
+				}
+			}
+		})
+	}
+	start(fromLeader, true)
+	for wait := staleReadDelay; ; wait = replicaResendInterval {
+		select {
+		case r := <-first:
+			return r.entry, r.err
+		case <-time.After(wait):
+			start(fromReplica, false)
+		}
+	}
 }
 
 type staleKey struct{}

@@ -3,11 +3,13 @@ package jswait
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 )
 
 func TestResendUntilLeader_OutlastsElection(t *testing.T) {
@@ -51,6 +53,34 @@ func TestResendUntilLeader_ResendsSoonAfterReplicaReplies(t *testing.T) {
 		_, err := resendUntilLeader(t.Context(), send, receiveFrom(replies))
 		if got, want := time.Since(began), (25+50+100)*time.Millisecond; err != nil || got != want {
 			t.Errorf("got %v after %v, want the leader's reply after %v", err, got, want)
+		}
+	})
+}
+
+func TestHedge_OutlastsFailedReplica(t *testing.T) {
+	hang := func(ctx context.Context) (jetstream.KeyValueEntry, error) {
+		<-ctx.Done()
+		return nil, errNoLeader
+	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), leaderReadTimeout)
+		defer cancel()
+		var requests atomic.Int32
+		want, began := &storedEntry{}, time.Now()
+		got, err := hedge(ctx, hang, func(ctx context.Context) (jetstream.KeyValueEntry, error) {
+			switch requests.Add(1) {
+			case 1:
+				return hang(ctx)
+			case 2:
+				return nil, nats.ErrNoResponders
+			}
+			return want, nil
+		})
+		if took, limit := time.Since(began), staleReadDelay+2*replicaResendInterval; got != want || err != nil || took != limit {
+			t.Errorf("got %v, %v after %v, want the third replica's entry after %v", got, err, took, limit)
+		}
+		if _, err := hedge(ctx, hang, hang); !errors.Is(err, errNoLeader) {
+			t.Errorf("without any reply: got %v, want %v", err, errNoLeader)
 		}
 	})
 }
