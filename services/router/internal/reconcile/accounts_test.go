@@ -3,6 +3,8 @@ package reconcile
 import (
 	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -81,4 +83,28 @@ func TestAccounts_UncertainUnlessPreviousOwnerStoppedCleanly(t *testing.T) {
 		as.Open()
 		shardtest.Equal(t, "uncertain", as.accountFor("q").Uncertain(), !clean)
 	}
+}
+
+func TestAudit_WaitsForRecentCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		as, f, _ := newAccounts(t)
+		for _, commits := range []bool{true, false} {
+			shardtest.Equal(t, "error of a pending commit", as.commitCounts(func() {}), nil)
+			began, took := time.Now(), make(chan time.Duration, 1)
+			go func() {
+				if _, err := as.Audit(t.Context()); err != nil {
+					t.Error(err)
+				}
+				took <- time.Since(began)
+			}()
+			time.Sleep(time.Second)
+			synctest.Wait()
+			want := countsTimeout
+			if commits {
+				f.Ledger.Commit()
+				want = time.Second
+			}
+			shardtest.Equal(t, "duration of the audit", <-took, want)
+		}
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -11,8 +12,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
+// countsTimeout is how long an audit waits for the commit of recent counts.
+const countsTimeout = 2 * time.Second
+
 // Audit compares the shard's counters with the messages in its ledger and on remote brokers.
 func (as *Accounts) Audit(ctx context.Context) (protocol.LedgerAudit, error) {
+	if err := as.awaitCounts(ctx); err != nil {
+		return protocol.LedgerAudit{}, err
+	}
 	var unavailable []string
 	var queues []protocol.AuditOnBroker
 	var a ledger.Audit
@@ -53,6 +60,33 @@ func (as *Accounts) Audit(ctx context.Context) (protocol.LedgerAudit, error) {
 	return reply, err
 }
 
+// awaitCounts commits the counts of remote queues, which otherwise reach the ledger up to a second
+// after the operations. If the ledger cannot commit, the audit still runs, with the older counts.
+func (as *Accounts) awaitCounts(ctx context.Context) error {
+	committed := make(chan struct{})
+	done := func() { close(committed) }
+	err := as.Exec(ctx, func() {
+		if len(as.Stores.Remotes) == 0 || as.Ledger.AllCommitted() || as.commitCounts(done) != nil {
+			done()
+		}
+	})
+	if err != nil {
+		return err
+	}
+	select {
+	case <-committed:
+	case <-time.After(countsTimeout):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// commitCounts commits all counts without delay, and then calls done.
+func (as *Accounts) commitCounts(done func()) error {
+	// Deleting this unused key changes nothing, but the counts are committed with the deletion.
+	return as.Ledger.PutMetadata(missingKey, nil, broker.OnCommit(done))
+}
+
 func bySeverity(a, b protocol.AuditOnBroker) int {
 	return cmp.Or(
 		cmp.Compare(b.Missing, a.Missing), cmp.Compare(b.Pending, a.Pending), cmp.Compare(b.Unverified, a.Unverified),
@@ -72,8 +106,7 @@ func (as *Accounts) AcceptLosses(r protocol.AcceptLossRequest, done func(protoco
 			reply.Missing, reply.Unverified = reply.Missing+missing, reply.Unverified+unverified
 		}
 	}
-	// Deleting this unused key changes nothing, but the counts are committed with the deletion.
-	if err := as.Ledger.PutMetadata(missingKey, nil, broker.OnCommit(func() { done(reply, nil) })); err != nil {
+	if err := as.commitCounts(func() { done(reply, nil) }); err != nil {
 		done(protocol.AcceptLossReply{}, err)
 	}
 }
