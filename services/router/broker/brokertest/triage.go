@@ -17,6 +17,10 @@ import (
 // incidentSize is the number of dead letters in an incident.
 const incidentSize = 12
 
+// timedMessage is the number of a message whose failure time no other message has. Outcomes that a
+// shard handles together share one time.
+const timedMessage = 4
+
 // incident is a queue with dead letters of two causes. The messages are numbered in the order of their
 // failures. Every third one failed with HTTP 429, and the others with HTTP 503.
 type incident struct {
@@ -37,6 +41,9 @@ func (s *suite) newIncident(queue string, w *worker, publish func(data []byte, h
 			status = 429
 		}
 		w.next().endWith(protocol.Rejected, fmt.Sprintf("request %s failed: HTTP %d", in.ids[n], status))
+		if n == timedMessage-1 || n == timedMessage {
+			s.eventually("the dead letter", func() bool { return s.queueNamed(queue).Dead > int64(n) })
+		}
 	}
 	s.settled(queue, incidentSize)
 	return in
@@ -148,8 +155,8 @@ func (in *incident) selectors(all protocol.DLQSelector) {
 		q.Filter = json.RawMessage(`{"input.n": {"$gte": 7}, "metadata.headers.x-tenant": {"$eq": "tenant-0"}}`)
 	}), 8, 10)
 	in.wantFound(with(func(q *protocol.DLQSelector) { q.Error = "no such error" }))
-	since, until := letters[4].LastFailure, letters[4].LastFailure.Add(time.Nanosecond)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Since, q.Until = since, until }), 4)
+	since, until := letters[timedMessage].LastFailure, letters[timedMessage].LastFailure.Add(time.Nanosecond)
+	in.wantFound(with(func(q *protocol.DLQSelector) { q.Since, q.Until = since, until }), timedMessage)
 	equal(s, "total of one tenant", s.causes(with(func(q *protocol.DLQSelector) { q.Search = "tenant-0" })).Total, incidentSize/2)
 	s.settled(in.queue, incidentSize)
 }
