@@ -150,10 +150,10 @@ soak-race:
 soak-race-suites:
 	@$(MAKE) --no-print-directory -k $(SOAK_RACE_SUITES) RACE=-race
 
-# run-parts runs the targets $(1), $(2) at a time. It then repeats the first lines of each test failure,
-# and prints the result and duration of each target.
+# run-parts runs the targets $(1), $(2) at a time. It then prints the result and duration of each target,
+# and repeats the first lines of each test failure.
 run-parts = report=$$(mktemp -d); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
-	status=$$?; echo; awk -f test/failures.awk "$$report"/*.log; cat "$$report/results"; rm -r "$$report"; exit $$status
+	status=$$?; echo; paste - - - <"$$report/results"; awk -f test/failures.awk "$$report"/*.log; rm -r "$$report"; exit $$status
 
 timed/%:
 	@start=$$(date +%s); { $(MAKE) --no-print-directory $* 2>&1 && touch '$(REPORT)/$*.ok'; } | tee '$(REPORT)/$*.log'; \
