@@ -121,7 +121,7 @@ func (r *restorer) run(ctx context.Context, f *File) error {
 	}
 	if err != nil {
 		if r.upload != nil {
-			_ = r.upload.send(nil) // otherwise NATS abandons the upload after 5 s
+			r.upload.abort()
 		}
 		return err
 	}
@@ -220,12 +220,14 @@ func (r *restorer) addBatch(ctx context.Context, stream string, batch []jslog.Me
 }
 
 func (r *restorer) finishUpload() error {
-	u := r.upload
-	if u == nil {
+	if r.upload == nil {
 		return nil
 	}
+	if err := r.upload.finish(); err != nil {
+		return r.uploadError(err)
+	}
 	r.upload, r.uploaded = nil, append(r.uploaded, r.stream)
-	return r.uploadError(u.finish())
+	return nil
 }
 
 func (r *restorer) uploadError(err error) error {

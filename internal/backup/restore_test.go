@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -138,6 +139,10 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	source, target := startSource(t), startJetStream(t)
 	f := createFile(t, source.Conn(), ignoreProgress)
+	// NATS sends these advisories before the replies to the first and the last request of an upload.
+	started, errStarted := target.Conn().SubscribeSync(server.JSAdvisoryStreamRestoreCreatePre + ".*")
+	ended, errEnded := target.Conn().SubscribeSync(server.JSAdvisoryStreamRestoreCompletePre + ".*")
+	must(t, errors.Join(errStarted, errEnded))
 	for batches := 1; ; batches++ {
 		ctx, interrupt := context.WithCancel(meshtest.Context(t))
 		left := batches
@@ -151,6 +156,10 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 		if left > 0 {
 			must(t, err)
 			break
+		}
+		want, _, _ := started.Pending()
+		if got, _, _ := ended.Pending(); got != want {
+			t.Fatalf("interrupted after %d batches: NATS has ended %d of %d uploads", batches, got, want)
 		}
 		_, err = layout.Open(meshtest.Context(t), target, layout.Options{})
 		wantCode(t, err, protocol.CodeConflict)

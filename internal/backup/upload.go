@@ -32,6 +32,9 @@ type upload struct {
 	send       sendFunc
 	compressor *s2.Writer
 	archive    *archive.Writer
+	// abort ends an incomplete upload and waits for NATS to confirm that, even if the upload's context has
+	// ended. Otherwise NATS may still be creating or writing the stream when the restore is repeated.
+	abort func()
 }
 
 // sendFunc sends one chunk of a snapshot. An empty chunk ends it.
@@ -59,8 +62,8 @@ func (send sendFunc) awaitingSubscription(ctx context.Context) sendFunc {
 	}
 }
 
-// startUpload starts restoring a stream that holds the sequences from first to last. The upload ends
-// when ctx ends.
+// startUpload starts restoring a stream that holds the sequences from first to last. After ctx has
+// ended, the upload can only be aborted.
 func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConfig, first, last uint64) (*upload, error) {
 	state := map[string]uint64{"first_seq": first, "last_seq": last}
 	body, errBody := json.Marshal(map[string]any{"config": config, "state": state})
@@ -77,6 +80,11 @@ func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConf
 		return err
 	})
 	u := &upload{last: last, send: send.awaitingSubscription(ctx)}
+	u.abort = func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), subscriptionTimeout)
+		defer cancel()
+		_, _ = restoreRequest(ctx, nc, subject, nil) // NATS reports the truncated snapshot as an error
+	}
 	// Without concurrency, the compressor has no goroutines and need not be closed after a failure.
 	u.compressor = s2.NewWriter(u.send, s2.WriterConcurrency(1), s2.WriterBlockSize(uploadBlockSize))
 	u.archive = archive.NewWriter(u.compressor)
