@@ -195,3 +195,16 @@ func TestStats_ReportUncoveredShards(t *testing.T) {
 	equal(t, "missing", missing, Missing{"the router service did not respond for 1 of its 4 shards"})
 	wantError(t, missing.Err(), protocol.CodeUnavailable, "1 of its 4 shards")
 }
+
+// A busy router replies long after the services that have little to count.
+func TestStats_WaitForSlowService(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "registry"})
+	meshtest.Respond(t, c.nc, protocol.SubjectStats, func(protocol.Empty) (protocol.Stats, error) {
+		<-time.After(idleTimeout * 3 / 2)
+		return protocol.Stats{Service: "router"}, nil
+	})
+	all, _, err := c.Stats(ctx)
+	noError(t, err)
+	equal(t, "replies", len(all), 2)
+}

@@ -12,7 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// statsTimeout is how long to wait for further replies while some shards are not covered.
+// statsTimeout is how long to wait for further replies while some shards are not covered, or a
+// required service has not replied.
 const statsTimeout = 2 * time.Second
 
 // idleTimeout is how long to wait for further replies once all shards are covered. The registry
@@ -24,7 +25,7 @@ const idleTimeout = 250 * time.Millisecond
 func (c *Client) Stats(ctx context.Context) ([]protocol.Stats, Missing, error) {
 	var missing Missing
 	all, err := mesh.GatherWhile(ctx, c.nc, protocol.SubjectStats, protocol.Empty{}, func(all []protocol.Stats) time.Duration {
-		if missing = missingStats(all); len(missing) > 0 {
+		if missing = missingStats(all); len(missing) > 0 || !coversRequiredServices(all) {
 			return statsTimeout
 		}
 		return idleTimeout
@@ -43,6 +44,17 @@ func (c *Client) Ready(ctx context.Context, idle time.Duration) ([]protocol.Read
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
 	})
 	return all, err
+}
+
+// coversRequiredServices reports whether each required service has replied. A service's shards are
+// unknown until its first reply, so missingStats cannot detect a service that is slower than the others.
+func coversRequiredServices(all []protocol.Stats) bool {
+	for _, service := range requiredServices {
+		if !slices.ContainsFunc(all, func(s protocol.Stats) bool { return s.Service == service }) {
+			return false
+		}
+	}
+	return true
 }
 
 // missingStats describes the shards that no reply covers.

@@ -59,6 +59,7 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 }
 
 func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
+	t.Parallel()
 	scrape := httptest.NewRecorder()
 	newTestCollector(t, admin.Reconciliation{}).Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
 	for _, want := range []string{
@@ -72,6 +73,7 @@ func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
 }
 
 func TestHandler_AggregatesInstances(t *testing.T) {
+	t.Parallel()
 	instance := func(name string, n float64) protocol.Stats {
 		return protocol.Stats{
 			Service: "router", Instance: name,
@@ -153,6 +155,7 @@ func wantRouteSamples(t *testing.T, got string, samples ...string) {
 }
 
 func TestHandler_ExportsZeroDepthsOnlyIfKnown(t *testing.T) {
+	t.Parallel()
 	instance := func(service, shard string, depths map[string]protocol.RouteDepth) protocol.Stats {
 		return protocol.Stats{Service: service, ShardCoverage: protocol.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths}
 	}
@@ -170,6 +173,7 @@ func TestHandler_ExportsZeroDepthsOnlyIfKnown(t *testing.T) {
 }
 
 func TestHandler_ExportsExemplarsInOpenMetrics(t *testing.T) {
+	t.Parallel()
 	c := newTestCollector(t, admin.Reconciliation{})
 	wantRouteSamples(t, scrapeAs(t, c, "application/openmetrics-text; version=1.0.0"),
 		`handler_duration_seconds_bucket{route="parse",le="0.05"} 1 # {trace_id="`+traceID+`"} 0.03 1.5`)
