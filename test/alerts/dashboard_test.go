@@ -64,7 +64,9 @@ func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 	p := startPrometheus(t, m)
 	traffic := startTraffic(t, m)
 	traffic.round()
-	p.await("waybill_route_messages_dead == 1") // a rate needs a scrape before and after a round
+	// A rate needs a scrape before and after a round. The three metrics come from separate replies, of which
+	// a scrape may miss any.
+	p.await("waybill_route_messages_dead == 1 and waybill_route_delivered_total and waybill_route_handler_duration_seconds_count")
 	traffic.round()
 	p.await(`waybill_route_messages_dead == 2 and waybill_route_handler_duration_seconds_count == 6`)
 

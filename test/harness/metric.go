@@ -11,11 +11,14 @@ import (
 const BrokerMetrics = "waybill_broker_"
 
 // Metric returns the sum of a metric over all label values. If name includes labels, it returns the
-// value of that series.
-func (m *Mesh) Metric(name string) float64 {
+// value of that series. It waits for a scrape that has the metric, because a scrape omits the services
+// that do not reply in time.
+func (m *Mesh) Metric(name string) (sum float64) {
 	m.t.Helper()
-	sum, found := m.metric(name)
-	if !found {
+	if !poll(Timeout, func() (found bool) {
+		sum, found = m.metric(name)
+		return found
+	}) {
 		m.t.Fatalf("/metrics has no %s: %s", name, m.Get("/metrics"))
 	}
 	return sum
