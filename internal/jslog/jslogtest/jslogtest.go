@@ -171,8 +171,8 @@ func DropWrites(t testing.TB, nc *nats.Conn, stream string) (awaitAndRestore fun
 	return func() {
 		t.Helper()
 		_, err := writes.NextMsgWithContext(ctx)
-		check(errors.Join(err, writes.Unsubscribe()))
-		_, err = js.UpdateStream(ctx, original)
 		check(err)
+		_, err = js.UpdateStream(ctx, original)
+		check(errors.Join(err, writes.Unsubscribe())) // any earlier, a write would fail with "no responders"
 	}
 }
