@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -18,13 +19,14 @@ const defaultIdleTimeout = 250 * time.Millisecond
 // replyCheckInterval is how often an unanswered request is checked for whether to send it again.
 const replyCheckInterval = 250 * time.Millisecond
 
-var errReconnected = errors.New("the connection was replaced before the first reply")
+// resendDelay is how long a request on a cluster waits for a reply before it is first sent again.
+const resendDelay = 2 * time.Second
 
 // Gather sends a request to every instance and collects replies until ctx ends or none has arrived
 // for idleTimeout (default 250 ms). If there are no responders, it returns no replies and no error.
 // Error replies are joined into the returned error, alongside the successful replies. If ctx
 // expires before the first reply, the error is TIMEOUT. The request must be idempotent, because it is
-// sent again if nc reconnects before the first reply.
+// sent again like that of Query until the first reply arrives.
 func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration) ([]R, error) {
 	return GatherUntil(ctx, nc, subject, q, idleTimeout, func([]R) bool { return false })
 }
@@ -49,35 +51,19 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 	if err != nil {
 		return nil, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	for {
-		replies, err := gatherOnce(ctx, nc, subject, newRequest(ctx, nc, subject, body), wait)
-		if !errors.Is(err, errReconnected) {
-			return replies, err
-		}
-	}
-}
-
-// gatherOnce sends request with a new inbox, so that no instance is counted twice.
-func gatherOnce[R any](ctx context.Context, nc *nats.Conn, subject string, request *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
-	connection := nc.Stats().Reconnects
-	request.Reply = nc.NewInbox()
-	sub, err := nc.SubscribeSync(request.Reply)
+	// Each copy of the request has its own reply subject, so that no instance is counted twice.
+	request, inbox, copies := newRequest(ctx, nc, subject, body), nc.NewInbox()+".", 0
+	sub, err := nc.SubscribeSync(inbox + "*")
 	if err != nil {
 		return nil, requestError(subject, err)
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
-	if err := nc.PublishMsg(request); err != nil {
-		return nil, requestError(subject, err)
-	}
-	first, err := awaitReply(ctx, sub, func() error {
-		if nc.Stats().Reconnects != connection {
-			return errReconnected
-		}
-		return nil
+	first, err := resendUntilReply(ctx, nc, sub, func() error {
+		copies++
+		request.Reply = inbox + strconv.Itoa(copies)
+		return nc.PublishMsg(request)
 	})
 	switch {
-	case errors.Is(err, errReconnected):
-		return nil, err
 	case errors.Is(err, nats.ErrNoResponders):
 		return nil, nil
 	case err != nil:
@@ -86,13 +72,13 @@ func gatherOnce[R any](ctx context.Context, nc *nats.Conn, subject string, reque
 	return collect(ctx, sub, first, wait)
 }
 
-// collect decodes msg, the first reply, and the replies that follow it.
-func collect[R any](ctx context.Context, sub *nats.Subscription, msg *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
+// collect decodes first and the later replies to the same copy of the request.
+func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
 	var (
 		replies []R
 		errs    []error
 	)
-	for idleTimeout := defaultIdleTimeout; msg != nil && !isNoRespondersStatus(msg); {
+	for msg, idleTimeout := first, defaultIdleTimeout; msg != nil && !isNoRespondersStatus(msg); {
 		var r R
 		if err := decodeReply(msg, &r); err != nil {
 			errs = append(errs, err)
@@ -103,22 +89,30 @@ func collect[R any](ctx context.Context, sub *nats.Subscription, msg *nats.Msg, 
 			}
 		}
 		msg, _ = nextReply(ctx, sub, idleTimeout) // any error ends the replies
+		for msg != nil && msg.Subject != first.Subject {
+			msg, _ = nextReply(ctx, sub, idleTimeout)
+		}
 	}
 	return replies, errors.Join(errs...)
 }
 
-// awaitReply waits for a reply until ctx ends. Meanwhile it calls check every replyCheckInterval, and
-// returns its first error.
-func awaitReply(ctx context.Context, sub *nats.Subscription, check func() error) (*nats.Msg, error) {
-	for {
-		msg, err := nextReply(ctx, sub, replyCheckInterval)
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+// resendUntilReply calls send and returns the first reply on sub. It calls send again after a reconnect
+// and, on a cluster, after 2, 4, 8 and so on seconds without a reply.
+func resendUntilReply(ctx context.Context, nc *nats.Conn, sub *nats.Subscription, send func() error) (*nats.Msg, error) {
+	began, connection, due := time.Now(), nc.Stats().Reconnects, resendDelay
+	err := send()
+	for err == nil {
+		if msg, err := nextReply(ctx, sub, replyCheckInterval); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return msg, err
 		}
-		if err := check(); err != nil {
-			return nil, err
+		switch current := nc.Stats().Reconnects; {
+		case current != connection:
+			connection, err = current, send()
+		case time.Since(began) >= due && nc.ConnectedClusterName() != "":
+			due, err = 2*due, send()
 		}
 	}
+	return nil, err
 }
 
 func nextReply(ctx context.Context, sub *nats.Subscription, timeout time.Duration) (*nats.Msg, error) {

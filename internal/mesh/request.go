@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -29,9 +28,6 @@ func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (
 	return r, err
 }
 
-// queryResendDelay is how long Query waits for a reply before it first sends its request again.
-const queryResendDelay = 2 * time.Second
-
 // Query is like Request, for a request that changes nothing. On a cluster, the request or its reply can
 // be lost with a node. Query therefore sends the request again after a reconnect, and after 2, 4, 8 and
 // so on seconds without a reply. It accepts the reply to any copy, because the service may only be slow.
@@ -44,36 +40,19 @@ func Query[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R,
 	if err != nil {
 		return r, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	msg, err := resendUntilReply(ctx, nc, newRequest(ctx, nc, subject, body))
+	request := newRequest(ctx, nc, subject, body)
+	request.Reply = nc.NewInbox()
+	sub, err := nc.SubscribeSync(request.Reply)
+	if err != nil {
+		return r, requestError(subject, err)
+	}
+	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
+	msg, err := resendUntilReply(ctx, nc, sub, func() error { return nc.PublishMsg(request) })
 	if err != nil {
 		return r, requestError(subject, err)
 	}
 	err = decodeReply(msg, &r)
 	return r, err
-}
-
-func resendUntilReply(ctx context.Context, nc *nats.Conn, request *nats.Msg) (*nats.Msg, error) {
-	request.Reply = nc.NewInbox()
-	sub, err := nc.SubscribeSync(request.Reply)
-	if err != nil {
-		return nil, err
-	}
-	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
-	began, connection, due := time.Now(), nc.Stats().Reconnects, queryResendDelay
-	if err := nc.PublishMsg(request); err != nil {
-		return nil, err
-	}
-	return awaitReply(ctx, sub, func() error {
-		switch current := nc.Stats().Reconnects; {
-		case current != connection:
-			connection = current
-		case time.Since(began) >= due:
-			due *= 2
-		default:
-			return nil
-		}
-		return nc.PublishMsg(request)
-	})
 }
 
 func requestError(subject string, err error) error {

@@ -5,15 +5,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	natsd "github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -141,6 +144,33 @@ func TestGather_ResendsAfterReconnect(t *testing.T) {
 	}
 	if got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 1 {
 		t.Errorf("got %v, %v, want one reply", got, err)
+	}
+}
+
+// The first request gets no reply in time, as if it had gone to a hung node. Its late reply must not
+// count as that of a second instance.
+func TestGather_ResendsOnCluster(t *testing.T) {
+	t.Parallel()
+	s := jslogtest.RunServer(t, t.TempDir(), func(o *natsd.Options) {
+		o.JetStream, o.Cluster = false, natsd.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: -1}
+	})
+	nc := jslogtest.Connect(t, s.ClientURL())
+	var first *nats.Msg
+	_, err := nc.Subscribe("wb.test.who", func(m *nats.Msg) {
+		if first == nil {
+			first = m
+			return
+		}
+		_ = m.Respond([]byte(`{"n":1}`))
+		_ = first.Respond([]byte(`{"n":1}`))
+		_ = m.Respond([]byte(`{"n":2}`))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := mesh.GatherUntil(meshtest.Context(t), nc, "wb.test.who", nil, meshtest.Timeout, func(all []testReply) bool { return len(all) == 2 })
+	if want := []testReply{{N: 1}, {N: 2}}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 }
 
