@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,14 +62,17 @@ func gatherReports(ctx context.Context, nc *nats.Conn) []report {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	reports, _ := mesh.GatherWhile(ctx, nc, subjectReport, protocol.Empty{}, func(reports []report) time.Duration {
-		for i := range reports {
-			if reports[i].Connected >= len(reports) {
-				return replyTimeout
-			}
+		if isReportMissing(reports) {
+			return replyTimeout
 		}
 		return 0
 	})
 	return reports
+}
+
+// isReportMissing reports whether more nodes are connected than have sent a report.
+func isReportMissing(reports []report) bool {
+	return slices.ContainsFunc(reports, func(r report) bool { return r.Connected >= len(reports) })
 }
 
 // Agent represents a node that Waybill runs. It reports the node's state, removes other nodes on

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -17,15 +18,26 @@ const removeTimeout = 10 * time.Second
 // the node's replicas to other nodes in the background.
 //
 // It returns NOT_FOUND for an unknown node, UNSUPPORTED on an external cluster, UNAVAILABLE without
-// a quorum, and CONFLICT if the node is running or too few nodes would remain.
+// a quorum or if a connected node does not respond, and CONFLICT if the node is running or too few nodes
+// would remain.
 func (i *Inspector) Remove(ctx context.Context, q protocol.NodeRemoveRequest) (protocol.Empty, error) {
-	s := i.observe(ctx, false).status()
-	if err := checkRemoval(&s, q.Node); err != nil {
+	o := i.observe(ctx, false)
+	s := o.status()
+	if err := cmp.Or(checkRemoval(&s, q.Node), checkReports(o.agents, q.Node)); err != nil {
 		return protocol.Empty{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
 	defer cancel()
 	return mesh.Request[protocol.Empty](ctx, i.nc, subjectEvict, q)
+}
+
+// checkReports returns UNAVAILABLE if a connected node has not reported. The status lists such a node
+// as offline, but it may only be slow.
+func checkReports(reports []report, name string) error {
+	if !isReportMissing(reports) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "cannot remove node %s, which may still be running: a connected node did not respond in time; repeat the command", name)
 }
 
 // checkRemoval returns the reason why the named node must not be removed, or nil.

@@ -100,3 +100,13 @@ func TestCheckRemoval_RefusesUnsafeRemovals(t *testing.T) {
 		t.Errorf("external cluster: got %v, want UNSUPPORTED", err)
 	}
 }
+
+func TestCheckReports_RefusesWhileSilentNodeIsConnected(t *testing.T) {
+	reports := newObservation().agents // of three nodes
+	for connected, want := range map[int]protocol.Code{2: "", 3: protocol.CodeUnavailable} {
+		reports[1].Connected = connected
+		if err := checkReports(reports, "n4"); protocol.CodeOf(err) != want {
+			t.Errorf("%d connected peers: got %v, want code %q", connected, err, want)
+		}
+	}
+}
