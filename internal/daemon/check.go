@@ -4,10 +4,14 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
+
+// checkIdleTimeout is how long checkReady waits for its instance after another instance has replied.
+const checkIdleTimeout = 2 * time.Second
 
 // checkReady checks whether the running instance named f.Name is ready, or any instance of the
 // service if no name is set. If not, it returns UNAVAILABLE with the reasons.
@@ -24,10 +28,14 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 		return err
 	}
 	defer nc.Close()
-	replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 0)
+	isChecked := func(a protocol.Ready) bool { return a.Service == service && (f.Name == "" || a.Instance == f.Name) }
+	replies, err := mesh.GatherUntil(ctx, nc, protocol.SubjectReady, protocol.Empty{}, checkIdleTimeout, func(all []protocol.Ready) bool {
+		last := all[len(all)-1]
+		return isChecked(last) && (last.Ready || f.Name != "")
+	})
 	detail := ""
 	for _, a := range replies {
-		if a.Service != service || f.Name != "" && a.Instance != f.Name {
+		if !isChecked(a) {
 			continue
 		}
 		if a.Ready {
