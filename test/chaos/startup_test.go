@@ -3,11 +3,11 @@
 package chaos_test
 
 import (
-	"net"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -16,12 +16,7 @@ var workerExpiredLog = regexp.MustCompile("expired after keepalive timeout")
 // The error must contain the NATS address but not its password.
 func TestService_FailsToStartWithoutNATS(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := l.Addr().String()
-	l.Close()
+	address := porttest.Address(t)
 	var all []*harness.Process
 	for _, service := range harness.Services {
 		all = append(all, harness.Service(t, service, "--nats", "nats://me:secret@"+address, "--wait", "1s"))

@@ -16,7 +16,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -113,9 +115,11 @@ func TestLayout_ServicesWaitForQuorumAndReplicateEveryStore(t *testing.T) {
 		stores[s.Name] = true
 	}
 	var webhooks jetstream.StreamConfig
-	list, found := js.ListStreams(t.Context()), 0
-	for info := range list.Info() {
-		found++
+	names, err := layout.StreamNames(t.Context(), js) // ListStreams omits a stream whose leader the router is moving
+	c.must(err)
+	for _, name := range names {
+		info, err := jswait.LeaderInfo(meshtest.Context(t), js, name)
+		c.must(err)
 		if info.Config.Replicas != 3 || !stores[info.Config.Name] {
 			t.Errorf("%s: got %d replicas and listed in the layout %t, want 3 and true", info.Config.Name, info.Config.Replicas, stores[info.Config.Name])
 		}
@@ -123,9 +127,8 @@ func TestLayout_ServicesWaitForQuorumAndReplicateEveryStore(t *testing.T) {
 			webhooks = info.Config
 		}
 	}
-	c.must(list.Err())
-	if found != len(stores) || len(record.Services) != 3 {
-		t.Errorf("got %d streams and services %v, want %d and three services", found, record.Services, len(stores))
+	if len(names) != len(stores) || len(record.Services) != 3 {
+		t.Errorf("got %d streams and services %v, want %d and three services", len(names), record.Services, len(stores))
 	}
 
 	webhooks.Replicas = 1

@@ -206,6 +206,8 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	c.removeUser(n1, "alice")
 	c.Heal()
 	harness.Await(t, "the disconnection of a user that was removed during a partition", alice.IsClosed)
+	// The return of n3 causes elections, during which a login may read its outdated replica.
+	harness.Await(t, "a healthy cluster", func() bool { return c.admin(n3, "cluster", "status").Code == 0 })
 	c.checkLoginRefused(n3, "alice.nk")
 
 	// A wiped node neither removes the users nor applies its users file again.
