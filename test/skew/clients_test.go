@@ -36,7 +36,8 @@ func checkCLI(t *testing.T, b *harness.Build, url string) {
 	expect(t, b, url, "observer", "observer", "ls", "--json")
 	expect(t, b, url, webhookName, "webhook", "ls", "--json")
 	expect(t, b, url, "builtin", "broker", "ls", "--json")
-	expect(t, b, url, "router", "stats", "--json")
+	// The command omits a service that replies 250 ms after the others, as the loaded router may.
+	harness.Await(t, "stats lists the router", func() bool { return strings.Contains(run(t, b, url, "stats", "--json"), "router") })
 	for _, command := range []string{"ready --wait 1m", "worker ls", "dlq ls", "dlq redrive --all", "upgrade status"} {
 		run(t, b, url, strings.Fields(command)...)
 	}
