@@ -107,8 +107,16 @@ func (t *fetcher) fetchRange(ctx context.Context, r readRange, requests []readRe
 		}
 		return len(requests) > 0
 	}
-	if data := t.bodies.frame(frameKey{t.ledger, r.from}); r.n == 1 && data != nil {
+	// A reader that works through the log usually starts in the frame where its last read ended.
+	for ; len(requests) > 0; r.n-- {
+		r.from = requests[0].seq
+		data := t.bodies.frame(frameKey{t.ledger, r.from})
+		if data == nil {
+			break
+		}
 		take(jslog.Frame{Seq: r.from, Data: data})
+	}
+	if len(requests) == 0 {
 		return
 	}
 	err := t.store.Read(ctx, r.from, r.n, take)

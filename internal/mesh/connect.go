@@ -51,6 +51,9 @@ const (
 	reconnectMin          = 50 * time.Millisecond
 	reconnectMax          = time.Second
 	reconnectFactor       = 2
+	// maxReplies is the capacity of a synchronous subscription, which receives the replies to one request.
+	// The largest is a read of 512 frames. With the default of nats.go, each request allocates 512 KiB.
+	maxReplies = 2048
 )
 
 // Connect returns a NATS connection that reconnects indefinitely, and that leaves a node of a cluster
@@ -108,6 +111,7 @@ func (o ConnectOptions) options(node *nodewatch.Watcher) []nats.Option {
 		nats.Name(o.Name),
 		nats.Timeout(dialTimeout),
 		nats.MaxReconnects(-1),
+		nats.SyncQueueLen(maxReplies),
 		nats.IgnoreAuthErrorAbort(),
 		nats.CustomReconnectDelay(reconnectDelay),
 		nats.PingInterval(protocol.ClientPingInterval),

@@ -190,8 +190,9 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 		})
 		return
 	}
-	for _, l := range letters {
-		result.items = append(result.items, scanItem{letter: l})
+	result.items = make([]scanItem, len(letters))
+	for i, l := range letters {
+		result.items[i].letter = l
 	}
 	respond(result)
 }
