@@ -131,6 +131,36 @@ func TestCompactor_TruncatesIdleEmptyLog(t *testing.T) {
 	}, 2<<20)
 }
 
+func TestCompactor_LeavesLiveErrorsAndHistoriesAlone(t *testing.T) {
+	large := bytes.Repeat([]byte("x"), 2000)
+	for name, enlarge := range map[string]func(*message.Message, *message.Meta){
+		"error":   func(_ *message.Message, meta *message.Meta) { meta.Error = string(large) },
+		"history": func(m *message.Message, _ *message.Meta) { m.History = large },
+	} {
+		nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+		jslogtest.MakeStream(t, nc)
+		l := openLedger(t, nc, "test-00")
+		l.do(func(l *ledger.Ledger) {
+			for range 100 {
+				m, meta := newMessage("small"), message.Meta{Queue: "q"}
+				enlarge(m, &meta)
+				if err := l.Accept(m, []message.Meta{meta}, nil, nil); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+		l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) == 100 })
+		l.publish(1, "other") // a frame reports the live size before it
+		j := &ledger.Compactor{Conn: nc, Stream: jslogtest.StreamName, Slack: 10_000, LocalLedgers: func() []ledger.Compactable {
+			t.Errorf("large %s: got a compaction of a log that holds only live messages", name)
+			return nil
+		}}
+		if err := j.Sweep(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func awaitSize(t *testing.T, size func() uint64, limit uint64) {
 	t.Helper()
 	tick, deadline := time.NewTicker(20*time.Millisecond), time.NewTimer(testTimeout)

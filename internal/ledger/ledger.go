@@ -36,6 +36,7 @@ type Entry struct {
 	Decided      bool   // The entry is being transferred to another ledger and must not be delivered.
 	flags        flags
 	nth          uint16 // This is the entry's index among the queues of the record that stores its message.
+	detailSize   uint16 // see state.setDetailSize
 	publisher    uint32 // see message.PublisherHash
 	OwnerState   any    // for use by the ledger's Owner
 

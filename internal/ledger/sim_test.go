@@ -648,7 +648,7 @@ func (w *world) checkPins(p *proc) {
 			panic(fmt.Sprintf("%s: frame %d has %d pins, want %d (low watermark %d)", p.ledger, f.seq, f.pins, n, s.frames.lowWatermark().seq))
 		}
 	}
-	var weight, bytes int64
+	var weight, details, bytes int64
 	type bodyAt struct {
 		seq   uint64
 		index uint32
@@ -656,6 +656,7 @@ func (w *world) checkPins(p *proc) {
 	counted := map[bodyAt]bool{}
 	for _, e := range s.entries {
 		weight += weightEntry
+		details += int64(e.detailSize)
 		if t, ok := s.traced[e.Key]; ok {
 			weight += weightTraced + int64(len(t.spans))
 		}
@@ -675,8 +676,8 @@ func (w *world) checkPins(p *proc) {
 	for _, n := range s.metadata {
 		weight += int64(len(n.key) + len(n.value))
 	}
-	if weight != s.weight {
-		panic(fmt.Sprintf("%s has weight %d, want %d", p.ledger, s.weight, weight))
+	if weight != s.weight || details != s.details {
+		panic(fmt.Sprintf("%s has weight %d + %d, want %d + %d", p.ledger, s.weight, s.details, weight, details))
 	}
 }
 

@@ -3,6 +3,7 @@ package ledger
 import (
 	"bytes"
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/message"
@@ -19,29 +20,30 @@ import (
 // rewrites that state completely in a later frame. Replaying from the oldest pinned frame (the low
 // watermark) therefore yields the same state as replaying the whole log.
 type state struct {
-	epoch        uint64
-	last         uint64 // ordinal of the newest record
-	seq          uint64 // sequence of the newest frame
-	time         int64  // time of the newest frame
-	entries      map[Key]*Entry
-	extras       map[Key][]byte     // Meta.Extra of entries that have it
-	histories    map[Key][]byte     // Meta.History of undecided entries
-	traced       map[Key]traceState // entries that have Meta.Spans
-	returned     map[Key]int64      // see Ledger.ReturnedAt
-	queues       map[string]*Queue
-	publishers   publishers
-	metadata     map[string]*metadataEntry
-	senders      map[string]*sender
-	receivers    map[string]*receiver
-	secret       secret
-	dedup        dedupIndex
-	frames       frames
-	tables       map[*frame][]table // the parts of the state (see table) stored in each frame
-	messages     int64
-	bytes        int64      // size of all live messages
-	weight       int64      // approximate size of all live state
-	loggedWeight uint64     // weight in the newest frame's header
-	classifier   Classifier // may be nil
+	epoch      uint64
+	last       uint64 // ordinal of the newest record
+	seq        uint64 // sequence of the newest frame
+	time       int64  // time of the newest frame
+	entries    map[Key]*Entry
+	extras     map[Key][]byte     // Meta.Extra of entries that have it
+	histories  map[Key][]byte     // Meta.History of undecided entries
+	traced     map[Key]traceState // entries that have Meta.Spans
+	returned   map[Key]int64      // see Ledger.ReturnedAt
+	queues     map[string]*Queue
+	publishers publishers
+	metadata   map[string]*metadataEntry
+	senders    map[string]*sender
+	receivers  map[string]*receiver
+	secret     secret
+	dedup      dedupIndex
+	frames     frames
+	tables     map[*frame][]table // the parts of the state (see table) stored in each frame
+	messages   int64
+	bytes      int64      // size of all live messages
+	weight     int64      // approximate size of the live state that counts toward quotas
+	details    int64      // sum of the entries' detailSize
+	loggedSize uint64     // liveSize in the newest frame's header
+	classifier Classifier // may be nil
 
 	// The following fields are valid while a frame is being applied.
 	frame   *frame
@@ -83,7 +85,7 @@ func newState() *state {
 func (s *state) begin(h *header, seq uint64) {
 	s.frame = &frame{seq: seq, first: h.first}
 	s.frames.push(s.frame)
-	s.epoch, s.time, s.seq, s.loggedWeight = h.epoch, h.time, seq, h.live
+	s.epoch, s.time, s.seq, s.loggedSize = h.epoch, h.time, seq, h.live
 	s.ordinal, s.index = h.first, 0
 	s.dedup.expire(h.time)
 }
@@ -154,6 +156,7 @@ func (s *state) accept(r *record) {
 		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
 		e.nth = uint16(i)
 		s.add(e, &r.to[i].meta, len(r.to))
+		s.setDetailSize(e, &r.Summary, &r.to[i].meta)
 		if r.key != 0 {
 			continue
 		}
@@ -231,6 +234,19 @@ func (s *state) removeSize(e *Entry) {
 	s.weight -= int64(e.Size)
 }
 
+// setDetailSize records the size of the variable fields other than headers and body in the record that
+// stores e. The history and error of a dead letter are often larger than its payload.
+func (s *state) setDetailSize(e *Entry, m *message.Summary, meta *message.Meta) {
+	size := int(m.History) + len(meta.History) + len(meta.Queue) + len(meta.Error) + len(meta.Source) + len(meta.Extra)
+	s.details -= int64(e.detailSize)
+	e.detailSize = uint16(min(size, math.MaxUint16))
+	s.details += int64(e.detailSize)
+}
+
+// liveSize returns the approximate size of the log after a compaction. If it were less than half of
+// the real size, the Compactor would rewrite the log endlessly.
+func (s *state) liveSize() uint64 { return uint64(s.weight + s.details) }
+
 // applyRewrite applies a record written by compaction, which moves existing entries to the current
 // frame. It creates any entry that is missing because the record that first stored it was purged
 // before replay.
@@ -249,6 +265,7 @@ func (s *state) applyRewrite(r *record) {
 			s.touched = append(s.touched, e)
 		}
 		e.nth = uint16(i)
+		s.setDetailSize(e, &r.Summary, &to.meta)
 		if to.dest != "" && !e.Decided {
 			s.markDecided(e, to.dest, to.number)
 		}
@@ -336,6 +353,7 @@ func (s *state) remove(e *Entry) {
 	s.untrace(e)
 	s.messages--
 	s.weight -= weightEntry
+	s.details -= int64(e.detailSize)
 }
 
 func (s *state) putMetadata(r *record) {

@@ -162,7 +162,7 @@ func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 func (l *Ledger) nextHeader() header {
 	h := header{
 		level: l.gate.Level(), ledger: l.name, epoch: l.epoch, first: l.last + 1,
-		time: max(l.time, l.env.now().UnixNano()), live: uint64(l.weight),
+		time: max(l.time, l.env.now().UnixNano()), live: l.liveSize(),
 	}
 	if f := l.frames.lowWatermark(); f != nil {
 		h.lowWatermark, h.lowWatermarkSeq = f.first, f.seq

@@ -114,6 +114,8 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 			}
 		case 6, 10:
 			m.Size += uint32(len(f.Slice()))
+		case 7:
+			m.History = uint32(len(f.Slice()))
 		case 8:
 			m.Publisher = PublisherHash(f.Slice())
 		}
