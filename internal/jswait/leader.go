@@ -23,9 +23,9 @@ const (
 	displacedResendDelay = 25 * time.Millisecond
 	// leaderReadTimeout applies to a read whose context has no deadline, as in nats.go.
 	leaderReadTimeout = 5 * time.Second
-	// staleReadDelay is how long a KV read with AllowStale waits for the leader.
+	// staleReadDelay is how long the KV reads with AllowStale wait for the leader.
 	staleReadDelay = time.Second
-	// replicaResendInterval is how long that read then waits for a replica before it asks another.
+	// replicaResendInterval is how long such a read then waits for a replica before it asks another.
 	replicaResendInterval = 100 * time.Millisecond
 	// errCodeNoLeader is JetStream's error code while a stream or the cluster has no leader.
 	errCodeNoLeader = 10008
@@ -157,10 +157,11 @@ func (kv LeaderKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntry
 	}
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	if ctx.Value(staleKey{}) == nil {
+	staleFrom, allowed := ctx.Value(staleKey{}).(time.Time)
+	if !allowed {
 		return GetFromLeader(ctx, kv.Conn, kv.Bucket(), key)
 	}
-	return hedge(ctx,
+	return hedge(ctx, time.Until(staleFrom),
 		func(ctx context.Context) (jetstream.KeyValueEntry, error) {
 			return GetFromLeader(ctx, kv.Conn, kv.Bucket(), key)
 		},
@@ -170,9 +171,9 @@ func (kv LeaderKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntry
 type kvRead func(context.Context) (jetstream.KeyValueEntry, error)
 
 // hedge returns the result of fromLeader, or the first answer of a replica if that arrives earlier. It
-// calls fromReplica after staleReadDelay and then once per replicaResendInterval, because each
+// calls fromReplica after delay and then once per replicaResendInterval, because each
 // request goes to a random replica, which may be the one that has failed.
-func hedge(ctx context.Context, fromLeader, fromReplica kvRead) (jetstream.KeyValueEntry, error) {
+func hedge(ctx context.Context, delay time.Duration, fromLeader, fromReplica kvRead) (jetstream.KeyValueEntry, error) {
 	type result struct {
 		entry jetstream.KeyValueEntry
 		err   error
@@ -193,7 +194,7 @@ func hedge(ctx context.Context, fromLeader, fromReplica kvRead) (jetstream.KeyVa
 		})
 	}
 	start(fromLeader, true)
-	for wait := staleReadDelay; ; wait = replicaResendInterval {
+	for wait := delay; ; wait = replicaResendInterval {
 		select {
 		case r := <-first:
 			return r.entry, r.err
@@ -205,9 +206,12 @@ func hedge(ctx context.Context, fromLeader, fromReplica kvRead) (jetstream.KeyVa
 
 type staleKey struct{}
 
-// AllowStale returns a context with which LeaderKV.Get reads from any replica if no leader replies
-// within a second. The result may then lack the newest writes.
-func AllowStale(ctx context.Context) context.Context { return context.WithValue(ctx, staleKey{}, true) }
+// AllowStale returns a context with which LeaderKV.Get reads from any replica if no leader has
+// replied a second from now. The result may then lack the newest writes. Successive reads share that
+// second, so that a login completes within the client's timeout of 2 s.
+func AllowStale(ctx context.Context) context.Context {
+	return context.WithValue(ctx, staleKey{}, time.Now().Add(staleReadDelay))
+}
 
 // GetFromLeader is like LeaderKV.Get for a valid key, but needs no open bucket. It returns
 // jetstream.ErrStreamNotFound only if the bucket does not exist, whereas opening a bucket also fails

@@ -67,7 +67,7 @@ func TestHedge_OutlastsFailedReplica(t *testing.T) {
 		defer cancel()
 		var requests atomic.Int32
 		want, began := &storedEntry{}, time.Now()
-		got, err := hedge(ctx, hang, func(ctx context.Context) (jetstream.KeyValueEntry, error) {
+		got, err := hedge(ctx, staleReadDelay, hang, func(ctx context.Context) (jetstream.KeyValueEntry, error) {
 			switch requests.Add(1) {
 			case 1:
 				return hang(ctx)
@@ -79,7 +79,7 @@ func TestHedge_OutlastsFailedReplica(t *testing.T) {
 		if took, limit := time.Since(began), staleReadDelay+2*replicaResendInterval; got != want || err != nil || took != limit {
 			t.Errorf("got %v, %v after %v, want the third replica's entry after %v", got, err, took, limit)
 		}
-		if _, err := hedge(ctx, hang, hang); !errors.Is(err, errNoLeader) {
+		if _, err := hedge(ctx, staleReadDelay, hang, hang); !errors.Is(err, errNoLeader) {
 			t.Errorf("without any reply: got %v, want %v", err, errNoLeader)
 		}
 	})
