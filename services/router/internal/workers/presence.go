@@ -106,14 +106,15 @@ func (p *Presence) detectStall(now int64) bool {
 
 // isLost reports whether w has timed out, missed maxProbeMisses probes, or deregistered. A
 // deregistered worker gets one probe interval, because its last outcomes may arrive after the
-// deregistration.
+// deregistration. A timeout counts only if an earlier check has probed w. Otherwise w's deliveries may
+// have just been sent, and NATS may be about to return them with "no responders".
 func (p *Presence) isLost(w *Worker, now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
 		return true
 	}
-	if now-max(w.LastSeen.Load(), p.listeningSince) >= Timeout {
+	if p.probed[w.ID] == w && now-max(w.LastSeen.Load(), p.listeningSince) >= Timeout {
 		return true
 	}
 	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Timeout

@@ -220,10 +220,12 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 		prepare func(v *View, w *Worker, now int64)
 		lost    bool
 	}{
-		"silent":           {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout) }, true},
-		"almost timed out": {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout + 1) }, false},
-		"silent and idle":  {func(_ *View, w *Worker, _ int64) { w.LastSeen.Store(0); w.InFlight.Store(0) }, false},
+		"silent":                     {func(v *View, w *Worker, now int64) { miss(v, w, 0); w.LastSeen.Store(now - Timeout) }, true},
+		"almost timed out":           {func(v *View, w *Worker, now int64) { miss(v, w, 0); w.LastSeen.Store(now - Timeout + 1) }, false},
+		"silent with a new delivery": {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout) }, false},
+		"silent and idle":            {func(_ *View, w *Worker, _ int64) { w.LastSeen.Store(0); w.InFlight.Store(0) }, false},
 		"silent during a stall": {func(v *View, w *Worker, now int64) {
+			miss(v, w, 0)
 			w.LastSeen.Store(now - Timeout)
 			v.Presence.lastCheck = now - Timeout
 		}, false},
