@@ -276,6 +276,15 @@ func (s *suite) importDeadLetters() {
 	s.wantCounted(s.awaitEmpty("r", 0), 0)
 }
 
+// awaitExpired waits until route "r" has counted at least the given number of expired dead letters, and
+// then until it holds only the remaining ones. The router counts an expiry after the remote broker has
+// removed the dead letters, so the depth changes before the counters do.
+func (s *suite) awaitExpired(expired uint64, remaining int64) protocol.QueueInfo {
+	s.Helper()
+	s.await("r", "the expiry to be counted", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountExpired] >= expired })
+	return s.awaitEmpty("r", remaining)
+}
+
 // deadLetterRetention checks that dead letters expire by size and by age, oldest first, and that an
 // expired dead letter unblocks its FIFO group. It deletes the dead letters of all cases, so it runs last.
 func (s *suite) deadLetterRetention() {
@@ -302,7 +311,7 @@ func (s *suite) deadLetterRetention() {
 	d := w.next()
 	equal(s, "after the expiry", string(d.Data), "blocked")
 	d.end(protocol.Acknowledged)
-	left := s.awaitEmpty("r", 2)
+	left := s.awaitExpired(1, 2)
 	equal(s, "expired by size", left.Counters[protocol.CountExpired], 1)
 	s.wantCounted(left, 2)
 	equal(s, "oldest that is kept", s.awaitDeadLetters("r", 2)[0].MessageID, ids[1])
@@ -311,7 +320,7 @@ func (s *suite) deadLetterRetention() {
 
 	if s.Capabilities.ExternalProducers { // the imported dead letters were not on the broker
 		configure(`{"max_bytes":null,"max_age_ms":1}`)
-		left = s.awaitEmpty("r", 0)
+		left = s.awaitExpired(3, 0)
 		equal(s, "expired by age on the broker", left.Counters[protocol.CountExpired], 3)
 		s.wantCounted(left, 0)
 	}
