@@ -23,16 +23,7 @@ func (s *suite) define(config string) protocol.DefineReply {
 	if s.hasFixedDelay() {
 		whole = withoutDelay(whole)
 	}
-	var r protocol.DefineReply
-	s.eventually("the definition", func() (done bool) {
-		var err error
-		r, err = request[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
-		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
-			s.Fatalf("defining a queue: %v", err)
-		}
-		return err == nil
-	})
-	return r
+	return registryRequest[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
 }
 
 // tryDefine defines a queue and returns the error, if any.

@@ -135,6 +135,20 @@ func mustRequest[R any](s *suite, subject string, q any) R {
 	return r
 }
 
+// registryRequest is like mustRequest, but repeats the request while the registry reports UNAVAILABLE, as
+// the protocol requires of clients.
+func registryRequest[R any](s *suite, subject string, q any) (r R) {
+	s.Helper()
+	s.eventually("a reply on "+subject, func() bool {
+		var err error
+		if r, err = request[R](s, subject, q); err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
+			s.Fatalf("request on %s: %v", subject, err)
+		}
+		return err == nil
+	})
+	return r
+}
+
 // queue returns the state of a queue, summed over all services.
 func (s *suite) queue(execution, route string) protocol.QueueInfo {
 	s.Helper()

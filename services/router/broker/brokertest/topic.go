@@ -74,7 +74,7 @@ func (w *worker) rejectedSubscriptions(specs ...protocol.SubscriptionSpec) []pro
 	w.revision++
 	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.dropFastBackoff(specs)}
 	w.mu.Unlock()
-	return mustRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req).Refused
+	return registryRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req).Refused
 }
 
 // topicCopies checks that every subscriber of a topic receives exactly one identical copy of a

@@ -108,15 +108,7 @@ func (w *worker) register(specs ...protocol.SubscriptionSpec) {
 	w.revision++
 	req := w.registration()
 	w.mu.Unlock()
-	var r protocol.RegisterReply
-	w.s.eventually("the registration", func() (done bool) {
-		var err error
-		r, err = request[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
-		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
-			w.s.Fatalf("registering: %v", err)
-		}
-		return err == nil
-	})
+	r := registryRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
 	w.warnings = r.Warnings
 	for _, sub := range r.Subscriptions {
 		w.listen(sub)
@@ -303,7 +295,7 @@ func (w *worker) kill() {
 func (w *worker) deregister() {
 	w.s.Helper()
 	w.stop()
-	mustRequest[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.id})
+	registryRequest[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.id})
 }
 
 // each replies to every delivery with the outcome that f returns, until the test ends.
