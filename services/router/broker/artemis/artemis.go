@@ -26,6 +26,7 @@ type Broker struct {
 	management      *managementClient
 	closing         closingConsumers
 	binding         driverutil.KeyedMutex // serializes bindings to a topic
+	requeuing       driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
 	uncounted       uncounted
 	settledStranded settledStranded
 	sessions        driverutil.Sessions[*session]

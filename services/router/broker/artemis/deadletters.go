@@ -194,6 +194,9 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 	for len(r.arrived) > 0 { // unblock the reading goroutine
 		<-r.arrived
 	}
+	if unlock, err := r.b.requeuing.LockContext(ctx, r.s.deadletter); err == nil { // otherwise ctx has ended, which the loop reports
+		defer unlock()
+	}
 	for _, id := range slices.Backward(r.subs) { // reverse order puts the oldest messages first again
 		errs = append(errs, r.conn.do(ctx, frame.New(frame.UNSUBSCRIBE, frame.Id, id)))
 	}

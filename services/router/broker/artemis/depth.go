@@ -96,8 +96,14 @@ func barrierRequest(queue string) request {
 }
 
 // counts sends the requests in first, and then returns a queue's total, scheduled, delivering and
-// dead-letter counts.
+// dead-letter counts. It waits while a reader requeues dead letters, because the broker briefly
+// counts those neither as delivered nor as ready.
 func (b *Broker) counts(ctx context.Context, s *queueHandle, first ...request) (n [4]int64, err error) {
+	unlock, err := b.requeuing.LockContext(ctx, s.deadletter)
+	if err != nil {
+		return n, err
+	}
+	defer unlock()
 	values, err := b.numbers(ctx, append(first, barrierRequest(s.address), barrierRequest(s.deadletter)),
 		request{resource: onQueue(s.address), attribute: messageCount},
 		request{resource: onQueue(s.address), attribute: scheduledCount},

@@ -110,6 +110,28 @@ func (s *suite) deadLetterPages() {
 	q.wantVisit(q.page(redriving), driver.Redrive, false)
 }
 
+// deadLetterCount checks that Depth never omits the dead letters that a concurrent visit reads and
+// requeues. The router does not search a queue whose count is zero.
+func (s *suite) deadLetterCount() {
+	const n, visits = 3, 40
+	q := s.newQueue()
+	q.writeDeadLetters(n)
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for i := 0; i < visits && err == nil; i++ {
+			_, _, err = q.tryVisit(driver.Visit{}, driver.Keep, n)
+		}
+		done <- err
+	}()
+	for len(done) == 0 {
+		if d, err := s.driver.Depth(s.ctx, q.name, nil); d.Dead < n || err != nil {
+			s.Errorf("got %d dead letters and %v during a visit, want at least %d", d.Dead, err, n)
+		}
+	}
+	s.must("VisitDeadLetters", <-done)
+}
+
 // deadLetterBulk checks that no acknowledgment is lost when the reader closes right after many.
 func (s *suite) deadLetterBulk() {
 	q := s.newQueue()

@@ -67,6 +67,7 @@ func Run(t *testing.T, o Options) {
 			{"DelayedAdmin", delays && caps.DelayedAdmin, (*suite).delayedAdmin},
 			{"DeadLetters", caps.DeadLetters, (*suite).deadLetters},
 			{"DeadLetterPages", caps.DeadLetters, (*suite).deadLetterPages},
+			{"DeadLetterCount", caps.DeadLetters, (*suite).deadLetterCount},
 			{"DeadLetterBulk", caps.DeadLetters, (*suite).deadLetterBulk},
 			{"DeadLetterFailover", caps.DeadLetters && caps.Durable, func(s *suite) { s.deadLetterFailover(o) }},
 			{"DeadLetterBacklog", caps.DeadLetters && o.Soak, func(s *suite) { s.deadLetterBacklog(20_000) }},
