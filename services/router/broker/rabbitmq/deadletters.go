@@ -52,7 +52,7 @@ const browseAttempts = 3
 func (b *Broker) browse(ctx context.Context, name string, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	for range browseAttempts {
 		messages = nil
-		err = b.read(ctx, name, n, func(r *reader) (err error) {
+		err = b.read(ctx, name, n, maxRequeuePolls, func(r *reader) (err error) {
 			messages, err = driverutil.Browse(ctx, r, n.ledger, name, limit, id)
 			return err
 		})

@@ -25,7 +25,7 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 // ApplyDelayedOp releases or discards messages in the holding queues.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
 	err = b.eachHolding(queue, delays, func(n names, holding string) error {
-		return b.read(ctx, holding, n, func(r *reader) error {
+		return b.read(ctx, holding, n, maxRequeuePolls, func(r *reader) error {
 			if !a.Redrive {
 				r.discarded = a.Discarded
 			}

@@ -29,8 +29,8 @@ type reader struct {
 }
 
 // read calls f with a reader of the messages that are in a queue now. It then requeues those that f
-// did not settle.
-func (b *Broker) read(ctx context.Context, name string, n names, f func(r *reader) error) error {
+// did not settle, and polls at most requeuePolls times for the broker to count them again.
+func (b *Broker) read(ctx context.Context, name string, n names, requeuePolls int, f func(r *reader) error) error {
 	defer b.browsing.Lock(name)()
 	count, _, err := b.reliableDepth(ctx, name)
 	if err != nil || count == 0 {
@@ -45,7 +45,7 @@ func (b *Broker) read(ctx context.Context, name string, n names, f func(r *reade
 	if r.deliveries, err = b.startBrowsing(r.ch, name, count); err == nil {
 		err = f(r)
 	}
-	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled))
+	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled, requeuePolls))
 }
 
 // Next returns the next message.
@@ -172,9 +172,9 @@ const deliveryWait = 5 * time.Second
 
 // requeueBrowsed requeues the unsettled messages and waits until the broker counts them again,
 // because other readers would miss them until then.
-func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64) error {
+func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64, polls int) error {
 	if !ch.IsClosed() && ch.Close() == nil {
-		_, err := b.awaitRequeued(ctx, name, left, maxRequeuePolls) // briefly, because messages that are due can leave this queue meanwhile
+		_, err := b.awaitRequeued(ctx, name, left, polls)
 		return err
 	}
 	requeued, err := b.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
@@ -201,6 +201,8 @@ const (
 	requeuePollInterval = 5 * time.Millisecond
 	maxDLQRequeuePolls  = 400
 
+	// maxRequeuePolls applies to queues that messages can leave meanwhile, because they are due or the
+	// queue has a consumer.
 	maxRequeuePolls = 40
 )
 

@@ -36,13 +36,14 @@ func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.Mess
 }
 
 // visitReady calls f for every message of the main queue. It always reads to the end, because the
-// messages keep their order only if all of them are requeued together.
+// messages keep their order only if all of them are requeued together. The queue has no consumer, so
+// visitReady can wait as long for the requeued messages as a reader of dead letters does.
 func (b *Broker) visitReady(ctx context.Context, queue string, f func(r *reader, d *driver.Delivery) error) error {
 	n, err := b.namesOf(queue)
 	if err != nil {
 		return err
 	}
-	return b.read(ctx, n.queue, n, func(r *reader) error {
+	return b.read(ctx, n.queue, n, maxDLQRequeuePolls, func(r *reader) error {
 		for {
 			d, err := r.Next(ctx)
 			if err != nil || d == nil {
