@@ -104,12 +104,9 @@ func (s *shardConn) Backlog() int64 { return s.out.backlog() + s.outGate.size.Lo
 
 // Consume starts a consumer that passes the queue's deliveries to sink.
 func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
-	c := &consumeLoop{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, link: s.b.inbound(), sink: sink}
+	c := &consumeLoop{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, sink: sink}
 	c.handle, _ = at.(*queueHandle)
 	c.LogError, c.Idle = c.logChannelClose, func() bool { return !c.requeuePending }
-	s.b.Running.Go(func() {
-		defer c.link.channels.Add(-1)
-		c.Run(c.runSession)
-	})
+	s.b.Running.Go(func() { c.Run(c.runSession) })
 	return c
 }

@@ -22,7 +22,6 @@ type consumeLoop struct {
 	*driverutil.ConsumeLoop
 
 	b              *Broker
-	link           *reconnector
 	handle         *queueHandle
 	sink           driver.Sink
 	wanted         atomic.Pointer[driver.QueueSpec] // what the queue's subscribers request
@@ -56,7 +55,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	switch {
 	case ok && e.Code == amqp.PreconditionFailed && strings.Contains(e.Reason, "timed out"):
 		log.Error("handler exceeded RabbitMQ's consumer_timeout and its message will be redelivered; set consumer_timeout above the longest handler duration", "code", protocol.CodeTimeout, "queue", queue, "error", err)
-	case c.link.unavailable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
+	case c.b.out.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:
 		log.Warn("consumer channel closed; reopening", "queue", queue, "error", err)
@@ -70,11 +69,11 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	if err := c.handle.Declare(ctx, spec, topic); err != nil {
 		return err
 	}
-	ch, err := c.link.channel(ctx)
+	ch, link, err := c.b.in.channel(ctx)
 	if err != nil {
 		return err
 	}
-	x := newSession(c, ch, fifo)
+	x := newSession(c, link, ch, fifo)
 	err = x.run(ctx)
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected

@@ -66,10 +66,14 @@ type firstCopy struct {
 const (
 	// The number of dead letters in a window adapts to their size, within these limits.
 	firstWindow, maxWindow, windowBytes = 16, 512, 8 << 20
-	// A window has at least this fraction of the dead letters that are already held, which keeps
-	// the number of channels below maxChannelsPerConn.
-	windowGrowth = 128
 )
+
+// minWindow returns the smallest next window that keeps the number of channels below channelMax.
+// Each window adds a fixed fraction of the held dead letters, so the number of windows grows only
+// logarithmically.
+func minWindow(held int, channelMax uint16) int64 {
+	return int64(held / min(max(int(channelMax)/20, 1), 128))
+}
 
 func (b *Broker) openDeadLetters(queue string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
 	n, err := b.namesOf(queue)
@@ -220,8 +224,11 @@ func (r *deadLetterReader) receiveWindow(ctx context.Context) error {
 	if r.ready == 0 {
 		return nil
 	}
+	if err := r.connect(ctx); err != nil {
+		return err
+	}
 	bytes := 0
-	err := r.receive(ctx, min(r.ready, max(r.size, int64(len(r.held)/windowGrowth))), func(d *amqp.Delivery) {
+	err := r.receive(ctx, min(r.ready, max(r.size, minWindow(len(r.held), r.conn.Config.ChannelMax))), func(d *amqp.Delivery) {
 		r.buffered = append(r.buffered, *d)
 		bytes += len(d.Body)
 	})
@@ -231,9 +238,6 @@ func (r *deadLetterReader) receiveWindow(ctx context.Context) error {
 
 // receive passes the next n dead letters to f, on a new window.
 func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.Delivery)) error {
-	if err := r.connect(ctx); err != nil {
-		return err
-	}
 	ch, err := r.conn.Channel()
 	if err != nil {
 		return err

@@ -24,3 +24,15 @@ func TestDeadLetterReader_KeepsNewFailureOfRemovedDeadLetter(t *testing.T) {
 	check("3", 10, true)
 	check("4", 30, false)
 }
+
+func TestMinWindow_KeepsChannelsBelowLimit(t *testing.T) {
+	for _, channelMax := range []uint16{32, 128, 2047, 65535} {
+		windows := 0
+		for held := 0; held < 1_000_000; windows++ { // large dead letters, for which the preferred window is 1
+			held += int(max(1, minWindow(held, channelMax)))
+		}
+		if windows >= int(channelMax) {
+			t.Errorf("got %d windows, want fewer than channel_max %d", windows, channelMax)
+		}
+	}
+}

@@ -29,8 +29,7 @@ type Broker struct {
 	out        *reconnector   // the connection for publishing and for declaring queues
 	inspection *reconnector   // counts and browses queues
 	probeLinks []*reconnector // each probes one queue at a time
-	mu         sync.Mutex
-	in         []*reconnector // the connections for consumers
+	in         linkPool       // the connections for consumers
 	managers   chan *managementClient
 	probes     chan *managementClient
 	inspectors chan *managementClient
@@ -85,6 +84,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	}
 	b.DeadLetters.Open = b.openDeadLetters
 	b.out = newReconnector(b, "publish")
+	b.in.newLink = b.startConsumerLink
 	b.inspection = newReconnector(b, "inspect")
 	b.inspectors = newClientPool(managementPoolSize, b.inspection)
 	for range probePoolSize {
@@ -174,22 +174,9 @@ func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(
 // the meantime.
 const maxTransit = 200 * time.Second
 
-// maxChannelsPerConn is below the broker's default channel limit.
-const maxChannelsPerConn = 1000
-
-// inbound returns a connection with capacity for one more consumer.
-func (b *Broker) inbound() *reconnector {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, l := range b.in {
-		if l.channels.Load() < maxChannelsPerConn {
-			l.channels.Add(1)
-			return l
-		}
-	}
+// startConsumerLink starts another connection for consumers.
+func (b *Broker) startConsumerLink() *reconnector {
 	l := newReconnector(b, "consume")
-	l.channels.Add(1)
-	b.in = append(b.in, l)
 	b.Running.Go(func() { l.Run(b.Ctx) })
 	return l
 }

@@ -5,6 +5,7 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"time"
@@ -27,11 +28,10 @@ const (
 type reconnector struct {
 	driverutil.Reconnector[*connection]
 
-	b        *Broker
-	role     string
-	channels atomic.Int64
-	since    atomic.Pointer[time.Time] // when the last connection was established
-	blocked  atomic.Pointer[string]    // the broker's reason for blocking publishes, or nil
+	b       *Broker
+	role    string
+	since   atomic.Pointer[time.Time] // when the last connection was established
+	blocked atomic.Pointer[string]    // the broker's reason for blocking publishes, or nil
 }
 
 // connection is an AMQP connection and its underlying socket.
@@ -148,7 +148,9 @@ func (l *reconnector) unreachable() error {
 // channel opens a channel. It waits for the connection until ctx ends.
 func (l *reconnector) channel(ctx context.Context) (ch *amqp.Channel, err error) {
 	_, ended := l.Await(ctx, func(conn *connection) bool {
-		ch, err = conn.Channel()
+		if ch, err = conn.Channel(); errors.Is(err, amqp.ErrChannelMax) {
+			err = fmt.Errorf("%w: the %s connection needs more than %d channels; raise channel_max on the broker", err, l.role, conn.Config.ChannelMax)
+		}
 		return !errors.Is(err, amqp.ErrClosed)
 	})
 	if ended != nil {

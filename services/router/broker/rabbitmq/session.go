@@ -22,6 +22,7 @@ import (
 // the channel.
 type session struct {
 	c    *consumeLoop
+	link *reconnector
 	ch   *amqp.Channel
 	fifo bool
 
@@ -68,9 +69,9 @@ type settlement struct {
 	done    func(written bool) // reports whether it was written to the channel
 }
 
-func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
+func newSession(c *consumeLoop, link *reconnector, ch *amqp.Channel, fifo bool) *session {
 	return &session{
-		c: c, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
+		c: c, link: link, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
 		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]driver.Delivery), wake: make(chan struct{}, 1),
 	}
 }
@@ -383,7 +384,7 @@ func (x *session) flush() {
 	}
 	now := x.bufferRequeues(all)
 	var err error
-	x.c.link.batchWrites(func() { err = x.settleAll(now) })
+	x.link.batchWrites(func() { err = x.settleAll(now) })
 	report(all, err == nil)
 }
 

@@ -147,7 +147,11 @@ func (w *writer) run(ctx context.Context) {
 		if errors.Is(err, errStalled) {
 			continue
 		}
-		w.finish(w.take(math.MaxInt), driver.ErrNotWritten)
+		cause := driver.ErrNotWritten
+		if errors.Is(err, amqp.ErrChannelMax) {
+			cause = fmt.Errorf("%w: %w", cause, err)
+		}
+		w.finish(w.take(math.MaxInt), cause)
 		if err != nil && ctx.Err() == nil {
 			driverutil.Sleep(ctx, retryInterval)
 		}

@@ -1,0 +1,41 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+// linkPool opens channels on as many connections as the negotiated channel_max requires. It is safe
+// for concurrent use.
+type linkPool struct {
+	newLink func() *reconnector
+
+	mu    sync.Mutex
+	links []*reconnector
+}
+
+// channel opens a channel on the first connection that has capacity for it. It waits for that
+// connection until ctx ends.
+func (p *linkPool) channel(ctx context.Context) (*amqp.Channel, *reconnector, error) {
+	for i := 0; ; i++ {
+		l := p.link(i)
+		if ch, err := l.channel(ctx); !errors.Is(err, amqp.ErrChannelMax) {
+			return ch, l, err
+		}
+	}
+}
+
+// link returns the connection with index i, and starts it if it is the first unused index.
+func (p *linkPool) link(i int) *reconnector {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if i == len(p.links) {
+		p.links = append(p.links, p.newLink())
+	}
+	return p.links[i]
+}
