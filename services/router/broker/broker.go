@@ -174,6 +174,8 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// recorded. After a lost connection, the Store keeps such an entry if it can recognize the
 	// redelivery, and applies the outcome to that redelivery.
 	HandlerFinished(e *Entry) bool
+	// IsInFlight reports whether the entry was sent to a worker and its outcome is not yet recorded.
+	IsInFlight(e *Entry) bool
 	// MarkLeaving prevents delivery of an entry whose outcome is already known, until
 	// HandoverStarted or Lost is called for it.
 	MarkLeaving(e *Entry)

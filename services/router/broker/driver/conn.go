@@ -151,6 +151,15 @@ type Session interface {
 	Requeue(tag string)
 }
 
+// ExpiringSession is a Session that the broker ends when one of its deliveries stays unsettled for too
+// long. That delivery may only have been prefetched, so the store lets running handlers finish and
+// applies their outcomes to the redeliveries.
+type ExpiringSession interface {
+	Session
+	// Expired reports whether the session ended for that reason. It is called after Sink.Lost.
+	Expired() bool
+}
+
 // Delivery is a message received from a broker.
 type Delivery struct {
 	Message     *message.Message

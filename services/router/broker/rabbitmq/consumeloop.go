@@ -53,13 +53,18 @@ func (c *consumeLoop) logChannelClose(err error) {
 	log, queue := c.b.Log, c.handle.queue
 	e, ok := errors.AsType[*amqp.Error](err)
 	switch {
-	case ok && e.Code == amqp.PreconditionFailed && strings.Contains(e.Reason, "timed out"):
-		log.Error("handler exceeded RabbitMQ's consumer_timeout and its message will be redelivered; set consumer_timeout above the longest handler duration", "code", protocol.CodeTimeout, "queue", queue, "error", err)
+	case isConsumerTimeout(err):
+		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or slow handlers are repeated", "code", protocol.CodeTimeout, "queue", queue, "error", err)
 	case c.b.out.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:
 		log.Warn("consumer channel closed; reopening", "queue", queue, "error", err)
 	}
+}
+
+// isConsumerTimeout reports whether the broker closed a channel because of its consumer_timeout.
+func isConsumerTimeout(err error) bool {
+	return isCode(err, amqp.PreconditionFailed) && strings.Contains(err.Error(), "timed out")
 }
 
 // runSession consumes on one channel.
@@ -75,6 +80,7 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	}
 	x := newSession(c, link, ch, fifo)
 	err = x.run(ctx)
+	x.expired = isConsumerTimeout(err)
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected
 	c.sink.Lost(x)

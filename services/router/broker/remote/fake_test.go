@@ -115,6 +115,12 @@ func (f *fixture) lose(session *fakeSession) {
 	f.advance(0)
 }
 
+// expire ends a session of queue "q" because a delivery has timed out.
+func (f *fixture) expire(session *fakeSession) {
+	session.expired = true
+	f.lose(session)
+}
+
 // wantEvents checks the shard's callbacks since the previous check.
 func (f *fixture) wantEvents(want ...string) {
 	f.t.Helper()
@@ -180,12 +186,14 @@ type fakeShard struct {
 	entry    *broker.Entry // the last entry that arrived
 	receipt  broker.Receipt
 	finished bool // the result of HandlerFinished
+	inFlight *broker.Entry
 }
 
 func (s *fakeShard) record(event string)                         { s.events = append(s.events, event) }
 func (s *fakeShard) Post(f func()) bool                          { s.posted <- f; return true }
 func (s *fakeShard) NextKey() ledger.Key                         { s.key++; return broker.RemoteKey | s.key }
 func (s *fakeShard) HandlerFinished(*broker.Entry) bool          { return s.finished }
+func (s *fakeShard) IsInFlight(e *broker.Entry) bool             { return e == s.inFlight }
 func (s *fakeShard) Arrived(e *broker.Entry, _ *message.Message) { s.entry = e; s.record("arrived") }
 func (s *fakeShard) Stored(_ any, r broker.Receipt)              { s.receipt = r; s.record("stored") }
 func (s *fakeShard) Rejected(_ any, err error)                   { s.record(string(protocol.CodeOf(err))) }
@@ -315,12 +323,13 @@ func (q *fakeQueue) DeclareHolding(_ context.Context, delay int64) error {
 }
 
 type fakeSession struct {
-	closed                 bool
+	closed, expired        bool
 	acknowledged, requeued int
 	confirm                func(written bool) // the callback of the last acknowledgment
 }
 
 func (s *fakeSession) Closed() bool   { return s.closed }
+func (s *fakeSession) Expired() bool  { return s.expired }
 func (s *fakeSession) Requeue(string) { s.requeued++ }
 func (s *fakeSession) Settle(_ string, done func(bool)) {
 	s.acknowledged, s.confirm = s.acknowledged+1, done

@@ -18,10 +18,9 @@ type liveSet struct {
 }
 
 // handleDuplicate reports whether v duplicates a known message, and handles it if so. A delivery
-// that was already settled or written twice is acknowledged. If the message's handler finished
-// while the connection was down, the pending outcome is applied to this delivery. If the broker
-// redelivers a message whose handler is still running, the delivery counts as new, and the earlier
-// one can no longer be settled.
+// that was already settled or written twice is acknowledged. If onSessionLost has kept the message,
+// its handler's outcome is applied to this delivery. If the broker redelivers any other message whose
+// handler is still running, the delivery counts as new, and the earlier one can no longer be settled.
 func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 	existing := s.byCopyID[v.copyID]
 	reissued := existing != nil && existing.brokerID != "" && existing.brokerID == v.brokerID
@@ -42,12 +41,20 @@ func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 
 // onSessionLost marks the deliveries of a closed session as lost.
 func (s *liveSet) onSessionLost(session driver.Session) {
+	x, canExpire := session.(driver.ExpiringSession)
+	expired := canExpire && x.Expired()
 	for _, v := range s.byKey {
 		if v.session != session || v.lost {
 			continue
 		}
 		v.lost = true
-		if !s.isFinishing(v) {
+		switch {
+		case s.isFinishing(v):
+		case expired && v.own && !v.expired && s.shard.IsInFlight(&v.entry):
+			// The handler continues. If it outlasts the next session too, it has itself exceeded the
+			// broker's timeout.
+			v.expired = true
+		default:
 			s.untrackRequeued(v)
 			s.shard.Lost(&v.entry)
 		}
@@ -188,7 +195,7 @@ func (r *returnTag) Committed() {
 		r.s.shard.Lost(&v.entry)
 		return
 	}
-	v.meta = r.meta
+	v.meta, v.expired = r.meta, false
 	v.syncEntry()
 	r.s.shard.Returned(&v.entry)
 }

@@ -126,6 +126,43 @@ func TestSessionLost_AppliesFinishedOutcomeToRedelivery(t *testing.T) {
 	})
 }
 
+func TestSessionExpired_AppliesRunningOutcomeToRedelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		first := f.deliver(own(1), own(2))
+		f.shard.inFlight = f.shard.entry
+		f.expire(first)
+		f.wantEvents("arrived", "arrived", "lost")
+		second := f.deliver(own(1), own(2))
+		f.wantEvents("arrived")
+		want(f, "acknowledgments before the outcome", second.acknowledged, 0)
+		f.Settle(f.shard.inFlight, ledger.Acknowledged)
+		want(f, "acknowledgments", second.acknowledged, 1)
+	})
+}
+
+func TestSessionExpired_DropsHandlerThatOutlastsNextSession(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		first := f.deliver(own(1))
+		f.shard.inFlight = f.shard.entry
+		f.expire(first)
+		f.wantEvents("arrived")
+		f.expire(f.deliver(own(1)))
+		f.wantEvents("lost")
+	})
+}
+
+func TestSessionExpired_DropsExternalMessage(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		session := f.deliver(driver.Delivery{Message: &message.Message{}})
+		f.shard.inFlight = f.shard.entry
+		f.expire(session)
+		f.wantEvents("arrived", "lost")
+	})
+}
+
 func TestReturn_AttemptSurvivesFailover(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")

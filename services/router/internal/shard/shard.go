@@ -282,6 +282,9 @@ func (sh *shard) Lost(e *broker.Entry) { sh.tracker.Drop(e) }
 // yet.
 func (sh *shard) HandlerFinished(e *broker.Entry) bool { return delivery.HandlerFinished(e) }
 
+// IsInFlight reports whether e was sent to a worker and its outcome is not committed yet.
+func (sh *shard) IsInFlight(e *broker.Entry) bool { return queue.StateOf(e) == queue.StateInFlight }
+
 // MarkLeaving records that e is leaving its queue and must not be delivered. In a FIFO queue, e's
 // successors wait until it is settled.
 func (sh *shard) MarkLeaving(e *broker.Entry) {
