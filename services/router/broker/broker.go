@@ -240,8 +240,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// ClearTransit stops expecting delayed messages to return to the queue.
 	ClearTransit(queue string)
 	// MaxPriority returns the maximum priority the queue was declared with, or 0 if it has no
-	// priorities.
-	MaxPriority(queue string) uint8
+	// priorities. declared is false if the queue's options have not been chosen yet.
+	MaxPriority(queue string) (limit uint8, declared bool)
 	// Close abandons the unsettled entries when the shard moves to another owner.
 	Close()
 }

@@ -592,6 +592,29 @@ func (s *suite) priority() {
 	}
 }
 
+// priorityAfterBacklog enables priorities on a queue whose backlog exceeds the router's prefetch.
+// The builtin broker delivers the urgent message first. A remote broker cannot, so the subscription is
+// refused.
+func (s *suite) priorityAfterBacklog() {
+	if !s.Capabilities.Priorities {
+		return
+	}
+	for range 260 {
+		s.publish("r", nil)
+	}
+	s.publish("r", []byte("urgent"), protocol.HeaderPriority, "9")
+	spec := s.on("r")
+	spec.Concurrency, spec.MaxPriority = new(1), 9
+	if s.Broker == "builtin" {
+		equal(s, "first message", string(s.worker(spec).next().Data), "urgent")
+		return
+	}
+	refused := s.unregistered().tryRegister(spec)
+	if refused == nil || refused.Code != protocol.CodeUnsupported || !strings.Contains(refused.Message, "before the first publish") {
+		s.Errorf("got %v, want UNSUPPORTED with the remedy", refused)
+	}
+}
+
 // withoutPriorities checks that a broker without priorities warns a subscriber that requests them
 // and still delivers its messages.
 func (s *suite) withoutPriorities() {

@@ -102,6 +102,7 @@ var parallelCases = []testCase{
 	{"ExternalLargeDelayed", (*suite).externalLargeDelayed},
 	{"NamesOfPartitions", (*suite).namesOfPartitions},
 	{"PriorityBound", (*suite).priorityBound},
+	{"PriorityAfterBacklog", (*suite).priorityAfterBacklog},
 	{"FreshFlowPastFailing", (*suite).freshFlow},
 	{"Isolation", (*suite).isolation},
 	{"Concurrency", (*suite).concurrency},

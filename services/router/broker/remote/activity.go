@@ -55,10 +55,11 @@ func (s *topology) InTransit(queue string) int {
 	return s.owner.inTransit.count(queue)
 }
 
-// MaxPriority returns the maximum priority that the queue was declared with.
-func (s *topology) MaxPriority(queue string) uint8 {
+// MaxPriority returns the maximum priority that the queue was declared with, and whether it was
+// declared.
+func (s *topology) MaxPriority(queue string) (limit uint8, declared bool) {
 	if p := s.queues[queue]; p != nil {
-		return p.spec.MaxPriority
+		return p.spec.MaxPriority, p.spec.Known
 	}
-	return 0
+	return 0, false
 }

@@ -310,7 +310,7 @@ func (s *pubSubStore) Requeue(e *broker.Entry) {
 }
 
 // MaxPriority returns 0, because there is no queue to declare with priorities.
-func (s *pubSubStore) MaxPriority(string) uint8 { return 0 }
+func (s *pubSubStore) MaxPriority(string) (uint8, bool) { return 0, false }
 
 // MarkReleased does nothing, because no message is ever delayed.
 func (s *pubSubStore) MarkReleased(_ []driver.StoredMessage, _ string, done func(error)) { done(nil) }

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
@@ -141,4 +142,39 @@ func TestValidate_AppliesBrokerCapabilities(t *testing.T) {
 	shardtest.Equal(t, "error for the effective policy", err, nil)
 	shardtest.Equal(t, "effective attempts", reply.Effective[0].MaxRetries, 1)
 	shardtest.Equal(t, "queue was created", f.Queues.Lookup("q") != nil, false)
+}
+
+func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
+	for name, c := range map[string]struct {
+		declared, immutable, enabled bool
+		backlog                      int
+		kind                         protocol.QueueType
+		code                         protocol.Code
+		warnings                     int
+	}{
+		"new queue":                {immutable: true},
+		"short backlog":            {declared: true, backlog: 256},
+		"short backlog, immutable": {declared: true, immutable: true, backlog: 256, warnings: 1},
+		"long backlog":             {declared: true, backlog: 257, code: protocol.CodeUnsupported},
+		"already enabled":          {declared: true, immutable: true, enabled: true, backlog: 257, warnings: 1},
+		"fifo":                     {declared: true, immutable: true, backlog: 257, kind: protocol.TypeFIFO},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, b := shardtest.New(t), shardtest.NewBroker("b")
+			b.Config.Capabilities.Priorities, b.Config.ImmutableQueues = true, c.immutable
+			f.UseBroker(b)
+			q := f.Queues.GetOrCreate("q")
+			if c.enabled {
+				q.Policy = &queue.Policy{MaxPriority: 9}
+			}
+			b.Store.Declared["q"] = c.declared
+			for range c.backlog {
+				f.Queues.Count(q, ledger.Published)
+			}
+			sub := protocol.Subscription{Queue: "q", Type: c.kind, MaxPriority: 9}
+			reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+			shardtest.Equal(t, "error", protocol.CodeOf(err), c.code)
+			shardtest.Equal(t, "warnings", len(reply.Warnings), c.warnings)
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -40,7 +41,42 @@ func (in *Inspector) validateSubscription(sub *protocol.Subscription, reply *pro
 	if sub.MaxPriority > 0 && q.Defaults().FIFO && q.Options.Merge(sub).Type == "" {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority on %s has no effect because the broker's queue_mode is fifo: set the type concurrent", sub.Queue))
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return in.checkLatePriorities(r, q, sub, reply)
+}
+
+// checkLatePriorities handles a subscription that requests priorities for a queue that the broker
+// already has without them. The router can sort only the messages that it has prefetched, so enabling
+// priorities behind a longer backlog is refused. Once they are enabled, further subscribers are
+// accepted, or a backlog would lock out the workers that must drain it.
+func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *protocol.Subscription, reply *protocol.ValidateReply) error {
+	limit, declared := r.Store.MaxPriority(sub.Queue)
+	if sub.MaxPriority <= limit || !declared || !r.Caps.Priorities || queue.ResolvePolicy(q.Options.Merge(sub), q.Defaults()).FIFO {
+		return nil
+	}
+	const remedy = "to create a queue with priorities, start a subscriber with max_priority before the first publish"
+	if backlog := in.remoteBacklog(r, sub.Queue); limit == 0 && q.Policy.MaxPriority == 0 && backlog > queue.RemotePrefetch {
+		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first; %s",
+			sub.Queue, r.Name(), backlog, queue.RemotePrefetch, remedy)
+	}
+	if r.Info().ImmutableQueues {
+		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority %d on %s applies only among the next %d messages: broker %s created the queue with max_priority %d and cannot change it; %s",
+			sub.MaxPriority, sub.Queue, queue.RemotePrefetch, r.Name(), limit, remedy))
+	}
+	return nil
+}
+
+// remoteBacklog estimates the number of a queue's ready messages without querying the broker. The
+// counters are current but omit external messages, and the polled depth is a few seconds old.
+func (in *Inspector) remoteBacklog(r *stores.Remote, name string) int64 {
+	counters, polled := in.Queues.Counters(name), in.DepthCache.Get(r.ID, name)
+	counted := ledger.TotalIn(counters) - ledger.TotalOut(counters) - polled.Delayed - polled.Dead
+	if at := in.Ledger.Queue(name); at != nil {
+		counted -= at.Live // stored in the mesh
+	}
+	return max(counted, polled.Ready)
 }
 
 // checkSubscription returns an error if the broker does not support sub's options or queue name.

@@ -162,9 +162,9 @@ func (q *Queue) TotalConcurrency() int {
 // concurrency.
 func (q *Queue) prefetchLimit() int { return min(maxPrefetchEntries, 4*q.TotalConcurrency()+4) }
 
-// remotePrefetch is the number of extra messages to prefetch from a remote queue in which entries
+// RemotePrefetch is the number of extra messages to prefetch from a remote queue in which entries
 // can be deferred or reordered.
-const remotePrefetch = 256
+const RemotePrefetch = 256
 
 // Demand returns how many messages to prefetch from a remote broker for the queue's consumers, and
 // the ordering and priorities that they need.
@@ -174,15 +174,15 @@ func (q *Queue) Demand() broker.Demand {
 	case q.table.Draining, q.Hold == HoldIdle:
 		d.Window = 0
 	case q.Hold == HoldPurge && q.Policy.FIFO:
-		d.Window = 2 * remotePrefetch
+		d.Window = 2 * RemotePrefetch
 	case q.Hold == HoldPurge:
-		d.Window += remotePrefetch
+		d.Window += RemotePrefetch
 	case d.Window == 0, q.Paused:
 		d.Window = 0
 	case q.Policy.Serial, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
 	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0:
-		d.Window += remotePrefetch
+		d.Window += RemotePrefetch
 	}
 	return d
 }
@@ -194,7 +194,7 @@ func (q *Queue) FifoPrefetch() int {
 	if q.Policy.Serial {
 		return 1
 	}
-	return 2 * remotePrefetch
+	return 2 * RemotePrefetch
 }
 
 // StoredSize returns the queue's messages and bytes in the ledger, including publishes that are

@@ -181,8 +181,8 @@ func (*Store) ClearTransit(string) {}
 // Activity reports no traffic.
 func (*Store) Activity(string) broker.Activity { return broker.Activity{} }
 
-// MaxPriority returns 0.
-func (*Store) MaxPriority(string) uint8 { return 0 }
+// MaxPriority returns 0, and whether the queue is in s.Declared.
+func (s *Store) MaxPriority(name string) (uint8, bool) { return 0, s.Declared[name] }
 
 // Broker is a remote broker with one store.
 type Broker struct {

@@ -196,8 +196,11 @@ func (st *Stager) hasPriorities(q *queue.Queue) bool {
 	if !q.IsRemote() {
 		return false
 	}
-	r := q.Remote()
-	return q.Policy.MaxPriority > 0 || r != nil && r.Store.MaxPriority(q.Name) > 0
+	var declared uint8
+	if r := q.Remote(); r != nil {
+		declared, _ = r.Store.MaxPriority(q.Name)
+	}
+	return q.Policy.MaxPriority > 0 || declared > 0
 }
 
 // applyPriorityField sets the priority of a publish that has none from a field of its payload. It
