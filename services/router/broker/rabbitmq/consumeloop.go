@@ -55,7 +55,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	switch {
 	case isConsumerTimeout(err):
 		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or slow handlers are repeated", "code", protocol.CodeTimeout, "queue", queue, "error", err)
-	case c.b.out.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
+	case c.b.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:
 		log.Warn("consumer channel closed; reopening", "queue", queue, "error", err)

@@ -32,7 +32,7 @@ func (b *Broker) probeDepth(ctx context.Context, queue string) (n int64, err err
 		}
 		n, err = b.probeDepthOnce(ctx, queue)
 		known := err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked)
-		if known || b.Unavailable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
+		if known || b.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}

@@ -112,12 +112,12 @@ func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, 
 	driverutil.Sleep(b.Ctx, durableAge)
 	// A reply on the same connection proves that the broker has been running throughout.
 	err := b.manage(b.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && b.out.Epoch.Load() == epoch {
+	if err == nil && b.control.Epoch.Load() == epoch {
 		return
 	}
 	close(q.suspect)
 	for owner.Err() == nil && driverutil.Sleep(b.Ctx, retryInterval) {
-		if b.out.unreachable() != nil {
+		if b.control.unreachable() != nil {
 			continue
 		}
 		if err = b.deleteIfLeaderless(owner, name, q); err == nil {

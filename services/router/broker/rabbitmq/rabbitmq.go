@@ -3,6 +3,7 @@
 package rabbitmq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -26,7 +27,11 @@ type Broker struct {
 	names scope.AMQP
 	vhost string
 
-	out        *reconnector   // the connection for publishing and for declaring queues
+	// During a resource alarm, RabbitMQ stops reading from a connection that publishes. All publishes
+	// therefore use out, and nothing else does.
+	out        *reconnector
+	moves      *writer        // writes redriven and released messages on out
+	control    *reconnector   // declares, binds and deletes queues
 	inspection *reconnector   // counts and browses queues
 	probeLinks []*reconnector // each probes one queue at a time
 	in         linkPool       // the connections for consumers
@@ -83,14 +88,15 @@ func New(c driver.Config) (driver.Driver, error) {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
-	b.out = newReconnector(b, "publish")
+	b.out, b.control = newReconnector(b, "publish"), newReconnector(b, "control")
+	b.moves = newWriter(b.out)
 	b.in.newLink = b.startConsumerLink
 	b.inspection = newReconnector(b, "inspect")
 	b.inspectors = newClientPool(managementPoolSize, b.inspection)
 	for range probePoolSize {
 		b.probeLinks = append(b.probeLinks, newReconnector(b, "probe"))
 	}
-	b.managers, b.probes = newClientPool(managementPoolSize, b.out), newClientPool(probePoolSize, b.probeLinks...)
+	b.managers, b.probes = newClientPool(managementPoolSize, b.control), newClientPool(probePoolSize, b.probeLinks...)
 	return b, nil
 }
 
@@ -132,7 +138,7 @@ func (b *Broker) Info() driver.Info {
 // Health reports whether the broker is reachable and accepts publishes, and lists the current
 // warnings.
 func (b *Broker) Health() driver.Health {
-	return driver.Health{PublishErr: b.out.unavailable(), QueryErr: b.out.unreachable(), Warnings: b.Warnings()}
+	return driver.Health{PublishErr: b.Unavailable(), QueryErr: b.control.unreachable(), Warnings: b.Warnings()}
 }
 
 // Open connects to the broker and keeps the connections open until Close.
@@ -155,6 +161,12 @@ func (b *Broker) Open(ctx context.Context) error {
 	b.cluster, _ = conn.Properties["cluster_name"].(string)
 	b.out.Set(conn)
 	b.Running.Go(func() { b.out.Run(b.Ctx) })
+	if conn, err = b.dial(ctx, b.control.role); err != nil {
+		return b.ConnectError(err)
+	}
+	b.control.Set(conn)
+	b.Running.Go(func() { b.control.Run(b.Ctx) })
+	b.Running.Go(func() { b.moves.run(b.Ctx) })
 	b.Running.Go(func() { b.inspection.Run(b.Ctx) })
 	for _, l := range b.probeLinks {
 		b.Running.Go(func() { l.Run(b.Ctx) })
@@ -162,8 +174,9 @@ func (b *Broker) Open(ctx context.Context) error {
 	return nil
 }
 
-// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
-func (b *Broker) Unavailable() error { return b.out.unavailable() }
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can. A publish
+// may have to declare its queue, so it also needs the control connection.
+func (b *Broker) Unavailable() error { return cmp.Or(b.out.unavailable(), b.control.unreachable()) }
 
 // Connect returns the connection of one shard. Its writers run until ctx ends.
 func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(ctx, b) }

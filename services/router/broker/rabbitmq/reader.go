@@ -88,10 +88,10 @@ func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
 
 // republisher writes the copies of browsed messages to their main queue.
 type republisher struct {
-	b       *Broker
-	n       names
-	ch      *amqp.Channel
-	returns chan amqp.Return // nil until the first copy is written
+	b        *Broker
+	n        names
+	ch       *amqp.Channel // open for as long as the broker holds the originals for this reader
+	restored bool          // the main queue is known to exist
 }
 
 // Write writes messages to the main queue and waits for their confirmations.
@@ -99,40 +99,54 @@ func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
 	if err := r.prepareWrites(ctx); err != nil {
 		return err
 	}
-	confirms := make([]*amqp.DeferredConfirmation, len(all))
-	for i, w := range all {
+	results := make(chan error, len(all))
+	for _, w := range all {
 		p, err := r.b.encodeOutgoing(w)
 		if err != nil {
 			return err
 		}
-		if confirms[i], err = r.ch.PublishWithDeferredConfirm("", r.n.queue, true, false, p); err != nil {
-			return r.b.Wrap("failed to republish a message", err)
-		}
+		r.b.moves.write(&outgoing{target: target{key: r.n.queue}, message: p, done: func(err error) { results <- err }})
 	}
-	for _, confirm := range confirms {
-		if confirmed, err := confirm.WaitContext(ctx); err != nil || !confirmed || len(r.returns) > 0 {
-			return protocol.Errorf(protocol.CodeUnavailable, "failed to move messages to %s: the broker did not accept them; they remain in their previous queue", r.n.queue)
-		}
+	if err := r.awaitConfirms(ctx, len(all), results); err != nil {
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to move messages to %s: %s; they remain in their previous queue, but the broker may still store copies",
+			r.n.queue, protocol.AsError(err).Message)
 	}
 	return nil
 }
 
-// prepareWrites enables confirms and ensures that the main queue exists, once.
+// awaitConfirms waits for n write results and returns the first error. It does not wait for the end of
+// a resource alarm, because the caller holds the queue's lock.
+func (r *republisher) awaitConfirms(ctx context.Context, n int, results <-chan error) (err error) {
+	ticker := time.NewTicker(retryInterval)
+	defer ticker.Stop()
+	for n > 0 && err == nil {
+		select {
+		case err = <-results:
+			n--
+		case <-ticker.C:
+			err = r.b.out.unavailable()
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	return err
+}
+
+// prepareWrites checks that copies can be written now, and ensures once that the main queue exists.
 func (r *republisher) prepareWrites(ctx context.Context) error {
-	if r.returns != nil {
-		return nil
+	if !r.restored {
+		if err := r.b.restore(ctx, r.n); err != nil {
+			return err
+		}
+		if err := r.b.newQueues.wait(ctx, r.n.queue); err != nil {
+			return r.b.Wrap("failed to write to queue "+r.n.queue, err)
+		}
+		r.restored = true
 	}
-	if err := r.ch.Confirm(false); err != nil {
-		return r.b.Wrap("failed to enable publisher confirms", err)
+	if r.ch.IsClosed() { // the originals were requeued, so copies would duplicate them
+		return r.b.Wrap("failed to write to queue "+r.n.queue, amqp.ErrClosed)
 	}
-	if err := r.b.restore(ctx, r.n); err != nil {
-		return err
-	}
-	if err := r.b.newQueues.wait(ctx, r.n.queue); err != nil {
-		return r.b.Wrap("failed to write to queue "+r.n.queue, err)
-	}
-	r.returns = r.ch.NotifyReturn(make(chan amqp.Return, 2*driverutil.AdminBatchSize))
-	return nil
+	return r.b.out.unavailable()
 }
 
 // browserTag is the tag of consumers that only inspect a queue.

@@ -75,6 +75,7 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 
 // watch blocks until the connection closes and returns the reason.
 func (l *reconnector) watch(ctx context.Context, conn *connection) error {
+	defer conn.abort()
 	closed := conn.NotifyClose(make(chan *amqp.Error, 1))
 	blocked := conn.NotifyBlocked(make(chan amqp.Blocking, 1))
 	for {
@@ -88,12 +89,28 @@ func (l *reconnector) watch(ctx context.Context, conn *connection) error {
 		case err := <-closed:
 			return closeError(err)
 		case <-ctx.Done():
-			if err := conn.CloseDeadline(time.Now().Add(dialTimeout)); err != nil {
-				l.b.Log.Debug("failed to close connection", "error", err)
-			}
+			l.close(conn)
 			return ctx.Err()
 		}
 	}
+}
+
+// close performs the closing handshake, unless the broker is not reading from the connection. The
+// library's own deadline does not limit the handshake, because each heartbeat extends it.
+func (l *reconnector) close(conn *connection) {
+	if l.blocked.Load() != nil {
+		return
+	}
+	defer time.AfterFunc(dialTimeout, conn.abort).Stop()
+	if err := conn.Close(); err != nil {
+		l.b.Log.Debug("failed to close connection", "error", err)
+	}
+}
+
+// abort closes the socket. That ends the writes that wait for the broker to read, which would otherwise
+// keep the library from closing their channels.
+func (c *connection) abort() {
+	c.socket.Close() //nolint:errcheck // it may be closed already
 }
 
 // closeError returns the reason a connection or channel closed. It is never nil.
@@ -189,7 +206,7 @@ func newClientPool(n int, links ...*reconnector) chan *managementClient {
 }
 
 // manage runs f with exclusive use of a management channel. It returns UNAVAILABLE if the broker is
-// unavailable.
+// unreachable.
 func (b *Broker) manage(ctx context.Context, f func(ch *amqp.Channel) error) error {
 	return withChannel(ctx, b.managers, f)
 }
@@ -201,7 +218,7 @@ func (b *Broker) inspect(ctx context.Context, f func(ch *amqp.Channel) error) (e
 	for range maxProbeAttempts {
 		err = withChannel(ctx, b.inspectors, f)
 		e, ok := errors.AsType[*amqp.Error](err)
-		if err == nil || ok && e.Recover || b.out.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
+		if err == nil || ok && e.Recover || b.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}
@@ -221,7 +238,7 @@ func withChannel(ctx context.Context, pool chan *managementClient, f func(ch *am
 
 func (d *managementClient) do(ctx context.Context, f func(ch *amqp.Channel) error) error {
 	if d.ch == nil || d.ch.IsClosed() {
-		if err := d.link.unavailable(); err != nil {
+		if err := d.link.unreachable(); err != nil {
 			return err
 		}
 		ch, err := d.link.channel(ctx)

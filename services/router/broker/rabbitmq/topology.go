@@ -121,7 +121,7 @@ func (b *Broker) declareDead(ctx context.Context, n names) error {
 // while another declaration is still creating it, and using it then closes the connection.
 func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table) error {
 	defer b.declaring.Lock(name)()
-	epoch := b.out.Epoch.Load()
+	epoch := b.control.Epoch.Load()
 	absent, err := b.isAbsent(ctx, name)
 	if err != nil {
 		return b.Wrap("failed to declare queue "+name, err)
@@ -216,7 +216,7 @@ func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, exist
 // starting, so such results are verified with a probe.
 func (b *Broker) reliableDepth(ctx context.Context, queue string) (messages, consumers int64, err error) {
 	q, exists, slow, err := b.timedPassive(ctx, queue)
-	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && b.out.age() > startupPeriod {
+	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && b.control.age() > startupPeriod {
 		return int64(q.Messages), int64(q.Consumers), err
 	}
 	n, err := b.probeDepth(ctx, queue)

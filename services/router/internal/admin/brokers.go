@@ -37,7 +37,7 @@ func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 		for _, n := range pending {
 			info.PendingOps += n
 		}
-		if q.Count && info.UnavailableReason == "" {
+		if q.Count && (info.UnavailableReason == "" || p.IsReachable(b.ID)) {
 			countBrokerMessages(ctx, &info, remote)
 		}
 		if info.Counted && b.State == protocol.BrokerDraining && info.Stored() == 0 {

@@ -64,7 +64,7 @@ func (u unreachableBrokers) visit(queues []brokerpool.Queue, f func(rq *brokerpo
 		if err == nil {
 			continue
 		}
-		cause := cmp.Or(rq.Health().PublishErr, err)
+		cause := cmp.Or(rq.Health().QueryErr, err)
 		if protocol.CodeOf(cause) != protocol.CodeUnavailable && !errors.Is(cause, context.DeadlineExceeded) {
 			return err
 		}

@@ -113,7 +113,7 @@ func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return ctx.Err()
 	}
-	if unavailable := b.Health().PublishErr; unavailable != nil {
+	if unavailable := b.Health().QueryErr; unavailable != nil {
 		return unavailable
 	}
 	if b.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {

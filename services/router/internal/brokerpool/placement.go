@@ -2,6 +2,7 @@ package brokerpool
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -84,6 +85,11 @@ func (p *Placement) Describe(b protocol.PlacedBroker) protocol.BrokerInfo {
 		}
 	}
 	return info
+}
+
+// IsReachable reports whether a broker is connected and can be queried, even if it refuses publishes.
+func (p *Placement) IsReachable(id string) bool {
+	return slices.ContainsFunc(p.Connected, func(b *Broker) bool { return b.ID == id && b.Health().QueryErr == nil })
 }
 
 // RoutesTo returns the patterns of the routes that lead to a broker.
