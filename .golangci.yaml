@@ -154,6 +154,8 @@ linters:
           allow:
             - github.com/waybill-mq/waybill/services/router/broker/driver$
             - github.com/waybill-mq/waybill/services/router/broker/driverutil$
+            - github.com/waybill-mq/waybill/internal/brokerurl$
+            - github.com/waybill-mq/waybill/internal/certs$
             - github.com/waybill-mq/waybill/internal/message$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: drivers use only the driver contract }

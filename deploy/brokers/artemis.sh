@@ -62,6 +62,16 @@ create_template() {
 create() {
 	cp -R "$template" "$1"
 	sed -i "s|$template.new|$1|g; s|:8161|:$http|g" "$1"/bin/* "$1"/etc/*
+	# On an acceptor with securityDomain=certificates, a client certificate for CN=127.0.0.1 logs in as the user.
+	echo "${user%:*}=CN=127.0.0.1" >"$1/etc/certificate-users.properties"
+	cat >>"$1/etc/login.config" <<CONF
+
+certificates {
+	org.apache.activemq.artemis.spi.core.security.jaas.TextFileCertificateLoginModule required
+		org.apache.activemq.jaas.textfiledn.user="certificate-users.properties"
+		org.apache.activemq.jaas.textfiledn.role="artemis-roles.properties";
+};
+CONF
 }
 
 java_arguments() {

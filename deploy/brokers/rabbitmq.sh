@@ -26,7 +26,7 @@ serve() {
 	environment
 	mkdir -p "$dir/home" "$RABBITMQ_MNESIA_BASE"
 	rm -f "$dir/server.pid" "$dir/log"
-	echo '[rabbitmq_management].' >"$RABBITMQ_ENABLED_PLUGINS_FILE"
+	echo '[rabbitmq_management,rabbitmq_auth_mechanism_ssl].' >"$RABBITMQ_ENABLED_PLUGINS_FILE"
 	configuration >"$RABBITMQ_CONFIG_FILE"
 	advanced >"$RABBITMQ_ADVANCED_CONFIG_FILE"
 	# Start epmd explicitly. Otherwise the node starts one that keeps running after the node exits.

@@ -1,4 +1,4 @@
-// Package certs loads a server's TLS certificate, reloads it when its files change, and issues
+// Package certs loads a TLS certificate, reloads it when its files change, and issues
 // certificates from a private certificate authority (CA).
 package certs
 
@@ -57,6 +57,10 @@ func (r *Reloader) ServerConfig() *tls.Config {
 	}
 }
 
+// Certificate returns the certificate for a client's handshake. It reloads the files as ServerConfig
+// does. The result must not be modified.
+func (r *Reloader) Certificate() *tls.Certificate { return r.certificate() }
+
 // Leaf returns the certificate that the next handshake would use. It must not be modified.
 func (r *Reloader) Leaf() *x509.Certificate { return r.certificate().Leaf }
 
@@ -88,7 +92,7 @@ func (r *Reloader) use(contents Pair) error {
 	}
 	r.current = &cert
 	if time.Now().After(cert.Leaf.NotAfter) {
-		r.log.Warn("the TLS certificate has expired, so clients will reject it; replace it", "file", r.certFile, "expired", cert.Leaf.NotAfter)
+		r.log.Warn("the TLS certificate has expired, so peers will reject it; replace it", "file", r.certFile, "expired", cert.Leaf.NotAfter)
 	} else if time.Until(cert.Leaf.NotAfter) < expiryWarning {
 		r.log.Warn("the TLS certificate expires soon; renew it", "file", r.certFile, "expires", cert.Leaf.NotAfter)
 	}

@@ -72,7 +72,8 @@ func IsRemote(a protocol.Adapter) bool {
 }
 
 // BrokerLocation returns the identity of a remote adapter's broker, without secrets. Adapters with
-// the same location refer to the same broker.
+// the same location refer to the same broker, as do those whose locations differ only in their
+// addresses and share one of them.
 func BrokerLocation(a protocol.Adapter) (string, error) {
 	for _, k := range adapters() {
 		if k.name == a.Name && isRemoteKind(&k) {

@@ -22,8 +22,10 @@ func ArtemisOf(a protocol.Adapter) (Artemis, bool) {
 
 func artemisKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultSTOMPURL, Secret: true, Check: urlValidator(DefaultSTOMPURL, "stomp", "stomps"), Doc: "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."},
+		brokerURLKey("url", DefaultSTOMPURL, "stomp", "stomps", "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."),
 		caKey(),
+		clientCertKey(),
+		privateKeyKey(),
 		delayKey(),
 		externalConsumersKey(),
 	}

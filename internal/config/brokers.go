@@ -66,8 +66,10 @@ func (r *Result) checkBrokers() {
 			r.Problems = append(r.Problems, Problem{Key: b.key, Text: errorMessage(err)})
 			continue
 		}
-		if other, taken := at[location]; taken {
-			r.Problems = append(r.Problems, Problem{Key: join(b.key, choiceConfig), Text: "refers to the same broker as " + other + "; configure each broker only once"})
+		for _, other := range slices.Sorted(maps.Keys(at)) {
+			if locationsOverlap(location, other) {
+				r.Problems = append(r.Problems, Problem{Key: join(b.key, choiceConfig), Text: "refers to the same broker as " + at[other] + "; configure each broker only once"})
+			}
 		}
 		at[location] = b.key
 	}

@@ -17,6 +17,8 @@ func customKeys() []Key {
 		{Name: "driver", Required: true, Check: checkDriverName, Doc: "Name of a driver that is compiled into the routers, as listed by waybill broker capabilities."},
 		{Name: "url", Required: true, Secret: true, Check: urlValidator("scheme://host:1234"), Doc: "URL of the broker. Driver-specific options go in the query string."},
 		caKey(),
+		clientCertKey(),
+		privateKeyKey(),
 		delayKey(),
 		externalConsumersKey(),
 	}

@@ -96,8 +96,10 @@ func builtinKeys() []Key {
 
 func rabbitKeys() []Key {
 	return []Key{
-		{Name: "amqp_url", Default: DefaultAMQPURL, Secret: true, Check: urlValidator(DefaultAMQPURL, "amqp", "amqps"), Doc: "RabbitMQ URL. Use amqps:// for TLS."},
+		brokerURLKey("amqp_url", DefaultAMQPURL, "amqp", "amqps", "RabbitMQ URL. Use amqps:// for TLS."),
 		caKey(),
+		clientCertKey(),
+		privateKeyKey(),
 		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of durable topic subscribers, consumer groups and jobs."},
 		{
 			Name: "max_attempts", Kind: Number, Default: int64(protocol.DefaultMaxRetries), Min: 1, Max: protocol.MaxMaxRetries,

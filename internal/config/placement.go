@@ -23,20 +23,21 @@ func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protoc
 		if err != nil {
 			continue // Check rejects this configuration
 		}
-		p := protocol.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Address: location}
-		if old := findByLocation(before, location); old != nil {
-			p.ID = old.ID
-		} else {
-			p.ID = b.name
-			if isIDTaken(before, b.name) || isIDTaken(now, b.name) {
-				p.ID = uniqueName(b.name, location)
+		now = append(now, protocol.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Address: location})
+	}
+	removed := inheritIDs(now, before)
+	for i := range now {
+		if p := &now[i]; p.ID == "" {
+			id := p.Name
+			if isIDTaken(before, id) || isIDTaken(now, id) {
+				id = uniqueName(id, p.Address)
 			}
+			p.ID = id
 		}
-		now = append(now, p)
 	}
 	current := slices.Clone(now)
-	for _, b := range before {
-		if findByLocation(now, b.Address) != nil || isRetired(c, b.Address) {
+	for _, b := range removed {
+		if isRetired(c, b.Address) {
 			continue
 		}
 		b.State, b.Replaced = protocol.BrokerDraining, true
@@ -48,13 +49,27 @@ func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protoc
 	return now
 }
 
-func findByLocation(all []protocol.PlacedBroker, location string) *protocol.PlacedBroker {
-	for i := range all {
-		if all[i].Address == location {
-			return &all[i]
+// inheritIDs gives each broker in now the ID of the broker in before that has its location, and
+// returns the rest of before. A changed list of addresses can overlap several brokers, so the
+// closest matches are made first, and each ID is used only once.
+func inheritIDs(now, before []protocol.PlacedBroker) []protocol.PlacedBroker {
+	rest := slices.Clone(before)
+	for _, matches := range []func(a, b protocol.PlacedBroker) bool{
+		func(a, b protocol.PlacedBroker) bool { return a.Address == b.Address },
+		func(a, b protocol.PlacedBroker) bool {
+			return a.Name == b.Name && locationsOverlap(a.Address, b.Address)
+		},
+		func(a, b protocol.PlacedBroker) bool { return locationsOverlap(a.Address, b.Address) },
+	} {
+		for i := range now {
+			j := slices.IndexFunc(rest, func(old protocol.PlacedBroker) bool { return matches(now[i], old) })
+			if now[i].ID == "" && j >= 0 {
+				now[i].ID = rest[j].ID
+				rest = slices.Delete(rest, j, j+1)
+			}
 		}
 	}
-	return nil
+	return rest
 }
 
 func isIDTaken(all []protocol.PlacedBroker, id string) bool {
@@ -63,7 +78,7 @@ func isIDTaken(all []protocol.PlacedBroker, id string) bool {
 
 func isRetired(c *protocol.Config, location string) bool {
 	for _, b := range c.Brokers {
-		if at, err := BrokerLocation(b.Adapter); err == nil && b.State == protocol.BrokerRetired && at == location {
+		if at, err := BrokerLocation(b.Adapter); err == nil && b.State == protocol.BrokerRetired && locationsOverlap(at, location) {
 			return true
 		}
 	}

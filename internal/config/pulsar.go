@@ -34,9 +34,11 @@ func PulsarOf(a protocol.Adapter) (Pulsar, bool) {
 
 func pulsarKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultPulsarURL, Secret: true, Check: urlValidator(DefaultPulsarURL, "pulsar", "pulsar+ssl"), Doc: "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."},
-		{Name: "admin_url", Default: DefaultPulsarAdminURL, Secret: true, Check: urlValidator(DefaultPulsarAdminURL, "http", "https"), Doc: "URL of the Pulsar admin API. Requests use the token from url."},
+		brokerURLKey("url", DefaultPulsarURL, "pulsar", "pulsar+ssl", "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."),
+		brokerURLKey("admin_url", DefaultPulsarAdminURL, "http", "https", "URL of the Pulsar admin API. Requests use the token from url."),
 		caKey(),
+		clientCertKey(),
+		privateKeyKey(),
 		{Name: "tenant", Default: scope.DefaultPulsarTenant, Check: scope.CheckToken, Doc: "Pulsar tenant that owns the namespace."},
 		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "Pulsar namespace for the topics. It must already exist."},
 		{

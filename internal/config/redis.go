@@ -22,8 +22,10 @@ func RedisOf(a protocol.Adapter) (Redis, bool) {
 
 func redisKeys() []Key {
 	return []Key{
-		{Name: "redis_url", Default: DefaultRedisURL, Secret: true, Check: urlValidator(DefaultRedisURL, "redis", "rediss"), Doc: "Redis URL, with user and password if required. Use rediss:// for TLS."},
+		brokerURLKey("redis_url", DefaultRedisURL, "redis", "rediss", "Redis URL, with user and password if required. Use rediss:// for TLS."),
 		caKey(),
+		clientCertKey(),
+		privateKeyKey(),
 	}
 }
 

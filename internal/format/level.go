@@ -15,6 +15,9 @@ const (
 	DLQEdit      Feature = "dlq-edit"
 	DLQRetention Feature = "dlq-retention"
 	QueueControl Feature = "queue-control"
+
+	BrokerFailover     Feature = "broker-failover"
+	BrokerCertificates Feature = "broker-certificates"
 )
 
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
@@ -24,4 +27,6 @@ var features = []Requirement{
 	{DLQEdit, 2, "Edit and import dead letters"},
 	{DLQRetention, 2, "Limit the age and size of dead letters"},
 	{QueueControl, 2, "Pause, peek at and purge queues, and cancel messages"},
+	{BrokerFailover, 2, "List several addresses in a broker URL"},
+	{BrokerCertificates, 2, "Log in to a broker with a client certificate"},
 }

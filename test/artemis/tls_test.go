@@ -19,12 +19,16 @@ import (
 func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
-	port := porttest.Port(t)
-	const acceptor = "acceptorConfigurations.tls."
+	port, mutualPort := porttest.Port(t), porttest.Port(t)
+	const acceptor, mutual = "acceptorConfigurations.tls.", "acceptorConfigurations.mutual."
 	server := live.StartArtemis(t,
 		acceptor+"factoryClassName=org.apache.activemq.artemis.core.remoting.impl.netty.NettyAcceptorFactory",
 		acceptor+"params.host=127.0.0.1", fmt.Sprintf(acceptor+"params.port=%d", port), acceptor+"params.protocols=STOMP",
-		acceptor+"params.sslEnabled=true", acceptor+"params.keyStoreType=PEM", acceptor+"params.keyStorePath="+cert.Both)
+		acceptor+"params.sslEnabled=true", acceptor+"params.keyStoreType=PEM", acceptor+"params.keyStorePath="+cert.Both,
+		mutual+"factoryClassName=org.apache.activemq.artemis.core.remoting.impl.netty.NettyAcceptorFactory",
+		mutual+"params.host=127.0.0.1", fmt.Sprintf(mutual+"params.port=%d", mutualPort), mutual+"params.protocols=STOMP",
+		mutual+"params.sslEnabled=true", mutual+"params.keyStoreType=PEM", mutual+"params.keyStorePath="+cert.Both,
+		mutual+"params.needClientAuth=true", mutual+"params.trustStoreType=PEM", mutual+"params.trustStorePath="+cert.CA, mutual+"params.securityDomain=certificates")
 	at, err := url.Parse(server.URL())
 	if err != nil {
 		t.Fatal(err)
@@ -56,4 +60,11 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	} {
 		m.CheckConfigRejected(name, wrong.text, wrong.code, wrong.want)
 	}
+
+	t.Run("ClientCertificate", func(t *testing.T) {
+		harness.ProxiedBroker{
+			Kind: "artemis", URLs: map[string]string{"url": fmt.Sprintf("stomps://127.0.0.1:%d", mutualPort)},
+			Options: "cert_file: FILE, key_file: FILE, ca_file: " + cert.CA,
+		}.CheckRotation(t, cert.PEM(t), other.PEM(t))
+	})
 }

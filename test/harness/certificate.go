@@ -24,7 +24,8 @@ type Certificate struct {
 	CA, Cert, Key, Both string
 }
 
-// NewCertificate creates a CA and a certificate for 127.0.0.1 signed by it.
+// NewCertificate creates a CA and a certificate for 127.0.0.1 signed by it. It is also valid for a
+// client, with the common name 127.0.0.1.
 func NewCertificate(t testing.TB) Certificate {
 	t.Helper()
 	dir := t.TempDir()
@@ -37,13 +38,23 @@ func NewCertificate(t testing.TB) Certificate {
 	write(t, c.CA, authority)
 	leaf := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "127.0.0.1"}, NotBefore: ca.NotBefore, NotAfter: ca.NotAfter,
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	cert, _, key := sign(t, leaf, ca, signer)
 	write(t, c.Cert, cert)
 	write(t, c.Key, key)
 	write(t, c.Both, cert, key)
 	return c
+}
+
+// PEM returns the contents of the file Both.
+func (c Certificate) PEM(t testing.TB) string {
+	t.Helper()
+	text, err := os.ReadFile(c.Both)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }
 
 // sign creates a certificate with a new key. If signer is nil, the certificate is self-signed.

@@ -46,8 +46,8 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	live.StartPulsar(t,
 		fmt.Sprintf("brokerServicePortTls=%d", port), fmt.Sprintf("webServicePortTls=%d", over),
 		"tlsCertificateFilePath="+cert.Cert, "tlsKeyFilePath="+cert.Key, "tlsTrustCertsFilePath="+cert.CA,
-		"authenticationEnabled=true", "authorizationEnabled=true", "superUserRoles=admin",
-		"authenticationProviders=org.apache.pulsar.broker.authentication.AuthenticationProviderToken",
+		"authenticationEnabled=true", "authorizationEnabled=true", "superUserRoles=admin,127.0.0.1",
+		"authenticationProviders=org.apache.pulsar.broker.authentication.AuthenticationProviderToken,org.apache.pulsar.broker.authentication.AuthenticationProviderTls",
 		"tokenSecretKey=data:;base64,"+base64.StdEncoding.EncodeToString([]byte(secret)),
 		"brokerClientAuthenticationPlugin=org.apache.pulsar.client.impl.auth.AuthenticationToken", "brokerClientAuthenticationParameters=token:"+good,
 	)
@@ -83,6 +83,19 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	} {
 		m.CheckConfigRejected(name, wrong.text, wrong.code, wrong.want)
 	}
+
+	t.Run("ClientCertificate", func(t *testing.T) {
+		harness.ProxiedBroker{
+			Kind: "pulsar", URLs: map[string]string{"url": fmt.Sprintf("pulsar+ssl://127.0.0.1:%d", port), "admin_url": https},
+			Options: "cert_file: FILE, key_file: FILE, ca_file: " + cert.CA,
+		}.CheckRotation(t, cert.PEM(t), other.PEM(t))
+	})
+	t.Run("TokenFile", func(t *testing.T) {
+		harness.ProxiedBroker{
+			Kind: "pulsar", URLs: map[string]string{"url": fmt.Sprintf("pulsar+ssl://token:{file:login}@127.0.0.1:%d", port), "admin_url": https},
+			Options: "ca_file: " + cert.CA,
+		}.CheckRotation(t, good, expired)
+	})
 }
 
 func failed(t *testing.T, c harness.CommandResult) bool {

@@ -4,12 +4,14 @@ package rabbitmq_test
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -19,8 +21,10 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
 	port := porttest.Port(t)
-	live.StartRabbitMQ(t, fmt.Sprintf("listeners.ssl.default = 127.0.0.1:%d", port),
-		"ssl_options.cacertfile = "+cert.CA, "ssl_options.certfile = "+cert.Cert, "ssl_options.keyfile = "+cert.Key, "ssl_options.verify = verify_none")
+	server := live.StartRabbitMQ(t, fmt.Sprintf("listeners.ssl.default = 127.0.0.1:%d", port),
+		"ssl_options.cacertfile = "+cert.CA, "ssl_options.certfile = "+cert.Cert, "ssl_options.keyfile = "+cert.Key,
+		"ssl_options.verify = verify_peer", "ssl_options.fail_if_no_peer_cert = false",
+		"auth_mechanisms.1 = PLAIN", "auth_mechanisms.2 = EXTERNAL", "ssl_cert_login_from = common_name")
 	config := func(scheme, user string, port int, ca string) string {
 		return fmt.Sprintf("brokers: {far: {name: rabbitmq, config: {amqp_url: '%s://%s@127.0.0.1:%d/', ca_file: %s}}}\nroutes: [{pattern: /queue/far/**, broker: far}]\n", scheme, user, port, ca)
 	}
@@ -44,4 +48,18 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	} {
 		m.CheckConfigRejected(name, wrong.text, wrong.code, wrong.want)
 	}
+
+	server.Admin(t, http.MethodPut, "/api/users/127.0.0.1", map[string]string{"password_hash": "", "tags": ""}, nil)
+	server.Admin(t, http.MethodPut, "/api/permissions/%2F/127.0.0.1", map[string]string{"configure": ".*", "write": ".*", "read": ".*"}, nil)
+	t.Run("ClientCertificate", func(t *testing.T) {
+		harness.ProxiedBroker{
+			Kind: "rabbitmq", URLs: map[string]string{"amqp_url": fmt.Sprintf("amqps://127.0.0.1:%d", port)},
+			Options: "cert_file: FILE, key_file: FILE, ca_file: " + cert.CA,
+		}.CheckRotation(t, cert.PEM(t), other.PEM(t))
+	})
+	t.Run("AddressesOfTwoClusters", func(t *testing.T) {
+		private, _, _ := strings.Cut(strings.TrimPrefix(server.VirtualHost(t), "amqp://guest:guest@"), "/")
+		shared, _, _ := strings.Cut(live.SharedRabbitMQ(t).VirtualHost(t), "/t")
+		harness.AwaitConflict(t, rabbitmq.Adapter, fmt.Sprintf(`{"amqp_url": "%s,%s"}`, shared, private), "nodes of one cluster")
+	})
 }

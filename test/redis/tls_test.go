@@ -23,7 +23,7 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
 	port := porttest.Port(t)
 	server := live.StartRedis(t, fmt.Sprintf("tls-port %d", port), "tls-cert-file "+cert.Cert, "tls-key-file "+cert.Key,
-		"tls-ca-cert-file "+cert.CA, "tls-auth-clients no", "requirepass secret")
+		"tls-ca-cert-file "+cert.CA, "tls-auth-clients optional", "requirepass secret")
 	at, err := url.Parse(server.URL())
 	if err != nil {
 		t.Fatal(err)
@@ -64,4 +64,14 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
 	} {
 		m.CheckConfigRejected(name, wrong.text, wrong.code, wrong.want)
 	}
+
+	t.Run("ClientCertificate", func(t *testing.T) {
+		harness.ProxiedBroker{
+			Kind: "redis", URLs: map[string]string{"redis_url": fmt.Sprintf("rediss://:secret@127.0.0.1:%d", port)},
+			Options: "cert_file: FILE, key_file: FILE, ca_file: " + cert.CA,
+		}.CheckRotation(t, cert.PEM(t), other.PEM(t))
+	})
+	t.Run("PasswordFile", func(t *testing.T) {
+		harness.ProxiedBroker{Kind: "redis", URLs: map[string]string{"redis_url": "redis://:{file:login}@" + at.Host}}.CheckRotation(t, "secret", "S3cret")
+	})
 }

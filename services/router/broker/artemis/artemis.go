@@ -5,8 +5,6 @@ package artemis
 import (
 	"context"
 	"errors"
-	"net"
-	"net/url"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,9 +17,6 @@ import (
 // Broker is the driver for an Artemis server.
 type Broker struct {
 	driverutil.Base
-	address string // host and port
-	user    *url.Userinfo
-	secure  bool
 
 	management      *managementClient
 	closing         closingConsumers
@@ -44,29 +39,12 @@ type Broker struct {
 
 var _ driver.Driver = (*Broker)(nil)
 
-const defaultURL = "stomp://localhost:61613"
-
-// options holds the configuration keys that are specific to this driver.
-type options struct {
-	URL string `json:"url"`
-}
+var urlSpec = driverutil.URLSpec{Key: "url", Default: "stomp://localhost:61613", Scheme: "stomp", Port: "61613", TLSScheme: "stomps", TLSPort: "61613"}
 
 // New validates the options and returns a broker. It does not connect until Open.
 func New(c driver.Config) (driver.Driver, error) {
-	o := options{URL: defaultURL}
-	if err := c.Decode(&o); err != nil {
-		return nil, err
-	}
-	at, err := url.Parse(o.URL)
-	if err != nil || at.Hostname() == "" || at.Scheme != "stomp" && at.Scheme != "stomps" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid STOMP address (example: %s)", defaultURL)
-	}
-	port := at.Port()
-	if port == "" {
-		port = "61613"
-	}
-	b := &Broker{address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
-	if err := b.Init(c, at.Scheme+"://"+b.address); err != nil {
+	b := &Broker{}
+	if err := b.InitEndpoints(c, urlSpec); err != nil {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
@@ -120,7 +98,14 @@ func (b *Broker) Open(ctx context.Context) error {
 	if err != nil {
 		return b.ConnectError(err)
 	}
-	if err := b.preflight(ctx, conn); err != nil {
+	err = b.preflight(ctx, conn)
+	if err == nil {
+		err = b.Endpoints.Verify(ctx, driverutil.Verifier{
+			New: New, Same: b.isInterchangeable, BeforeUse: true,
+			Requirement: "all addresses in url must lead to one broker or its backups, through acceptors with the same anycastPrefix and multicastPrefix",
+		})
+	}
+	if err != nil {
 		conn.abort(errClosed, "")
 		conn.running.Wait()
 		return err

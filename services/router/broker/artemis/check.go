@@ -54,6 +54,15 @@ func (b *Broker) SameBroker(_ context.Context, other driver.Driver) (bool, error
 	return ok && b.node != "" && o.node == b.node, nil
 }
 
+// isInterchangeable reports whether other reaches the same queues under the same destination names.
+// A backup has the node ID of its primary. The other brokers of a cluster have their own queues.
+func (b *Broker) isInterchangeable(ctx context.Context, other driver.Driver) (bool, error) {
+	if o, ok := other.(*Broker); !ok || o.queuePrefix != b.queuePrefix || o.topicPrefix != b.topicPrefix {
+		return false, nil
+	}
+	return b.SameBroker(ctx, other)
+}
+
 // findPrefixes detects whether the acceptor strips /queue/ and /topic/ from destinations. It
 // creates a queue with the prefix and one without, sends a message, and checks which queue receives
 // it.

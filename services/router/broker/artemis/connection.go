@@ -5,11 +5,11 @@ package artemis
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/url"
 	"strconv"
 	"strings"
 	"sync"
@@ -68,11 +68,20 @@ type outgoing struct {
 	at    time.Time
 }
 
-// dial opens a connection. The caller must wait for connection.running after it ends.
-func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
+// dial connects to the first address that accepts the login. The caller must wait for
+// connection.running after the connection ends.
+func (b *Broker) dial(ctx context.Context, role string) (conn *connection, err error) {
+	err = b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
+		conn, err = b.dialAddress(ctx, at, role)
+		return err
+	})
+	return conn, err
+}
+
+func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	nc, err := b.connect(ctx)
+	nc, err := b.connect(ctx, at.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +89,7 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 		nc: nc, in: newReader(deadlineReader{nc}), done: make(chan struct{}), wake: make(chan struct{}, 1),
 		pending: make(map[string]*outgoing), handlers: make(map[string]func(f *frame.Frame)),
 	}
-	if err := c.handshake(ctx, b.connectFrame(role)); err != nil {
+	if err := c.handshake(ctx, connectFrame(at, role)); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
 	c.running.Go(c.read)
@@ -88,26 +97,23 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 	return c, nil
 }
 
-func (b *Broker) connect(ctx context.Context) (net.Conn, error) {
-	if b.secure {
-		d := tls.Dialer{Config: b.TLS}
-		return d.DialContext(ctx, "tcp", b.address)
+func (b *Broker) connect(ctx context.Context, address string) (net.Conn, error) {
+	if b.Endpoints.IsTLS() {
+		return b.TLS.DialContext(ctx, "tcp", address)
 	}
 	var d net.Dialer
-	return d.DialContext(ctx, "tcp", b.address)
+	return d.DialContext(ctx, "tcp", address)
 }
 
-func (b *Broker) connectFrame(role string) *frame.Frame {
-	host, _, err := net.SplitHostPort(b.address)
-	if err != nil {
-		host = b.address
-	}
+// connectFrame returns the CONNECT frame for a URL. Without credentials, the broker can take the
+// login from the client certificate.
+func connectFrame(at *url.URL, role string) *frame.Frame {
 	f := frame.New(frame.CONNECT,
-		frame.AcceptVersion, "1.2", frame.Host, host, "client", "waybill "+role,
+		frame.AcceptVersion, "1.2", frame.Host, at.Hostname(), "client", "waybill "+role,
 		frame.HeartBeat, fmt.Sprintf("%d,%d", promisedHeartbeat.Milliseconds(), requestedHeartbeat.Milliseconds()),
 	)
-	if password, has := b.user.Password(); has || b.user.Username() != "" {
-		f.Header.Add(frame.Login, b.user.Username())
+	if password, has := at.User.Password(); has || at.User.Username() != "" {
+		f.Header.Add(frame.Login, at.User.Username())
 		f.Header.Add(frame.Passcode, password)
 	}
 	return f

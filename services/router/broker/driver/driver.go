@@ -32,7 +32,10 @@ type Config struct {
 	Name string
 	// Options is the JSON object under the key config in the mesh configuration. It may be empty.
 	Options json.RawMessage
-	Logger  *slog.Logger // nil disables logging
+	// Reload returns Options with the current values of the secrets that they refer to. It is nil if
+	// the options cannot change.
+	Reload func() (json.RawMessage, error)
+	Logger *slog.Logger // nil disables logging
 }
 
 // Decode decodes c.Options into options, whose fields keep their values if their keys are not set.

@@ -2,6 +2,7 @@
 package drivers
 
 import (
+	"encoding/json"
 	"log/slog"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -27,29 +28,39 @@ func All() []driver.Adapter {
 }
 
 // WithSecrets returns a function like New that first resolves the secret references in the broker's
-// URLs. dir is the directory of secret files, or empty if there is none.
+// URLs, and lets the driver resolve them again for each login. dir is the directory of secret
+// files, or empty if there is none.
 func WithSecrets(dir string) func(protocol.PlacedBroker, *slog.Logger) (broker.Remote, error) {
-	return func(b protocol.PlacedBroker, log *slog.Logger) (_ broker.Remote, err error) {
-		if b.Adapter.Config, err = config.ResolveSecrets(b.Adapter, secretref.ForBrokers(dir)); err != nil {
+	return func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
+		resolve := func() (json.RawMessage, error) { return config.ResolveSecrets(b.Adapter, secretref.ForBrokers(dir)) }
+		options, err := resolve()
+		if err != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "broker %s, %s", b.Name, protocol.AsError(err).Message)
 		}
-		return New(b, log)
+		c := driver.Config{ID: b.ID, Name: b.Name, Options: options, Logger: log}
+		if secretref.Contains(string(b.Adapter.Config)) {
+			c.Reload = resolve
+		}
+		return newBroker(config.DriverName(b.Adapter), c)
 	}
 }
 
 // New creates the broker for b's adapter without connecting to it. It returns UNSUPPORTED if this
 // build does not have that adapter.
 func New(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
-	name := config.DriverName(b.Adapter)
+	return newBroker(config.DriverName(b.Adapter), driver.Config{ID: b.ID, Name: b.Name, Options: b.Adapter.Config, Logger: log})
+}
+
+func newBroker(name string, c driver.Config) (broker.Remote, error) {
 	for _, adapter := range All() {
 		if adapter.Name != name {
 			continue
 		}
-		d, err := adapter.New(driver.Config{ID: b.ID, Name: b.Name, Options: b.Adapter.Config, Logger: log})
+		d, err := adapter.New(c)
 		if err != nil {
 			return nil, err
 		}
-		return remote.New(d, log), nil
+		return remote.New(d, c.Logger), nil
 	}
 	return nil, protocol.Errorf(protocol.CodeUnsupported, "adapter %.64q is not supported by this router: upgrade the routers (waybill broker capabilities lists the supported adapters)", name)
 }

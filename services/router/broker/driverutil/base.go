@@ -5,7 +5,6 @@ package driverutil
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"log/slog"
 	"sync"
@@ -23,8 +22,10 @@ type Base struct {
 	ConfigWarnings
 
 	Log *slog.Logger
-	// TLS trusts the system roots and the certificates in the option ca_file.
-	TLS *tls.Config
+	// TLS supplies the configuration of each TLS connection.
+	TLS *TLSFiles
+	// Endpoints holds the broker's addresses and credentials. It is set by InitEndpoints.
+	Endpoints *Endpoints
 	// Ctx ends when the driver is closed. Close then waits for Running.
 	Ctx     context.Context //nolint:containedctx // the driver's lifetime
 	Running sync.WaitGroup
@@ -35,24 +36,41 @@ type Base struct {
 	meshDelay bool
 }
 
-// Init applies the options that all drivers share, ca_file and delay. address is shown in logs and
-// errors, so it must not contain a password.
+// Init applies the options that all drivers share: ca_file, cert_file, key_file and delay. address
+// is shown in logs and errors, so it must not contain a password.
 func (b *Base) Init(c driver.Config, address string) (err error) {
 	var shared struct {
-		CAFile string `json:"ca_file"`
-		Delay  string `json:"delay"`
+		tlsOptions
+
+		Delay string `json:"delay"`
 	}
 	if err := c.Decode(&shared); err != nil {
 		return err
 	}
-	if b.TLS, err = loadTLSConfig(shared.CAFile); err != nil {
-		return err
-	}
 	b.Identity = Identity{ID: c.ID, DisplayName: cmp.Or(c.Name, c.ID), Address: address}
 	b.Log = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("broker", b.DisplayName)
+	if b.TLS, err = loadTLSFiles(shared.tlsOptions, b.Log); err != nil {
+		return err
+	}
 	b.meshDelay = shared.Delay == string(driver.DelayMesh)
 	b.DeadLetters.base = b
 	b.Ctx, b.cancel = context.WithCancel(context.Background())
+	return nil
+}
+
+// InitEndpoints is like Init for a broker whose URL may list several addresses. It also sets
+// Endpoints from the option that spec describes.
+func (b *Base) InitEndpoints(c driver.Config, spec URLSpec) (err error) {
+	if err := b.Init(c, ""); err != nil {
+		return err
+	}
+	if b.Endpoints, err = b.NewEndpoints(c, spec); err != nil {
+		return err
+	}
+	b.Address = b.Endpoints.String()
+	if b.TLS.Certificate() != nil && !b.Endpoints.IsTLS() {
+		return b.Errorf(protocol.CodeInvalidArgs, "has a cert_file, which needs TLS; use the scheme %s in %s", spec.TLSScheme, spec.Key)
+	}
 	return nil
 }
 

@@ -36,7 +36,7 @@ func protocolHint(err error) string {
 	opErr, isNet := errors.AsType[*net.OpError](err)
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	_, noTLS := errors.AsType[tls.RecordHeaderError](err)
-	if isNet && opErr.Op == "dial" || untrusted || noTLS {
+	if isNet && opErr.Op == "dial" || untrusted || noTLS || isCertificateRejected(err) {
 		return ""
 	}
 	return "; if the port or the TLS setting does not match the broker, correct the address"
@@ -44,7 +44,7 @@ func protocolHint(err error) string {
 
 // AuthError returns the error for a broker that is reachable but denies access.
 func (i Identity) AuthError(err error) error {
-	return i.Errorf(protocol.CodeForbidden, "denied access (%v); set a valid user and password in the configured address and grant the permissions listed in the broker's guide", err)
+	return i.Errorf(protocol.CodeForbidden, "denied access (%v); set a valid user and password in the configured address, or a cert_file that the broker accepts as a login, and grant the permissions listed in the broker's guide", err)
 }
 
 // UnavailableError returns the error for a broker that became unreachable after it was opened.
@@ -57,6 +57,9 @@ var errTimeout = errors.New("no response from the broker")
 // normalizeTimeout replaces any timeout error with errTimeout. Client libraries report timeouts in
 // different ways, some only as text.
 func normalizeTimeout(err error) error {
+	if _, several := errors.AsType[*addressesError](err); several {
+		return err
+	}
 	netErr, isNet := errors.AsType[net.Error](err)
 	if isNet && netErr.Timeout() || errors.Is(err, context.DeadlineExceeded) || err != nil && strings.Contains(err.Error(), "i/o timeout") {
 		return errTimeout

@@ -9,13 +9,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Errors for the admin API's 404 and 409 responses.
@@ -32,42 +36,87 @@ func (f forbiddenError) Error() string { return f.reason }
 // adminClient is a client for Pulsar's HTTP admin API.
 type adminClient struct {
 	client    http.Client
-	base      string
-	token     string
+	endpoints *driverutil.Endpoints
+	token     func() string
 	namespace string // "tenant/namespace"
 }
 
-// do sends a request for a path relative to a.base. body and into are optional JSON values.
-func (a *adminClient) do(ctx context.Context, method, path string, body, into any) error {
-	var sent io.Reader = http.NoBody
+func newAdminClient(b *Broker, c driver.Config) (*adminClient, error) {
+	endpoints, err := b.NewEndpoints(c, adminURLSpec)
+	if err != nil {
+		return nil, err
+	}
+	if endpoints.User() != nil {
+		return nil, b.Errorf(protocol.CodeInvalidArgs, "has credentials in admin_url; remove them, because the admin API uses the token in url or the client certificate")
+	}
+	dialTLS := func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return b.TLS.DialContext(ctx, network, address)
+	}
+	return &adminClient{
+		endpoints: endpoints, token: b.token, namespace: b.o.Tenant + "/" + b.o.Namespace,
+		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, DialTLSContext: dialTLS, IdleConnTimeout: time.Minute}, CheckRedirect: forwardToken, Timeout: callTimeout},
+	}, nil
+}
+
+// forwardToken keeps the token when a broker redirects a request to the broker that owns the topic.
+// The HTTP client would drop it for another host name. The token never moves from HTTPS to HTTP.
+func forwardToken(next *http.Request, via []*http.Request) error {
+	const maxRedirects = 10
+	if len(via) >= maxRedirects {
+		return errors.New("too many redirects")
+	}
+	next.Header.Del("Authorization")
+	if token := via[0].Header.Get("Authorization"); token != "" && (via[0].URL.Scheme == "http" || next.URL.Scheme == "https") {
+		next.Header.Set("Authorization", token)
+	}
+	return nil
+}
+
+// do sends a request for a path relative to /admin/v2/. body and into are optional JSON values. If
+// an address does not respond or reports a server error, do repeats the request at the next one, so
+// the request must be idempotent.
+func (a *adminClient) do(ctx context.Context, method, path string, body, into any) (err error) {
+	var sent, data []byte
 	if body != nil {
-		text, err := json.Marshal(body)
-		if err != nil {
+		if sent, err = json.Marshal(body); err != nil {
 			return err
 		}
-		sent = bytes.NewReader(text)
 	}
-	request, err := http.NewRequestWithContext(ctx, method, a.base+path, sent)
-	if err != nil {
+	var status int
+	if err := a.endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
+		status, data, err = a.send(ctx, method, at.Scheme+"://"+at.Host+"/admin/v2/"+path, sent)
+		if err == nil && status >= http.StatusInternalServerError {
+			err = statusError(status, data)
+		}
+		return err
+	}); err != nil {
 		return err
 	}
-	request.Header.Set("Content-Type", "application/json")
-	if a.token != "" {
-		request.Header.Set("Authorization", "Bearer "+a.token)
-	}
-	response, err := a.client.Do(request)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close() //nolint:errcheck // read-only body
-	data, err := io.ReadAll(response.Body)
-	if err != nil {
-		return err
-	}
-	if err := statusError(response.StatusCode, data); err != nil || into == nil {
+	if err := statusError(status, data); err != nil || into == nil {
 		return err
 	}
 	return json.Unmarshal(data, into)
+}
+
+// send sends one request and returns the status and body of the response.
+func (a *adminClient) send(ctx context.Context, method, address string, body []byte) (status int, data []byte, err error) {
+	request, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
+	if err != nil {
+		return 0, nil, err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	if token := a.token(); token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	response, err := a.client.Do(request)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer response.Body.Close() //nolint:errcheck // read-only body
+	data, err = io.ReadAll(response.Body)
+	return response.StatusCode, data, err
 }
 
 func statusError(status int, data []byte) error {

@@ -118,7 +118,7 @@ func (r *backlogReader) Close(context.Context) error {
 // subscribe creates the consumer. It does not reconnect, because its unsettled messages would be
 // redelivered and counted twice.
 func (r *backlogReader) subscribe() error {
-	consumer, err := r.b.client.Subscribe(pulsar.ConsumerOptions{
+	consumer, err := r.b.client().Subscribe(pulsar.ConsumerOptions{
 		Topic: r.from.topic, SubscriptionName: r.from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {

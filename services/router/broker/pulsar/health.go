@@ -45,7 +45,7 @@ func (b *Broker) Unavailable() error {
 		return nil
 	}
 	if f, ok := errors.AsType[forbiddenError](b.health.err); ok {
-		return b.Errorf(protocol.CodeUnavailable, "no longer grants access (%s); set a valid, unexpired token in url", f.reason)
+		return b.Errorf(protocol.CodeUnavailable, "no longer grants access (%s); set a valid, unexpired token in url, or renew the client certificate", f.reason)
 	}
 	return b.UnavailableError(b.health.err)
 }
@@ -173,7 +173,7 @@ func (b *Broker) preflight(ctx context.Context) error {
 	case isForbidden:
 		return b.authError(f.reason)
 	case err != nil:
-		return b.Errorf(protocol.CodeUnavailable, "cannot be reached through its admin API %s: %s; start it, or correct admin_url", b.admin.base, driverutil.DescribeDialError(err))
+		return b.Errorf(protocol.CodeUnavailable, "cannot be reached through its admin API %s: %s; start it, or correct admin_url", b.admin.endpoints, driverutil.DescribeDialError(err))
 	case len(problems) > 0:
 		return protocol.Errorf(protocol.CodeConflict, "namespace %s of broker %s at %s has %s; change this on the broker or use another namespace", b.admin.namespace, b.DisplayName, b.Address, strings.Join(problems, ", and "))
 	}

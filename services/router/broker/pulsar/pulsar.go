@@ -5,10 +5,7 @@ package pulsar
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
-	"net"
-	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -16,7 +13,6 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -39,10 +35,9 @@ type Broker struct {
 	driverutil.Base
 	o     options
 	names scope.Pulsar
-	token string
 
-	client         pulsar.Client
-	maxMessageSize int // in bytes
+	clients        map[string]addressClient // by address
+	maxMessageSize int                      // in bytes
 	admin          *adminClient
 	health         healthCheck
 	writers        writers
@@ -60,17 +55,16 @@ type Broker struct {
 
 var _ driver.Driver = (*Broker)(nil)
 
-const (
-	defaultURL          = "pulsar://localhost:6650"
-	defaultAdminURL     = "http://localhost:8080"
-	defaultRetryDelayMs = 1000
+const defaultRetryDelayMs = 1000
+
+var (
+	// urlSpec describes the service URL. Its password is a JSON Web Token, which the admin API uses too.
+	urlSpec      = driverutil.URLSpec{Key: "url", Default: "pulsar://localhost:6650", Scheme: "pulsar", Port: "6650", TLSScheme: "pulsar+ssl", TLSPort: "6651"}
+	adminURLSpec = driverutil.URLSpec{Key: "admin_url", Default: "http://localhost:8080", Scheme: "http", Port: "80", TLSScheme: "https", TLSPort: "443"}
 )
 
 // options holds the configuration keys that are specific to this driver.
 type options struct {
-	// URL may contain a JSON Web Token as its password. The admin API uses the same token.
-	URL       string `json:"url"`
-	AdminURL  string `json:"admin_url"`
 	Tenant    string `json:"tenant"`
 	Namespace string `json:"namespace"`
 	// RetryDelayMs is the delay before every retry, in milliseconds.
@@ -79,32 +73,22 @@ type options struct {
 
 // New validates the options and returns a broker. It does not connect until Open.
 func New(c driver.Config) (driver.Driver, error) {
-	o := options{URL: defaultURL, AdminURL: defaultAdminURL, Tenant: scope.DefaultPulsarTenant, Namespace: scope.DefaultPulsarNamespace, RetryDelayMs: defaultRetryDelayMs}
+	o := options{Tenant: scope.DefaultPulsarTenant, Namespace: scope.DefaultPulsarNamespace, RetryDelayMs: defaultRetryDelayMs}
 	if err := c.Decode(&o); err != nil {
 		return nil, err
-	}
-	at, err := url.Parse(o.URL)
-	if err != nil || at.Hostname() == "" || at.Scheme != "pulsar" && at.Scheme != "pulsar+ssl" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid Pulsar address (example: %s)", defaultURL)
-	}
-	adminURL, err := url.Parse(o.AdminURL)
-	if err != nil || adminURL.Hostname() == "" || adminURL.Scheme != "http" && adminURL.Scheme != "https" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is not a valid Pulsar admin API address (example: %s)", defaultAdminURL)
 	}
 	names, err := scope.NewPulsar(o.Tenant, o.Namespace)
 	if err != nil {
 		return nil, err
 	}
 	b := &Broker{o: o, names: names}
-	if err := b.Init(c, at.Scheme+"://"+at.Host); err != nil {
+	if err := b.InitEndpoints(c, urlSpec); err != nil {
+		return nil, err
+	}
+	if b.admin, err = newAdminClient(b, c); err != nil {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
-	b.token, _ = at.User.Password()
-	b.admin = &adminClient{
-		base: adminURL.Scheme + "://" + adminURL.Host + "/admin/v2/", token: b.token, namespace: o.Tenant + "/" + o.Namespace,
-		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, TLSClientConfig: b.TLS.Clone(), TLSHandshakeTimeout: dialTimeout, IdleConnTimeout: time.Minute}, Timeout: callTimeout},
-	}
 	b.health.err = errors.New("not connected yet")
 	return b, nil
 }
@@ -131,71 +115,41 @@ func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects, validates the namespace and monitors the broker until Close.
 func (b *Broker) Open(ctx context.Context) error {
-	if err := b.dial(ctx); err != nil {
+	var o pulsar.ClientOptions
+	if err := b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
+		o, err = b.clientOptions(ctx, at.Host)
+		return err
+	}); err != nil {
 		return b.Errorf(protocol.CodeUnavailable, "cannot be reached: %s; start it, or correct url", driverutil.DescribeDialError(err))
 	}
 	if err := b.preflight(ctx); err != nil {
 		return err
 	}
-	o := pulsar.ClientOptions{
-		URL: b.Address, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: keepaliveInterval,
-		MemoryLimitBytes: -1, // no limit, because the router already limits its unconfirmed publishes
-		Logger:           clientLog{log: b.Log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
-	}
-	if b.isSecure() {
-		o.TLSConfig = b.TLS
-	}
-	if b.token != "" {
-		o.Authentication = pulsar.NewAuthenticationToken(b.token)
-	}
-	if err := b.checkHandshake(o); err != nil {
+	if err := b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) error { return b.checkHandshake(ctx, o, at) }); err != nil {
 		return err
 	}
-	client, err := pulsar.NewClient(o)
-	if err != nil {
+	if err := b.openClients(o); err != nil {
 		return b.ConnectError(err)
 	}
-	b.client = client
 	b.maxMessageSize = b.admin.maxMessageSize(ctx)
 	b.health.set(nil)
 	b.Running.Go(func() { b.monitorHealth(b.Ctx) })
 	return nil
 }
 
-func (b *Broker) isSecure() bool { return strings.HasPrefix(b.Address, "pulsar+ssl:") }
-
-// dial opens and closes a test connection, because the client does not report why a broker is
-// unreachable.
-func (b *Broker) dial(ctx context.Context) error {
-	at, err := url.Parse(b.Address)
-	if err != nil {
-		return err
-	}
-	port := cmp.Or(at.Port(), "6650")
-	var d interface {
-		DialContext(ctx context.Context, network, address string) (net.Conn, error)
-	} = &net.Dialer{}
-	if b.isSecure() {
-		port, d = cmp.Or(at.Port(), "6651"), &tls.Dialer{Config: b.TLS}
-	}
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	c, err := d.DialContext(ctx, "tcp", net.JoinHostPort(at.Hostname(), port))
-	if err != nil {
-		return err
-	}
-	return c.Close()
-}
-
 // authError returns the error for a broker that is reachable but denies access.
 func (b *Broker) authError(reason string) error {
-	return b.Errorf(protocol.CodeForbidden, "denied access (%s); set a valid, unexpired token in url (pulsar://token:TOKEN@…) and grant the permissions listed in the Pulsar guide", reason)
+	return b.Errorf(protocol.CodeForbidden, "denied access (%s); set a valid, unexpired token in url (pulsar://token:TOKEN@…), or a cert_file that the broker accepts as a login, and grant the permissions listed in the Pulsar guide", reason)
 }
 
-// checkHandshake verifies that the server speaks the Pulsar protocol. It uses a short timeout so
-// that it finishes before Open's caller gives up.
-func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
-	o.ConnectionTimeout, o.OperationTimeout = handshakeTimeout, handshakeTimeout
+// checkHandshake verifies that the server at one address speaks the Pulsar protocol. It uses a short
+// timeout so that it finishes before Open's caller gives up.
+func (b *Broker) checkHandshake(ctx context.Context, o pulsar.ClientOptions, at *url.URL) error {
+	timeout := handshakeTimeout
+	if deadline, ok := ctx.Deadline(); ok && len(b.Endpoints.Addresses()) > 1 {
+		timeout = min(timeout, max(time.Until(deadline), time.Second))
+	}
+	o = probeOptions(o, at.Scheme+"://"+at.Host, timeout)
 	handshake := &handshakeError{}
 	o.Logger = clientLog{log: b.Log, onWarning: handshake.observe}
 	client, err := pulsar.NewClient(o)
@@ -203,7 +157,7 @@ func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
 		return b.ConnectError(err)
 	}
 	defer client.Close()
-	if _, err := client.TopicPartitions("persistent://" + b.admin.namespace + "/waybill"); err != nil {
+	if _, err := client.TopicPartitions(b.probeTopic()); err != nil {
 		if reason := cmp.Or(handshake.text(), authErrorText(err)); reason != "" {
 			return b.authError(reason)
 		}
@@ -218,8 +172,8 @@ func (b *Broker) Close(ctx context.Context) error {
 	err := b.Base.Close(ctx)
 	return cmp.Or(driverutil.RunWithContext(ctx, func() {
 		b.Running.Wait()
-		if b.client != nil {
-			b.client.Close()
+		for _, c := range b.clients {
+			c.close()
 		}
 		b.admin.client.CloseIdleConnections()
 	}), err)

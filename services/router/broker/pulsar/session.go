@@ -103,7 +103,7 @@ func (x *session) open(ctx context.Context, fifo bool) error {
 }
 
 func (x *session) consume(at source, fifo bool) error {
-	consumer, err := x.c.b.client.Subscribe(x.options(at, fifo))
+	consumer, err := x.c.b.client().Subscribe(x.options(at, fifo))
 	if err != nil {
 		return err
 	}

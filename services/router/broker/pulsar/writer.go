@@ -191,14 +191,14 @@ func (w *writer) ensureProducer(p *producer) *producer {
 // the connection is lost, which marks the producer as lost.
 func (w *writer) newProducer() (*producer, error) {
 	p := &producer{}
-	parts, err := w.b.client.TopicPartitions(w.topic)
+	parts, err := w.b.client().TopicPartitions(w.topic)
 	if err == nil && (len(parts) != 1 || parts[0] != w.topic) {
 		err = protocol.Errorf(protocol.CodeConflict, "topic %s has partitions, but a queue must not be partitioned", w.topic)
 	}
 	if err != nil {
 		return nil, err
 	}
-	p.Producer, err = w.b.client.CreateProducer(pulsar.ProducerOptions{
+	p.Producer, err = w.b.client().CreateProducer(pulsar.ProducerOptions{
 		Topic: w.topic, SendTimeout: -1, MaxPendingMessages: 2 * maxInFlight, DisableBatching: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {
 			w.b.epoch.Add(1)

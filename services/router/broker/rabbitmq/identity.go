@@ -13,12 +13,12 @@ import (
 )
 
 // SameBroker reports whether other connects to the same cluster and virtual host. Cluster names
-// need not be unique, so it creates an exclusive queue on b and checks for it on other. The prefix
-// option is not compared, because some queue names do not include the prefix and would still
-// collide.
+// need not be unique, or equal on all nodes, so it creates an exclusive queue on b and checks for it
+// on other. The prefix option is not compared, because some queue names do not include the prefix
+// and would still collide.
 func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool, err error) {
 	o, is := other.(*Broker)
-	if !is || o.cluster != b.cluster || o.vhost != b.vhost {
+	if !is || o.vhost != b.vhost {
 		return false, nil
 	}
 	name := b.o.Prefix + ".__same." + nuid.Next()
@@ -34,17 +34,18 @@ func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool
 	return same, b.Wrap("failed to compare with broker "+o.DisplayName, err)
 }
 
-// isLocked reports whether the queue exists and is exclusive to another connection.
+// isLocked reports whether the queue exists and is exclusive to another connection. It tries to
+// create the queue, because a node may not yet know of a queue that another node has just created.
 func (b *Broker) isLocked(ctx context.Context, name string) (bool, error) {
 	err := b.manage(ctx, func(ch *amqp.Channel) error {
-		_, err := ch.QueueDeclarePassive(name, false, true, true, false, nil)
+		if _, err := ch.QueueDeclare(name, false, true, true, false, nil); err != nil {
+			return err
+		}
+		_, err := ch.QueueDelete(name, false, false, false)
 		return err
 	})
 	if isCode(err, amqp.ResourceLocked) {
 		return true, nil
-	}
-	if isCode(err, amqp.NotFound) {
-		return false, nil
 	}
 	return false, err
 }

@@ -6,15 +6,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -44,19 +41,15 @@ type Broker struct {
 	conflicts  conflictLog
 	classic    sync.Map // set of the broker-independent names of classic queues
 
-	cluster          string // the cluster name that the broker reports
-	quorumPriorities bool   // this version's quorum queues let high-priority messages overtake others
-	hasDeliveryLimit bool   // this version's quorum queues have a default delivery limit
+	quorumPriorities bool // this version's quorum queues let high-priority messages overtake others
+	hasDeliveryLimit bool // this version's quorum queues have a default delivery limit
 
 }
 
 var _ driver.Driver = (*Broker)(nil)
 
-const defaultURL = "amqp://localhost:5672"
-
 // options holds the configuration keys that are specific to this driver.
 type options struct {
-	URL string `json:"amqp_url"`
 	// Prefix starts the names of the topic subscribers' queues and of the dead-letter exchange.
 	Prefix string `json:"prefix"`
 	// MaxAttempts, PrefetchCount and QueueMode apply to subscribers that do not set max_retries,
@@ -70,21 +63,16 @@ type options struct {
 
 // New validates the options and returns a broker. It does not connect until Open.
 func New(c driver.Config) (driver.Driver, error) {
-	o := options{URL: defaultURL, Prefix: scope.DefaultAMQPPrefix, MaxAttempts: protocol.DefaultMaxRetries, PrefetchCount: protocol.DefaultConcurrency}
+	o := options{Prefix: scope.DefaultAMQPPrefix, MaxAttempts: protocol.DefaultMaxRetries, PrefetchCount: protocol.DefaultConcurrency}
 	if err := c.Decode(&o); err != nil {
 		return nil, err
-	}
-	uri, err := amqp.ParseURI(o.URL)
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is not a valid AMQP address (example: %s): %v", defaultURL, redact.Error(err, o.URL))
 	}
 	names, err := scope.NewAMQP(o.Prefix)
 	if err != nil {
 		return nil, err
 	}
-	at := uri.Scheme + "://" + uri.Host + ":" + strconv.Itoa(uri.Port) + "/" + strings.TrimPrefix(uri.Vhost, "/")
-	b := &Broker{o: o, names: names, vhost: uri.Vhost}
-	if err := b.Init(c, at); err != nil {
+	b := &Broker{o: o, names: names}
+	if err := b.initLogin(c); err != nil {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
@@ -158,7 +146,6 @@ func (b *Broker) Open(ctx context.Context) error {
 		return errors.Join(conn.Close(), b.Errorf(protocol.CodeUnsupported, "runs RabbitMQ %s; 3.10 or later is required", version))
 	}
 	b.hasDeliveryLimit, b.quorumPriorities = major >= 4, major >= 4
-	b.cluster, _ = conn.Properties["cluster_name"].(string)
 	b.out.Set(conn)
 	b.Running.Go(func() { b.out.Run(b.Ctx) })
 	if conn, err = b.dial(ctx, b.control.role); err != nil {
@@ -171,7 +158,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	for _, l := range b.probeLinks {
 		b.Running.Go(func() { l.Run(b.Ctx) })
 	}
-	return nil
+	return b.Endpoints.Verify(ctx, driverutil.Verifier{New: New, Same: b.SameBroker, Requirement: "all addresses in amqp_url must be nodes of one cluster"})
 }
 
 // Unavailable returns the reason the broker cannot accept publishes now, or nil if it can. A publish

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"sync/atomic"
 	"time"
 
@@ -37,7 +38,8 @@ type reconnector struct {
 // connection is an AMQP connection and its underlying socket.
 type connection struct {
 	*amqp.Connection
-	socket *bufferedConn
+	socket  *bufferedConn
+	address string // host and port
 }
 
 func newReconnector(b *Broker, role string) *reconnector {
@@ -48,26 +50,38 @@ func newReconnector(b *Broker, role string) *reconnector {
 	return l
 }
 
-func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
+// dial connects to the first address that accepts the login.
+func (b *Broker) dial(ctx context.Context, role string) (conn *connection, err error) {
+	err = b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
+		conn, err = b.dialAddress(ctx, at, role)
+		return err
+	})
+	return conn, err
+}
+
+func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*connection, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
-	var result connection
-	var err error
-	result.Connection, err = amqp.DialConfig(b.o.URL, amqp.Config{
-		TLSClientConfig: b.TLS.Clone(),
+	socket, err := dialer.DialContext(ctx, "tcp", at.Host)
+	if err != nil {
+		return nil, err
+	}
+	result := connection{socket: newBufferedConn(socket), address: at.Host}
+	// Closing the socket keeps a dead peer from blocking the handshake.
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { socket.Close() }) //nolint:errcheck // it only interrupts the handshake
+	result.Connection, err = amqp.DialConfig(at.String(), amqp.Config{
+		TLSClientConfig: b.tlsConfig(at),
+		SASL:            b.mechanisms(at),
 		Heartbeat:       heartbeat,
 		Properties:      amqp.Table{"connection_name": "waybill " + role, "product": "waybill"},
-		Dial: func(network, address string) (net.Conn, error) {
-			conn, err := dialer.DialContext(ctx, network, address)
-			if err != nil {
-				return nil, err
-			}
-			// The deadline keeps a dead peer from blocking the handshake. The library clears it
-			// afterwards.
-			result.socket = newBufferedConn(conn)
-			return result.socket, conn.SetDeadline(time.Now().Add(dialTimeout))
-		},
+		Dial:            func(string, string) (net.Conn, error) { return result.socket, nil },
 	})
+	if !stop() {
+		return nil, ctx.Err()
+	}
 	if err != nil {
+		socket.Close() //nolint:errcheck // the library may have closed it already
 		return nil, err
 	}
 	return &result, nil
@@ -121,10 +135,10 @@ func closeError(err *amqp.Error) error {
 	return err
 }
 
-func (l *reconnector) onConnect(*connection) {
+func (l *reconnector) onConnect(conn *connection) {
 	l.since.Store(new(time.Now()))
 	l.blocked.Store(nil)
-	l.b.Log.Info("connected", "connection", l.role, "address", l.b.Address)
+	l.b.Log.Info("connected", "connection", l.role, "address", conn.address)
 }
 
 // age returns the time since the connection was established.

@@ -22,6 +22,8 @@ const (
 	reconnectDelay = 200 * time.Millisecond
 )
 
+var errAddressChanged = errors.New("the driver switched to another address")
+
 // hub receives the subscribed channels of all shards on one connection.
 type hub struct {
 	b    *Broker
@@ -132,7 +134,8 @@ func (h *hub) session() error {
 	h.mu.Unlock()
 	ctx, cancel := context.WithCancel(h.b.Ctx)
 	defer cancel()
-	conn := h.b.client.Subscribe(ctx)
+	server := h.b.client()
+	conn := server.Subscribe(ctx)
 	ended := make(chan error, 1)
 	var receiving sync.WaitGroup
 	defer func() {
@@ -146,6 +149,9 @@ func (h *hub) session() error {
 	for err == nil {
 		select {
 		case <-h.wake:
+			if h.b.client() != server {
+				return errAddressChanged
+			}
 			subscribed, err = h.adjust(ctx, conn, subscribed)
 		case err = <-ended:
 		case <-ctx.Done():

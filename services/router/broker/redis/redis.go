@@ -4,7 +4,10 @@ package redis
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -15,7 +18,6 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -28,7 +30,7 @@ const (
 // Broker is the driver for a Redis server.
 type Broker struct {
 	driverutil.Base
-	client            *client.Client
+	clients           map[string]*client.Client // by address
 	writer            *writer
 	hub               *hub
 	unavailableReason atomic.Pointer[string] // nil while Redis is available
@@ -37,39 +39,75 @@ type Broker struct {
 
 var _ driver.Driver = (*Broker)(nil)
 
-const defaultURL = "redis://localhost:6379"
-
-// options holds the configuration keys that are specific to this driver.
-type options struct {
-	URL string `json:"redis_url"`
+// urlSpec allows the parameters of the client library, except for the timeouts and retries, which
+// the driver sets itself.
+var urlSpec = driverutil.URLSpec{
+	Key: "redis_url", Default: "redis://localhost:6379", Scheme: "redis", Port: "6379", TLSScheme: "rediss", TLSPort: "6379",
+	Parameters: []string{
+		"client_name", "conn_max_idle_time", "conn_max_lifetime", "conn_max_lifetime_jitter", "db", "idle_timeout", "max_active_conns",
+		"max_concurrent_dials", "max_conn_age", "max_idle_conns", "min_idle_conns", "pipeline_pool_size", "pipeline_read_buffer_size",
+		"pipeline_write_buffer_size", "pool_fifo", "pool_size", "pool_timeout", "protocol", "skip_verify",
+	},
 }
 
 // New validates the options and returns a broker. It does not connect until Open.
 func New(c driver.Config) (driver.Driver, error) {
-	o := options{URL: defaultURL}
-	if err := c.Decode(&o); err != nil {
+	b := &Broker{clients: map[string]*client.Client{}}
+	if err := b.InitEndpoints(c, urlSpec); err != nil {
 		return nil, err
 	}
-	opts, err := client.ParseURL(o.URL)
-	switch {
-	case err != nil:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s): %v", c.ID, defaultURL, redact.Error(err, o.URL))
-	case opts.Network != "tcp":
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s)", c.ID, defaultURL)
-	}
-	b := &Broker{}
-	if err := b.Init(c, scheme(opts)+"://"+opts.Addr); err != nil {
-		return nil, err
-	}
-	if opts.TLSConfig != nil {
-		opts.TLSConfig.RootCAs = b.TLS.RootCAs
+	at := b.Endpoints.URL()
+	at.User = nil // each connection reads the current credentials
+	opts, err := client.ParseURL(at.String())
+	if err != nil { // not quoted, because parameter values are treated as secrets
+		return nil, b.Errorf(protocol.CodeInvalidArgs, "has an invalid redis_url; the path must be a database number, parameters must have valid values, and skip_verify needs the scheme rediss")
 	}
 	disableClientLog()
 	opts.MaxRetries = -1 // retrying an unanswered publish could deliver it twice
 	opts.DialTimeout, opts.ReadTimeout, opts.WriteTimeout, opts.ContextTimeoutEnabled = requestTimeout, requestTimeout, requestTimeout, true
-	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	b.client, b.writer, b.hub = client.NewClient(opts), newWriter(b), newHub(b)
+	if len(b.Endpoints.Addresses()) > 1 {
+		opts.DialerRetries = 1 // a single attempt, so that an unreachable address does not delay the failover
+	}
+	opts.CredentialsProvider = b.credentials
+	if opts.TLSConfig != nil {
+		opts.Dialer = b.tlsDialer(opts.TLSConfig.InsecureSkipVerify)
+	}
+	for _, address := range b.Endpoints.Addresses() {
+		one := *opts
+		one.Addr, one.MaintNotificationsConfig = address, &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
+		b.clients[address] = client.NewClient(&one)
+	}
+	b.writer, b.hub = newWriter(b), newHub(b)
 	return b, nil
+}
+
+func (b *Broker) credentials() (username, password string) {
+	user := b.Endpoints.User()
+	password, _ = user.Password()
+	return user.Username(), password
+}
+
+// tlsDialer returns a dialer that uses the current TLS files.
+func (b *Broker) tlsDialer(skipVerify bool) func(ctx context.Context, network, address string) (net.Conn, error) {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		d := tls.Dialer{NetDialer: &net.Dialer{Timeout: requestTimeout}, Config: b.TLS.Config()}
+		d.Config.InsecureSkipVerify = skipVerify
+		return d.DialContext(ctx, network, address)
+	}
+}
+
+// client returns the client for the address in use. The writer and the hub must use the same one,
+// because a server delivers only the messages that were published to it or to its cluster.
+func (b *Broker) client() *client.Client { return b.clients[b.Endpoints.Current()] }
+
+// ping checks the address in use. If that fails, it switches to the next address that responds.
+func (b *Broker) ping(ctx context.Context) error {
+	before := b.client()
+	err := b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) error { return b.clients[at.Host].Ping(ctx).Err() })
+	if b.client() != before {
+		b.hub.notify()
+	}
+	return err
 }
 
 // discardLogger keeps the client library from writing to standard error. Relevant failures are
@@ -79,13 +117,6 @@ type discardLogger struct{}
 func (discardLogger) Printf(context.Context, string, ...any) {}
 
 var disableClientLog = sync.OnceFunc(func() { client.SetLogger(discardLogger{}) })
-
-func scheme(opts *client.Options) string {
-	if opts.TLSConfig != nil {
-		return "rediss"
-	}
-	return "redis"
-}
 
 // Durability returns none, because Redis Pub/Sub stores nothing.
 func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
@@ -103,7 +134,7 @@ func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects to Redis and monitors the connection until Close.
 func (b *Broker) Open(ctx context.Context) error {
-	if err := b.client.Ping(ctx).Err(); isAuthError(err) {
+	if err := b.ping(ctx); isAuthError(err) {
 		return b.AuthError(err)
 	} else if err != nil {
 		return b.ConnectError(err)
@@ -116,15 +147,16 @@ func (b *Broker) Open(ctx context.Context) error {
 
 // isAuthError reports whether Redis denied access.
 func isAuthError(err error) bool {
-	return err != nil && slices.ContainsFunc([]string{"NOAUTH", "WRONGPASS", "NOPERM", "ERR AUTH", "ERR invalid password"}, func(begin string) bool {
-		return strings.HasPrefix(err.Error(), begin)
+	reply, ok := errors.AsType[client.Error](err)
+	return ok && slices.ContainsFunc([]string{"NOAUTH", "WRONGPASS", "NOPERM", "ERR AUTH", "ERR invalid password"}, func(begin string) bool {
+		return strings.HasPrefix(reply.Error(), begin)
 	})
 }
 
 // monitorHealth pings Redis, so that an outage is detected even without publishes.
 func (b *Broker) monitorHealth() {
 	for driverutil.Sleep(b.Ctx, healthCheckInterval) {
-		b.recordHealth(b.client.Ping(b.Ctx).Err())
+		b.recordHealth(b.ping(b.Ctx))
 	}
 }
 
@@ -147,7 +179,11 @@ func (b *Broker) recordHealth(err error) {
 
 // Close closes all connections. Unhandled messages are lost.
 func (b *Broker) Close(ctx context.Context) error {
-	return errors.Join(b.Base.Close(ctx), b.client.Close())
+	err := b.Base.Close(ctx)
+	for _, c := range b.clients {
+		err = errors.Join(err, c.Close())
+	}
+	return err
 }
 
 // Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.

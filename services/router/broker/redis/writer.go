@@ -70,7 +70,7 @@ func (w *writer) next() []outgoing {
 func (w *writer) publish(batch []outgoing) {
 	ctx, cancel := context.WithTimeout(w.b.Ctx, requestTimeout)
 	defer cancel()
-	pipe := w.b.client.Pipeline()
+	pipe := w.b.client().Pipeline()
 	results := make([]*client.IntCmd, len(batch))
 	for i := range batch {
 		results[i] = pipe.Publish(ctx, batch[i].channel, batch[i].body)

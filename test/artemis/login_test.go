@@ -1,0 +1,36 @@
+//go:build integration
+
+package artemis_test
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker/artemis"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestAddressList_FailsOver(t *testing.T) {
+	t.Parallel()
+	harness.ProxiedBroker{Kind: "artemis", URLs: map[string]string{"url": shared(t).URL()}}.CheckFailover(t)
+}
+
+// The two acceptors of the broker interpret destination names differently.
+func TestAddressList_RefusesDifferentAcceptors(t *testing.T) {
+	t.Parallel()
+	_, plain, _ := strings.Cut(shared(t).PlainURL(), "@")
+	harness.AwaitConflict(t, artemis.Adapter, fmt.Sprintf(`{"url": "%s,%s"}`, shared(t).URL(), plain), "anycastPrefix")
+}
+
+func TestPasswordFile_IsReadForEachLogin(t *testing.T) {
+	t.Parallel()
+	at, err := url.Parse(shared(t).URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	password, _ := at.User.Password()
+	address := "stomp://" + at.User.Username() + ":{file:login}@" + at.Host
+	harness.ProxiedBroker{Kind: "artemis", URLs: map[string]string{"url": address}}.CheckRotation(t, password, "S3cret")
+}
