@@ -33,7 +33,7 @@ func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
 	f.Subscribe("w", protocol.Subscription{Queue: "q"})
 	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
 	q.StalledFor(f.Clock.Now)
-	if _, err := pauses.Pause(t.Context(), protocol.QueuePauseRequest{Queue: "q"}); err != nil {
+	if _, err := pauses.Pause(t.Context(), PauseStep{QueuePauseRequest: protocol.QueuePauseRequest{Queue: "q"}}); err != nil {
 		t.Fatal(err)
 	}
 	f.Advance(time.Hour)

@@ -23,8 +23,8 @@ import (
 
 // Verbs that a shard's owner serves under protocol.SubjectRouterShard, for the Coordinator.
 const (
-	VerbPause  = "pause"  // protocol.QueuePauseRequest → protocol.QueuePauseReply
-	VerbResume = "resume" // protocol.QueuePauseRequest → protocol.QueuePauseReply
+	VerbPause  = "pause"  // PauseStep → protocol.QueuePauseReply
+	VerbResume = "resume" // PauseStep → protocol.QueuePauseReply
 	VerbPurge  = "purge"  // protocol.QueuePurgeRequest → protocol.QueuePurgeReply
 	VerbPeek   = "peek"   // protocol.PeekRequest → protocol.PeekPage
 	VerbCancel = "cancel" // CancelStep → CancelResult

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
@@ -143,7 +144,7 @@ func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
 	f := newFixture(t, nil)
 	ctx, name := meshtest.Context(t), scope.JobsQueue(protocol.DefaultQueue)
-	_, err := f.Controls().Pauses.Pause(ctx, protocol.QueuePauseRequest{Queue: name})
+	_, err := f.Controls().Pauses.Pause(ctx, control.PauseStep{QueuePauseRequest: protocol.QueuePauseRequest{Queue: name}})
 	f.must(err)
 	_, err = f.Define(ctx, protocol.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
 	f.must(err)
