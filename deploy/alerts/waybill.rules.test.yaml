@@ -104,7 +104,7 @@ tests:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
               summary: 'The backlog is growing.'
-              description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
+              description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency. Paused queues do not cause this alert.'
               runbook: docs/how-to/runbooks.md#waybillbackloggrowing
   - name: WaybillBacklogGrowing does not fire
     interval: 1m
@@ -112,6 +112,53 @@ tests:
       - {series: 'waybill_messages_ready{service="router"}', values: '2000-10x40'}
     alert_rule_test:
       - eval_time: 35m
+        alertname: WaybillBacklogGrowing
+        exp_alerts: []
+  - name: WaybillBacklogGrowing fires while another queue is paused
+    interval: 1m
+    input_series:
+      - {series: 'waybill_messages_ready{service="router"}', values: '7000+100x40'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '5000x40'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillBacklogGrowing
+        exp_alerts:
+          - exp_labels: {severity: warning, service: router}
+            exp_annotations:
+              summary: 'The backlog is growing.'
+              description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency. Paused queues do not cause this alert.'
+              runbook: docs/how-to/runbooks.md#waybillbackloggrowing
+  - name: WaybillBacklogGrowing ignores the growth of a paused queue
+    interval: 1m
+    input_series:
+      - {series: 'waybill_messages_ready{service="router"}', values: '7000+100x40'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '5000+100x40'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillBacklogGrowing
+        exp_alerts: []
+  - name: WaybillBacklogGrowing ignores the size of a paused queue
+    interval: 1m
+    input_series:
+      - {series: 'waybill_messages_ready{service="router"}', values: '5000+10x40'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '5000x40'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillBacklogGrowing
+        exp_alerts: []
+  - name: WaybillBacklogGrowing does not fire while a resumed queue drains
+    interval: 1m
+    input_series:
+      - {series: 'waybill_messages_ready{service="router"}', values: '5000+100x20 6990-10x30'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '5000+100x20 0x30'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: WaybillBacklogGrowing
+        exp_alerts: []
+      - eval_time: 36m
+        alertname: WaybillBacklogGrowing
+        exp_alerts: []
+      - eval_time: 37m
         alertname: WaybillBacklogGrowing
         exp_alerts: []
   - name: WaybillQueueStalled fires
@@ -167,7 +214,7 @@ tests:
           - exp_labels: {severity: info, route: parse}
             exp_annotations:
               summary: 'A queue of parse has been paused for an hour.'
-              description: 'The queue delivers nothing, and the stall alerts ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
+              description: 'The queue delivers nothing, and the alerts for a growing or stalled backlog ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
               runbook: docs/how-to/runbooks.md#waybillqueuepaused
   - name: WaybillQueuePaused does not fire
     interval: 1m

@@ -51,12 +51,13 @@ groups:
           description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
           runbook: docs/how-to/runbooks.md#waybillbrokerdown
       - alert: WaybillBacklogGrowing
-        expr: 'waybill_messages_ready{service="router"} > 1000 and deriv(waybill_messages_ready{service="router"}[15m]) > 0'
+        # Routers of version 0.1.0 do not report the paused messages, which then default to 0.
+        expr: 'waybill_messages_ready{service="router"} - (waybill_messages_paused or 0 * waybill_messages_ready) > 1000 and deriv((waybill_messages_ready{service="router"} - (waybill_messages_paused or 0 * waybill_messages_ready))[15m:1m]) > 0'
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: 'The backlog is growing.'
-          description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
+          description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency. Paused queues do not cause this alert.'
           runbook: docs/how-to/runbooks.md#waybillbackloggrowing
       - alert: WaybillQueueStalled
         expr: 'waybill_stalled_seconds{service="router"} > 300'
@@ -80,7 +81,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: 'A queue of {{ $labels.route }} has been paused for an hour.'
-          description: 'The queue delivers nothing, and the stall alerts ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
+          description: 'The queue delivers nothing, and the alerts for a growing or stalled backlog ignore it. Find it with `waybill queue ls`, then run `waybill queue resume` when the cause is fixed.'
           runbook: docs/how-to/runbooks.md#waybillqueuepaused
       - alert: WaybillNoConsumers
         expr: 'waybill_queues_without_consumers{service="router"} > 0'

@@ -129,6 +129,9 @@ func TestMetrics_PausedQueueRaisesNoStallAlert(t *testing.T) {
 			t.Errorf("%s: got %v while the queue is paused, want 0", name, got)
 		}
 	}
+	if got := m.Metric("waybill_messages_paused"); got != 1 {
+		t.Errorf("waybill_messages_paused: got %v, want 1", got)
+	}
 	control("resume")
 	awaitSamples(t, m, `queues_paused{route="idle"} 0`, `messages_paused{route="idle"} 0`)
 	for _, name := range alertGauges {

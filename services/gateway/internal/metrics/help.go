@@ -37,7 +37,8 @@ var counterHelp = map[string]string{
 
 // gaugeHelp maps the names of service gauges to help texts.
 var gaugeHelp = map[string]string{
-	"messages_ready":           "Messages that are stored and waiting for delivery.",
+	"messages_ready":           "Messages that are stored and waiting for delivery, including those in paused queues.",
+	"messages_paused":          "Ready messages in paused queues.",
 	"messages_in_flight":       "Messages that are delivered and not yet settled.",
 	"messages_delayed":         "Messages held until a retry or scheduled time.",
 	"messages_dead":            "Messages in dead-letter queues.",

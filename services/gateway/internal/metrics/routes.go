@@ -75,8 +75,8 @@ var routeGauges = []struct {
 	name, service, help string
 	value               func(protocol.RouteDepth) float64
 }{
-	{"messages_ready", routerService, "Messages that are stored and waiting for delivery, including those in paused queues.", func(d protocol.RouteDepth) float64 { return float64(d.Ready) }},
-	{"messages_paused", routerService, "Ready messages in paused queues.", func(d protocol.RouteDepth) float64 { return float64(d.PausedReady) }},
+	{"messages_ready", routerService, gaugeHelp["messages_ready"], func(d protocol.RouteDepth) float64 { return float64(d.Ready) }},
+	{"messages_paused", routerService, gaugeHelp["messages_paused"], func(d protocol.RouteDepth) float64 { return float64(d.PausedReady) }},
 	{"messages_in_flight", routerService, gaugeHelp["messages_in_flight"], func(d protocol.RouteDepth) float64 { return float64(d.InFlight) }},
 	{"messages_delayed", "retry", gaugeHelp["messages_delayed"], func(d protocol.RouteDepth) float64 { return float64(d.Delayed) }},
 	{"messages_dead", "dlq", gaugeHelp["messages_dead"], func(d protocol.RouteDepth) float64 { return float64(d.Dead) }},

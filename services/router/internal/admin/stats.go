@@ -23,6 +23,10 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	for i := range found {
 		sum.Merge(&found[i])
 	}
+	var pausedReady int64
+	for _, depth := range sum.Depths {
+		pausedReady += depth.PausedReady
+	}
 	process := r.Process()
 	sum.Counters.All[ledger.Superseded] += process.Superseded
 	sum.Counters.All[ledger.Refused] += process.Refused
@@ -35,6 +39,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 			"queues":                   float64(sum.Queues),
 			"workers":                  float64(process.Workers),
 			"messages_ready":           float64(process.Load.Messages + sum.Remote.Live + sum.Remote.Ready - sum.InHandover - sum.InFlight),
+			"messages_paused":          float64(pausedReady),
 			"messages_in_flight":       float64(sum.InFlight),
 			"messages_in_handover":     float64(sum.InHandover),
 			"stored_bytes":             float64(process.Load.Bytes),
