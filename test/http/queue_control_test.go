@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -57,5 +58,27 @@ func TestQueueControls_WorkAcrossKill(t *testing.T) {
 		t.Errorf("got cause %v, want %v", cause, client.ErrMessageCancelled)
 	}
 	wantProblem(t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusNotFound, protocol.CodeNotFound)
+	checkCancelAbortsWebhookCall(t, m)
 	m.Balanced()
+}
+
+func checkCancelAbortsWebhookCall(t *testing.T, m *harness.Mesh) {
+	t.Helper()
+	hook := newTarget(t, func(_ http.ResponseWriter, c webhookCall) {
+		select {
+		case <-c.Context().Done():
+		case <-t.Context().Done():
+		}
+	})
+	// The call must not time out while the test waits.
+	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "hook", "timeout_ms": 2 * harness.Timeout.Milliseconds()})
+	id := publish(t, m, "hook", "x")
+	running := harness.Receive(t, "the call", hook.calls)
+	if got := m.Run("cancel", id); got.Code != 0 || !strings.Contains(got.Stdout, "1 running") {
+		t.Fatalf("got %+v, want 1 running message", got)
+	}
+	harness.Receive(t, "the call to be canceled", running.Context().Done())
+	if got := m.AwaitIdle("e", harness.Timeout)["/queue/e/hook"]; got.Counters[protocol.CountDiscarded] != 1 || got.Counters[protocol.CountFailed] != 0 {
+		t.Errorf("got %+v, want 1 discarded message and no failure", got)
+	}
 }

@@ -79,8 +79,20 @@ func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
 	dir, _ := unpack(t)
 	b := harness.Current
 	url, _ := startSecured(t, b, dir)
-	if result := b.Run(t, url, "dlq", "causes"); !strings.Contains(result.Stderr, "waybill upgrade finalize") {
-		t.Errorf("causes before finalizing: got %+v, want UNSUPPORTED", result)
+	const id = "01900000-0000-7000-8000-000000000001"
+	export := filepath.Join(dir, "export.jsonl")
+	must(t, os.WriteFile(export, []byte(`{"message_id":"`+id+`","queue":"/queue/saved/dead"}`), 0o600))
+	refusal := regexp.MustCompile(`UNSUPPORTED: .*needs format level 2.*waybill upgrade finalize`)
+	for _, args := range [][]string{
+		{"dlq", "causes"}, {"dlq", "edit", id, "--patch", "[]"}, {"dlq", "import", export},
+		{"dlq", "redrive", "saved/dead", "--rate", "1"}, {"dlq", "discard", "saved/dead", "--limit", "1"},
+		{"task", "ls"}, {"task", "show", "any"}, {"task", "pause", "any"}, {"task", "resume", "any"}, {"task", "cancel", "any"},
+		{"queue", "pause", "saved/ready"}, {"queue", "resume", "saved/ready"}, {"queue", "peek", "saved/ready"},
+		{"queue", "purge", "saved/ready", "--yes"}, {"cancel", id},
+	} {
+		if result := b.Run(t, url, args...); result.Code == 0 || !refusal.MatchString(result.Stderr) {
+			t.Errorf("%v before finalizing: got %+v, want %s", args, result, refusal)
+		}
 	}
 	run(t, b, url, "upgrade", "finalize")
 	harness.Await(t, "the dlq service has the new level", func() bool { return strings.Contains(b.Run(t, url, "dlq", "causes").Stdout, "exit status 65") })

@@ -155,7 +155,7 @@ func (c *caller) count(ctx context.Context, name string, resp *http.Response) {
 	switch {
 	case resp != nil:
 		result = outcomeOf(resp.StatusCode)
-	case errors.Is(ctx.Err(), context.Canceled): // the gateway is shutting down
+	case errors.Is(ctx.Err(), context.Canceled): // the gateway is shutting down, or an operator cancelled the message
 		result = protocol.Cancelled
 	}
 	c.onCall(name, result)
