@@ -12,7 +12,8 @@ import (
 
 // RenewSecret replaces the Secret of a closed ledger whose log was restored to an earlier state. Such a
 // ledger assigns the same keys again, to other messages. With the old secret, a worker that outlived
-// the restore would take the new deliveries for ones that it has already handled.
+// the restore would take the new deliveries for ones that it has already handled. The dlq service
+// also detects restored tasks by the new secret.
 //
 // RenewSecret does nothing if the log is empty or its newest frame is unreadable, which Open reports.
 func RenewSecret(ctx context.Context, conn *nats.Conn, stream, name string) error {

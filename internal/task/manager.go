@@ -31,6 +31,9 @@ const (
 // Options configures a Manager.
 type Options struct {
 	Store Store
+	// StoreID identifies Store. It must stay the same across restarts and failovers, and must change
+	// when Store is restored from a backup.
+	StoreID string
 	// Records holds the contents of Store, by task ID.
 	Records map[string][]byte
 	// Kinds holds the implementation for each value of protocol.Task.Kind.
@@ -61,7 +64,11 @@ type entry struct {
 	stopped   chan struct{}
 }
 
-// Start returns a manager that continues the running tasks in o.Records. The caller must call Stop.
+// restoredReason is the reason of a task that was running when a backup was taken.
+const restoredReason = "restored from a backup that was taken while the task was running: resume or cancel it"
+
+// Start returns a manager that continues the running tasks in o.Records. It pauses those that were
+// restored from a backup, because the restore may be meant to undo them. The caller must call Stop.
 func Start(o Options) *Manager {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	m := &Manager{o: o, tasks: map[string]*entry{}}
@@ -79,6 +86,11 @@ func Start(o Options) *Manager {
 		e.Task.Unconfirmed += e.Reserved
 		e.Reserved = 0
 		m.tasks[id] = e
+		if e.Task.State == protocol.TaskRunning && e.StoreID != o.StoreID {
+			// No write is needed, because the next manager finds the same difference.
+			e.Task.State, e.Task.Reason = protocol.TaskPaused, restoredReason
+			o.Logger.Warn("paused a task that was restored from a backup", "task", id)
+		}
 		if e.Task.State == protocol.TaskRunning {
 			m.launch(e)
 		}
@@ -274,6 +286,7 @@ func (m *Manager) store(e *entry) (wait func(context.Context) error) {
 		return func(context.Context) error { return nil }
 	}
 	e.Task.UpdatedAt, e.Task.Reason = time.Now().UTC(), message.Truncate(e.Task.Reason, maxReasonBytes)
+	e.StoreID = m.o.StoreID
 	value, err := kvdoc.Marshal(&e.Record)
 	if err != nil {
 		return func(context.Context) error { return err }

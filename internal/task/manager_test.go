@@ -25,6 +25,7 @@ type world struct {
 
 	mu        sync.Mutex
 	epoch     int
+	storeID   string
 	records   map[string][]byte
 	remaining int64
 	processed int64
@@ -46,7 +47,7 @@ func newWorld(t *testing.T, messages int64) *world {
 func (w *world) takeOver() {
 	w.mu.Lock()
 	w.epoch++
-	o := task.Options{Store: fencedStore{w, w.epoch}, Records: maps.Clone(w.records), Kinds: map[string]task.Kind{"test": w}}
+	o := task.Options{Store: fencedStore{w, w.epoch}, StoreID: w.storeID, Records: maps.Clone(w.records), Kinds: map[string]task.Kind{"test": w}}
 	w.mu.Unlock()
 	m := task.Start(o)
 	w.m = m
@@ -234,6 +235,29 @@ func TestPause_LastsUntilResume(t *testing.T) {
 		if got := w.after(3*time.Second, q, protocol.TaskCompleted); got.Done != 1000 || got.Reason != "" {
 			t.Errorf("got %+v, want 1000 messages and no reason", got)
 		}
+	})
+}
+
+func TestRestore_PausesRunningTasksUntilResume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1000)
+		running, paused := w.add(protocol.Task{Rate: 1}), w.add(protocol.Task{Rate: 1})
+		w.ok(w.m.Pause(t.Context(), paused))
+		w.after(1500*time.Millisecond, running, protocol.TaskRunning)
+		before := w.count()
+		w.storeID = "restored"
+		for range 2 { // the pause must also outlast a failover
+			w.takeOver()
+			if got := w.after(time.Hour, running, protocol.TaskPaused); !strings.Contains(got.Reason, "backup") || w.count() != before {
+				t.Errorf("got %+v and %d processed messages, want the backup as the reason and %d", got, w.count(), before)
+			}
+		}
+		if got := w.after(0, paused, protocol.TaskPaused); got.Reason != "paused by alice" {
+			t.Errorf("got reason %q for the task that was already paused, want it unchanged", got.Reason)
+		}
+		w.ok(w.m.Resume(t.Context(), protocol.TaskResumeRequest{ID: running.ID}))
+		w.takeOver()
+		w.after(time.Hour, running, protocol.TaskCompleted)
 	})
 }
 

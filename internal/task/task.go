@@ -67,6 +67,8 @@ type Record struct {
 	// messages count toward an automatic pause.
 	DoneAtResume   int64 `json:"done_at_resume,omitempty"`
 	FailedAtResume int64 `json:"failed_at_resume,omitempty"`
+	// StoreID is the Options.StoreID of the manager that last wrote the record.
+	StoreID string `json:"store_id,omitempty"`
 }
 
 // NewID returns a random task ID that is short enough to type.

@@ -2,6 +2,8 @@ package dlq
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"log/slog"
 	"strings"
@@ -97,19 +99,21 @@ func (h *taskHost) attach(shard *shardhost.Shard[*dlqShard]) (detach func(contex
 	}
 	// The query only reads memory. It fails if the shard has closed again, and the next owner then
 	// runs the tasks.
-	records, err := shardhost.Query(context.Background(), shard, func(d *dlqShard) map[string][]byte {
+	o, err := shardhost.Query(context.Background(), shard, func(d *dlqShard) task.Options {
 		records := map[string][]byte{}
 		for key, value := range d.ledger.AllMetadata() {
 			if id, isTask := strings.CutPrefix(key, taskKeyPrefix); isTask {
 				records[id] = value
 			}
 		}
-		return records
+		secret := d.ledger.Secret() // a restore renews it
+		storeID := sha256.Sum256(secret[:])
+		return task.Options{Store: taskStore{shard}, StoreID: hex.EncodeToString(storeID[:8]), Records: records, Kinds: h.kinds, Logger: h.log}
 	})
 	if err != nil {
 		return nil
 	}
-	m := task.Start(task.Options{Store: taskStore{shard}, Records: records, Kinds: h.kinds, Logger: h.log})
+	m := task.Start(o)
 	h.manager.Store(m)
 	return m.Stop
 }

@@ -61,6 +61,9 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m.HandOver(later...)
 	stop(t, first)
 	start(t, m, "two")
+	if got := request[protocol.Task](t, m, protocol.SubjectTaskShow, protocol.TaskRequest{ID: task.ID}); got.State != protocol.TaskRunning {
+		t.Errorf("got %+v after the failover, want a running task", got)
+	}
 	request[protocol.Task](t, m, protocol.SubjectTaskResume, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
 	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
 		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/cli"
@@ -218,8 +219,50 @@ func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
 	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedIDs())) == 0 })
 }
 
+// importDeadLetters imports n dead letters into a queue, and returns the id of the last one.
+func importDeadLetters(t *testing.T, m *harness.Mesh, queue string, n int) (id string) {
+	t.Helper()
+	var lines []byte
+	for range n {
+		id = uuid.NewString()
+		lines = fmt.Appendf(lines, `{"message_id":%q,"queue":%q,"payload":"e30="}`+"\n", id, queue)
+	}
+	file := filepath.Join(t.TempDir(), "dead-letters.jsonl")
+	if err := os.WriteFile(file, lines, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	awaitCommand(t, m, cli.ExitOK, "imported", "dlq", "import", file) // the shards of a new cluster may still be moving
+	return id
+}
+
+// startIncident pauses a queue, edits a dead letter and starts a slow bulk discard. The returned
+// function checks their state in a mesh that was restored from a later backup.
+func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.Mesh)) {
+	t.Helper()
+	edited := importDeadLetters(t, m, "/queue/incident/edited", 1)
+	runOK(t, m, "dlq", "edit", edited, "--patch", `[{"op":"add","path":"/fixed","value":true}]`)
+	runOK(t, m, "queue", "pause", "incident/edited")
+	importDeadLetters(t, m, "/queue/incident/discarded", 3)
+	task := m.StartTask(protocol.TaskDiscard, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Queue: "/queue/incident/discarded"}, Rate: 0.001})
+	m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.Done == 1 })
+	return func(restored *harness.Mesh) {
+		t.Helper()
+		if got := restored.DeadLetter(edited); string(got.Payload) != `{"fixed":true}` || string(got.OriginalPayload) != "{}" || got.Edits != 1 {
+			t.Errorf("got %+v, want the edited dead letter with its original payload", got)
+		}
+		wantOutput(t, runOK(t, restored, "queue", "pause", "incident/edited"), "already paused")
+		if got := restored.AwaitTask(task.ID, func(protocol.Task) bool { return true }); got.State != protocol.TaskPaused {
+			t.Errorf("got %+v, want a paused task", got)
+		}
+		wantOutput(t, runOK(t, restored, "task", "show", task.ID), "restored from a backup")
+		if got := len(restored.DeadLetters("/queue/incident/discarded")); got != 2 {
+			t.Errorf("got %d dead letters that the task has not discarded, want 2", got)
+		}
+	}
+}
+
 // A restored shard assigns the keys of the messages that came after the backup again. A worker that
-// remembers those messages must still run the new ones.
+// remembers those messages must still run the new ones. The test also checks the state of the incident tools.
 func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
 	t.Parallel()
 	m, file := harness.Start(t), filepath.Join(t.TempDir(), "backup")
@@ -238,6 +281,7 @@ func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
 			}
 		}
 	}
+	checkIncident := startIncident(t, m)
 	runOK(t, m, "backup", file)
 	exchange("before")
 	m.Kill()
@@ -247,4 +291,5 @@ func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
 	runOK(t, m, "restore", file, "--data", m.Data)
 	m.Restart()
 	exchange("after")
+	checkIncident(m)
 }
