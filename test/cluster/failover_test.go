@@ -5,13 +5,16 @@ package cluster_test
 import (
 	"context"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/cli"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -79,7 +82,7 @@ func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness
 
 func TestFailover_WithoutQuorumPublishNamesCauseAndMeshRecovers(t *testing.T) {
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
-	survivor := nodes.All[0]
+	survivor, checkRedrive := startRedriveToPausedQueue(t, nodes)
 	c := harness.Connect(t, survivor.URL)
 	publish := func(c *client.Client) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -104,6 +107,36 @@ func TestFailover_WithoutQuorumPublishNamesCauseAndMeshRecovers(t *testing.T) {
 	harness.Await(t, "a confirmed publish", func() bool { return publish(c) == nil })
 	if survivor.Ended() {
 		t.Error("the surviving node exited")
+	}
+	checkRedrive()
+}
+
+// startRedriveToPausedQueue starts a rate-limited redrive to a paused queue. It returns a node that owns
+// neither the task nor the queue, and a function that waits for the task and checks the queue.
+func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *harness.Node, check func()) {
+	t.Helper()
+	const queue, n = "/queue/run/paused", 10
+	importDeadLetters(t, nodes.Mesh, queue, n)
+	awaitCommand(t, nodes.Mesh, cli.ExitOK, "paused", "queue", "pause", queue)
+	shards := []string{"dlq-00", shardhost.NewRouterShards(16).ForQueue(queue)}
+	others := slices.Clone(nodes.All)
+	for _, i := range awaitClusterStatus(t, nodes.URL, "a healthy cluster", isHealthy).Instances {
+		if slices.Contains(i.Shards, shards[0]) || slices.Contains(i.Shards, shards[1]) {
+			others = slices.DeleteFunc(others, func(n *harness.Node) bool { return n.Name == i.Instance })
+		}
+	}
+	if len(others) == 0 { // a shard moved while the instances were replying
+		others = nodes.All
+	}
+	awaitCommand(t, nodes.Mesh, cli.ExitOK, "", "dlq", "redrive", queue, "--rate", "5", "--detach")
+	return others[0], func() {
+		t.Helper()
+		awaitCommand(t, nodes.Mesh, cli.ExitOK, `redrive +completed`, "task", "ls")
+		harness.Await(t, "each dead letter to be ready once", func() bool {
+			q := nodes.Queue("run", "paused")
+			return q.Ready == n && q.Dead+q.InHandover == 0
+		})
+		awaitCommand(t, nodes.Mesh, cli.ExitOK, `"paused": true`, "--json", "queue", "peek", queue)
 	}
 }
 
