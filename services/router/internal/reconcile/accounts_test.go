@@ -97,7 +97,7 @@ func TestAudit_WaitsForRecentCounts(t *testing.T) {
 				}
 				took <- time.Since(began)
 			}()
-			time.Sleep(time.Second)
+			<-time.After(time.Second)
 			synctest.Wait()
 			want := countsTimeout
 			if commits {
