@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,7 +22,7 @@ type fakeBroker struct {
 	t        *testing.T
 	letters  []*driver.Delivery
 	redriven []protocol.MessageID
-	reader   *fakeReader // the open reader, or nil
+	reader   atomic.Pointer[fakeReader] // the open reader, which an idle timer may close, or nil
 	reads    int
 	perRead  time.Duration
 	writeErr func() error
@@ -37,11 +38,11 @@ func newFakeBroker(t *testing.T, n, size int) *fakeBroker {
 	}
 	t.Cleanup(func() { b.Close(context.WithoutCancel(t.Context())) })
 	b.DeadLetters.Open = func(string, protocol.MessageID) (DeadLetterReader, error) {
-		if b.reader != nil {
+		if b.reader.Load() != nil {
 			t.Error("got two open readers, want at most one")
 		}
-		b.reader = &fakeReader{b: b}
-		return b.reader, nil
+		b.reader.Store(&fakeReader{b: b})
+		return b.reader.Load(), nil
 	}
 	body := make([]byte, size)
 	for i := range n {
@@ -105,7 +106,8 @@ func (r *fakeReader) Close(ctx context.Context) error {
 	if ctx.Err() != nil {
 		r.b.t.Error("the reader was closed with an expired context")
 	}
-	r.b.letters, r.b.reader = slices.DeleteFunc(r.b.letters, func(d *driver.Delivery) bool { return d == nil }), nil
+	r.b.letters = slices.DeleteFunc(r.b.letters, func(d *driver.Delivery) bool { return d == nil })
+	r.b.reader.Store(nil)
 	return nil
 }
 
@@ -182,8 +184,8 @@ func TestVisit_TimeoutDoesNotRestartOtherSeries(t *testing.T) {
 			_, err := b.VisitDeadLetters(ctx, "q", driver.Visit{Decide: func(*driver.StoredMessage) driver.Action { return driver.Keep }})
 			return err
 		}
-		if err := visitBriefly(); !errors.Is(err, context.DeadlineExceeded) || b.reader != nil {
-			t.Fatalf("without an open scan: got %v and open = %v, want a timeout and a closed queue", err, b.reader != nil)
+		if err := visitBriefly(); !errors.Is(err, context.DeadlineExceeded) || b.reader.Load() != nil {
+			t.Fatalf("without an open scan: got %v and open = %v, want a timeout and a closed queue", err, b.reader.Load() != nil)
 		}
 		b.reads = 0
 		s := &series{b: b, action: driver.Keep, step: 1}
@@ -218,7 +220,7 @@ func TestVisit_ResumesAfterLostReaderInAnyBrokerOrder(t *testing.T) {
 				b.letters = slices.Repeat(b.letters[:1], 32)
 			}
 			(&series{b: b, action: action, step: 1}).finish(32, func() {
-				b.reader.err = errors.New("connection lost")
+				b.reader.Load().err = errors.New("connection lost")
 				slices.Reverse(b.letters)
 			})
 		}
@@ -233,7 +235,7 @@ func TestVisit_ClosesQueueWhenIdleOrDone(t *testing.T) {
 			t.Helper()
 			Sleep(t.Context(), after)
 			synctest.Wait()
-			if open := b.reader != nil; open != want || !open && b.DeadLetters.cached.Load() != 0 {
+			if open := b.reader.Load() != nil; open != want || !open && b.DeadLetters.cached.Load() != 0 {
 				t.Fatalf("got open = %v with %d cached bytes, want %v", open, b.DeadLetters.cached.Load(), want)
 			}
 		}
@@ -258,7 +260,7 @@ func TestVisit_SettlesOnlyConfirmedBatches(t *testing.T) {
 			return nil
 		}
 		result, err := b.VisitDeadLetters(t.Context(), "q", driver.Visit{Page: page, Decide: func(*driver.StoredMessage) driver.Action { return driver.Redrive }})
-		if result.Changed != AdminBatchSize || len(b.letters) != 1 || b.reader != nil || !errors.Is(err, driver.ErrUnconfirmed) {
+		if result.Changed != AdminBatchSize || len(b.letters) != 1 || b.reader.Load() != nil || !errors.Is(err, driver.ErrUnconfirmed) {
 			t.Errorf("got %+v and %v with %d left, want one batch, ErrUnconfirmed and one requeued dead letter", result, err, len(b.letters))
 		}
 	}
