@@ -73,7 +73,7 @@ func (s *minimalStore) SettleSync(*broker.Entry, broker.Counter)       {}
 func (s *minimalStore) Return(*broker.Entry, broker.Meta) bool         { return false }
 func (s *minimalStore) Retry(*broker.Entry, broker.Meta) bool          { return false }
 func (s *minimalStore) Transfer(*broker.Entry, func(func()) bool) bool { return false }
-func (s *minimalStore) MaxPriority(string) uint8                       { return 0 }
+func (s *minimalStore) MaxPriority(string) (uint8, bool)               { return 0, true }
 func (s *minimalStore) IsDuplicate(broker.Publish) bool                { return false }
 func (s *minimalStore) Close()                                         {}
 func (s *minimalStore) Requeue(*broker.Entry)                          {}

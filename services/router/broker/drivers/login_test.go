@@ -21,7 +21,7 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		{"rabbitmq", "amqp_url: 'amqps://h?certfile=S3cret'", "set the key cert_file"},
 		{"rabbitmq", "amqp_url: 'amqps://h?keyfile=S3cret'", "set the key key_file"},
 		{"rabbitmq", "amqp_url: 'amqps://h?cacertfile=S3cret'", "set the key ca_file"},
-		{"rabbitmq", "amqp_url: 'amqp://h?connection_timeout=1'", "parameter connection_timeout; remove it"},
+		{"rabbitmq", "amqp_url: 'amqps://h?verify=verify_none'", "parameter verify; remove it"},
 		{"rabbitmq", "amqp_url: 'amqp://h?heartbeat=S3cret'", "must be integers"},
 		{"rabbitmq", "amqp_url: 'amqp://h?heartbeat=1;S3cret'", "malformed parameter heartbeat"},
 		{"rabbitmq", "amqp_url: 'amqps://h?auth_mechanism=external'", "needs a client certificate"},
@@ -35,7 +35,7 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		{"pulsar", "admin_url: 'http://h?token=S3cret'", "parameter token"},
 		{"pulsar", "admin_url: 'http://u:S3cret@h'", "credentials in admin_url"},
 		{"redis", "redis_url: 'rediss://h1,h2/1?client_name=n&skip_verify=true'", ""},
-		{"redis", "redis_url: 'redis://h?read_timeout=1'", "parameter read_timeout"},
+		{"redis", "redis_url: 'redis://h?password=S3cret'", "parameter password"},
 		{"redis", "redis_url: 'redis://h?pool_size=S3cret'", "invalid redis_url"},
 	} {
 		b, err := drivers.New(protocol.PlacedBroker{ID: "id", Adapter: adapterOf(t, "{name: "+c.kind+", config: {"+c.options+"}}")}, slog.New(slog.DiscardHandler))
@@ -45,6 +45,25 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		got := fmt.Sprint(err)
 		if (protocol.CodeOf(err) == protocol.CodeInvalidArgs) != (c.want != "") || !strings.Contains(got, c.want) || strings.Contains(got, "S3cret") {
 			t.Errorf("%s: got %v, want %q and no secret", c.options, err, c.want)
+		}
+	}
+}
+
+// Version 0.1.0 accepted these parameters, so they must not keep an upgraded router from starting.
+func TestNew_WarnsOfUnusedTuningParameters(t *testing.T) {
+	t.Parallel()
+	for parameter, adapter := range map[string]string{
+		"connection_timeout": "{name: rabbitmq, config: {amqp_url: 'amqp://h?connection_timeout=1&server_name_indication=disable'}}",
+		"read_timeout":       "{name: redis, config: {redis_url: 'redis://h?read_timeout=1'}}",
+	} {
+		var log strings.Builder
+		b, err := drivers.New(protocol.PlacedBroker{ID: "id", Adapter: adapterOf(t, adapter)}, slog.New(slog.NewTextHandler(&log, nil)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.Close(t.Context())
+		if want := "parameter=" + parameter; !strings.Contains(log.String(), want) {
+			t.Errorf("got the log %q, want %s", log.String(), want)
 		}
 	}
 }

@@ -61,18 +61,22 @@ func newAdminClient(b *Broker, c driver.Config) (*adminClient, error) {
 }
 
 // forwardToken keeps the token when a broker redirects a request to the broker that owns the topic.
-// The HTTP client would drop it for another host name. The token never moves from HTTPS to HTTP.
+// The HTTP client would drop it for another host name. The token never moves from HTTPS to HTTP, and
+// does not follow other redirects, such as that of a proxy to a login page.
 func forwardToken(next *http.Request, via []*http.Request) error {
 	const maxRedirects = 10
 	if len(via) >= maxRedirects {
 		return errors.New("too many redirects")
 	}
 	next.Header.Del("Authorization")
-	if token := via[0].Header.Get("Authorization"); token != "" && (via[0].URL.Scheme == "http" || next.URL.Scheme == "https") {
+	toBroker := next.Response.StatusCode == http.StatusTemporaryRedirect && strings.HasPrefix(next.URL.Path, "/admin/")
+	if token := via[0].Header.Get("Authorization"); token != "" && toBroker && (via[0].URL.Scheme == "http" || next.URL.Scheme == "https") {
 		next.Header.Set("Authorization", token)
 	}
 	return nil
 }
+
+var standardPorts = map[string]string{"http": ":80", "https": ":443"}
 
 // do sends a request for a path relative to /admin/v2/. body and into are optional JSON values. If
 // an address does not respond or reports a server error, do repeats the request at the next one, so
@@ -86,7 +90,8 @@ func (a *adminClient) do(ctx context.Context, method, path string, body, into an
 	}
 	var status int
 	if err := a.endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
-		status, data, err = a.send(ctx, method, at.Scheme+"://"+at.Host+"/admin/v2/"+path, sent)
+		host := strings.TrimSuffix(at.Host, standardPorts[at.Scheme]) // a proxy may match the Host header exactly
+		status, data, err = a.send(ctx, method, at.Scheme+"://"+host+"/admin/v2/"+path, sent)
 		if err == nil && status >= http.StatusInternalServerError {
 			err = statusError(status, data)
 		}

@@ -23,7 +23,7 @@ func TestAdmin_FailsOverAndKeepsTokenOnRedirect(t *testing.T) {
 	owner := serve(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, "%q", r.Header.Get("Authorization")) })
 	stopping := serve(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
 	other := serve(func(w http.ResponseWriter, r *http.Request) {
-		http.Redirect(w, r, "http://"+strings.Replace(owner, "127.0.0.1", "localhost", 1), http.StatusTemporaryRedirect)
+		http.Redirect(w, r, "http://"+strings.Replace(owner, "127.0.0.1", "localhost", 1)+r.URL.Path, http.StatusTemporaryRedirect)
 	})
 	d, err := New(driver.Config{Options: fmt.Appendf(nil, `{"url": "pulsar://token:T@h", "admin_url": "http://%s,%s"}`, stopping, other)})
 	if err != nil {
@@ -36,12 +36,16 @@ func TestAdmin_FailsOverAndKeepsTokenOnRedirect(t *testing.T) {
 	}
 }
 
-func TestAdmin_DoesNotRedirectTokenToPlainHTTP(t *testing.T) {
+func TestAdmin_RedirectsTokenOnlyToBrokersOverHTTPS(t *testing.T) {
 	t.Parallel()
-	first, next := httptest.NewRequest(http.MethodGet, "https://h", http.NoBody), httptest.NewRequest(http.MethodGet, "http://h", http.NoBody)
-	first.Header.Set("Authorization", "Bearer T")
-	next.Header = first.Header.Clone()
-	if err := forwardToken(next, []*http.Request{first}); err != nil || next.Header.Get("Authorization") != "" {
-		t.Errorf("got %v, %v, want no token", next.Header, err)
+	for target, status := range map[string]int{
+		"http://h/admin/v2/": http.StatusTemporaryRedirect, "https://sso/login": http.StatusTemporaryRedirect, "https://sso/admin/": http.StatusFound,
+	} {
+		first, next := httptest.NewRequest(http.MethodGet, "https://h", http.NoBody), httptest.NewRequest(http.MethodGet, target, http.NoBody)
+		first.Header.Set("Authorization", "Bearer T")
+		next.Header, next.Response = first.Header.Clone(), &http.Response{StatusCode: status}
+		if err := forwardToken(next, []*http.Request{first}); err != nil || next.Header.Get("Authorization") != "" {
+			t.Errorf("redirect %d to %s: got %v, %v, want no token", status, target, next.Header, err)
+		}
 	}
 }

@@ -72,7 +72,7 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 
 // ping sends a request that needs both the broker and its metadata store.
 func (b *Broker) ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout*time.Duration(len(b.admin.endpoints.Addresses())))
 	defer cancel()
 	return b.admin.do(ctx, http.MethodGet, "namespaces/"+b.admin.namespace+"/messageTTL", nil, nil)
 }

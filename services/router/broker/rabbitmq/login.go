@@ -23,6 +23,7 @@ const (
 var urlSpec = driverutil.URLSpec{
 	Key: "amqp_url", Default: "amqp://localhost:5672", Scheme: "amqp", Port: "5672", TLSScheme: "amqps", TLSPort: "5671",
 	Parameters: []string{mechanismParameter, "channel_max", "heartbeat", serverNameParameter},
+	Unused:     []string{"connection_timeout", "frame_max"},
 }
 
 // initLogin applies the options that select the broker and the login. It returns INVALID_ARGS for a
@@ -38,7 +39,7 @@ func (b *Broker) initLogin(c driver.Config) error {
 	}
 	b.vhost = uri.Vhost
 	b.Address += "/" + strings.TrimPrefix(uri.Vhost, "/")
-	if uri.ServerName != "" && !b.Endpoints.IsTLS() {
+	if serverName(at) != "" && !b.Endpoints.IsTLS() {
 		return b.Errorf(protocol.CodeInvalidArgs, "has the parameter %s, which needs TLS; use the scheme amqps", serverNameParameter)
 	}
 	for _, mechanism := range uri.AuthMechanism {
@@ -58,8 +59,17 @@ func (b *Broker) initLogin(c driver.Config) error {
 // tlsConfig returns the TLS configuration for one connection to at.
 func (b *Broker) tlsConfig(at *url.URL) *tls.Config {
 	c := b.TLS.Config()
-	c.ServerName = at.Query().Get(serverNameParameter) // if it is empty, the library uses the host
+	c.ServerName = serverName(at) // if it is empty, the library uses the host
 	return c
+}
+
+// serverName returns the name that the URL requires in the broker's certificate, or "" for the host.
+// RabbitMQ's URI specification reserves the value "disable".
+func serverName(at *url.URL) string {
+	if name := at.Query().Get(serverNameParameter); name != "disable" {
+		return name
+	}
+	return ""
 }
 
 // mechanisms returns EXTERNAL if the client certificate is the only login. Otherwise it returns nil,

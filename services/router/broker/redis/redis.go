@@ -39,8 +39,8 @@ type Broker struct {
 
 var _ driver.Driver = (*Broker)(nil)
 
-// urlSpec allows the parameters of the client library, except for the timeouts and retries, which
-// the driver sets itself.
+// urlSpec allows the parameters of the client library. The driver sets the timeouts and retries
+// itself.
 var urlSpec = driverutil.URLSpec{
 	Key: "redis_url", Default: "redis://localhost:6379", Scheme: "redis", Port: "6379", TLSScheme: "rediss", TLSPort: "6379",
 	Parameters: []string{
@@ -48,6 +48,7 @@ var urlSpec = driverutil.URLSpec{
 		"max_concurrent_dials", "max_conn_age", "max_idle_conns", "min_idle_conns", "pipeline_pool_size", "pipeline_read_buffer_size",
 		"pipeline_write_buffer_size", "pool_fifo", "pool_size", "pool_timeout", "protocol", "skip_verify",
 	},
+	Unused: []string{"dial_timeout", "max_retries", "max_retry_backoff", "min_retry_backoff", "read_timeout", "write_timeout"},
 }
 
 // New validates the options and returns a broker. It does not connect until Open.
