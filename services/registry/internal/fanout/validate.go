@@ -15,7 +15,8 @@ import (
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
 // any warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects a subscription.
-// Subscriptions on a shard that has no owner are accepted unchecked.
+// Subscriptions on a shard that has no owner or does not reply within attemptTimeout are accepted
+// unchecked.
 func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]string, error) {
 	total, err := c.shardCount(ctx, "router")
 	if total == 0 || err != nil {

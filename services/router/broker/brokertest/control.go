@@ -70,6 +70,13 @@ func (s *suite) cancel(id string, ready, running int64) {
 	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, 0, running})
 }
 
+// shardSubject returns the subject of a verb on the router shard that owns a route's queue.
+func (s *suite) shardSubject(route, verb string) string {
+	s.Helper()
+	shards := registryRequest[protocol.Storage](s, protocol.SubjectStorage, protocol.StorageRequest{}).Shards["router"]
+	return protocol.SubjectRouterShard + shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route)) + "." + verb
+}
+
 // expectCanceledInHistory checks that the history of a message of the given route ends with its
 // cancellation and names the actor. It searches the brokers only for the route's shard, because the
 // queues of all other cases would make the search slow.
@@ -79,12 +86,10 @@ func (s *suite) expectCanceledInHistory(route, id string) {
 	if s.AddUser != nil {
 		actor = s.userFor(protocol.SubjectCancel).name
 	}
-	shards := mustRequest[protocol.Storage](s, protocol.SubjectStorage, protocol.StorageRequest{}).Shards["router"]
-	shard := shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route))
 	all := slices.Concat(
 		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), q).Histories,
 		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("retry"), q).Histories,
-		mustRequest[protocol.BrokerHistory](s, protocol.SubjectRouterShard+shard+"."+protocol.VerbBrokerHistory, q).Histories,
+		mustRequest[protocol.BrokerHistory](s, s.shardSubject(route, protocol.VerbBrokerHistory), q).Histories,
 	)
 	i := slices.IndexFunc(all, func(h protocol.History) bool { return h.FinalState == protocol.CountDiscarded && len(h.Events) > 0 })
 	if i < 0 {

@@ -9,7 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // fifo returns a FIFO subscription to a route.
@@ -609,9 +611,17 @@ func (s *suite) priorityAfterBacklog() {
 		equal(s, "first message", string(s.worker(spec).next().Data), "urgent")
 		return
 	}
-	refused := s.unregistered().tryRegister(spec)
-	if refused == nil || refused.Code != protocol.CodeUnsupported || !strings.Contains(refused.Message, "before the first publish") {
-		s.Errorf("got %v, want UNSUPPORTED with the remedy", refused)
+	// The request goes to the shard, because the registry accepts a subscription unchecked if the shard
+	// is slow to reply. The shard counts a publish before it confirms it, so broker counts may lag.
+	nc, subject := s.serviceConn(), s.shardSubject("r", protocol.VerbValidate)
+	q := protocol.ValidateRequest{Subscriptions: []protocol.Subscription{{Queue: scope.ScopedName(s.execution, "r"), MaxPriority: spec.MaxPriority}}}
+	var err error
+	s.eventually("a reply on "+subject, func() bool {
+		_, err = mesh.Request[protocol.ValidateReply](s.callContext(), nc, subject, q)
+		return protocol.CodeOf(err) != protocol.CodeUnavailable && protocol.CodeOf(err) != protocol.CodeTimeout
+	})
+	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "before the first publish") {
+		s.Errorf("got %v, want UNSUPPORTED with the remedy", err)
 	}
 }
 
