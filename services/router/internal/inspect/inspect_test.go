@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -147,7 +148,7 @@ func TestValidate_AppliesBrokerCapabilities(t *testing.T) {
 func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 	for name, c := range map[string]struct {
 		declared, immutable, enabled bool
-		backlog                      int
+		backlog, writtenOff          int
 		kind                         protocol.QueueType
 		code                         protocol.Code
 		warnings                     int
@@ -156,6 +157,7 @@ func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 		"short backlog":            {declared: true, backlog: 256},
 		"short backlog, immutable": {declared: true, immutable: true, backlog: 256, warnings: 1},
 		"long backlog":             {declared: true, backlog: 257, code: protocol.CodeUnsupported},
+		"loss accepted":            {declared: true, backlog: 257, writtenOff: 257},
 		"already enabled":          {declared: true, immutable: true, enabled: true, backlog: 257, warnings: 1},
 		"fifo":                     {declared: true, immutable: true, backlog: 257, kind: protocol.TypeFIFO},
 	} {
@@ -171,10 +173,16 @@ func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 			for range c.backlog {
 				f.Queues.Count(q, ledger.Published)
 			}
+			for range c.writtenOff {
+				f.Queues.Count(q, ledger.WrittenOff)
+			}
 			sub := protocol.Subscription{Queue: "q", Type: c.kind, MaxPriority: 9}
 			reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
 			shardtest.Equal(t, "error", protocol.CodeOf(err), c.code)
 			shardtest.Equal(t, "warnings", len(reply.Warnings), c.warnings)
+			if err != nil {
+				shardtest.Equal(t, "remedy for deleted messages", strings.Contains(err.Error(), "reconcile --accept-loss --queue q`"), true)
+			}
 		})
 	}
 }

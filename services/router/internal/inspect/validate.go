@@ -58,8 +58,8 @@ func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *
 	}
 	const remedy = "to create a queue with priorities, start a subscriber with max_priority before the first publish"
 	if backlog := in.remoteBacklog(r, sub.Queue); limit == 0 && q.Policy.MaxPriority == 0 && backlog > queue.RemotePrefetch {
-		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first; %s",
-			sub.Queue, r.Name(), backlog, queue.RemotePrefetch, remedy)
+		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first, or run `waybill reconcile --accept-loss --queue %s` if the messages were deleted on the broker; %s",
+			sub.Queue, r.Name(), backlog, queue.RemotePrefetch, sub.Queue, remedy)
 	}
 	if r.Info().ImmutableQueues {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority %d on %s applies only among the next %d messages: broker %s created the queue with max_priority %d and cannot change it; %s",
@@ -70,6 +70,7 @@ func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *
 
 // remoteBacklog estimates the number of a queue's ready messages without querying the broker. The
 // counters are current but omit external messages, and the polled depth is a few seconds old.
+// Messages that were deleted on the broker count until an operator accepts their loss.
 func (in *Inspector) remoteBacklog(r *stores.Remote, name string) int64 {
 	counters, polled := in.Queues.Counters(name), in.DepthCache.Get(r.ID, name)
 	counted := ledger.TotalIn(counters) - ledger.TotalOut(counters) - polled.Delayed - polled.Dead
