@@ -141,7 +141,9 @@ func (p *publishChannel) takePending() []*outgoing {
 
 // send writes one message. It marks the message pending before the broker can receive it.
 func (p *publishChannel) send(o *outgoing) {
-	if o.queues != nil && o.epoch != p.w.link.Epoch.Load() { // the bindings were verified on an earlier connection
+	canceled := o.ctx != nil && o.ctx.Err() != nil
+	stale := o.queues != nil && o.epoch != p.w.link.Epoch.Load() // the bindings were verified on an earlier connection
+	if canceled || stale {
 		p.w.finish([]*outgoing{o}, driver.ErrNotWritten)
 		return
 	}

@@ -94,18 +94,21 @@ type republisher struct {
 	restored bool          // the main queue is known to exist
 }
 
-// Write writes messages to the main queue and waits for their confirmations.
+// Write writes messages to the main queue and waits for their confirmations. Messages that are still
+// unsent when it returns are dropped, because the caller then requeues their originals.
 func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
 	if err := r.prepareWrites(ctx); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	results := make(chan error, len(all))
 	for _, w := range all {
 		p, err := r.b.encodeOutgoing(w)
 		if err != nil {
 			return err
 		}
-		r.b.moves.write(&outgoing{target: target{key: r.n.queue}, message: p, done: func(err error) { results <- err }})
+		r.b.moves.write(&outgoing{target: target{key: r.n.queue}, message: p, ctx: ctx, done: func(err error) { results <- err }})
 	}
 	if err := r.awaitConfirms(ctx, len(all), results); err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to move messages to %s: %s; they remain in their previous queue, but the broker may still store copies",

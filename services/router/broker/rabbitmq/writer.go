@@ -33,6 +33,7 @@ type outgoing struct {
 	queues  []string // for a topic publish, the bound queues
 	message amqp.Publishing
 	done    func(err error)
+	ctx     context.Context // if not nil, the message is not written after it ends
 
 	epoch     uint64    // for a topic publish, the connection epoch in which its bindings were verified
 	due       time.Time // for a delayed message, the end of its delay
