@@ -2,6 +2,7 @@ package remote
 
 import (
 	"hash/maphash"
+	"math"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -43,6 +44,9 @@ func (g *expiringMap[K, V]) remove(k K) {
 // Each copy of a message (a retry writes a new one) has its own entry.
 type settledCache struct {
 	all expiringMap[copyKey, struct{}]
+	// requeued holds the copies that were settled after the broker had requeued them. Only maxMapEntries
+	// limits it, because the redelivery waits for as long as the queue is paused or has no worker.
+	requeued expiringMap[copyKey, struct{}]
 }
 
 // copyKey is a pointer-free form of CopyID, so that the garbage collector need not scan the cache.
@@ -60,8 +64,26 @@ const settledTTL = time.Minute
 // Add records a settled copy.
 func (m *settledCache) Add(i driver.CopyID) { m.all.put(keyOf(i), struct{}{}, settledTTL) }
 
-// Has reports whether the copy was settled recently.
-func (m *settledCache) Has(i driver.CopyID) bool { _, has := m.all.get(keyOf(i)); return has }
+// AddRequeued records a settled copy that the broker has requeued, and keeps it until Redelivered.
+func (m *settledCache) AddRequeued(i driver.CopyID) {
+	m.requeued.put(keyOf(i), struct{}{}, math.MaxInt64)
+}
+
+// Redelivered lets a copy that AddRequeued recorded expire like any other. It ignores other copies.
+func (m *settledCache) Redelivered(i driver.CopyID) {
+	if _, has := m.requeued.get(keyOf(i)); has {
+		m.requeued.remove(keyOf(i))
+		m.Add(i)
+	}
+}
+
+// Has reports whether the copy was settled recently, or is settled and awaits its redelivery.
+func (m *settledCache) Has(i driver.CopyID) bool {
+	key := keyOf(i)
+	_, recent := m.all.get(key)
+	_, requeued := m.requeued.get(key)
+	return recent || requeued
+}
 
 func keyOf(i driver.CopyID) copyKey {
 	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Generation, i.Copy}

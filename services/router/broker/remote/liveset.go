@@ -32,6 +32,7 @@ func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 		s.shard.Lost(&existing.entry)
 		return false
 	case existing != nil || s.settled.Has(v.copyID):
+		s.settled.Redelivered(v.copyID)
 		v.session.Settle(v.tag, nil)
 	default:
 		return false
@@ -143,9 +144,12 @@ func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 }
 
 // acknowledge settles the delivery in its session and remembers it for a while, in case the
-// acknowledgment does not reach the broker.
+// acknowledgment does not reach the broker. A lost delivery is remembered until its redelivery.
 func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
-	if v.own {
+	switch {
+	case v.own && v.lost:
+		s.settled.AddRequeued(v.copyID)
+	case v.own:
 		s.settled.Add(v.copyID)
 	}
 	v.session.Settle(v.tag, done)

@@ -141,6 +141,25 @@ func TestSessionExpired_AppliesRunningOutcomeToRedelivery(t *testing.T) {
 	})
 }
 
+func TestSessionExpired_AcknowledgesLateRedelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		first := f.deliver(own(1))
+		f.shard.inFlight = f.shard.entry
+		f.expire(first)
+		f.Settle(f.shard.inFlight, ledger.Acknowledged)
+		for id := range byte(2) { // other traffic expires the recently settled messages
+			f.advance(settledTTL)
+			f.deliver(own(2 + id))
+			f.Settle(f.shard.entry, ledger.Acknowledged)
+		}
+		f.wantEvents("arrived", "arrived", "arrived")
+		want(f, "acknowledgments of the redelivery", f.deliver(own(1)).acknowledged, 1)
+		want(f, "acknowledgments after a lost one", f.deliver(own(1)).acknowledged, 1)
+		f.wantEvents()
+	})
+}
+
 func TestSessionExpired_DropsHandlerThatOutlastsNextSession(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
