@@ -36,7 +36,13 @@ func lock(dir string) (release func() error, err error) {
 		defer f.Close() //nolint:errcheck // only read from
 		return nil, lockError(dir, f, err)
 	}
-	return sync.OnceValue(f.Close), nil
+	return sync.OnceValue(func() error { return unlock(f) }), nil
+}
+
+// unlock releases the lock and closes f. Closing alone is not enough: a child process that has been
+// forked but has not yet executed its program shares the descriptor, and would keep the lock.
+func unlock(f *os.File) error {
+	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.Close())
 }
 
 func writeHolder(f *os.File) error {
