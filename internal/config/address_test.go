@@ -12,12 +12,12 @@ import (
 
 // brokersWith returns a configuration with one Redis broker for each "name=addresses" in entries.
 func brokersWith(entries string) string {
-	text := "brokers:\n"
+	var text strings.Builder
 	for entry := range strings.FieldsSeq(entries) {
 		name, addresses, _ := strings.Cut(entry, "=")
-		text += fmt.Sprintf("  %s: {name: redis, config: {redis_url: 'redis://:S3cret@%s'}}\n", name, addresses)
+		fmt.Fprintf(&text, "  %s: {name: redis, config: {redis_url: 'redis://:S3cret@%s'}}\n", name, addresses)
 	}
-	return text
+	return "brokers:\n" + text.String()
 }
 
 func TestAddressList_KeepsBrokerID(t *testing.T) {

@@ -73,7 +73,7 @@ func Start(o Options) *Manager {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	m := &Manager{o: o, tasks: map[string]*entry{}}
 	m.o.Records = nil
-	m.ctx, m.abort = context.WithCancel(context.Background())
+	m.ctx, m.abort = context.WithCancel(context.Background()) //nolint:gosec // Stop calls abort
 	m.stopping, m.stop = context.WithCancel(m.ctx)
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 
 // Messages flow over TLS. An untrusted certificate, a wrong password and a protocol mismatch each
 // fail with a remedy.
-func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
+func TestTLS_ConnectsAndExplainsFailures(t *testing.T) { //nolint:tparallel // the subtests share one broker and its credentials
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
 	port, mutualPort := porttest.Port(t), porttest.Port(t)

@@ -60,15 +60,15 @@ func hostOf(t testing.TB, text string) string {
 // config returns a configuration whose adapter lists the given addresses.
 func (b ProxiedBroker) config(t testing.TB, addresses ...brokerAddress) string {
 	t.Helper()
-	keys := ""
+	var keys strings.Builder
 	for key, text := range b.URLs {
 		var hosts []string
 		for _, a := range addresses {
 			hosts = append(hosts, a[key].Address())
 		}
-		keys += fmt.Sprintf("%s: %q, ", key, strings.Replace(text, hostOf(t, text), strings.Join(hosts, ","), 1))
+		fmt.Fprintf(&keys, "%s: %q, ", key, strings.Replace(text, hostOf(t, text), strings.Join(hosts, ","), 1))
 	}
-	return fmt.Sprintf("adapter: {name: %s, config: {%s%s}}\n", b.Kind, keys, b.Options)
+	return fmt.Sprintf("adapter: {name: %s, config: {%s%s}}\n", b.Kind, keys.String(), b.Options)
 }
 
 // CheckFailover verifies that delivery, counts and dead-letter listings continue when the address

@@ -38,7 +38,7 @@ func token(until time.Time) string {
 
 // Messages flow over TLS with token authentication. An untrusted certificate and an invalid or
 // expired token each fail with a remedy.
-func TestTLS_ConnectsAndExplainsFailures(t *testing.T) {
+func TestTLS_ConnectsAndExplainsFailures(t *testing.T) { //nolint:tparallel // the subtests share one broker and its credentials
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
 	port, over := porttest.Port(t), porttest.Port(t)
