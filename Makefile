@@ -68,7 +68,9 @@ INTEGRATION := $(filter-out lint test-race,$(EXTENDED))
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
-SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race soak-race-suites soak-release
+# These parts together kill each durable broker 200 times.
+SOAK_KILLS  := $(addprefix soak-kills-,builtin rabbitmq-1 rabbitmq-2 artemis-1 artemis-2 pulsar-1 pulsar-2 pulsar-3 pulsar-4)
+SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
 .PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-incident bench-recovery vet fmt fmt-check tidy tidy-check clean \
@@ -139,6 +141,18 @@ soak-skew:
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults
+
+soak-kills-builtin:
+	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
+
+$(filter soak-kills-rabbitmq-%,$(SOAK_KILLS)):
+	WAYBILL_KILLS=100 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
+
+$(filter soak-kills-artemis-%,$(SOAK_KILLS)):
+	WAYBILL_KILLS=100 $(SOAKTEST) ./test/artemis -run TestBrokerKill
+
+$(filter soak-kills-pulsar-%,$(SOAK_KILLS)):
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/pulsar -run TestBrokerKill
 
 soak-release:
 	$(SOAKTEST) ./test/release -run TestMakeRelease

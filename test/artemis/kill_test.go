@@ -93,17 +93,17 @@ func TestBrokerKill_LosesNoConfirmedMessage(t *testing.T) {
 		return q.Dead > 0 && q.Counters[protocol.CountRetried] > 0 && q.Counters[protocol.CountAcknowledged] > 10
 	})
 	now, _ := server.Connections(t)
-	for range harness.Rounds(t, 3, 20) {
-		for _, moment := range killPoints {
-			harness.Receive(t, moment.name, tap.notifyOn(moment.is))
-			l.Fault(func() {
-				server.Kill(t)
-				server.Start(t)
-			})
-			if again, ever := server.Connections(t); ever > 2*now {
-				t.Errorf("got %d open and %d total connections after the restart, had %d before", again, ever, now)
-			}
+	for kill := range harness.Rounds(t, 3*len(killPoints), max(60, harness.Kills(t))) {
+		moment := killPoints[kill%len(killPoints)]
+		harness.Receive(t, moment.name, tap.notifyOn(moment.is))
+		l.Fault(func() {
+			server.Kill(t)
+			server.Start(t)
+		})
+		if again, ever := server.Connections(t); ever > 2*now {
+			t.Errorf("got %d open and %d total connections after the restart, had %d before", again, ever, now)
 		}
+		t.Logf("recovered from kill %d", kill+1)
 	}
 	p.finish(l)
 	if ids := tap.Violations(); len(ids) > 0 {

@@ -85,11 +85,6 @@ func TestRabbitMQ_NetworkFaultsLoseNothing(t *testing.T) { //nolint:tparallel //
 	}
 }
 
-const (
-	brokerKills       = 3
-	brokerKillsInSoak = 20
-)
-
 // The broker is killed while a publish, an acknowledgment and a retry are all in progress. Every
 // confirmed publish must end up acknowledged or dead-lettered, and no retry delay may be shortened.
 func TestRabbitMQ_BrokerKillLosesNothing(t *testing.T) {
@@ -99,15 +94,11 @@ func TestRabbitMQ_BrokerKillLosesNothing(t *testing.T) {
 	through := newAMQPTap(t, r.Address())
 	args := harness.OnRabbitMQ(t, strings.Replace(at, r.Address(), through.Address(), 1))
 	m := harness.Start(t, args...)
-	kills := brokerKills
-	if harness.Soak(t) > 0 {
-		kills = brokerKillsInSoak
-	}
 	l := &load{t: t, mesh: m, execution: "killed", decide: scriptedOutcome, duration: handlerDuration}
 	l.start()
 	d := startDelayProbe(l)
 	l.progress(300)
-	for range kills {
+	for kill := range harness.Rounds(t, 3, harness.Kills(t)) {
 		l.progress(1 + rand.Int64N(1000))
 		d.publish()
 		harness.Receive(t, "a publish, a settlement and a retry at once", through.whenBusy())
@@ -116,6 +107,7 @@ func TestRabbitMQ_BrokerKillLosesNothing(t *testing.T) {
 			through.reset()
 			r.Start(t)
 		})
+		t.Logf("recovered from kill %d", kill+1)
 	}
 	finishOnRabbitMQ(l, at)
 	d.finish()

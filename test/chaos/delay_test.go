@@ -19,11 +19,7 @@ func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 	l.start()
 	d := startDelayProbe(l)
 	l.progress(300)
-	kills := brokerKills
-	if harness.Soak(t) > 0 {
-		kills = brokerKillsInSoak
-	}
-	for range kills {
+	for range harness.Rounds(t, 3, harness.Kills(t)) {
 		l.fault(func() { killAndRestart(l) })
 		d.publish()
 	}

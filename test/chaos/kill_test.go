@@ -10,10 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-const (
-	killsPerRound = 5
-	killsInSoak   = 60
-)
+const killsPerRound = 5
 
 // scriptedOutcome derives an outcome from the job number, generation (redrive count) and attempt,
 // so that every job's deliveries are predictable.
@@ -72,7 +69,7 @@ func TestMeshKill_NoLossOrDuplicates(t *testing.T) {
 			t.Errorf("round %d: got duplicate deliveries, or the load skipped an operation: %+v", round, v)
 		}
 		l.client.Close(t.Context())
-		if t.Failed() || soak == 0 || kills >= killsInSoak && time.Since(began) > soak {
+		if t.Failed() || soak == 0 || kills >= max(60, harness.Kills(t)) && time.Since(began) > soak {
 			t.Logf("%d kills", kills)
 			return
 		}

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"iter"
 	"math/rand/v2"
 	"os"
@@ -39,6 +40,16 @@ func Rounds(t testing.TB, few, many int) iter.Seq[int] {
 			}
 		}
 	}
+}
+
+// Kills returns the minimum number of broker kills in a soak run: WAYBILL_KILLS, or 20 if that is not set.
+func Kills(t testing.TB) int {
+	t.Helper()
+	n, err := strconv.Atoi(cmp.Or(os.Getenv("WAYBILL_KILLS"), "20"))
+	if err != nil {
+		t.Fatalf("WAYBILL_KILLS: %v", err)
+	}
+	return n
 }
 
 // Random returns a source of random choices and logs its seed. The seed is WAYBILL_SEED, or random

@@ -20,11 +20,12 @@ func TestBrokerKill_LosesNoConfirmedMessage(t *testing.T) {
 	p := newFixture(t, live.StartPulsar(t), loadDelayMs)
 	l := harness.StartLoad(t, p.mesh, "kill", loadDelayMs*time.Millisecond)
 	l.Progress(100)
-	for range harness.Rounds(t, 3, 20) {
+	for kill := range harness.Rounds(t, 3, harness.Kills(t)) {
 		l.Fault(func() {
 			p.server.Kill(t)
 			p.server.Start(t)
 		})
+		t.Logf("recovered from kill %d", kill+1)
 	}
 	l.Finish()
 }
