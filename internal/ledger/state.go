@@ -164,7 +164,7 @@ func (s *state) accept(r *record) {
 			e.Queue.Counters[Published]++
 		} else {
 			e.Queue.Counters[HandoversReceived]++
-			if e.Due == 0 {
+			if e.Due == 0 && (e.Generation > 0 || !r.origin.isAdopted()) { // adoption does not reset a message's age
 				s.returned[e.Key] = s.time
 			}
 		}

@@ -208,6 +208,9 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// Transfer returns false if persist does, in which case the entry stays, or if the entry has
 	// already left.
 	Transfer(e *Entry, persist func(persisted func()) bool) bool
+	// CopyID identifies the broker's copy of the entry's message across redeliveries. own is false if a
+	// program other than Waybill wrote the message.
+	CopyID(e *Entry) (id driver.CopyID, own bool)
 	// Segment returns the Publish.Segment value with which the entry's message was published, or 0.
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.

@@ -67,6 +67,14 @@ func (s *entryTable) Segment(e *broker.Entry) ledger.Key {
 	return 0
 }
 
+// CopyID identifies the broker's copy of the entry's message, and reports whether Waybill wrote it.
+func (s *entryTable) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
+	if v := s.byKey[e.Key]; v != nil {
+		return v.copyID, v.own
+	}
+	return id, false
+}
+
 // Entries iterates over the live entries.
 func (s *entryTable) Entries() iter.Seq[*broker.Entry] {
 	return func(yield func(*broker.Entry) bool) {

@@ -15,7 +15,7 @@ import (
 // waits, as after a timeout, until the handler replies, is no longer reported, or its worker is lost.
 func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken string, canceled bool) {
 	d, inFlight := DeliveryOf(e)
-	if !inFlight || d.stage != stageRunning && d.stage != stageOverdue {
+	if !inFlight || d.stage != stageRunning && d.stage != stageOverdue || tr.Queues.IsTransferring(e) {
 		return nil, "", tr.Discard(e)
 	}
 	if d.stage == stageOverdue {

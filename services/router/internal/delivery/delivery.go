@@ -8,6 +8,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/latency"
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -41,6 +42,8 @@ type Delivery struct {
 
 	// canceled is set on the placeholder for a canceled FIFO delivery; see Tracker.Cancel.
 	canceled *token.Token
+	// remoteKey is the key in the delivery's token if the entry has changed since; see Tracker.Reassign.
+	remoteKey ledger.Key
 
 	span trace.Span // nil if the message is not traced
 

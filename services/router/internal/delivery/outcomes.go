@@ -89,6 +89,10 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		oc.countSuperseded(e)
 		return
 	}
+	if oc.Queues.IsTransferring(e) {
+		oc.applyAfterTransfer(oc.Queues.Of(e), t, result)
+		return
+	}
 	d, inFlight := DeliveryOf(e)
 	switch {
 	case result.outcome == protocol.Revoked:
@@ -111,6 +115,12 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		oc.Backlog.Unlink(e)
 		oc.fail(oc.Tracker.newDelivery(e, oc.Queues.Of(e)), result)
 	}
+}
+
+// applyAfterTransfer applies a result once its message is in the ledger. It is a separate function so
+// that the closure does not move the arguments of every applyResult call to the heap.
+func (oc *Outcomes) applyAfterTransfer(q *queue.Queue, t token.Token, result deliveryResult) {
+	q.AfterTransfer(func() { oc.applyResult(t, result) })
 }
 
 // countSuperseded counts an outcome that has no effect. e is nil if the message is no longer

@@ -93,7 +93,32 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 
 // tokenOf returns the token of e's current delivery, or of its next one if it is not in flight.
 func (tr *Tracker) tokenOf(e *broker.Entry) token.Token {
-	return token.Token{Key: e.Key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: tr.redeliveryOf(e)}
+	key := e.Key
+	if d, ok := DeliveryOf(e); ok && d.remoteKey != 0 {
+		key = d.remoteKey
+	}
+	return token.Token{Key: key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: tr.redeliveryOf(e)}
+}
+
+// Reassign passes the delivery state of a remote entry to its copy in the ledger, and reports whether
+// the entry was in flight. Such a delivery continues, and its token stays valid until it ends.
+func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
+	if n := tr.requeueCounts[from.Key]; n > 0 {
+		tr.requeueCounts[to.Key] = n
+	}
+	d, inFlight := DeliveryOf(from)
+	if !inFlight {
+		return false
+	}
+	d.Entry, d.remoteKey = to, from.Key
+	tr.Queues.Stores.AddAlias(from.Key, to)
+	queue.MarkInFlight(to, d)
+	queue.SetState(from, queue.StateSettled)
+	if w := tr.Quarantine.inFlight[from]; w != nil {
+		delete(tr.Quarantine.inFlight, from)
+		tr.Quarantine.inFlight[to] = w
+	}
+	return true
 }
 
 // redeliveryOf returns how often e was redelivered without consuming an attempt. The count is part
@@ -157,6 +182,9 @@ func (tr *Tracker) Free(e *broker.Entry) {
 		if d.stage != stageRunning {
 			tr.unrecorded.Add(-1)
 		}
+		if d.remoteKey != 0 {
+			tr.Queues.Stores.RemoveAlias(d.remoteKey)
+		}
 		d.endSpan(outcomeDropped, "")
 		*d = Delivery{}
 		tr.freeDeliveries = append(tr.freeDeliveries, d)
@@ -177,9 +205,9 @@ func (tr *Tracker) SettleFiltered(e *broker.Entry, q *queue.Queue) {
 }
 
 // Discard discards e and reports whether it did. It skips an entry that is already being settled,
-// is awaiting a retry decision, or is moving to the retry or DLQ service.
+// is awaiting a retry decision, or is moving to the ledger or to the retry or DLQ service.
 func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
-	if e.Decided || queue.StateOf(e) == queue.StateSettled {
+	if e.Decided || queue.StateOf(e) == queue.StateSettled || tr.Queues.IsTransferring(e) {
 		return false
 	}
 	d, inFlight := DeliveryOf(e)

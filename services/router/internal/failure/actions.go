@@ -26,6 +26,10 @@ type Actions struct {
 // message's store completes asynchronously.
 func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	e, q, outcome := d.Entry, d.Queue, d.Outcome
+	if q.Hold == queue.HoldTransfer { // the action may affect e or its successors, which are between two stores
+		ac.applyAfterTransfer(d, v)
+		return
+	}
 	q.Deciding--
 	if ac.IsPurged(q.Name) {
 		ac.Tracker.Free(e)
@@ -75,6 +79,10 @@ func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	}
 	ac.countOutcome(e, outcome)
 	ac.Queues.MarkDispatchable(q)
+}
+
+func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v protocol.Decision) {
+	d.Queue.AfterTransfer(func() { ac.Apply(d, v) })
 }
 
 // supportedAction downgrades an action to one that e's broker supports. Without retries a message

@@ -49,6 +49,8 @@ type Blocks struct {
 	Spawn func(f func())
 	// Post runs f on the shard's goroutine, unless the shard has closed.
 	Post func(f func()) bool
+	// IsSpilling reports whether blocked messages of q are being moved from its broker to the ledger.
+	IsSpilling func(q *queue.Queue) bool
 
 	byGroup   map[groupKey]*groupBlock
 	queried   []blockSnapshot
@@ -245,7 +247,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	x.checking = true
 	step := x.version
 	var queues []brokerpool.Queue
-	if q := b.Queues.Lookup(name.queue); q != nil && q.RemoteEntryCount() < q.FifoPrefetch() {
+	if q := b.Queues.Lookup(name.queue); q != nil && (q.RemoteEntryCount() < q.FifoPrefetch() || b.IsSpilling(q)) {
 		queues = b.Stores.RemoteQueues(func(queueName string) bool { return queueName == name.queue })
 	}
 	b.Spawn(func() {

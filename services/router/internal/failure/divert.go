@@ -83,7 +83,7 @@ func (dv *Diversions) divert(q *queue.Queue, e *broker.Entry, meta broker.Meta) 
 // divertArrivals arranges for the messages of e's group that are still on the broker to be
 // dead-lettered when they arrive.
 func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
-	if !stores.IsRemote(e) {
+	if !stores.IsRemote(e) && !dv.Stores.IsOnRemote(q.Name) {
 		return
 	}
 	if dv.until == nil || len(dv.until) >= maxDivertedGroups {

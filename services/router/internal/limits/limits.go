@@ -84,6 +84,32 @@ func (e *Enforcer) CheckMesh(n, size int64) error {
 	return nil
 }
 
+// spareRatio is the part of each limit that the mesh may fill on its own initiative. The rest stays free
+// for publishes.
+const spareRatio = 0.5
+
+// CheckSpare returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of size bytes
+// in total from a remote broker. The queue holds queueBytes in its ledger, and has the usage held.
+func (e *Enforcer) CheckSpare(held protocol.Usage, queueBytes, n, size int64) error {
+	messages, bytes := e.meshLoad()
+	memory, storage := e.Tracker.Ratios(held)
+	for _, limit := range []struct {
+		name string
+		used float64
+	}{
+		{"the memory quota", memory},
+		{"the storage quota", storage},
+		{"limits.queue_bytes", Ratio(queueBytes+size, e.Limits.QueueBytes)},
+		{"limits.total_messages", Ratio(messages+n, e.Limits.TotalMessages)},
+		{"limits.total_bytes", Ratio(bytes+size, e.Limits.TotalBytes)},
+	} {
+		if limit.used > spareRatio {
+			return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh would use more than half of %s: raise it, or unblock the messages", limit.name)
+		}
+	}
+	return e.reserve.admit(size + n*recordOverhead)
+}
+
 // Gauges returns the used fractions of the mesh-wide limits and the available disk space, by gauge
 // name. largest is the largest backlog of a queue or topic.
 func (e *Enforcer) Gauges(largest protocol.Usage) map[string]float64 {

@@ -121,3 +121,16 @@ func TestStorageMonitor_ReportsDurability(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckSpare_LeavesHalfOfEachLimit(t *testing.T) {
+	for _, l := range []Limits{{QueueBytes: 100}, {TotalMessages: 100}, {TotalBytes: 100}} {
+		e := NewEnforcer(l, 0, func() (int64, int64) { return 40, 40 })
+		if fits, exceeds := e.CheckSpare(protocol.Usage{}, 40, 10, 10), e.CheckSpare(protocol.Usage{}, 40, 11, 11); fits != nil || !isRefusal(exceeds) {
+			t.Errorf("%+v: got %v and %v, want only the second to be refused", l, fits, exceeds)
+		}
+	}
+	e := NewEnforcer(Limits{}, 1<<20, func() (int64, int64) { return 0, 0 })
+	if err := e.CheckSpare(protocol.Usage{Memory: 1 << 20}, 0, 1, 1); !isRefusal(err) {
+		t.Errorf("above half of the memory quota: got %v, want a refusal", err)
+	}
+}

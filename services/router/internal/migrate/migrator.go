@@ -107,11 +107,16 @@ func (mg *Migrator) PlaceAll() {
 	for _, q := range mg.Queues.All() {
 		mg.placeQueue(q)
 	}
+	mg.Segments.opening = false
 }
 
 // placeQueue directs q's publishes to the broker that the current placement specifies.
 func (mg *Migrator) placeQueue(q *queue.Queue) {
 	if to := mg.Stores.ForQueue(q.Name, q.Kind); to != q.Store {
+		if q.Hold == queue.HoldTransfer { // the messages in transfer would become part of the new segment
+			q.AfterTransfer(func() { mg.placeQueue(q) })
+			return
+		}
 		mg.migrateQueue(q, to)
 	}
 	mg.Segments.Refresh(q)

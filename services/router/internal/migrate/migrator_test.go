@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -144,4 +145,30 @@ func TestMigrator_DetachesRetiredBrokerOnceIdle(t *testing.T) {
 	f.tick(time.Duration(maxDetachWait))
 	shardtest.Equal(t, "at the deadline", from.Store.Ops(), "close")
 	shardtest.Equal(t, "queues of the retired broker", fmt.Sprint(f.retired), "[q]")
+}
+
+// Messages that were transferred from a broker to the ledger precede the broker's remaining messages, even
+// if the queue migrates to the builtin broker during the transfer or while the shard has no owner.
+func TestMigration_TransferredEntriesAreNotParked(t *testing.T) {
+	for _, duringTransfer := range []bool{true, false} {
+		from := shardtest.NewBroker("from")
+		f := newFixture(t, from)
+		var e *broker.Entry
+		if duringTransfer {
+			f.Subscribe("w", shardtest.FIFO("q", ""))
+			q := f.Queues.Lookup("q")
+			f.Backlog.BeginTransfer(q, nil)
+			f.migrator.ApplyPlacement(f.Placement(builtin.Name, from))
+			e = f.NewEntry(f.Builtin, "q", 1, "transferred")
+			q.EndTransfer()
+		} else {
+			e = f.NewEntry(f.Builtin, "q", 1, "transferred")
+			e.Queue.Counters[ledger.HandoversReceived]++
+			f.migrator.ApplyPlacement(f.Placement(builtin.Name, from))
+			f.Subscribe("w", shardtest.FIFO("q", ""))
+		}
+		f.Queues.Of(e).Add(e)
+		f.Enqueue("q", 2, "published")
+		shardtest.Equal(t, "deliveries", f.Deliveries(), "transferred>w")
+	}
 }

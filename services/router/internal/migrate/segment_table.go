@@ -30,6 +30,7 @@ type Segments struct {
 	states      map[*queue.Queue]*migrationState
 	draining    map[*queue.Queue]bool // FIFO queues with an undrained earlier segment; true while a check runs
 	uncommitted int                   // metadata entries that are being committed
+	opening     bool                  // the shard has not placed its queues yet
 }
 
 // migrationState is the state of a queue that has segments.
@@ -62,6 +63,9 @@ func (sg *Segments) replace(q *queue.Queue, s segments) {
 
 // IsMigrating reports whether q may have messages on more than one broker whose order matters.
 func (sg *Segments) IsMigrating(q *queue.Queue) bool { return sg.states[q] != nil }
+
+// HasPending reports whether some messages of q must wait for those on a previous broker.
+func (sg *Segments) HasPending(q *queue.Queue) bool { return sg.of(q).hasPending() }
 
 // PublishTag returns the tag that distinguishes a new message of q from those of an earlier segment
 // on the same broker, or 0 if none is needed.
@@ -124,6 +128,7 @@ func (sg *Segments) persist(q *queue.Queue) {
 // store.
 func (sg *Segments) Restore() {
 	sg.states, sg.draining = make(map[*queue.Queue]*migrationState), make(map[*queue.Queue]bool)
+	sg.opening = true
 	for key, value := range sg.Ledger.AllMetadata() {
 		name, found := strings.CutPrefix(key, segmentsKeyPrefix)
 		if !found {
@@ -167,12 +172,18 @@ func (sg *Segments) start(q *queue.Queue, to broker.Store) {
 	}
 	next := segment{BrokerID: toID, Since: sg.Stores.NextKey()}
 	if to == sg.Stores.Builtin {
-		for e := range sg.Ledger.EntriesIn(func(of *ledger.Queue) bool { return of.Name == q.Name }) {
-			next.FirstKey = max(next.FirstKey, e.Key+1)
-		}
+		next.FirstKey = sg.keyAfterEntries(q)
 	}
 	sg.states[q] = &migrationState{segments: sg.of(q), stagedToPrevious: q.Staged, segmentStart: next.Since}
 	sg.set(q, append(s, next))
+}
+
+// keyAfterEntries returns a key that is higher than those of q's entries in the ledger.
+func (sg *Segments) keyAfterEntries(q *queue.Queue) (k ledger.Key) {
+	for e := range sg.Ledger.EntriesIn(func(of *ledger.Queue) bool { return of.Name == q.Name }) {
+		k = max(k, e.Key+1)
+	}
+	return k
 }
 
 // set compacts s and, if the result differs, stores and persists it as q's segments.
@@ -242,7 +253,11 @@ func (sg *Segments) unrecorded(q *queue.Queue) (s segments) {
 		}
 	}
 	if fromID := sg.Stores.BrokerIDOf(q.Store); len(s) > 0 && len(sg.of(q)) == 0 && fromID != "" {
-		s = append(s, segment{BrokerID: fromID})
+		current := segment{BrokerID: fromID}
+		if sg.opening && q.Store == sg.Stores.Builtin && q.Stored != nil && q.Stored.Counters[ledger.HandoversReceived] > 0 {
+			current.FirstKey = sg.keyAfterEntries(q) // messages that were transferred from a broker precede its others
+		}
+		s = append(s, current)
 	}
 	return s
 }

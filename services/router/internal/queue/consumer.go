@@ -18,6 +18,8 @@ type Consumer struct {
 	InFlight int
 	Removed  bool // unsubscribed; its in-flight deliveries may still complete
 
+	servedAt int64 // time of its latest delivery
+
 	window       *window // of the worker's user
 	awaitsWindow bool    // listed in window.waiting
 

@@ -17,15 +17,13 @@ type deferredList struct {
 }
 
 // matchSet is a bit set of the filters that match a message, indexed like filterState.filters.
-type matchSet uint64
-
-// matchSetSize is the number of bits in a matchSet. A queue with more distinct filters does not
-// defer entries, so a busy consumer can block the others.
-const matchSetSize = 64
+type matchSet []byte
 
 func (matches matchSet) has(c *Consumer) bool {
-	return matches>>min(c.filterIndex, matchSetSize-1)&1 != 0
+	return matches[c.filterIndex/8]>>(c.filterIndex%8)&1 != 0
 }
+
+func (matches matchSet) isEmpty() bool { return slices.Max(matches) == 0 }
 
 // removeDeliverable removes e from the ready or deferred entries and reports whether it was found.
 func (q *Queue) removeDeliverable(e *broker.Entry) bool {

@@ -21,6 +21,8 @@ type fifoGroup struct {
 	// redriven is that message's entry after a redrive.
 	blockedBy protocol.MessageID
 	redriven  *broker.Entry
+	// unchangedSince is when Queue.BlockedEntries first examined the group after its latest advance, or 0.
+	unchangedSince int64
 }
 
 // push adds e to the group.
@@ -55,11 +57,13 @@ func (g *fifoGroup) isIdle() bool {
 
 func (g *fifoGroup) isEmpty() bool { return g.isIdle() && g.pending.Len() == 0 && !g.isBlocked() }
 
-// clearOutstanding removes e from the outstanding entries.
-func (g *fifoGroup) clearOutstanding(e *broker.Entry) {
-	if i := slices.Index(g.outstanding, e); i >= 0 {
+// clearOutstanding removes e from the outstanding entries and reports whether it was one.
+func (g *fifoGroup) clearOutstanding(e *broker.Entry) bool {
+	i := slices.Index(g.outstanding, e)
+	if i >= 0 {
 		g.outstanding = slices.Delete(g.outstanding, i, i+1)
 	}
+	return i >= 0
 }
 
 // GroupID returns the id of e's message group. A serial queue, which delivers all its messages one
@@ -163,7 +167,9 @@ func (q *Queue) MarkFinished(e *broker.Entry) {
 		return
 	}
 	if g := q.groups[q.GroupID(e)]; g != nil {
-		g.clearOutstanding(e)
+		if g.clearOutstanding(e) {
+			g.unchangedSince = 0
+		}
 		q.advanceGroup(g)
 	}
 }

@@ -121,6 +121,32 @@ func (jr *JobRouter) hasWorkers(q *Queue) bool {
 	return false
 }
 
+// HasIdleWorker reports whether a worker could receive another message of q now. In a named queue, the
+// worker may serve any function, even one for which the shard has seen no job.
+func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
+	hasCapacity := func(c *Consumer) bool { return c.hasCapacity(jr.Clock.Now) }
+	switch {
+	case q.Jobs == nil:
+		return slices.ContainsFunc(q.Consumers, hasCapacity)
+	case q.Jobs.Definition == nil || q.InFlight >= q.Jobs.Definition.Concurrency:
+		return false
+	}
+	for f, serving := range jr.workersByFunction {
+		if fq := q.Jobs.byFunction[f]; fq != nil {
+			if slices.ContainsFunc(fq.consumers, hasCapacity) {
+				return true
+			}
+			continue
+		}
+		for w := range serving {
+			if jw := jr.jobWorkers[w]; jw.Permits(q.Jobs.Name) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // removeWorker stops delivering jobs for f to w. Its in-flight jobs continue.
 func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
 	delete(jr.workersByFunction[f], w)

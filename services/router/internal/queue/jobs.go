@@ -33,7 +33,8 @@ type functionQueue struct {
 }
 
 // maxDeferredJobs limits the jobs of a queue that are deferred because their workers are at
-// capacity. At the limit, the whole queue waits. Jobs for functions without workers do not count.
+// capacity. At the limit, the whole queue waits, unless a worker could run a job for another function.
+// Jobs for functions without workers do not count.
 const maxDeferredJobs = 1024
 
 // FunctionOf returns the function that a job names.

@@ -63,7 +63,7 @@ type Queue struct {
 	// default, and that broker still has some of its messages.
 	InheritsFIFO bool
 	// Paused is set while an operator has paused the queue, and Hold while an operation needs it to
-	// deliver nothing. Package control sets both.
+	// deliver nothing.
 	Paused     bool
 	Hold       Hold
 	awaitsLoad bool // listed in Backlog.waiting
@@ -77,7 +77,7 @@ type Queue struct {
 	nextInRound *Queue
 }
 
-// Hold suspends the deliveries of a queue during an operator's request.
+// Hold suspends the deliveries of a queue during an operator's request or a transfer.
 type Hold uint8
 
 // The holds differ in how the queue is consumed from a remote broker.
@@ -86,6 +86,7 @@ const (
 	HoldDeliveries      // consumed as without a hold
 	HoldIdle            // not consumed
 	HoldPurge           // consumed even if it is paused or has no consumer
+	HoldTransfer        // consumed as without a hold; see Queue.BeginTransfer
 )
 
 // filterState is the part of a queue that only filters and initial delays use.

@@ -26,6 +26,12 @@ type Selector struct {
 	SettleFiltered func(e *broker.Entry, q *Queue)
 
 	document filter.Document // reused to parse payloads
+	matches  matchSet        // reused by matchFilters
+}
+
+func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
+	c.servedAt = sel.Clock.Now
+	sel.Deliver(e, c, m)
 }
 
 // DeliverNext delivers the queue's next message if its body is in memory and a consumer has
@@ -54,7 +60,7 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 		return false
 	}
 	sel.Backlog.popReady(q, e)
-	sel.Deliver(e, c, m)
+	sel.deliver(e, c, m)
 	return true
 }
 
@@ -69,7 +75,7 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 		}
 		q.removeDeliverable(e)
 		sel.Backlog.refillPrefetch(q, e)
-		sel.Deliver(e, c, m)
+		sel.deliver(e, c, m)
 		return true
 	}
 	e := q.ready.Peek()
@@ -85,21 +91,17 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 
 // deliverToMatching delivers e to a consumer whose filter matches it, sets it aside if those
 // consumers are all busy, or drops it if no filter matches. It returns false if e must stay at the
-// head of the queue instead: either the shard does not know all workers yet, or the queue has too
-// many filters to set e aside.
+// head of the queue instead, because the shard does not know all workers yet.
 func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Message, matches matchSet) bool {
-	wants := func(c *Consumer) bool {
-		return matches.has(c) && (len(q.filtering.Get().filters) <= matchSetSize || c.filter.Match(sel.document.Input(m.Body)))
-	}
-	c := q.pickMatchingConsumer(sel.Clock.Now, wants)
-	if matches == 0 && !sel.Queues.WorkersLoaded || c == nil && matches != 0 && len(q.filtering.Get().filters) > matchSetSize {
+	c := q.pickMatchingConsumer(sel.Clock.Now, matches.has)
+	if matches.isEmpty() && !sel.Queues.WorkersLoaded {
 		return false
 	}
 	sel.Backlog.popReady(q, e)
 	switch {
 	case c != nil:
-		sel.Deliver(e, c, m)
-	case matches == 0:
+		sel.deliver(e, c, m)
+	case matches.isEmpty():
 		sel.SettleFiltered(e, q)
 	default:
 		SetState(e, StateReady) // the body is loaded again before delivery
@@ -109,23 +111,26 @@ func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Mess
 }
 
 // matchFilters returns the set of the queue's filters that match the payload d, one bit per filter.
-// Filters beyond matchSetSize share the last bit.
+// The result is valid until the next call.
 func (sel *Selector) matchFilters(q *Queue, d *filter.Document) matchSet {
-	var matches matchSet
+	sel.matches = sel.matches[:0]
 	for i, f := range q.filtering.Get().filters {
+		if i%8 == 0 {
+			sel.matches = append(sel.matches, 0)
+		}
 		if f.Match(d) {
-			matches |= 1 << min(i, matchSetSize-1)
+			sel.matches[i/8] |= 1 << (i % 8)
 		}
 	}
-	return matches
+	return sel.matches
 }
 
 func (sel *Selector) deferEntry(q *Queue, e *broker.Entry, matches matchSet) {
-	i := slices.IndexFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return s.matches == matches })
+	i := slices.IndexFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return slices.Equal(s.matches, matches) })
 	if i < 0 {
 		i = len(q.filtering.Get().deferred)
 		filtering := q.filtering.Edit()
-		filtering.deferred = append(filtering.deferred, &deferredList{matches: matches, PriorityQueue: ready.NewPriorityQueue(q.ready.MaxPriority())})
+		filtering.deferred = append(filtering.deferred, &deferredList{matches: slices.Clone(matches), PriorityQueue: ready.NewPriorityQueue(q.ready.MaxPriority())})
 	}
 	q.filtering.Get().deferred[i].Push(e)
 }
@@ -157,8 +162,11 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	if fq, c := j.nextDeferred(sel.Clock.Now); fq != nil && !hasHigherPriority(first, fq.Peek(), &q.ready) {
 		return sel.deliverDeferredJob(q, fq, c)
 	}
-	if first == nil || j.deferredCount() >= maxDeferredJobs || !j.hasWorkers && sel.Stores.Of(first).Message(first) == nil {
+	if first == nil || !j.hasWorkers && sel.Stores.Of(first).Message(first) == nil {
 		return false // without any job worker, bodies are not loaded
+	}
+	if j.deferredCount() >= maxDeferredJobs && !sel.Jobs.HasIdleWorker(q) {
+		return false
 	}
 	m := sel.Backlog.cachedMessage(q, first)
 	if m == nil {
@@ -168,7 +176,7 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	c := fq.pickConsumer(sel.Clock.Now)
 	sel.Backlog.popReady(q, first)
 	if c != nil && fq.Len() == 0 {
-		sel.Deliver(first, c, m)
+		sel.deliver(first, c, m)
 		return true
 	}
 	SetState(first, StateReady) // the body is loaded again before delivery
@@ -195,7 +203,7 @@ func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer
 	fq.Pop()
 	q.Jobs.updateActive(fq)
 	sel.Backlog.refillPrefetch(q, e)
-	sel.Deliver(e, c, m)
+	sel.deliver(e, c, m)
 	return true
 }
 

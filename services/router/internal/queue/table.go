@@ -68,6 +68,7 @@ type Table struct {
 	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that has no other such message
 	windows       map[string]*window         // by user
 	wasting       []*window                  // windows with wasted bytes, in the order of their release
+	transfers     map[*Queue]*transfer       // the queues with HoldTransfer
 	roundFirst    *Queue                     // first queue of the dispatch round
 	roundLast     *Queue
 	dirtyCounters []*Queue
@@ -79,6 +80,7 @@ type Table struct {
 func (tb *Table) Open() {
 	tb.byName, tb.namedQueues = make(map[string]*Queue), make(map[string]*Queue)
 	tb.suspects, tb.windows = make(map[*Queue][]*broker.Entry), make(map[string]*window)
+	tb.transfers = make(map[*Queue]*transfer)
 }
 
 func (tb *Table) newQueue(name string) *Queue {

@@ -4,6 +4,7 @@ package ready
 import (
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -20,14 +21,33 @@ type List struct {
 // Push inserts e.
 func (r *List) Push(e *broker.Entry) {
 	r.size++
-	if last := r.last(); last == nil || last.Key < e.Key {
+	last := r.last()
+	if last == nil || last.Key < e.Key {
 		r.fifo = append(r.fifo, e)
+		return
+	}
+	if e.Key < broker.RemoteKey && last.Key >= broker.RemoteKey && r.insertBeforeRemote(e) {
 		return
 	}
 	if r.requeued == nil {
 		r.requeued = new(Heap)
 	}
 	r.requeued.Add(e)
+}
+
+// insertBeforeRemote inserts a ledger entry between the other ledger entries and those from remote
+// brokers, which have higher keys. It returns false if e does not belong there. A prefetch window limits
+// the remote entries but not the ledger's, which would make the heap too large for its linear searches.
+func (r *List) insertBeforeRemote(e *broker.Entry) bool {
+	switch i := r.search(e.Key); {
+	case r.fifo[i] == nil:
+		r.fifo[i] = e
+	case r.fifo[i].Key >= broker.RemoteKey:
+		r.fifo = slices.Insert(r.fifo, i, e)
+	default:
+		return false
+	}
+	return true
 }
 
 // last returns the newest entry in r.fifo, or nil.
@@ -92,21 +112,24 @@ func (r *List) Remove(e *broker.Entry) bool {
 		r.size--
 		return true
 	}
-	i := r.find(e)
-	if i < 0 {
+	i := r.search(e.Key)
+	if i == len(r.fifo) || r.fifo[i] == nil || r.fifo[i].Key != e.Key {
 		return false
 	}
 	r.fifo[i] = nil
 	r.size--
+	for len(r.fifo) > r.head && r.fifo[len(r.fifo)-1] == nil {
+		r.fifo = r.fifo[:len(r.fifo)-1]
+	}
 	if i == r.head {
 		r.compact()
 	}
 	return true
 }
 
-// find returns e's index in r.fifo, or -1. The binary search skips the holes that removed entries
-// leave.
-func (r *List) find(e *broker.Entry) int {
+// search returns the index in r.fifo of the entry with key k or, if there is none, the index after the
+// last entry with a lower key. The binary search skips the holes that removed entries leave.
+func (r *List) search(k ledger.Key) int {
 	lo, hi := r.head, len(r.fifo)
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
@@ -115,15 +138,24 @@ func (r *List) find(e *broker.Entry) int {
 			probe++
 		}
 		switch {
-		case probe == hi || r.fifo[probe].Key > e.Key:
+		case probe == hi || r.fifo[probe].Key > k:
 			hi = mid
-		case r.fifo[probe].Key < e.Key:
+		case r.fifo[probe].Key < k:
 			lo = probe + 1
 		default:
 			return probe
 		}
 	}
-	return -1
+	return lo
+}
+
+// visitRemote calls f for the entries that are stored on remote brokers.
+func (r *List) visitRemote(f func(*broker.Entry)) {
+	for _, e := range slices.Concat(r.requeued.All(), r.fifo[r.search(broker.RemoteKey):]) {
+		if e != nil && e.Key >= broker.RemoteKey {
+			f(e)
+		}
+	}
 }
 
 // Scan calls f for the requeued entries in heap order, then for the others in key order. It stops

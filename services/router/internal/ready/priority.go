@@ -115,6 +115,14 @@ func (pq *PriorityQueue) Scan(f func(*broker.Entry) bool) bool {
 	return pq.base.Scan(f)
 }
 
+// VisitRemote calls f, in no particular order, for the entries that are stored on remote brokers.
+func (pq *PriorityQueue) VisitRemote(f func(*broker.Entry)) {
+	for _, level := range pq.levels.Get() {
+		level.visitRemote(f)
+	}
+	pq.base.visitRemote(f)
+}
+
 // Absorb moves all entries of other into pq.
 func (pq *PriorityQueue) Absorb(other *List) {
 	if pq.maxPriority == 0 {

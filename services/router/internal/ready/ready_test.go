@@ -198,3 +198,23 @@ func TestHeap_OrdersByDueTimeThenKey(t *testing.T) {
 		t.Errorf("extracted and remaining keys: got %v, want %v", got, want)
 	}
 }
+
+// Entries that move from a remote broker to the ledger must stay out of the heap, which is searched linearly.
+func TestList_InsertsLedgerEntriesBeforeRemoteOnes(t *testing.T) {
+	var list List
+	moved := &broker.Entry{Key: broker.RemoteKey + 1}
+	for _, e := range []*broker.Entry{{Key: 1}, moved, {Key: broker.RemoteKey + 2}} {
+		list.Push(e)
+	}
+	list.Remove(moved)
+	list.Push(&broker.Entry{Key: 2})
+	list.Push(&broker.Entry{Key: 3})
+	var all, remote []ledger.Key
+	list.visitRemote(func(e *broker.Entry) { remote = append(remote, e.Key) })
+	for e := list.Pop(); e != nil; e = list.Pop() {
+		all = append(all, e.Key)
+	}
+	if want := []ledger.Key{1, 2, 3, broker.RemoteKey + 2}; !slices.Equal(all, want) || !slices.Equal(remote, want[3:]) || list.requeued != nil {
+		t.Errorf("got keys %v, remote keys %v and heap %v; want %v, the last of them and no heap", all, remote, list.requeued, want)
+	}
+}

@@ -78,6 +78,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.migrator.Tick()
 	sh.quarantine.Tick()
 	more := sh.dispatch()
+	sh.spiller.Tick()
 	sh.queues.FlushCounts()
 	sh.accounts.RecordCleanStop()
 	sh.admission.PublishGauges()
@@ -102,7 +103,7 @@ func (sh *shard) nextTick() int64 {
 		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
 		sh.nextTombstoneDeadline(), sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
-		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(),
+		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

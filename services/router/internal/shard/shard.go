@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -57,6 +58,9 @@ type shard struct {
 	blocks      failure.Blocks
 	diversions  failure.Diversions
 	pausedAdmin failure.PausedAdmin
+
+	transferrer spill.Transferrer
+	spiller     spill.Spiller
 
 	accounts reconcile.Accounts
 
@@ -116,6 +120,10 @@ func (sh *shard) Committed(c *ledger.Commit) {
 		sh.onTransferred(t, c)
 		return
 	}
+	if t, ok := c.Tag.(*spill.Transfer); ok {
+		sh.transferrer.Committed(t, c)
+		return
+	}
 	if tag, ok := c.Tag.(broker.CommitNotifier); ok {
 		tag.Committed()
 		return
@@ -136,9 +144,10 @@ func (sh *shard) Rejected(tag any, err error) { sh.stager.OnRejected(tag, err) }
 func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	q := sh.queues.Of(e)
 	if stores.IsRemote(e) {
-		if sh.mover.SettleIfTransferred(e) {
+		if sh.mover.SettleIfTransferred(e) || sh.transferrer.SettleIfTransferred(q, e) {
 			return
 		}
+		sh.spiller.OnArrived(q)
 		sh.queues.ApplyArrivalOptions(q, e, m)
 	}
 	sh.blocks.SetLocation(e, true, false)
@@ -179,6 +188,19 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 		sh.orphans.Add(e, q)
 	default:
 		sh.mover.FinishTransfer(t, e)
+	}
+}
+
+// onAdopted runs when e, the ledger's copy of a remote entry, has taken that entry's place in its queue.
+func (sh *shard) onAdopted(e *broker.Entry) {
+	q := sh.queues.Of(e)
+	sh.blocks.SetLocation(e, true, false)
+	switch {
+	case sh.tombstones.RecordArrival(q.Name):
+		sh.tracker.Discard(e)
+	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
+		sh.backlog.Unlink(e)
+		sh.orphans.Add(e, q)
 	}
 }
 

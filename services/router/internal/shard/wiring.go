@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -28,6 +29,7 @@ func (sh *shard) wire() {
 	sh.wireQueues()
 	sh.wireDelivery()
 	sh.wireFailure()
+	sh.wireSpill()
 	sh.wirePlacement()
 	sh.wireRequests()
 	sh.wireControls()
@@ -108,7 +110,7 @@ func (sh *shard) wireFailure() {
 	sh.blocks = failure.Blocks{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
 		Queues: &sh.queues, Request: sh.requester(replyKindDeadLetters), TargetsOf: sh.env.HandoverTargets.Of,
-		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.env.ShardTasks.Go, Post: sh.Post, IsSpilling: sh.spiller.IsSpilling,
 	}
 	sh.diversions = failure.Diversions{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
@@ -117,6 +119,17 @@ func (sh *shard) wireFailure() {
 	sh.pausedAdmin = failure.PausedAdmin{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
 		Tracker: &sh.tracker,
+	}
+}
+
+func (sh *shard) wireSpill() {
+	sh.transferrer = spill.Transferrer{
+		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Tracker: &sh.tracker, OnAdopted: sh.onAdopted,
+	}
+	sh.spiller = spill.Spiller{
+		Clock: &sh.clock, Log: sh.env.Log, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs,
+		Transferrer: &sh.transferrer, IsMigrating: sh.segments.HasPending, Admit: sh.admission.CheckSpill,
 	}
 }
 

@@ -172,6 +172,11 @@ func (s *Store) Close() { s.ops = append(s.ops, "close") }
 // Segment returns 0, which means that the message has no migration tag.
 func (*Store) Segment(*broker.Entry) ledger.Key { return 0 }
 
+// CopyID identifies e as the first copy of a message that Waybill wrote.
+func (*Store) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
+	return driver.CopyID{Queue: e.Queue.Name, ID: e.ID, Generation: e.Generation}, true
+}
+
 // InTransit returns 0.
 func (*Store) InTransit(string) int { return 0 }
 

@@ -87,6 +87,13 @@ func (ad *Admission) CheckImport(queueName string, n, size int64) error {
 	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(n, size), quota.Share{})
 }
 
+// CheckSpill returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of q, which
+// have size bytes in total, from a remote broker.
+func (ad *Admission) CheckSpill(q *queue.Queue, n, size int64) error {
+	messages, bytes := q.StoredSize()
+	return ad.Limits.CheckSpare(ad.Limits.Tracker.Reported(q.Name).Add(ledger.EstimateUsage(messages+n, bytes+size)), bytes, n, size)
+}
+
 // shareOf returns the backlog that p's user would have with the given number of copies of p in the
 // ledger. It returns the zero Share if p has no user or stores nothing in the ledger.
 func (ad *Admission) shareOf(p *Publication, copies int64) quota.Share {

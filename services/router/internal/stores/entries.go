@@ -29,8 +29,23 @@ func (ss *Set) Entry(k ledger.Key) *broker.Entry {
 			return e
 		}
 	}
+	if current, ok := ss.aliases[k]; ok {
+		return ss.Ledger.Entry(current)
+	}
 	return nil
 }
+
+// AddAlias makes Entry return the ledger entry e for the key that its message had on a remote broker,
+// until RemoveAlias is called.
+func (ss *Set) AddAlias(remoteKey ledger.Key, e *broker.Entry) {
+	if ss.aliases == nil {
+		ss.aliases = make(map[ledger.Key]ledger.Key)
+	}
+	ss.aliases[remoteKey] = e.Key
+}
+
+// RemoveAlias reverses AddAlias.
+func (ss *Set) RemoveAlias(remoteKey ledger.Key) { delete(ss.aliases, remoteKey) }
 
 // EntriesIn iterates over the live entries of the matching queues in all stores.
 func (ss *Set) EntriesIn(match func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {

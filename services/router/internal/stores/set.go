@@ -35,7 +35,8 @@ type Set struct {
 	Remotes   []*Remote
 	Placement *brokerpool.Placement
 
-	lastRemoteKey ledger.Key // the last key that NextKey allocated
+	lastRemoteKey ledger.Key                // the last key that NextKey allocated
+	aliases       map[ledger.Key]ledger.Key // ledger keys by former remote key; see AddAlias
 }
 
 // Open sets the builtin store and the first placement (mapping of queues to brokers). epoch is that

@@ -1,0 +1,72 @@
+package queue
+
+import "github.com/waybill-mq/waybill/services/router/broker"
+
+// transfer is the state of a queue while some of its remote entries are being committed to the ledger.
+type transfer struct {
+	inFlight  map[*broker.Entry]bool // the entries that were in flight when it began
+	postponed []func()
+}
+
+// BeginTransfer stops q's deliveries while the given remote entries are committed to the ledger. No
+// later message can therefore overtake them. q must have no other hold.
+func (bl *Backlog) BeginTransfer(q *Queue, entries []*broker.Entry) {
+	t := &transfer{inFlight: make(map[*broker.Entry]bool)}
+	q.Hold, bl.Queues.transfers[q] = HoldTransfer, t
+	for i := len(entries) - 1; i >= 0; i-- { // removal from the end of a list leaves no holes
+		if e := entries[i]; StateOf(e) == StateInFlight {
+			t.inFlight[e] = true
+		} else {
+			bl.Unlink(e)
+			SetState(e, StateSettled)
+		}
+	}
+}
+
+// Replace gives the ledger entry to the position of the remote entry from, which has the same message.
+// If the message is in flight, its delivery must already refer to the ledger entry.
+func (bl *Backlog) Replace(from, to *broker.Entry) {
+	q := bl.Queues.Of(to)
+	if StateOf(from) != StateSettled { // its delivery was requeued during the transfer
+		bl.Unlink(from)
+	}
+	if g := q.groups[q.GroupID(from)]; g != nil {
+		g.clearOutstanding(from)
+	}
+	switch {
+	case StateOf(to) == StateInFlight:
+		q.MarkOutstanding(to)
+	case to.Due > bl.Clock.Wall:
+		q.MarkOutstanding(to)
+		bl.Pause(to)
+	default:
+		q.Add(to)
+	}
+}
+
+// EndTransfer resumes q's deliveries and runs the functions that were passed to AfterTransfer.
+func (q *Queue) EndTransfer() {
+	t := q.table.transfers[q]
+	delete(q.table.transfers, q)
+	q.Hold = HoldNone
+	q.table.MarkDispatchable(q)
+	for _, f := range t.postponed {
+		f()
+	}
+}
+
+// AfterTransfer schedules f for the end of q's transfer. q.Hold must be HoldTransfer.
+func (q *Queue) AfterTransfer(f func()) {
+	t := q.table.transfers[q]
+	t.postponed = append(t.postponed, f)
+}
+
+// IsTransferring reports whether e is a remote entry that was in flight when its transfer began. It
+// cannot be settled on its broker anymore, and not yet in the ledger.
+func (tb *Table) IsTransferring(e *broker.Entry) bool {
+	if len(tb.transfers) == 0 {
+		return false
+	}
+	t := tb.transfers[CachedQueue(e)]
+	return t != nil && t.inFlight[e]
+}

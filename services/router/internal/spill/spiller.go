@@ -1,0 +1,192 @@
+package spill
+
+import (
+	"cmp"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	checkInterval = int64(time.Second)
+	// batchInterval replaces checkInterval for a queue that is spilling.
+	batchInterval = int64(5 * time.Millisecond)
+	// spillPeriod is how long a queue counts as spilling after its latest transfer.
+	spillPeriod  = int64(10 * time.Second)
+	warnInterval = int64(time.Minute)
+
+	maxBatchMessages = 1024
+	maxBatchBytes    = 8 << 20
+	// fifoBlockedBytes is half of the prefetch window of a FIFO queue on Artemis, which is limited in bytes.
+	fifoBlockedBytes = 4 << 20
+)
+
+// Spiller prevents head-of-line blocking on remote brokers. A broker sends only a window of unsettled
+// messages, so messages that cannot be delivered would hide all later ones. The Spiller moves them to the
+// ledger while they fill at least half of the window, a worker is idle, and the broker has more messages.
+type Spiller struct {
+	Clock       *clock.Tick
+	Log         *slog.Logger
+	Stores      *stores.Set
+	Queues      *queue.Table
+	Jobs        *queue.JobRouter
+	Transferrer *Transferrer
+	// IsMigrating reports whether some messages of q must wait for those on a previous broker.
+	IsMigrating func(q *queue.Queue) bool
+	// Admit returns an error if the ledger has no room for n messages of q with size bytes in total.
+	Admit func(q *queue.Queue, n, size int64) error
+
+	nextCheck     int64 // 0 while the shard has no remote entries
+	nextWarning   int64
+	querying      map[*queue.Queue]bool  // queues whose depth is being queried
+	spillingUntil map[*queue.Queue]int64 // end of the spillPeriod
+}
+
+// OnArrived schedules a check, because a remote broker has delivered a message of q.
+func (s *Spiller) OnArrived(q *queue.Queue) {
+	if s.IsSpilling(q) {
+		s.checkWithin(batchInterval)
+	} else {
+		s.checkWithin(checkInterval)
+	}
+}
+
+func (s *Spiller) checkWithin(d int64) {
+	if at := s.Clock.Now + d; s.nextCheck == 0 || at < s.nextCheck {
+		s.nextCheck = at
+	}
+}
+
+// IsSpilling reports whether messages of q were moved recently.
+func (s *Spiller) IsSpilling(q *queue.Queue) bool {
+	return len(s.spillingUntil) > 0 && s.Clock.Now < s.spillingUntil[q]
+}
+
+// NextDeadline returns when Tick must run next.
+func (s *Spiller) NextDeadline() int64 { return cmp.Or(s.nextCheck, clock.Never) }
+
+// Tick checks the queues that have remote entries. It must run after the shard's dispatch.
+func (s *Spiller) Tick() {
+	if s.Clock.Now < s.NextDeadline() {
+		return
+	}
+	if s.querying == nil {
+		s.querying, s.spillingUntil = make(map[*queue.Queue]bool), make(map[*queue.Queue]int64)
+	}
+	s.nextCheck = 0
+	for q := range s.spillingUntil {
+		if !s.IsSpilling(q) {
+			delete(s.spillingUntil, q)
+		}
+		s.checkWithin(checkInterval)
+	}
+	for _, r := range s.Stores.Remotes {
+		if r.Caps.TopicsOnly || r.Detaching {
+			continue
+		}
+		for q, received := range s.starvedQueues(r) {
+			s.check(r, q, received)
+		}
+	}
+}
+
+// starvedQueues returns the entries from r of each queue that has an idle worker and may spill.
+func (s *Spiller) starvedQueues(r *stores.Remote) map[*queue.Queue][]*broker.Entry {
+	starved, seen := make(map[*queue.Queue][]*broker.Entry), make(map[*queue.Queue]bool)
+	for e := range r.Store.Entries() {
+		q := s.Queues.Of(e)
+		if !seen[q] {
+			seen[q] = true
+			if s.maySpill(r, q) {
+				starved[q] = nil
+			}
+		}
+		if received, ok := starved[q]; ok {
+			starved[q] = append(received, e)
+		}
+	}
+	for q := range seen {
+		s.OnArrived(q)
+	}
+	return starved
+}
+
+func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
+	if q.IsFIFO() && (q.Policy.Serial || s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
+		return false // a serial queue has one group, and order across two brokers is up to package migrate
+	}
+	return s.Queues.WorkersLoaded && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
+}
+
+// check starts the transfer of q's blocked entries if they fill half of its window.
+func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Entry) {
+	if !fillsWindow(q, received) {
+		return
+	}
+	slices.SortFunc(received, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	blocked := s.Jobs.BlockedEntries(q, received, IsMovable)
+	if !fillsWindow(q, blocked) {
+		return
+	}
+	batch, size := firstBatch(blocked)
+	var n int
+	err := s.Admit(q, int64(len(batch)), size)
+	switch {
+	case err != nil:
+	case s.IsSpilling(q):
+		n, err = s.Transferrer.Start(q, batch)
+	default:
+		s.spillIfBacklog(r, q)
+	}
+	if n > 0 {
+		s.spillingUntil[q] = s.Clock.Now + spillPeriod
+	}
+	if err != nil && s.Clock.Now >= s.nextWarning {
+		s.nextWarning = s.Clock.Now + warnInterval
+		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.Name(), "error", err)
+	}
+}
+
+// spillIfBacklog lets q spill if the broker has messages behind the prefetched ones, or cannot report that.
+func (s *Spiller) spillIfBacklog(r *stores.Remote, q *queue.Queue) {
+	if s.querying[q] {
+		return
+	}
+	s.querying[q] = true
+	s.Stores.QueryDepth(r, q.Name, func(d driver.Depth, err error) {
+		delete(s.querying, q)
+		if err == nil && d.Ready == 0 {
+			return
+		}
+		s.Log.Info("blocked messages fill the prefetch window; moving them from the broker into the mesh", "queue", q.Name, "broker", r.Name())
+		s.spillingUntil[q] = s.Clock.Now + spillPeriod
+		s.checkWithin(0)
+	})
+}
+
+// fillsWindow reports whether entries occupy at least half of q's prefetch window. A driver may use only
+// that much of it.
+func fillsWindow(q *queue.Queue, entries []*broker.Entry) bool {
+	if 2*len(entries) >= q.Demand().Window {
+		return true
+	}
+	_, size := firstBatch(entries)
+	return q.IsFIFO() && size >= fifoBlockedBytes
+}
+
+// firstBatch returns the entries to transfer at once, and their size in bytes.
+func firstBatch(entries []*broker.Entry) (batch []*broker.Entry, size int64) {
+	for i, e := range entries {
+		if i == maxBatchMessages || size >= maxBatchBytes {
+			return entries[:i], size
+		}
+		size += int64(e.Size)
+	}
+	return entries, size
+}
