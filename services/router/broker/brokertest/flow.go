@@ -312,3 +312,42 @@ func (s *suite) longHandlerOverRestart() {
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
 	equal(s, "extra deliveries", len(all), 0)
 }
+
+// slowBacklog checks that each short job of a backlog runs once, although most of them wait in the prefetch
+// window for many times their own duration.
+func (s *suite) slowBacklog() {
+	const jobs, duration = 60, 10 * time.Millisecond
+	s.define(`{"concurrency": 2}`)
+	s.publishBacklog(Backlog{Messages: jobs}, protocol.PublishJobSubject(s.execution, s.execution), func(int) nats.Header { return jobHeader("f") })
+	w, runs := s.jobWorker("f"), make(map[int]bool)
+	pace := time.NewTicker(duration)
+	defer pace.Stop()
+	for range jobs {
+		d := w.next()
+		runs[d.number()] = true
+		<-pace.C
+		d.end(protocol.Acknowledged)
+	}
+	equal(s, "distinct jobs", len(runs), jobs)
+	s.expectHandledOnce(scope.JobsQueue(s.execution), jobs)
+}
+
+// manyQueues checks that every queue is consumed while each of the others has a delivery in flight. There
+// are more queues than shards, so some share a shard's connection.
+func (s *suite) manyQueues() {
+	const queues = 24
+	specs, all := make([]protocol.SubscriptionSpec, queues), make([]*nats.Msg, queues)
+	for i := range queues {
+		route := "r" + strconv.Itoa(i)
+		specs[i], all[i] = s.on(route), &nats.Msg{Subject: protocol.PublishQueueSubject(s.execution, route), Data: []byte(route)}
+	}
+	s.publishAll(all)
+	w, running := s.worker(specs...), make(map[string]delivery)
+	for len(running) < queues {
+		d := w.next()
+		running[string(d.Data)] = d
+	}
+	for _, d := range running {
+		d.end(protocol.Acknowledged)
+	}
+}
