@@ -7,19 +7,50 @@ amqp=${AMQP_PORT:-25690}
 management=${MANAGEMENT_PORT:-25691}
 epmd=${EPMD_PORT:-25692}
 distribution=${DISTRIBUTION_PORT:-25693}
+major=${WAYBILL_RABBITMQ:-4}
+case $major in
+4) version=4.2.5 ;;
+3) version=3.10.8 ;;
+*) fail "WAYBILL_RABBITMQ is \"$major\"; set it to 3 or 4" ;;
+esac
+prefix=$cache/waybill-tests/rabbitmq-$version
 
 settings() {
 	echo "AMQP_PORT, MANAGEMENT_PORT, EPMD_PORT and DISTRIBUTION_PORT set the ports
-($amqp $management $epmd $distribution). BROKER_CONFIG adds lines to rabbitmq.conf."
+($amqp $management $epmd $distribution). BROKER_CONFIG adds lines to rabbitmq.conf.
+WAYBILL_RABBITMQ selects the major version, 3 or 4 ($major)."
 }
 extra_usage() { echo "  ctl ...   run rabbitmqctl against this server"; }
 extra_command() {
 	[ "${1:-}" = ctl ] || usage
 	environment
-	exec /usr/lib/rabbitmq/bin/rabbitmqctl "${@:2}"
+	exec "$sbin/rabbitmqctl" "${@:2}"
 }
 
-install_server() { [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || apt_install rabbitmq-server; }
+# system_sbin prints the directory with the scripts of an installed RabbitMQ of the selected major version. It looks in
+# PATH, and then behind the wrapper that Debian packages put there.
+system_sbin() {
+	local server
+	for server in $(type -aP rabbitmq-server) /usr/lib/rabbitmq/bin/rabbitmq-server; do
+		server=$(readlink -e "$server") || continue
+		if compgen -G "${server%/*}/../plugins/rabbit-$major.*" >/dev/null; then
+			echo "${server%/*}"
+			return
+		fi
+	done
+	return 1
+}
+
+# install_server installs RabbitMQ and Erlang from conda-forge. Such an installation cannot be moved into place, so a
+# file marks it as complete.
+install_server() {
+	if system_sbin >/dev/null || [ -e "$prefix/complete" ]; then return; fi
+	command -v micromamba >/dev/null || fail "RabbitMQ $major.x is not installed; put its rabbitmq-server in PATH, or put" \
+		"micromamba in PATH so that this script can install $version, or set WAYBILL_RABBITMQ to an installed major version (3 or 4)"
+	rm -rf "$prefix"
+	micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "rabbitmq-server=$version" >&2
+	touch "$prefix/complete"
+}
 
 # serve runs the server directly, because the wrapper on PATH would change the user and the environment.
 serve() {
@@ -34,7 +65,7 @@ serve() {
 		epmd -port "$epmd" -address 127.0.0.1 >/dev/null 2>&1 &
 		children+=($!)
 	fi
-	/usr/lib/rabbitmq/bin/rabbitmq-server >>"$dir/log" 2>&1 &
+	"$sbin/rabbitmq-server" >>"$dir/log" 2>&1 &
 	children+=($!)
 }
 
@@ -46,7 +77,12 @@ address() {
 	echo "http://guest:guest@127.0.0.1:$management"
 }
 
+# environment sets sbin to the directory with RabbitMQ's scripts, and exports the node's settings.
 environment() {
+	if ! sbin=$(system_sbin); then
+		sbin=$prefix/lib/rabbitmq/sbin
+		export PATH=$prefix/bin:$PATH # for Erlang
+	fi
 	export HOME=$dir/home # location of the Erlang cookie shared with rabbitmqctl
 	export ERL_EPMD_PORT=$epmd ERL_EPMD_ADDRESS=127.0.0.1
 	export RABBITMQ_NODENAME=waybill-$amqp@localhost RABBITMQ_DIST_PORT=$distribution

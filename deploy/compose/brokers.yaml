@@ -62,7 +62,7 @@ services:
 
   rabbitmq:
     <<: *broker
-    image: rabbitmq:4.0.5-alpine
+    image: rabbitmq:4.2.5-alpine
     profiles: [rabbitmq]
     hostname: rabbitmq # RabbitMQ ties its data directory to the host name
     user: rabbitmq

@@ -17,6 +17,11 @@ const requestTimeout = 20 * time.Second
 // doJSON sends an HTTP request with a JSON body and decodes the response into into. Both body and
 // into may be nil.
 func doJSON(method, url string, body, into any) error {
+	return doJSONWithin(requestTimeout, method, url, body, into)
+}
+
+// doJSONWithin is like doJSON with the given timeout.
+func doJSONWithin(timeout time.Duration, method, url string, body, into any) error {
 	text := []byte{}
 	if body != nil {
 		var err error
@@ -24,7 +29,7 @@ func doJSON(method, url string, body, into any) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(text))
 	if err != nil {

@@ -1,10 +1,13 @@
 package live
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nuid"
 )
@@ -15,6 +18,9 @@ type RabbitMQ struct{ *server }
 var rabbitMQ = kind{
 	name: "RabbitMQ", script: "rabbitmq.sh", ports: []string{"AMQP_PORT", "MANAGEMENT_PORT", "EPMD_PORT", "DISTRIBUTION_PORT"}, addresses: 2,
 }
+
+// RabbitMQMajor returns the major version of RabbitMQ that WAYBILL_RABBITMQ selects. The default is "4".
+func RabbitMQMajor() string { return cmp.Or(os.Getenv("WAYBILL_RABBITMQ"), "4") }
 
 // SharedRabbitMQ returns the broker shared by all tests in this process. Tests must use their own
 // virtual hosts and must not stop it.
@@ -89,8 +95,11 @@ func (r *RabbitMQ) Admin(t testing.TB, method, path string, body, into any) {
 	}
 }
 
+// rabbitMQTimeout limits one management request. RabbitMQ deletes the queues of a virtual host one by one.
+const rabbitMQTimeout = 3 * time.Minute
+
 func (r *RabbitMQ) admin(method, path string, body, into any) error {
-	return doJSON(method, r.addresses[1]+path, body, into)
+	return doJSONWithin(rabbitMQTimeout, method, r.addresses[1]+path, body, into)
 }
 
 // Control runs rabbitmqctl and returns its output.
