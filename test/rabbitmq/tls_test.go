@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
@@ -24,13 +25,21 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) { //nolint:tparallel // t
 	server := live.StartRabbitMQ(t, fmt.Sprintf("listeners.ssl.default = 127.0.0.1:%d", port),
 		"ssl_options.cacertfile = "+cert.CA, "ssl_options.certfile = "+cert.Cert, "ssl_options.keyfile = "+cert.Key,
 		"ssl_options.verify = verify_peer", "ssl_options.fail_if_no_peer_cert = false",
-		"auth_mechanisms.1 = PLAIN", "auth_mechanisms.2 = EXTERNAL", "ssl_cert_login_from = common_name")
+		"auth_mechanisms.1 = PLAIN", "auth_mechanisms.2 = EXTERNAL", "ssl_cert_login_from = common_name", "max_message_size = 65536")
 	config := func(scheme, user string, port int, ca string) string {
 		return fmt.Sprintf("brokers: {far: {name: rabbitmq, config: {amqp_url: '%s://%s@127.0.0.1:%d/', ca_file: %s}}}\nroutes: [{pattern: /queue/far/**, broker: far}]\n", scheme, user, port, ca)
 	}
 	m := harness.Start(t)
 	m.Apply(config("amqps", "guest:guest", port, cert.CA))
 	m.CheckRoundTrip("far", "tasks", "far")
+	t.Run("MaxMessageSize", func(t *testing.T) { // here, because it also needs a private broker
+		c := m.For(t).Connect()
+		err := harness.TryPublish(t, c, client.Queue("far", "tasks"), strings.Repeat("x", 65537))
+		if protocol.CodeOf(err) != protocol.CodePayloadTooLarge || !strings.Contains(err.Error(), "max_message_size of 65536") {
+			t.Errorf("got %v, want PAYLOAD_TOO_LARGE with the broker's limit", err)
+		}
+		harness.Publish(t, c, client.Queue("far", "tasks"), strings.Repeat("x", 65536))
+	})
 
 	web := harness.PlainHTTPPort(t)
 	for name, wrong := range map[string]struct {

@@ -88,21 +88,21 @@ const (
 
 // Outgoing is a message to be written to the broker.
 type Outgoing struct {
-	Kind          Kind
-	Target        Queue     // the destination queue; nil for a topic publish
-	Topic         string    // the destination topic
-	To            []Queue   // for a topic, the bound queues
-	Spec          QueueSpec // the specification of the destination queue
-	Unprioritized bool      // for a topic, whether any bound queue lacks priorities
-	Queue         string    // the broker-independent name of the queue
-	Message       *message.Message
-	Meta          *message.Meta
-	Copy          uint32 // how often the message was rewritten since it was published or last redriven
-	Segment       uint64 // for KindPublish, identifies the period between two broker migrations of the queue, or 0
-	Delay         int64  // for KindRetry, the result of Queue.HoldingDelay
-	Failures      int    // the number of failed writes
-	Resent        bool   // the broker may already have received this copy
-	Epoch         uint64 // for KindPublish, Conn.Epoch before the queues were checked
+	Kind      Kind
+	Target    Queue     // the destination queue; nil for a topic publish
+	Topic     string    // the destination topic
+	To        []Queue   // for a topic, the bound queues
+	Spec      QueueSpec // the specification of the destination queue
+	KeepOrder bool      // a destination queue is FIFO, so the priority must not reorder the message
+	Queue     string    // the broker-independent name of the queue
+	Message   *message.Message
+	Meta      *message.Meta
+	Copy      uint32 // how often the message was rewritten since it was published or last redriven
+	Segment   uint64 // for KindPublish, identifies the period between two broker migrations of the queue, or 0
+	Delay     int64  // for KindRetry, the result of Queue.HoldingDelay
+	Failures  int    // the number of failed writes
+	Resent    bool   // the broker may already have received this copy
+	Epoch     uint64 // for KindPublish, Conn.Epoch before the queues were checked
 	// Done is called with nil once the broker has confirmed the message, or with one of this
 	// package's write errors.
 	Done func(err error)

@@ -139,7 +139,7 @@ func (s *suite) topic() {
 	bound, unbound := s.declare(scope.ObserverName(s.unique, "a"), false), s.declare(scope.GroupName(s.unique, "b"), false)
 	publish := func(body string, to ...driver.Queue) {
 		w := newPublish(body)
-		w.Topic, w.To, w.Unprioritized = s.unique, to, true
+		w.Topic, w.To, w.KeepOrder = s.unique, to, true
 		s.write(w)
 	}
 	if intact, err := bound.Verify(s.ctx, s.unique); !intact || err != nil {

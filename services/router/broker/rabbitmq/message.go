@@ -47,7 +47,7 @@ func (b *Broker) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 	if w.Kind == driver.KindDeadLetter {
 		p.Headers[driverutil.HeaderQueue] = w.Queue
 	}
-	if w.Kind != driver.KindPublish || w.Unprioritized || w.Spec.MaxPriority == 0 {
+	if w.Kind != driver.KindPublish || w.KeepOrder || w.Spec.MaxPriority == 0 {
 		b.capPriority(&p)
 	}
 	return p, nil

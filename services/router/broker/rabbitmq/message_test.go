@@ -35,16 +35,16 @@ func TestCodec_RoundTrip(t *testing.T) {
 	}
 }
 
-func TestEncode_CapsPriorityUnlessEveryQueueHasPriorities(t *testing.T) {
+func TestEncode_CapsPriorityUnlessPublishedToPriorityQueue(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		kind          driver.Kind
-		max           uint8
-		unprioritized bool
-		want          uint8
+		kind      driver.Kind
+		max       uint8
+		keepOrder bool
+		want      uint8
 	}{{driver.KindPublish, 10, false, 200}, {driver.KindPublish, 10, true, 4}, {driver.KindPublish, 0, false, 4}, {driver.KindRetry, 10, false, 4}} {
 		w := drivertest.Sample()
-		w.Kind, w.Spec.MaxPriority, w.Unprioritized = c.kind, c.max, c.unprioritized
+		w.Kind, w.Spec.MaxPriority, w.KeepOrder = c.kind, c.max, c.keepOrder
 		if got := deliveryOf(t, w).Priority; got != c.want {
 			t.Errorf("%+v: got priority %d", c, got)
 		}

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
+	"strconv"
 	"sync"
 	"time"
 
@@ -172,8 +174,26 @@ func (w *writer) runChannel(ctx context.Context, ch *amqp.Channel) error {
 	} else {
 		p.listening.Wait()
 	}
-	w.finish(p.takePending(), driver.ErrUnconfirmed)
+	w.finish(w.rejectOversized(p.takePending(), err), driver.ErrUnconfirmed)
 	return err
+}
+
+var sizeExceeded = regexp.MustCompile(`message size \d+ is larger than (?:configured )?max size (\d+)`)
+
+// rejectOversized fails the messages above the broker's max_message_size, if closeErr reports that
+// limit, and returns the others. The broker reveals the limit only when it closes a channel.
+func (w *writer) rejectOversized(pending []*outgoing, closeErr error) []*outgoing {
+	match := sizeExceeded.FindStringSubmatch(fmt.Sprint(closeErr))
+	if match == nil {
+		return pending
+	}
+	limit, err := strconv.Atoi(match[1])
+	if err != nil {
+		return pending
+	}
+	others, oversized := partition(pending, func(o *outgoing) bool { return len(o.message.Body) <= limit })
+	w.finish(oversized, w.link.b.Errorf(protocol.CodePayloadTooLarge, "did not store the message, because its payload exceeds the max_message_size of %d bytes; raise that setting, or publish a reference to the data", limit))
+	return others
 }
 
 // markStalled rejects messages for o's target until its queues respond.

@@ -72,8 +72,9 @@ func (s *publisher) Publish(p broker.Publish) error {
 	x.out = driver.Outgoing{Kind: driver.KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: uint64(p.Segment)}
 	x.out.Done = func(err error) { s.post(func() { s.onWriteResult(x, err) }) }
 	for _, q := range to { // all queues of a topic receive the same message, and so the same priority
-		maxPriority := s.topology.resolveSpec(q).MaxPriority
-		x.out.Spec.MaxPriority, x.out.Unprioritized = max(x.out.Spec.MaxPriority, maxPriority), x.out.Unprioritized || maxPriority == 0
+		spec := s.topology.resolveSpec(q)
+		x.out.Spec.MaxPriority = max(x.out.Spec.MaxPriority, spec.MaxPriority)
+		x.out.KeepOrder = x.out.KeepOrder || spec.FIFO || q.demand.FIFO
 	}
 	if p.Topic == "" {
 		x.out.Target = to[0].handle
@@ -191,6 +192,8 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 			q.lastUnconfirmed = time.Now()
 		}
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
+	case protocol.CodeOf(err) == protocol.CodePayloadTooLarge:
+		s.reject(x, err)
 	default:
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))
 	}
