@@ -117,6 +117,10 @@ func rabbitKeys() []Key {
 			Name: "priority_field", Check: checkFieldName,
 			Doc: "Payload field that holds a message's integer priority. Applies to subscribers that set max_priority.",
 		},
+		{
+			Name: "delivery_limit_policy", Kind: Flag, Feature: format.DeliveryLimitPolicy,
+			Doc: "Declares that a RabbitMQ policy sets delivery-limit to -1 on Waybill's queues. RabbitMQ 4 needs it for queues that were created on RabbitMQ 3. Default false.",
+		},
 		delayKey(),
 		externalConsumersKey(),
 	}

@@ -18,6 +18,8 @@ const (
 
 	BrokerFailover     Feature = "broker-failover"
 	BrokerCertificates Feature = "broker-certificates"
+
+	DeliveryLimitPolicy Feature = "delivery-limit-policy"
 )
 
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
@@ -29,4 +31,5 @@ var features = []Requirement{
 	{QueueControl, 2, "Pause, peek at and purge queues, and cancel messages"},
 	{BrokerFailover, 2, "List several addresses in a broker URL"},
 	{BrokerCertificates, 2, "Log in to a broker with a client certificate"},
+	{DeliveryLimitPolicy, 2, "Use queues that were created on RabbitMQ 3 with RabbitMQ 4"},
 }

@@ -209,7 +209,7 @@ func (b *Broker) deliveryLimit(m *queueProperties) int64 {
 		return -1
 	case has:
 		return limit
-	case b.hasDeliveryLimit:
+	case b.isVersion4.Load() && !b.o.DeliveryLimitPolicy:
 		return defaultDeliveryLimit
 	}
 	return -1
@@ -239,6 +239,32 @@ func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c 
 	}
 	conflict := protocol.Errorf(protocol.CodeConflict, "queue %s on broker %s was not created by Waybill and may lose confirmed messages: its %s %s; delete it on the broker once it is empty and Waybill will recreate it; until then it is neither published to nor consumed",
 		c.Queue, b.DisplayName, argument, is)
+	if _, explicit := m.args[argumentLimit]; argument == argumentLimit && !explicit {
+		conflict = b.defaultLimitError(c.Queue)
+	}
 	c.Argument, c.Text = argument, conflict.Message
 	return conflict
+}
+
+// defaultLimitError returns the error for a queue that has the default delivery limit, typically because
+// it was created on RabbitMQ 3.
+func (b *Broker) defaultLimitError(queue string) *protocol.Error {
+	return protocol.Errorf(protocol.CodeConflict, "queue %s on broker %s may lose confirmed messages: its %s is %d, the default since RabbitMQ 4; set delivery-limit to -1 with a RabbitMQ policy and then set the broker's key delivery_limit_policy, or delete the queue on the broker once it is empty",
+		queue, b.DisplayName, argumentLimit, defaultDeliveryLimit)
+}
+
+// checkReadable returns CONFLICT if a dead-letter queue has the default delivery limit. Each read counts
+// as a delivery of all its messages, so the broker would eventually drop them.
+func (b *Broker) checkReadable(ctx context.Context, n names) error {
+	if !b.isVersion4.Load() || b.o.DeliveryLimitPolicy {
+		return nil
+	}
+	m, err := b.probeProperties(ctx, n.dead, b.deadArgs())
+	if err != nil {
+		return err
+	}
+	if _, explicit := m.args[argumentLimit]; !explicit && b.deliveryLimit(m) >= 0 {
+		return b.defaultLimitError(n.dead)
+	}
+	return nil
 }

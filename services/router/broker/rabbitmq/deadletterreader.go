@@ -156,6 +156,9 @@ func (r *deadLetterReader) connect(ctx context.Context) error {
 	if r.conn != nil {
 		return nil
 	}
+	if err := r.b.checkReadable(ctx, r.n); err != nil {
+		return err
+	}
 	conn, err := r.b.dial(ctx, "dead letters")
 	if err != nil {
 		return r.wrap(err)

@@ -100,7 +100,7 @@ const highPriority = 5
 // capPriority keeps a message from overtaking others in a queue without priorities. The real
 // priority is kept in a header.
 func (b *Broker) capPriority(p *amqp.Publishing) {
-	if b.quorumPriorities && p.Priority >= highPriority {
+	if b.isVersion4.Load() && p.Priority >= highPriority {
 		p.Headers[protocol.HeaderPriority] = int64(p.Priority)
 		p.Priority = highPriority - 1
 	}

@@ -19,7 +19,9 @@ import (
 // deliveryOf returns w as RabbitMQ 4 delivers it.
 func deliveryOf(t *testing.T, w *driver.Outgoing) *amqp.Delivery {
 	t.Helper()
-	p, err := (&Broker{quorumPriorities: true}).encodeOutgoing(w)
+	var b Broker
+	b.isVersion4.Store(true)
+	p, err := b.encodeOutgoing(w)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -41,9 +42,9 @@ type Broker struct {
 	conflicts  conflictLog
 	classic    sync.Map // set of the broker-independent names of classic queues
 
-	quorumPriorities bool // this version's quorum queues let high-priority messages overtake others
-	hasDeliveryLimit bool // this version's quorum queues have a default delivery limit
-
+	// isVersion4 reports whether the node that declares queues runs RabbitMQ 4 or later. Its quorum
+	// queues have a default delivery limit, and let high-priority messages overtake others.
+	isVersion4 atomic.Bool
 }
 
 var _ driver.Driver = (*Broker)(nil)
@@ -59,6 +60,8 @@ type options struct {
 	QueueMode     protocol.QueueType `json:"queue_mode"`
 	// PriorityField names the payload field that supplies a message's priority, if any.
 	PriorityField string `json:"priority_field"`
+	// DeliveryLimitPolicy declares that a policy disables the default delivery limit.
+	DeliveryLimitPolicy bool `json:"delivery_limit_policy"`
 }
 
 // New validates the options and returns a broker. It does not connect until Open.
@@ -77,6 +80,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	}
 	b.DeadLetters.Open = b.openDeadLetters
 	b.out, b.control = newReconnector(b, "publish"), newReconnector(b, "control")
+	b.control.OnConnect = b.onControlConnect
 	b.moves = newWriter(b.out)
 	b.in.newLink = b.startConsumerLink
 	b.inspection = newReconnector(b, "inspect")
@@ -86,6 +90,13 @@ func New(c driver.Config) (driver.Driver, error) {
 	}
 	b.managers, b.probes = newClientPool(managementPoolSize, b.control), newClientPool(probePoolSize, b.probeLinks...)
 	return b, nil
+}
+
+// onControlConnect records the broker's version, which an upgrade can change while the router runs.
+func (b *Broker) onControlConnect(conn *connection) {
+	major, _ := driverutil.ParseVersion(conn.version())
+	b.isVersion4.Store(major >= 4)
+	b.control.onConnect(conn)
 }
 
 // Durability returns fsync for a quorum queue and interval for a classic queue, whose
@@ -140,12 +151,10 @@ func (b *Broker) Open(ctx context.Context) error {
 	if err != nil {
 		return b.ConnectError(err)
 	}
-	version, _ := conn.Properties["version"].(string)
-	major, minor := driverutil.ParseVersion(version)
+	major, minor := driverutil.ParseVersion(conn.version())
 	if major < 3 || major == 3 && minor < 10 {
-		return errors.Join(conn.Close(), b.Errorf(protocol.CodeUnsupported, "runs RabbitMQ %s; 3.10 or later is required", version))
+		return errors.Join(conn.Close(), b.Errorf(protocol.CodeUnsupported, "runs RabbitMQ %s; 3.10 or later is required", conn.version()))
 	}
-	b.hasDeliveryLimit, b.quorumPriorities = major >= 4, major >= 4
 	b.out.Set(conn)
 	b.Running.Go(func() { b.out.Run(b.Ctx) })
 	if conn, err = b.dial(ctx, b.control.role); err != nil {

@@ -42,6 +42,12 @@ type connection struct {
 	address string // host and port
 }
 
+// version returns the RabbitMQ version of the connected node.
+func (c *connection) version() string {
+	version, _ := c.Properties["version"].(string)
+	return version
+}
+
 func newReconnector(b *Broker, role string) *reconnector {
 	l := &reconnector{b: b, role: role}
 	l.Dial = func(ctx context.Context) (*connection, error) { return b.dial(ctx, role) }

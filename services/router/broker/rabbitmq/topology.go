@@ -5,6 +5,7 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"time"
 
@@ -58,7 +59,7 @@ func (b *Broker) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 // disableDeliveryLimit removes the broker's default delivery limit, because Waybill counts attempts
 // itself.
 func (b *Broker) disableDeliveryLimit(args amqp.Table) {
-	if b.hasDeliveryLimit {
+	if b.isVersion4.Load() {
 		args[argumentLimit] = int64(-1)
 	}
 }
@@ -101,11 +102,16 @@ func (b *Broker) restore(ctx context.Context, n names) error {
 	return err
 }
 
-// declareDead creates and binds a queue's dead-letter queue.
-func (b *Broker) declareDead(ctx context.Context, n names) error {
+// deadArgs returns the arguments of a dead-letter queue.
+func (b *Broker) deadArgs() amqp.Table {
 	args := amqp.Table{argumentType: typeQuorum}
 	b.disableDeliveryLimit(args)
-	if err := b.ensureQueue(ctx, n, n.dead, args); err != nil {
+	return args
+}
+
+// declareDead creates and binds a queue's dead-letter queue.
+func (b *Broker) declareDead(ctx context.Context, n names) error {
+	if err := b.ensureQueue(ctx, n, n.dead, b.deadArgs()); err != nil {
 		return err
 	}
 	return b.manage(ctx, func(ch *amqp.Channel) error {
@@ -131,8 +137,19 @@ func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table)
 		// A declaration that fails may still have created the queue.
 		defer b.Running.Go(func() { b.watchNewQueue(ctx, name, q, epoch) })
 	}
+	err = b.sendDeclaration(ctx, name, args)
+	if c, ok := errors.AsType[*ConflictError](err); ok && c.Argument == argumentLimit && b.o.DeliveryLimitPolicy {
+		args = maps.Clone(args)
+		delete(args, argumentLimit) // as the queue was declared on RabbitMQ 3
+		return b.sendDeclaration(ctx, name, args)
+	}
+	return err
+}
+
+// sendDeclaration makes the request of declareQueue.
+func (b *Broker) sendDeclaration(ctx context.Context, name string, args amqp.Table) error {
 	var declareErr error
-	err = b.manage(ctx, func(ch *amqp.Channel) error {
+	err := b.manage(ctx, func(ch *amqp.Channel) error {
 		_, declareErr = ch.QueueDeclare(name, true, false, false, false, args)
 		return declareErr
 	})
