@@ -202,6 +202,23 @@ func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	}
 }
 
+// maxListedDeadLetters is the largest queue to read with DeadLetters, for which a remote broker reads
+// every page from the head of the queue.
+const maxListedDeadLetters = 4 * pageSize
+
+// searchDeadLetters is like DeadLetters but pages with a cursor. A remote broker's own tools show the
+// dead letters as unacknowledged for up to 30 s afterwards.
+func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
+	m.t.Helper()
+	for q := (protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: queue}, Limit: pageSize}); ; {
+		page := requestUntil(m, m.admin.SearchDeadLetters, q, func(p protocol.DLQSearchPage) bool { return len(p.UnavailableBrokers) == 0 })
+		deadLetters = append(deadLetters, page.DeadLetters...)
+		if q.After = page.Next; q.After == "" {
+			return deadLetters
+		}
+	}
+}
+
 // OldestDeadLetters returns up to limit of a queue's oldest dead letters. It does not retry if the
 // mesh is unavailable.
 func (m *Mesh) OldestDeadLetters(queue string, limit int) ([]protocol.DeadLetter, error) {
