@@ -258,6 +258,12 @@ type Activity struct {
 	Unconfirmed bool
 	// Transit is how long delayed messages that are due may be absent from Depth, or 0.
 	Transit time.Duration
+	// ConsumeErr is the result of driver.Consumer.Err.
+	ConsumeErr error
+	// PendingCopies is the number of retries and dead letters that the broker has not confirmed. CopyErr
+	// is the error of the latest write of one, or nil.
+	PendingCopies int
+	CopyErr       error
 }
 
 // CommitNotifier is the tag of a ledger metadata entry whose writer is notified when the entry is

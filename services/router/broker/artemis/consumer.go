@@ -3,7 +3,9 @@
 package artemis
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -16,6 +18,15 @@ type consumer struct {
 	handle    *queueHandle
 	sink      driver.Sink
 	unsettled []*heldDelivery // deliveries left over from the previous session
+}
+
+// Err returns the reason that the shard has no inbound connection or that the latest session ended, or
+// nil.
+func (c *consumer) Err() error {
+	if _, err := c.shard.in.Current(); err != nil {
+		return cmp.Or(c.ConsumeLoop.Err(), fmt.Errorf("failed to open a connection for consumers: %w", err))
+	}
+	return c.ConsumeLoop.Err()
 }
 
 // runSession declares the queue, subscribes to it, and consumes until the connection is lost, no

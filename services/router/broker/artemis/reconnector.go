@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/go-stomp/stomp/v3/frame"
 
@@ -25,6 +26,7 @@ type reconnector struct {
 	prepare func(ctx context.Context, conn *connection) error
 	finish  func()
 	begin   sync.Once
+	refused atomic.Bool // a failed dial was logged since the last connection
 
 	mu      sync.Mutex
 	conn    *connection // the connection that send uses; nil while disconnected
@@ -68,6 +70,7 @@ func (l *reconnector) onConnect(conn *connection) {
 		conn.send(o.frame, o.done)
 	}
 	l.conn, l.waiting = conn, nil
+	l.refused.Store(false)
 	l.b.Log.Debug("connected", "connection", l.role, "address", l.b.Address)
 }
 
@@ -75,6 +78,9 @@ func (l *reconnector) onConnect(conn *connection) {
 func (l *reconnector) onError(err error, lost bool) {
 	if lost && !errors.Is(err, errClosed) {
 		l.b.lossLogger()("broker connection lost; reconnecting", "connection", l.role, "address", l.b.Address, "error", err)
+	}
+	if !lost && !errors.Is(err, errClosed) && l.b.Unavailable() == nil && !l.refused.Swap(true) { // an outage is logged elsewhere
+		l.b.Log.Warn("failed to open an additional broker connection; retrying", "connection", l.role, "address", l.b.Address, "error", err)
 	}
 	l.mu.Lock()
 	waiting := l.waiting

@@ -129,6 +129,9 @@ type Consumer interface {
 	// Buffered returns the number of requeued messages that the consumer holds, and that the broker's
 	// counts omit, until it can return them in order.
 	Buffered() int
+	// Err returns the reason that the consumer cannot receive messages, such as a refused connection or
+	// subscription, or nil. The router reports it as the cause of a stalled queue.
+	Err() error
 }
 
 // Sink receives a consumer's deliveries. Its methods may be called from any goroutine.

@@ -40,6 +40,8 @@ type ConsumeLoop struct {
 	topic   string
 	session SessionControl // nil between sessions
 	changed chan struct{}
+	err     error     // why the latest session ended
+	started time.Time // when the current session started; zero between sessions
 }
 
 var _ driver.Consumer = (*ConsumeLoop)(nil)
@@ -123,7 +125,9 @@ func (t *ConsumeLoop) Run(runSession func(ctx context.Context) error) {
 	wait := minBackoff
 	for t.waitForDemand() {
 		start := time.Now()
+		t.setStarted(start)
 		err := runSession(t.ctx)
+		t.setEnded(err)
 		if t.ctx.Err() != nil {
 			return
 		}
@@ -137,6 +141,29 @@ func (t *ConsumeLoop) Run(runSession func(ctx context.Context) error) {
 		Sleep(t.ctx, wait)
 		wait = min(2*wait, maxBackoff)
 	}
+}
+
+func (t *ConsumeLoop) setStarted(at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.started = at
+}
+
+func (t *ConsumeLoop) setEnded(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.started, t.err = time.Time{}, err
+}
+
+// Err returns the error that ended the latest session, until another session has lasted for a few
+// seconds. A driver whose sessions wait for a connection overrides it to report that connection's error.
+func (t *ConsumeLoop) Err() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.started.IsZero() && time.Since(t.started) > stableAge {
+		return nil
+	}
+	return t.err
 }
 
 func (t *ConsumeLoop) logFailure(err error, wait time.Duration) {

@@ -3,6 +3,7 @@
 package rabbitmq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,7 @@ type consumeLoop struct {
 	sink           driver.Sink
 	wanted         atomic.Pointer[driver.QueueSpec] // what the queue's subscribers request
 	buffered       atomic.Int64                     // length of session.requeueBuffer
+	connecting     atomic.Bool                      // the session waits for a connection
 	requeuePending bool                             // a closed channel requeued messages that the broker may not count yet
 }
 
@@ -47,6 +49,14 @@ func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 // Buffered returns the number of requeued messages that the consumer holds until it can return them
 // in order.
 func (c *consumeLoop) Buffered() int { return int(c.buffered.Load()) }
+
+// Err returns the reason that the consumer has no connection or that its channel was closed, or nil.
+func (c *consumeLoop) Err() error {
+	if c.connecting.Load() {
+		return cmp.Or(c.b.in.err(), c.ConsumeLoop.Err())
+	}
+	return c.ConsumeLoop.Err()
+}
 
 // logChannelClose logs the end of a channel. The reconnector logs lost connections.
 func (c *consumeLoop) logChannelClose(err error) {
@@ -74,7 +84,9 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	if err := c.handle.Declare(ctx, spec, topic); err != nil {
 		return err
 	}
+	c.connecting.Store(true)
 	ch, link, err := c.b.in.channel(ctx)
+	c.connecting.Store(false)
 	if err != nil {
 		return err
 	}

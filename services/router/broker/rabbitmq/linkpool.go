@@ -5,6 +5,7 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -28,6 +29,18 @@ func (p *linkPool) channel(ctx context.Context) (*amqp.Channel, *reconnector, er
 			return ch, l, err
 		}
 	}
+}
+
+// err returns the reason that one of the connections is not open, or nil.
+func (p *linkPool) err() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, l := range p.links {
+		if _, err := l.Current(); err != nil {
+			return fmt.Errorf("failed to open a connection for consumers: %w", err)
+		}
+	}
+	return nil
 }
 
 // link returns the connection with index i, and starts it if it is the first unused index.

@@ -33,6 +33,7 @@ type reconnector struct {
 	role    string
 	since   atomic.Pointer[time.Time] // when the last connection was established
 	blocked atomic.Pointer[string]    // the broker's reason for blocking publishes, or nil
+	refused atomic.Bool               // a failed dial was logged since the last connection
 }
 
 // connection is an AMQP connection and its underlying socket.
@@ -144,15 +145,21 @@ func closeError(err *amqp.Error) error {
 func (l *reconnector) onConnect(conn *connection) {
 	l.since.Store(new(time.Now()))
 	l.blocked.Store(nil)
+	l.refused.Store(false)
 	l.b.Log.Info("connected", "connection", l.role, "address", conn.address)
 }
 
 // age returns the time since the connection was established.
 func (l *reconnector) age() time.Duration { return time.Since(*l.since.Load()) }
 
+// onError logs a lost connection. It also logs the first failed dial while the control connection is
+// open, because the broker then counts as available and no other log line reports the failure.
 func (l *reconnector) onError(err error, lost bool) {
-	if lost {
+	switch {
+	case lost:
 		l.b.Log.Warn("broker connection lost; reconnecting", "connection", l.role, "address", l.b.Address, "error", err)
+	case l.b.control.unreachable() == nil && !l.refused.Swap(true):
+		l.b.Log.Warn("failed to open an additional broker connection; retrying", "connection", l.role, "address", l.b.Address, "error", err)
 	}
 }
 

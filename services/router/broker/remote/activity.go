@@ -17,12 +17,17 @@ func (s *topology) Activity(queue string) broker.Activity {
 	if p == nil {
 		return broker.Activity{}
 	}
-	return broker.Activity{
+	a := broker.Activity{
 		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window),
-		Receiving:   time.Since(p.lastArrival) < receivingFor,
-		Unconfirmed: time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
-		Transit:     s.owner.inTransit.transit(queue, p.inheritedDelays),
+		Receiving:     time.Since(p.lastArrival) < receivingFor,
+		Unconfirmed:   time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
+		Transit:       s.owner.inTransit.transit(queue, p.inheritedDelays),
+		PendingCopies: p.pendingCopies, CopyErr: p.copyErr,
 	}
+	if p.consumer != nil && p.demand.Window > 0 {
+		a.ConsumeErr = p.consumer.Err()
+	}
+	return a
 }
 
 // ClearTransit stops expecting delayed messages to return to the queue.

@@ -68,7 +68,8 @@ func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool
 		s.log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
 		return false
 	}
-	v.leaving = true
+	v.leaving, v.copying = true, true
+	v.queue.pendingCopies++
 	if v.lost { // write the copy only after the broker has redelivered the original
 		s.post(func() { s.resumeCopy(c) })
 		return true
@@ -186,6 +187,7 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 	}
 	c.writing = false
 	v := c.original
+	v.queue.copyErr = err
 	switch {
 	case err == nil:
 		s.finishCopy(c)

@@ -143,6 +143,22 @@ func TestCopy_PersistsHoldingQueueFirstAndAvoidsConflicts(t *testing.T) {
 	})
 }
 
+func TestCopy_IsPendingWithItsErrorUntilConfirmed(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.deliver(own(1))
+		f.DeadLetter(f.shard.entry, message.Meta{})
+		f.advance(0)
+		f.finish(0, driver.ErrRejected)
+		want(f, "pending copies", f.Activity("q").PendingCopies, 1)
+		want(f, "error", f.Activity("q").CopyErr, driver.ErrRejected)
+		f.advance(copyRetryDelay)
+		f.finish(1, nil)
+		want(f, "pending copies after the confirmation", f.Activity("q").PendingCopies, 0)
+		want(f, "error after the confirmation", f.Activity("q").CopyErr, nil)
+	})
+}
+
 func TestCopy_IsInTransitUntilItArrives(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q").delay = 1000

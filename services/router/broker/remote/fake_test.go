@@ -287,6 +287,7 @@ func (q *fakeQueue) SetTopic(string)               {}
 func (q *fakeQueue) Stop()                         {}
 func (q *fakeQueue) Wait()                         {}
 func (q *fakeQueue) WaitIdle(context.Context) bool { return true }
+func (q *fakeQueue) Err() error                    { return nil }
 func (q *fakeQueue) Buffered() int                 { return 0 }
 
 func (q *fakeQueue) Declare(_ context.Context, _ driver.QueueSpec, topic string) error {

@@ -97,6 +97,10 @@ func (s *liveSet) untrack(v *liveMessage) {
 	}
 	delete(s.byKey, v.entry.Key)
 	v.queue.live--
+	if v.copying {
+		v.copying = false
+		v.queue.pendingCopies--
+	}
 	if s.byCopyID[v.copyID] == v {
 		delete(s.byCopyID, v.copyID)
 	}

@@ -51,6 +51,9 @@ type queueState struct {
 	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
 	followsRemoval bool
 
+	pendingCopies int   // unsettled messages whose retry or dead letter is being written
+	copyErr       error // the result of the latest such write
+
 	lastArrival     time.Time
 	lastUnconfirmed time.Time // of the last publish with an unknown result
 	inheritedDelays bool      // a previous shard owner may have left delayed messages
