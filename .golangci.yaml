@@ -131,7 +131,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: queue is the lowest shard component }
         router-delivery:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{delivery,reconcile,topic}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{delivery,reconcile,stall,topic}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/control, desc: this is a higher layer }

@@ -182,6 +182,24 @@ tests:
       - eval_time: 15m
         alertname: WaybillQueueStalled
         exp_alerts: []
+  - name: WaybillDeliveryStalled fires for a lasting stall only
+    interval: 1m
+    input_series:
+      - {series: 'waybill_queues_stalled{cause="consumer_refused"}', values: '0 2x5 0x5'}
+      - {series: 'waybill_queues_stalled{cause="group_blocked"}', values: '0 0 0 0 1 1 0x6'}
+      - {series: 'waybill_queues_stalled{cause="unknown"}', values: '0x12'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: WaybillDeliveryStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, cause: consumer_refused}
+            exp_annotations:
+              summary: 'Queues are stalled with the cause consumer_refused.'
+              description: 'The queues have ready messages and idle workers, but deliver nothing. `waybill queue ls` lists them with the details and the remedy.'
+              runbook: docs/how-to/runbooks.md#waybilldeliverystalled
+      - eval_time: 8m
+        alertname: WaybillDeliveryStalled
+        exp_alerts: []
   - name: WaybillOldMessages fires
     interval: 1m
     input_series:

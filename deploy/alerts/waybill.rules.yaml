@@ -67,6 +67,14 @@ groups:
           summary: 'The message at the head of a queue has not changed for five minutes.'
           description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
           runbook: docs/how-to/runbooks.md#waybillqueuestalled
+      - alert: WaybillDeliveryStalled
+        expr: 'waybill_queues_stalled > 0'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Queues are stalled with the cause {{ $labels.cause }}.'
+          description: 'The queues have ready messages and idle workers, but deliver nothing. `waybill queue ls` lists them with the details and the remedy.'
+          runbook: docs/how-to/runbooks.md#waybilldeliverystalled
       - alert: WaybillOldMessages
         expr: 'waybill_route_oldest_ready_seconds > 900'
         for: 5m

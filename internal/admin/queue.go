@@ -31,6 +31,7 @@ func (c *Client) Queues(ctx context.Context, q protocol.QueuesRequest) (QueuePag
 	}
 	page := QueuePage{Missing: missing}
 	page.Queues, page.More = mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, q.Limit)
+	addRemedies(page.Queues)
 	return page, nil
 }
 
@@ -104,6 +105,7 @@ func addQueue(sum, q *protocol.QueueInfo) {
 	if q.Paused {
 		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
 	}
+	sum.Stall = cmp.Or(sum.Stall, q.Stall)
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.Groups += q.Groups
 	sum.HeldGroups += q.HeldGroups

@@ -14,6 +14,8 @@ type QueuesRequest struct {
 	Limit       int    `json:"limit,omitempty"`
 	// Paused lists only paused queues. Only routers of format level 2 apply it.
 	Paused bool `json:"paused,omitempty"`
+	// Stalled lists only stalled queues. Routers of version 0.1.0 refuse it.
+	Stalled bool `json:"stalled,omitempty"`
 }
 
 // QueuesPage is one instance's reply to QueuesRequest.
@@ -54,6 +56,8 @@ type QueueInfo struct {
 	Paused   bool      `json:"paused,omitempty"`
 	PausedAt time.Time `json:"paused_at,omitzero"`
 	PausedBy string    `json:"paused_by,omitempty"`
+	// Stall is set while the queue has ready messages and idle workers but delivers nothing.
+	Stall *QueueStall `json:"stall,omitempty"`
 	// Retention is how long an observer's or group's queue keeps receiving its topic without a
 	// consumer. RetentionDefault reports that no subscriber has set it.
 	Retention        Retention `json:"retention,omitempty"`
@@ -126,6 +130,8 @@ type Stats struct {
 	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
 	// included in Gauges.
 	Brokers map[string]BrokerStats `json:"brokers,omitempty"`
+	// StalledQueues holds the number of a router's stalled queues for every cause that it knows.
+	StalledQueues map[StallCause]int64 `json:"stalled_queues,omitempty"`
 }
 
 // RouteDepth is one service's view of the queues that share a key in Stats.Routes. The fields sum

@@ -27,6 +27,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/stall"
 )
 
 const (
@@ -81,6 +82,9 @@ type Options struct {
 	// DrainTimeout is how long Stop waits for the outcomes of in-flight deliveries, unless its
 	// context ends first. The default is 10 s.
 	DrainTimeout time.Duration
+	// StallThreshold is how long a queue with ready messages and idle workers must deliver nothing before
+	// it is reported as stalled. The default is DefaultStallThreshold, and the minimum is one second.
+	StallThreshold time.Duration
 	// AcceptLoss allows the router to open a corrupt log and lose the unreadable records.
 	AcceptLoss bool
 	// BrokerSecrets is the directory of the files that broker URLs refer to as {file:NAME}. If it is
@@ -90,6 +94,9 @@ type Options struct {
 	// newBroker creates the client of a remote broker. Tests replace it with a fake.
 	newBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
 }
+
+// DefaultStallThreshold is the default of Options.StallThreshold.
+const DefaultStallThreshold = stall.DefaultThreshold
 
 // Limits are quotas on publishes. Zero means unlimited.
 type Limits = limits.Limits
@@ -119,11 +126,15 @@ func New(o Options) (*Service, error) {
 	o.MaxPayload = cmp.Or(o.MaxPayload, protocol.DefaultMaxPayload)
 	o.BodyCacheBytes = cmp.Or(o.BodyCacheBytes, quota.CacheSize(o.MemoryLimit))
 	o.DrainTimeout = cmp.Or(o.DrainTimeout, 10*time.Second)
+	o.StallThreshold = cmp.Or(o.StallThreshold, DefaultStallThreshold)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.MaxPayload < 1 || o.DrainTimeout < 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload and DrainTimeout must not be negative")
+	}
+	if o.StallThreshold < stall.MinThreshold {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid stall threshold %v: must be at least %v", o.StallThreshold, stall.MinThreshold)
 	}
 	if err := cmp.Or(layout.CheckShards(o.Shards), scope.CheckToken(o.Instance)); err != nil {
 		return nil, err

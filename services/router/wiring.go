@@ -44,7 +44,7 @@ func (s *Service) wire(context.Context) error {
 		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
 		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets), Latencies: latency.NewRecorder(),
-		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
+		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), StallThreshold: o.StallThreshold,
 	}
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
@@ -72,6 +72,7 @@ func (s *Service) wire(context.Context) error {
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
 		Shards: h.reportShards, HeldShards: h.heldShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
+		StallThreshold: o.StallThreshold,
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{

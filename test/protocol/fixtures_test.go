@@ -28,7 +28,7 @@ var documents = []any{
 	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.DiskSpace{}, protocol.Usage{}, protocol.ShardLoad{}, protocol.PublishAck{},
 	protocol.StorageRequest{}, protocol.Storage{},
 	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
-	protocol.Ordering{}, protocol.QueueOptions{}, protocol.RouteDepth{},
+	protocol.Ordering{}, protocol.QueueOptions{}, protocol.RouteDepth{}, protocol.QueueStall{},
 	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.RegisterReply{},
 	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoveReply{}, protocol.DeleteQueueRequest{}, protocol.DeleteQueueReply{},
 	protocol.Settings{}, protocol.ObserverSettings{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.HistoryRequest{}, protocol.HistoryReply{}, protocol.FilteredSubscription{}, protocol.History{}, protocol.HistoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},

@@ -135,6 +135,10 @@ func showQueue(a *app, queue string) error {
 		if q.Paused {
 			a.printf("%-14s %s", "paused", describePause(q))
 		}
+		if q.Stall != nil {
+			a.printf("%-14s %s", "stalled", describeStall(q.Stall))
+			a.printf("%-14s %s", "remedy", q.Stall.Remedy)
+		}
 		if q.PartialReason != "" {
 			a.printf("%-14s %s", unknown, printable(q.PartialReason))
 		}
@@ -157,6 +161,9 @@ func reportNamed(a *app, q *admin.NamedQueue) {
 	}
 	if holds.Paused {
 		lines = append(lines, [2]string{"paused", describePause(holds)})
+	}
+	if holds.Stall != nil {
+		lines = append(lines, [2]string{"stalled", describeStall(holds.Stall)}, [2]string{"remedy", holds.Stall.Remedy})
 	}
 	if d.MaxPriority > 0 {
 		lines = append(lines, [2]string{"max priority", strconv.Itoa(d.MaxPriority)})

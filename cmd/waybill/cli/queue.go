@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -70,11 +71,35 @@ func (c *queueLsCmd) list(a *app) error {
 			if q.Paused {
 				kind = strings.TrimSuffix("paused, "+kind, ", ")
 			}
+			if q.Stall != nil {
+				kind = strings.TrimSuffix("stalled, "+kind, ", ")
+			}
 			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, kind)
 		}
 		g.write(a.stdout)
 		printPartialReasons(a, queues, func(q *protocol.QueueInfo) string { return q.PartialReason })
+		printStalls(a, queues)
 	})
+}
+
+// printStalls prints the cause of each stalled queue, followed by the remedy for each distinct cause.
+func printStalls(a *app, queues []protocol.QueueInfo) {
+	var causes []protocol.StallCause
+	for i := range queues {
+		if stall := queues[i].Stall; stall != nil {
+			a.printf("stalled: %s: %s", queues[i].Queue, describeStall(stall))
+			causes = append(causes, stall.Cause)
+		}
+	}
+	slices.Sort(causes)
+	for _, cause := range slices.Compact(causes) {
+		a.printf("remedy for %s: %s", cause, cause.Remedy())
+	}
+}
+
+// describeStall returns the cause, the duration and the description of a stall on one line.
+func describeStall(s *protocol.QueueStall) string {
+	return fmt.Sprintf("%s for %s: %s", s.Cause, approximateDuration(time.Since(s.Since)), printable(s.Detail))
 }
 
 // isSelected reports whether one of the sources includes queue.

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
+	"github.com/waybill-mq/waybill/services/router"
 )
 
 // ReadConfig updates o from the configuration file at path, if path is not empty, and then from the
@@ -106,6 +107,11 @@ func keys(o *Options, dir string) []config.Key {
 		{
 			Name: "drain_timeout", Default: DefaultDrain.String(), Check: validateDuration, Doc: "Time that a shutdown waits for in-flight work before it closes the store.",
 			Set: typedSetter(func(value string) (err error) { o.Drain, err = time.ParseDuration(value); return err }),
+		},
+		{
+			Name: "stall_threshold", Default: router.DefaultStallThreshold.String(), Check: validateDuration,
+			Doc: "Time for which a queue with ready messages and idle workers must deliver nothing before it is reported as stalled; at least 1s.",
+			Set: typedSetter(func(value string) (err error) { o.StallThreshold, err = time.ParseDuration(value); return err }),
 		},
 		{
 			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32, Doc: "Maximum payload size in bytes.",

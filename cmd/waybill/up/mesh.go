@@ -323,7 +323,7 @@ func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Shards: m.o.Shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
+		Shards: m.o.Shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload, StallThreshold: m.o.StallThreshold,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
 		// the other services.

@@ -79,6 +79,8 @@ type Options struct {
 	Limits router.Limits
 	// MaxPayload is the maximum payload size in bytes. The default is protocol.DefaultMaxPayload.
 	MaxPayload int
+	// StallThreshold is the time after which a queue is reported as stalled; see router.Options.
+	StallThreshold time.Duration
 	// Seed is the initial mesh configuration, used only if none is stored. Change is applied to the
 	// configuration at every start.
 	Seed, Change config.Document

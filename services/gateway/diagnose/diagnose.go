@@ -54,7 +54,10 @@ type Report struct {
 	// PausedQueues lists the queues that deliver nothing because an operator has paused them. Probes use
 	// their own queues, so these do not fail the report.
 	PausedQueues []string `json:"paused_queues,omitempty"`
-	TookMs       float64  `json:"took_ms"`
+	// StalledQueues lists the queues that have ready messages and idle workers but deliver nothing. Like
+	// PausedQueues, they do not fail the report.
+	StalledQueues []admin.StalledQueue `json:"stalled_queues,omitempty"`
+	TookMs        float64              `json:"took_ms"`
 }
 
 // Line is the result for one route, named queue or topic.
@@ -107,15 +110,17 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	r := &run{o: o, name: newName(started), executions: map[string]bool{}}
 	probes := r.plan(subjects)
 	var paused []string
+	var stalled []admin.StalledQueue
 	var listing sync.WaitGroup
 	listing.Go(func() { paused = pausedQueues(runCtx, o) })
+	listing.Go(func() { stalled = stalledQueues(runCtx, o) })
 	for first := 0; first < len(probes); first += maxConcurrentProbes {
 		r.runBatch(runCtx, probes[first:min(first+maxConcurrentProbes, len(probes))])
 	}
 	r.cleanup(context.WithoutCancel(ctx))
 	report := &Report{Lines: summarize(subjects, probes), Brokers: remoteBrokers(context.WithoutCancel(ctx), o), TookMs: ms(time.Since(started))}
 	listing.Wait()
-	report.PausedQueues = paused
+	report.PausedQueues, report.StalledQueues = paused, stalled
 	report.failUnavailableBrokers()
 	report.OK = allOK(report.Lines) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
 	return report, nil
@@ -131,6 +136,17 @@ func pausedQueues(ctx context.Context, o Options) []string {
 		o.Logger.Warn("failed to list paused queues", "error", err)
 	}
 	return names
+}
+
+// stalledQueues returns the stalled queues. Routers of version 0.1.0 detect none and refuse the request.
+func stalledQueues(ctx context.Context, o Options) []admin.StalledQueue {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	all, err := admin.StalledQueues(ctx, admin.New(o.NC))
+	if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
+		o.Logger.Warn("failed to list stalled queues", "error", err)
+	}
+	return all
 }
 
 // listTargets returns a report of the lines that Run would probe, without probing them.

@@ -3,6 +3,7 @@ package diagnose
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -23,6 +24,9 @@ func (r *Report) Text() string {
 	}
 	for _, name := range r.PausedQueues {
 		fmt.Fprintf(&b, "paused  %s  delivers nothing until `waybill queue resume`\n", name)
+	}
+	for _, q := range r.StalledQueues {
+		fmt.Fprintf(&b, "stalled %s  %s since %s: %s. %s\n", q.Queue, q.Cause, q.Since.Format(time.RFC3339), oneLine(q.Detail), q.Remedy)
 	}
 	for i := range r.Brokers {
 		fmt.Fprintln(&b, brokerText(&r.Brokers[i]))

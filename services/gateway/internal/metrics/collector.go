@@ -86,6 +86,7 @@ var (
 	connectedDesc  = prometheus.NewDesc("waybill_nats_connected", "Whether the gateway is connected to NATS.", nil, nil)
 	readyDesc      = prometheus.NewDesc("waybill_instances_ready", "Service instances that responded and are ready.", []string{"service"}, nil)
 	instancesDesc  = prometheus.NewDesc("waybill_instances", "Service instances that responded.", []string{"service"}, nil)
+	stalledDesc    = prometheus.NewDesc("waybill_queues_stalled", "Queues that have ready messages and idle workers but deliver nothing, by cause.", []string{"cause"}, nil)
 	brokerUp       = brokerDesc("up", "Whether every router can use the broker.")
 	brokerReady    = brokerDesc("messages_ready", "Ready messages on the broker at the last poll.")
 	brokerDelayed  = brokerDesc("messages_delayed", "Messages delayed for a retry on the broker at the last poll.")
@@ -100,7 +101,7 @@ func brokerDesc(name, text string) *prometheus.Desc {
 
 // gatewayGauges lists the gauge names that the gateway exports itself. Service gauges with these
 // names are ignored.
-var gatewayGauges = map[string]bool{"nats_connected": true, "instances": true, "instances_ready": true}
+var gatewayGauges = map[string]bool{"nats_connected": true, "instances": true, "instances_ready": true, "queues_stalled": true}
 
 // Describe sends no descriptors, which makes this an unchecked collector. The metrics are known
 // only at collection time.
@@ -127,6 +128,7 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	}
 	routeCounters, depths := c.routes.sum(all)
 	emitDepths(out, depths, all)
+	emitStalls(out, all)
 	for s, h := range c.latencies.Add(reports) {
 		c.emitHistogram(out, s, &h)
 	}
@@ -196,6 +198,19 @@ func sum(all []protocol.Stats) (instances map[string]float64, counters map[serie
 		}
 	}
 	return instances, counters, gauges
+}
+
+// emitStalls emits the number of stalled queues for each cause that a router reports.
+func emitStalls(out chan<- prometheus.Metric, all []protocol.Stats) {
+	counts := map[protocol.StallCause]int64{}
+	for i := range all {
+		for cause, n := range all[i].StalledQueues {
+			counts[cause] += n
+		}
+	}
+	for cause, n := range counts {
+		out <- prometheus.MustNewConstMetric(stalledDesc, prometheus.GaugeValue, float64(n), string(cause))
+	}
 }
 
 // emitBroker emits a broker's gauges. It omits the depths of an unavailable broker, because they

@@ -60,6 +60,8 @@ func renderReference(t *testing.T) string {
 		Service: "router", Counters: map[string]uint64{}, Gauges: map[string]float64{},
 		Brokers: map[string]protocol.BrokerStats{"b": {Up: true}},
 		Depths:  map[string]protocol.RouteDepth{"r": {Delayed: 1, Dead: 1}},
+
+		StalledQueues: map[protocol.StallCause]int64{protocol.StallUnknown: 1},
 	}
 	for name := range counterHelp {
 		stats.Counters[name] = 1

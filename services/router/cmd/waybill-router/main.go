@@ -4,6 +4,7 @@ package main
 import (
 	"log/slog"
 	"os"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -18,11 +19,12 @@ var version string // set by the build
 type flags struct {
 	daemon.Flags
 	daemon.LedgerFlags
-	Durability    string           `default:"auto" enum:"auto,fsync" help:"Durability that the router reports for stored messages. Set to fsync if every server of an external NATS runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
-	MaxPayload    int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
-	BrokerSecrets string           `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
-	Limit         limits           `embed:"" prefix:"limit-"`
-	Version       kong.VersionFlag `help:"Print the version."`
+	Durability     string           `default:"auto" enum:"auto,fsync" help:"Durability that the router reports for stored messages. Set to fsync if every server of an external NATS runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
+	MaxPayload     int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
+	BrokerSecrets  string           `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
+	StallThreshold time.Duration    `default:"1m" help:"Time for which a queue with ready messages and idle workers must deliver nothing before it is reported as stalled." placeholder:"DURATION"`
+	Limit          limits           `embed:"" prefix:"limit-"`
+	Version        kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
@@ -35,7 +37,7 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return router.New(router.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Shards: f.Shards, AcceptLoss: f.AcceptLoss, BrokerSecrets: f.BrokerSecrets,
+		Shards: f.Shards, AcceptLoss: f.AcceptLoss, BrokerSecrets: f.BrokerSecrets, StallThreshold: f.StallThreshold,
 		DrainTimeout: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
 	})
 }

@@ -56,6 +56,8 @@ type Reports struct {
 	Pool              *brokerpool.Pool
 	Depths            *brokerpool.DepthCache
 	Limits            *limits.Enforcer
+	// StallThreshold is how long a queue must deliver nothing to count as stalled.
+	StallThreshold time.Duration
 	// Shards returns the shards that are open on this router. Some may already have a newer owner.
 	Shards func() []ReportShard
 	// HeldShards returns the open shards whose leases this router holds, after waiting for an overdue
@@ -123,9 +125,10 @@ func (r *Reports) Prepare(ctx context.Context, p protocol.Placement) (protocol.P
 	return protocol.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
 }
 
-// RunDepthRefresh refreshes the depth cache periodically until ctx ends.
+// RunDepthRefresh refreshes the depth cache periodically until ctx ends. It refreshes more often if
+// StallThreshold is short, because only a poll can confirm that a broker withholds messages.
 func (r *Reports) RunDepthRefresh(ctx context.Context) {
-	repeat(ctx, depthRefreshPauseFactor, func() {
+	repeat(ctx, min(backgroundInterval, r.StallThreshold/2), depthRefreshPauseFactor, func() {
 		if !r.Pool.HasBrokers() {
 			r.Depths.Refresh(ctx, r.Clock, nil)
 			return
@@ -141,7 +144,7 @@ func (r *Reports) RunDepthRefresh(ctx context.Context) {
 // counters are uncertain, so that a loss is confirmed or ruled out without an operator's request.
 // It returns when ctx ends.
 func (r *Reports) RunChecks(ctx context.Context) {
-	repeat(ctx, checkPauseFactor, func() {
+	repeat(ctx, backgroundInterval, checkPauseFactor, func() {
 		if !r.Pool.HasBrokers() {
 			return
 		}
@@ -154,11 +157,11 @@ func (r *Reports) RunChecks(ctx context.Context) {
 }
 
 // repeat calls f until ctx ends. It pauses for pauseFactor times the duration of the last call, and
-// at least for backgroundInterval.
-func repeat(ctx context.Context, pauseFactor int, f func()) {
-	for wait := backgroundInterval; mesh.Sleep(ctx, wait); {
+// at least for interval.
+func repeat(ctx context.Context, interval time.Duration, pauseFactor int, f func()) {
+	for wait := interval; mesh.Sleep(ctx, wait); {
 		began := time.Now()
 		f()
-		wait = max(backgroundInterval, time.Duration(pauseFactor)*time.Since(began))
+		wait = max(interval, time.Duration(pauseFactor)*time.Since(began))
 	}
 }

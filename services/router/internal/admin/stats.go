@@ -50,6 +50,10 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 			"queue_bytes_ratio":        sum.BytesRatio,
 		},
 	}
+	stats.StalledQueues = make(map[protocol.StallCause]int64)
+	for _, cause := range protocol.StallCauses() { // includes zeros, so that each series exists before its first stall
+		stats.StalledQueues[cause] = sum.StalledQueues[cause]
+	}
 	addBrokerGauges(&stats, r.Pool.Current(), &sum.Remote)
 	maps.Copy(stats.Gauges, r.Limits.Gauges(sum.Largest))
 	return stats, nil

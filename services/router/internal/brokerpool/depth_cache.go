@@ -27,6 +27,12 @@ type DepthSample struct {
 
 	// Fresh reports whether the latest poll succeeded.
 	Fresh bool
+	// PolledAt is the time (clock.Clock) at which the broker was last queried for this queue, and Err is
+	// the error of that query. After an error, the counts are those of the last successful poll.
+	PolledAt int64
+	Err      error
+	// OtherConsumers is the result of driver.Admin.OtherConsumers, if DepthTarget.CountConsumers was set.
+	OtherConsumers int64
 	// settled is the number of the queue's messages that were delivered, filtered or discarded.
 	// StalledSince is the time (clock.Clock) since which that number has not changed although
 	// messages were ready. It is 0 if none were ready.
@@ -55,6 +61,8 @@ type DepthTarget struct {
 
 	Settled uint64
 	Paused  bool // a paused queue is not stalled
+	// CountConsumers requests DepthSample.OtherConsumers, which can cost another query.
+	CountConsumers bool
 }
 
 // Refresh polls each target once and replaces all samples. After a broker fails to respond, its
@@ -74,9 +82,7 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 			sample := previous[key]
 			sample.Fresh = false
 			if _, skip := failed.Load(q.ID); !skip {
-				if depth, err := q.DepthWithTimeout(ctx); err == nil {
-					sample = sample.advance(depth, q.Settled, now.Now())
-				} else {
+				if sample = q.poll(ctx, now, sample); sample.Err != nil {
 					failed.Store(q.ID, true)
 				}
 			}
@@ -92,6 +98,26 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 	if group.Wait() == nil && ctx.Err() == nil {
 		c.samples.Store(&samples)
 	}
+}
+
+// poll queries the broker and returns the sample that follows previous.
+func (q *DepthTarget) poll(ctx context.Context, now clock.Clock, previous DepthSample) DepthSample {
+	began := now.Now()
+	depth, err := q.DepthWithTimeout(ctx)
+	if err != nil {
+		previous.PolledAt, previous.Err = began, err
+		return previous
+	}
+	sample := previous.advance(depth, q.Settled, now.Now())
+	sample.PolledAt = began
+	if q.CountConsumers && depth.Ready > 0 {
+		ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+		defer cancel()
+		if n, err := q.OtherConsumers(ctx, q.QueueName); err == nil {
+			sample.OtherConsumers = n
+		}
+	}
+	return sample
 }
 
 // advance returns the sample that follows this one, given a newly polled depth.

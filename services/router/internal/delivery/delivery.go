@@ -72,6 +72,12 @@ func HandlerFinished(e *broker.Entry) bool {
 	return ok && (d.stage == stageDeciding || d.stage == stageRecording)
 }
 
+// IsOverdue reports whether e's FIFO delivery has timed out while its handler may still be running.
+func IsOverdue(e *broker.Entry) bool {
+	d, ok := DeliveryOf(e)
+	return ok && d.stage == stageOverdue
+}
+
 // IsRecording reports whether e's retry action is being committed.
 func IsRecording(e *broker.Entry) bool {
 	d, ok := DeliveryOf(e)

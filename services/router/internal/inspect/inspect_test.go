@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
 
@@ -21,6 +22,7 @@ func newInspector(f *shardtest.Fixture) *Inspector {
 	return &Inspector{
 		Clock: &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30, nil),
 		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings), DepthCache: new(brokerpool.DepthCache),
+		Stalls:       new(stall.Detector),
 		LedgerCounts: func() shardhost.Counts { return shardhost.Counts{} },
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
@@ -34,6 +35,7 @@ type Inspector struct {
 	Queues     *queue.Table
 	Tracker    *delivery.Tracker
 	Bindings   *topic.Bindings
+	Stalls     *stall.Detector
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
 	// DescribePause adds the time and the actor of a paused queue to info.
@@ -42,7 +44,7 @@ type Inspector struct {
 
 // ListQueues describes the shard's queues that match r.
 func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
-	return slices.DeleteFunc(in.listByName(r), func(q protocol.QueueInfo) bool { return r.Paused && !q.Paused })
+	return slices.DeleteFunc(in.listByName(r), func(q protocol.QueueInfo) bool { return r.Paused && !q.Paused || r.Stalled && q.Stall == nil })
 }
 
 func (in *Inspector) listByName(r protocol.QueuesRequest) []protocol.QueueInfo {
@@ -95,7 +97,7 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 	if q.IsFIFO() {
 		i.Type, i.Groups, i.HeldGroups, i.BlockedGroups = q.GroupCounts()
 	}
-	i.Ready, i.OldestReadyMs = readyCount(q), in.oldestReady(q).Milliseconds()
+	i.Ready, i.OldestReadyMs = q.ReadyCount(), in.oldestReady(q).Milliseconds()
 	if in.Queues.Owns(q) && in.Stores.IsOnRemote(q.Name) {
 		i.Counters = ledger.PublicCounters(in.Queues.Counters(q.Name))
 	} else if q.Stored != nil {
@@ -104,21 +106,13 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 	in.Bindings.Describe(q, &i)
 	if q.Paused {
 		in.DescribePause(&i)
+	} else {
+		i.Stall = in.Stalls.Stall(q.Name)
 	}
 	if q.Stored != nil {
 		i.Bytes = q.Stored.Bytes
 	}
 	return i
-}
-
-// readyCount returns the number of q's messages that the shard holds and that are neither in flight nor
-// in a handover.
-func readyCount(q *queue.Queue) int64 {
-	n := int64(q.RemoteEntryCount() - q.InFlight)
-	if q.Stored != nil {
-		n += q.Stored.Live - q.InHandover
-	}
-	return max(0, n)
 }
 
 // oldestReady returns how long q's oldest message has been ready, in the shard or on a remote broker.

@@ -18,7 +18,7 @@ import (
 // Totals returns the sums over the shard's queues.
 func (in *Inspector) Totals() report.Totals {
 	t := report.Totals{InFlight: in.Tracker.InFlightCount(), Counters: in.LedgerCounts(), Remote: in.sumRemoteTotals()}
-	t.Stalled, t.Depths = t.Remote.Stalled, in.depths()
+	t.Stalled, t.Depths, t.StalledQueues = t.Remote.Stalled, in.depths(), in.Stalls.Counts()
 	for at := range in.Ledger.Queues() {
 		if scope.IsDiagnostic(at.Name) {
 			continue
@@ -50,7 +50,7 @@ func (in *Inspector) depths() shardhost.Depths {
 		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
-		d := protocol.RouteDepth{Ready: readyCount(q), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers))}
+		d := protocol.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight), Consumers: int64(len(q.Consumers))}
 		if q.Paused {
 			d.PausedQueues, d.PausedReady = 1, d.Ready
 		} else {
@@ -132,7 +132,10 @@ func (in *Inspector) DepthTargets() (all []brokerpool.DepthTarget) {
 			continue
 		}
 		c := in.Queues.Counters(rq.QueueName)
-		all = append(all, brokerpool.DepthTarget{Queue: rq, Paused: in.isPaused(rq.QueueName), Settled: c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
+		all = append(all, brokerpool.DepthTarget{
+			Queue: rq, Paused: in.isPaused(rq.QueueName), Settled: c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded],
+			CountConsumers: in.Stalls.HasSymptoms(rq.QueueName),
+		})
 	}
 	return all
 }

@@ -298,3 +298,12 @@ func (sg *Segments) watchIfMigrating(q *queue.Queue) bool {
 func (sg *Segments) MustPark(q *queue.Queue, e *broker.Entry) bool {
 	return sg.watchIfMigrating(q) && sg.indexOf(q, e) > sg.of(q).activeIndex()
 }
+
+// AwaitedBroker returns the ID of the broker that q must drain before it delivers its later segments,
+// or "" if there is none.
+func (sg *Segments) AwaitedBroker(q *queue.Queue) string {
+	if s := sg.of(q); q.Policy.FIFO && s.hasPending() {
+		return s[s.activeIndex()].BrokerID
+	}
+	return ""
+}

@@ -125,6 +125,7 @@ func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 		bl.Queues.EntryLogger(e).Error("failed to read stored message; it will not be delivered", "error", err)
 		q.Remove(e)
 		SetState(e, StateUnreadable)
+		q.unreadable++
 		q.keepGroupPosition(e)
 	case m == nil:
 		q.Remove(e)
@@ -206,7 +207,10 @@ func (bl *Backlog) RecordDelaySpan(e *broker.Entry) {
 func (bl *Backlog) Unlink(e *broker.Entry) {
 	q := bl.Queues.Of(e)
 	switch StateOf(e) {
-	case StateReady, StateUnreadable:
+	case StateReady:
+		q.Remove(e)
+	case StateUnreadable:
+		q.unreadable--
 		q.Remove(e)
 	case StateLoading:
 		bl.prefetchedBytes -= int(e.Size)

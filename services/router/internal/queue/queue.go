@@ -50,6 +50,10 @@ type Queue struct {
 
 	loading    int32 // entries whose bodies are being loaded
 	prefetched int32 // ready entries whose bodies are loaded
+	unreadable int32 // entries in StateUnreadable
+	// Handovers counts the entries that have left for a delay, a dead-letter queue or another store. It
+	// may wrap around.
+	Handovers uint32
 
 	counts          *counterDeltas       // changes since the last flush; nil if there are none
 	spanDestination *tracing.Destination // created on first use

@@ -147,9 +147,9 @@ func (as *Accounts) pendingBrokerOf(queueName string) string {
 	return ""
 }
 
-// expectedOnBrokers returns the number of messages that the counters place on remote brokers,
+// ExpectedOnBrokers returns the number of messages that the counters place on remote brokers,
 // including those in flight.
-func (as *Accounts) expectedOnBrokers(queueName string) int64 {
+func (as *Accounts) ExpectedOnBrokers(queueName string) int64 {
 	c := as.Queues.Counters(queueName)
 	n := ledger.TotalIn(c) - ledger.TotalOut(c) - as.Ledger.Unsettled(queueName)
 	if q := as.Queues.Lookup(queueName); q != nil {
@@ -161,7 +161,7 @@ func (as *Accounts) expectedOnBrokers(queueName string) int64 {
 // Outstanding returns the number of messages that the counters still expect in a queue that its
 // broker reports as empty. The queue must not be deleted until that number is zero.
 func (as *Accounts) Outstanding(queueName string) int64 {
-	n := as.expectedOnBrokers(queueName)
+	n := as.ExpectedOnBrokers(queueName)
 	if n <= 0 || !as.tracks(queueName) {
 		return 0
 	}
@@ -172,7 +172,7 @@ func (as *Accounts) Outstanding(queueName string) int64 {
 // needsSample reports whether the background check should sample the queue.
 func (as *Accounts) needsSample(queueName string) bool {
 	a := as.byQueue[queueName]
-	return as.tracks(queueName) && (as.expectedOnBrokers(queueName) < 0 || a != nil && (a.sampleRequested || a.Unresolved(as.state(queueName).Arrivals)))
+	return as.tracks(queueName) && (as.ExpectedOnBrokers(queueName) < 0 || a != nil && (a.sampleRequested || a.Unresolved(as.state(queueName).Arrivals)))
 }
 
 // adjust adds n messages to a counter, and logs the reason.
@@ -195,7 +195,7 @@ func (as *Accounts) adjust(queueName string, counter ledger.Counter, n int64, re
 // expect messages only if an operator ordered the removal. Those messages count as discarded, or as
 // written off if they were already missing.
 func (as *Accounts) close(queueName, reason string) {
-	remaining := as.expectedOnBrokers(queueName)
+	remaining := as.ExpectedOnBrokers(queueName)
 	if a := as.byQueue[queueName]; a != nil && a.Missing > 0 {
 		lost := min(a.Missing, max(remaining, 0))
 		as.adjust(queueName, ledger.WrittenOff, lost, reason)
@@ -244,7 +244,7 @@ func (as *Accounts) unverified(queueName string) int64 {
 func (as *Accounts) state(queueName string) queueSnapshot {
 	a := as.accountFor(queueName)
 	c, q := as.Queues.Counters(queueName), as.Queues.Lookup(queueName)
-	s := queueSnapshot{account: a, version: a.version, in: ledger.TotalIn(c) - int64(c[ledger.HandoversSent]), expected: as.expectedOnBrokers(queueName)}
+	s := queueSnapshot{account: a, version: a.version, in: ledger.TotalIn(c) - int64(c[ledger.HandoversSent]), expected: as.ExpectedOnBrokers(queueName)}
 	for _, r := range as.Stores.Remotes {
 		activity := r.Store.Activity(queueName)
 		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)

@@ -37,7 +37,7 @@ func (as *Accounts) Audit(ctx context.Context) (protocol.LedgerAudit, error) {
 			// A queue that has just left its broker may look unbalanced because its final counter
 			// adjustments are not committed yet.
 			if ledger.TotalIn(&q.Counters) != ledger.TotalOut(&q.Counters)+q.Owned && as.Ledger.Uncommitted(q.Name) != [ledger.NumCounters]uint64{} {
-				q.OnBroker = q.OnBroker || as.expectedOnBrokers(q.Name) == 0
+				q.OnBroker = q.OnBroker || as.ExpectedOnBrokers(q.Name) == 0
 			}
 		}
 	})

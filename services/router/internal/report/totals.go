@@ -17,7 +17,8 @@ type Totals struct {
 	Paused           int // paused queues
 	InHandover       int64
 	Remote           RemoteTotals
-	Stalled          time.Duration
+	Stalled          time.Duration // the longest time for which the head of a queue has not changed
+	StalledQueues    map[protocol.StallCause]int64
 	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
 	// uses.
 	MessagesRatio, BytesRatio float64
@@ -40,6 +41,12 @@ func (t *Totals) Merge(o *Totals) {
 	t.Remote.merge(&o.Remote)
 	t.WithoutConsumers += o.WithoutConsumers
 	t.Stalled = max(t.Stalled, o.Stalled)
+	for cause, n := range o.StalledQueues {
+		if t.StalledQueues == nil {
+			t.StalledQueues = make(map[protocol.StallCause]int64)
+		}
+		t.StalledQueues[cause] += n
+	}
 	t.MessagesRatio, t.BytesRatio = max(t.MessagesRatio, o.MessagesRatio), max(t.BytesRatio, o.BytesRatio)
 	t.AddBacklog(o.Largest)
 }

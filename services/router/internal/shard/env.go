@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -38,6 +39,7 @@ type Env struct {
 	Depths          *brokerpool.DepthCache
 	HandoverTargets *handover.Targets
 	Limits          *limits.Enforcer
+	StallThreshold  time.Duration // see stall.Detector
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

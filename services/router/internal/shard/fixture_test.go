@@ -62,7 +62,8 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
+		StallThreshold: time.Minute,
+		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(),

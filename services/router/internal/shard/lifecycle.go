@@ -80,6 +80,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	more := sh.dispatch()
 	sh.spiller.Tick()
 	sh.queues.FlushCounts()
+	sh.stalls.Tick()
 	sh.accounts.RecordCleanStop()
 	sh.admission.PublishGauges()
 	pause := int64(0)
@@ -103,7 +104,7 @@ func (sh *shard) nextTick() int64 {
 		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
 		sh.nextTombstoneDeadline(), sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
-		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(),
+		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
@@ -76,6 +77,7 @@ type shard struct {
 	admission staging.Admission
 	receipts  staging.Receipts
 
+	stalls    stall.Detector
 	inspector inspect.Inspector
 	controls  Controls
 }
@@ -283,6 +285,7 @@ func (sh *shard) HandoverStarted(e *broker.Entry) {
 	sh.tracker.Free(e)
 	sh.tracker.ForgetRequeues(e)
 	q.InHandover++
+	q.Handovers++
 	sh.blocks.SetLocation(e, false, true)
 	q.MarkFinished(e)
 	sh.queues.MarkDispatchable(q)

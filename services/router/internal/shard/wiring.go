@@ -2,6 +2,7 @@ package shard
 
 import (
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/lease"
@@ -17,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -31,6 +33,7 @@ func (sh *shard) wire() {
 	sh.wireFailure()
 	sh.wireSpill()
 	sh.wirePlacement()
+	sh.wireStalls()
 	sh.wireRequests()
 	sh.wireControls()
 }
@@ -165,6 +168,27 @@ func (sh *shard) wirePlacement() {
 	}
 }
 
+func (sh *shard) wireStalls() {
+	observer := &stall.Observer{
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Depth: sh.env.Depths.Get,
+		ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers, AwaitedBroker: sh.segments.AwaitedBroker,
+		IsOverdue: delivery.IsOverdue, SpillErr: sh.spiller.Err, Storage: sh.storageState,
+	}
+	sh.stalls = stall.Detector{Clock: &sh.clock, Log: sh.env.Log, Threshold: sh.env.StallThreshold, Symptoms: observer.Symptoms}
+}
+
+var errLeaseExpired = errors.New("the router cannot renew the shard's lease")
+
+func (sh *shard) storageState() (s stall.Storage) {
+	if sh.handle.started.Load() {
+		s = stall.Storage{Full: sh.handle.StorageFull(), Err: sh.handle.CommitErr()}
+	}
+	if s.Err == nil && !sh.holdsLease() {
+		s.Err = errLeaseExpired
+	}
+	return s
+}
+
 func (sh *shard) wireRequests() {
 	sh.stager = staging.Stager{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
@@ -183,7 +207,7 @@ func (sh *shard) wireRequests() {
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
-		DescribePause: sh.controls.Pauses.Describe,
+		DescribePause: sh.controls.Pauses.Describe, Stalls: &sh.stalls,
 	}
 }
 

@@ -26,7 +26,8 @@ type Store struct {
 	Declared  map[string]bool                   // the queues on a remote broker
 	Windows   map[string]int                    // the last Demand.Window of each queue
 	Published []broker.Publish
-	Binds     []func() // the callbacks of Bind
+	Binds     []func()        // the callbacks of Bind
+	Traffic   broker.Activity // the activity of every queue
 
 	entries map[ledger.Key]*broker.Entry
 	ops     []string
@@ -183,8 +184,8 @@ func (*Store) InTransit(string) int { return 0 }
 // ClearTransit does nothing.
 func (*Store) ClearTransit(string) {}
 
-// Activity reports no traffic.
-func (*Store) Activity(string) broker.Activity { return broker.Activity{} }
+// Activity returns s.Traffic.
+func (s *Store) Activity(string) broker.Activity { return s.Traffic }
 
 // MaxPriority returns 0, and whether the queue is in s.Declared.
 func (s *Store) MaxPriority(name string) (uint8, bool) { return 0, s.Declared[name] }
@@ -198,6 +199,8 @@ type Broker struct {
 	Config driver.Info
 	// Held is the depth of every queue.
 	Held driver.Depth
+	// State is the value that Health returns.
+	State driver.Health
 
 	pooled *brokerpool.Broker
 }
@@ -221,8 +224,8 @@ func (b *Broker) Info() driver.Info { return b.Config }
 // Depth returns b.Held.
 func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) { return b.Held, nil }
 
-// Health reports no problem.
-func (*Broker) Health() driver.Health { return driver.Health{} }
+// Health returns b.State.
+func (b *Broker) Health() driver.Health { return b.State }
 
 // Durability returns protocol.DurabilityInterval.
 func (*Broker) Durability(string) string { return protocol.DurabilityInterval }

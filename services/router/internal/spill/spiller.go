@@ -46,6 +46,7 @@ type Spiller struct {
 	nextWarning   int64
 	querying      map[*queue.Queue]bool  // queues whose depth is being queried
 	spillingUntil map[*queue.Queue]int64 // end of the spillPeriod
+	failed        map[*queue.Queue]error // by the latest check
 }
 
 // OnArrived schedules a check, because a remote broker has delivered a message of q.
@@ -68,6 +69,9 @@ func (s *Spiller) IsSpilling(q *queue.Queue) bool {
 	return len(s.spillingUntil) > 0 && s.Clock.Now < s.spillingUntil[q]
 }
 
+// Err returns the reason that the latest check could not move the blocked messages of q, or nil.
+func (s *Spiller) Err(q *queue.Queue) error { return s.failed[q] }
+
 // NextDeadline returns when Tick must run next.
 func (s *Spiller) NextDeadline() int64 { return cmp.Or(s.nextCheck, clock.Never) }
 
@@ -79,7 +83,7 @@ func (s *Spiller) Tick() {
 	if s.querying == nil {
 		s.querying, s.spillingUntil = make(map[*queue.Queue]bool), make(map[*queue.Queue]int64)
 	}
-	s.nextCheck = 0
+	s.nextCheck, s.failed = 0, make(map[*queue.Queue]error)
 	for q := range s.spillingUntil {
 		if !s.IsSpilling(q) {
 			delete(s.spillingUntil, q)
@@ -147,6 +151,7 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	if n > 0 {
 		s.spillingUntil[q] = s.Clock.Now + spillPeriod
 	}
+	s.failed[q] = err
 	if err != nil && s.Clock.Now >= s.nextWarning {
 		s.nextWarning = s.Clock.Now + warnInterval
 		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.Name(), "error", err)

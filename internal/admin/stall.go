@@ -1,0 +1,37 @@
+package admin
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// StalledQueue is a queue that has ready messages and idle workers but delivers nothing.
+type StalledQueue struct {
+	protocol.QueueStall
+
+	Queue string `json:"queue"`
+}
+
+// StalledQueues returns up to MaxPage stalled queues, sorted by name. Routers of version 0.1.0 refuse the
+// request with UNSUPPORTED.
+func StalledQueues(ctx context.Context, c *Client) (all []StalledQueue, err error) {
+	parts, err := gatherSource(c, routerService, protocol.SubjectQueues, protocol.QueuesRequest{Stalled: true}, queuesOf).fetch(ctx)
+	queues, _ := mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, MaxPage)
+	addRemedies(queues)
+	for i := range queues {
+		if q := &queues[i]; q.Stall != nil {
+			all = append(all, StalledQueue{Queue: q.Queue, QueueStall: *q.Stall})
+		}
+	}
+	return all, err
+}
+
+// addRemedies adds the remedy to each stall, because routers omit it.
+func addRemedies(queues []protocol.QueueInfo) {
+	for i := range queues {
+		if stall := queues[i].Stall; stall != nil {
+			stall.Remedy = stall.Cause.Remedy()
+		}
+	}
+}
