@@ -1,4 +1,4 @@
-// Checks the empty states on a new mesh, and the error states. The unavailable broker is simulated.
+// Checks the empty states on a new mesh, and the error states. The unavailable broker and the stall are simulated.
 
 import { expectedErrors, inspect, open, run, see } from './browser.mjs';
 
@@ -29,6 +29,23 @@ await run(async (page) => {
   await open(page, 'dead-letters');
   await see(page, 'rabbit: connection refused');
   await see(page, 'No dead letters on the available brokers');
+
+  const stall = {
+    cause: 'consumer_refused',
+    since: new Date(Date.now() - 240_000).toISOString(),
+    detail: 'failed to consume from broker rabbit: failed to open a connection for consumers: Exception (403) Reason: "no access to this vhost"',
+    remedy: "Raise the broker's limit on connections, channels or consumers, or correct the permission or queue that the error names.",
+  };
+  const stalled = { queue: '/queue/shop/orders', ready: 1280, in_flight: 0, delayed: 0, dead: 0, bytes: 0, consumers: 2, stall };
+  await page.route(/\/api\/v1\/queues(\?|$)/, (route) => route.fulfill({ json: { queues: [stalled] } }));
+  await page.route('**/api/v1/queues/peek?*', (route) => route.fulfill({ json: { messages: [] } }));
+  await open(page, 'queues');
+  await see(page.getByRole('row', { name: 'shop/orders' }), 'Stalled: consumer refused');
+  await inspect(page, 'state-stalled-list');
+  await open(page, `queues/${encodeURIComponent(stalled.queue)}`);
+  await see(page, stall.detail);
+  await see(page, stall.remedy);
+  await inspect(page, 'state-stalled-queue');
 
   await page.unrouteAll();
   await open(page, 'queues');

@@ -43,6 +43,8 @@ export function queuePage({ id: queue, query, signal }) {
 }
 
 const queueNotices = (q) => [
+  q.stall && notice('bad', `This queue has been stalled for ${duration(Math.max(0, Date.now() - new Date(q.stall.since)))}`,
+    `It has ready messages and idle workers, but delivers nothing. Cause: ${q.stall.detail}.`, q.stall.remedy),
   q.paused && notice('warn', `This queue is paused${q.paused_by ? ` by ${q.paused_by}` : ''}`, 'It accepts messages but delivers none. Its workers stay connected.'),
   q.partial_reason && notice('warn', 'A broker is unavailable, so the counts are too low', q.partial_reason),
   q.unserved && notice('warn', 'No worker serves some of the functions that have jobs here', q.unserved.slice(0, 5).map((f) => `${f.namespace}/${f.id}`)),

@@ -1,6 +1,6 @@
 import { list } from '../lib/api.js';
 import { h } from '../lib/dom.js';
-import { bytes, duration, number, queueName } from '../lib/format.js';
+import { bytes, duration, number, plural, queueName } from '../lib/format.js';
 import { live } from '../lib/live.js';
 import { href } from '../lib/route.js';
 import { matchesFilter, nameFilter, numberColumn, table } from '../lib/table.js';
@@ -26,9 +26,10 @@ export function queueKind(q) {
 /** Returns badges for the conditions that keep a queue's messages from being delivered or counted. */
 export const queueBadges = (q) => [
   q.paused && badge('Paused', 'warn'),
+  q.stall && h('span', { title: q.stall.detail }, badge(`Stalled: ${q.stall.cause.replaceAll('_', ' ')}`, 'bad')),
   !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),
-  q.blocked_groups > 0 && badge('Blocked groups', 'bad'),
-  q.partial_reason && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
+  q.blocked_groups > 0 && q.stall?.cause !== 'group_blocked' && badge('Blocked groups', 'bad'),
+  q.partial_reason && q.stall?.cause !== 'broker_unavailable' && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
 ];
 
 /** Returns the columns with the message counts of a queue or an execution. */
@@ -42,10 +43,17 @@ export const depthColumns = (deadLetterQuery) => [
 
 export const oldestColumn = () => numberColumn('Oldest ready', (q) => q.oldest_ready_ms, (q) => q.oldest_ready_ms > 0 && duration(q.oldest_ready_ms));
 
+/** Returns a warning with links to the first stalled queues, which may be far down the list. */
+function stallNotice(queues) {
+  const stalled = queues.filter((q) => q.stall);
+  return stalled.length > 0 && notice('bad', `${plural(stalled.length, 'queue')} with ready messages and idle workers ${stalled.length === 1 ? 'is' : 'are'} stalled`,
+    stalled.slice(0, 5).map((q) => h('span', queueLink(q.queue), `: ${q.stall.detail}`)));
+}
+
 export function queuesPage({ query, signal }) {
   const view = live(signal, {
     load: () => loadQueues({ execution: query.execution }, signal),
-    render: (queues) => [listNotices(queues), h('section.card', table({
+    render: (queues) => [listNotices(queues), stallNotice(queues.items), h('section.card', table({
       rows: queues.items.filter((q) => matchesFilter(q.queue)).toSorted((a, b) => queueName(a.queue).localeCompare(queueName(b.queue))),
       key: (q) => q.queue,
       empty: queues.items.length ? noMatches() : noQueues(),
