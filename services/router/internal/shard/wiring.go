@@ -133,6 +133,7 @@ func (sh *shard) wireSpill() {
 	sh.spiller = spill.Spiller{
 		Clock: &sh.clock, Log: sh.env.Log, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs,
 		Transferrer: &sh.transferrer, IsMigrating: sh.segments.HasPending, Admit: sh.admission.CheckSpill,
+		BuiltinDurability: sh.env.Builtin.Durability,
 	}
 }
 

@@ -88,6 +88,7 @@ func newFixture(t *testing.T) *fixture {
 	f.spiller = Spiller{
 		Clock: &f.Clock, Log: f.Log, Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs, Transferrer: &f.transferrer,
 		IsMigrating: func(*queue.Queue) bool { return false }, Admit: func(*queue.Queue, int64, int64) error { return nil },
+		BuiltinDurability: func(string) string { return protocol.DurabilityInterval },
 	}
 	f.tracker.Open([16]byte{1})
 	f.sender.Open()
@@ -236,6 +237,10 @@ func TestSpiller_MovesOnlyBlockedMessages(t *testing.T) {
 		"empty broker": {func(f *fixture) { f.fillFIFO(); f.broker.Held.Ready = 0 }, 9, 0},
 		"paused queue": {func(f *fixture) { f.backOff(f.fillFIFO()); f.Queues.Lookup("q").Paused = true }, 9, 0},
 		"migration":    {func(f *fixture) { f.fillFIFO(); f.spiller.IsMigrating = func(*queue.Queue) bool { return true } }, 9, 0},
+		"in-memory mesh": {func(f *fixture) {
+			f.fillFIFO()
+			f.spiller.BuiltinDurability = func(string) string { return protocol.DurabilityMemory }
+		}, 9, 0},
 		"full mesh": {func(f *fixture) {
 			f.fillFIFO()
 			f.spiller.Admit = func(*queue.Queue, int64, int64) error { return errors.New("full") }

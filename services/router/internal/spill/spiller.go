@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -41,6 +42,8 @@ type Spiller struct {
 	IsMigrating func(q *queue.Queue) bool
 	// Admit returns an error if the ledger has no room for n messages of q with size bytes in total.
 	Admit func(q *queue.Queue, n, size int64) error
+	// BuiltinDurability returns the durability level of messages in the ledger.
+	BuiltinDurability func(queueName string) string
 
 	nextCheck     int64 // 0 while the shard has no remote entries
 	nextWarning   int64
@@ -140,7 +143,7 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	}
 	batch, size := firstBatch(blocked)
 	var n int
-	err := s.Admit(q, int64(len(batch)), size)
+	err := s.admit(q, int64(len(batch)), size)
 	switch {
 	case err != nil:
 	case s.IsSpilling(q):
@@ -156,6 +159,16 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 		s.nextWarning = s.Clock.Now + warnInterval
 		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.Name(), "error", err)
 	}
+}
+
+var errInMemory = protocol.Errorf(protocol.CodeUnsupported, "the mesh stores messages only in memory, so a restart would lose them: unblock the messages")
+
+// admit returns an error if the ledger must not take over n messages of q with size bytes in total.
+func (s *Spiller) admit(q *queue.Queue, n, size int64) error {
+	if s.BuiltinDurability(q.Name) == protocol.DurabilityMemory { // even a broker without a disk outlives a restart of NATS
+		return errInMemory
+	}
+	return s.Admit(q, n, size)
 }
 
 // spillIfBacklog lets q spill if the broker has messages behind the prefetched ones, or cannot report that.
