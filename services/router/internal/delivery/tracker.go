@@ -249,7 +249,22 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 
 // HandleWorkerLost ends the in-flight deliveries of a lost worker.
 func (tr *Tracker) HandleWorkerLost(w *workers.Worker) {
+	postponed := make(map[*queue.Queue]bool)
+	tr.failLost(w, func(q *queue.Queue) bool {
+		if q.Hold == queue.HoldTransfer && !postponed[q] { // w's last outcomes may be waiting for the transfer
+			postponed[q] = true
+			q.AfterTransfer(func() { tr.failLost(w, func(other *queue.Queue) bool { return other == q }) })
+		}
+		return !postponed[q]
+	})
+}
+
+// failLost ends the deliveries of the lost worker w in the queues for which match returns true.
+func (tr *Tracker) failLost(w *workers.Worker, match func(q *queue.Queue) bool) {
 	for _, d := range tr.byWorker(w) {
+		if !match(d.Queue) {
+			continue
+		}
 		if !d.Consumer.Removed {
 			tr.Consumers.BackOff(d.Consumer)
 		}
@@ -257,7 +272,9 @@ func (tr *Tracker) HandleWorkerLost(w *workers.Worker) {
 		tr.fail(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.ID, w.Name))
 	}
 	for _, d := range tr.overdueByWorker(w) {
-		tr.finishOverdue(d)
+		if match(d.Queue) {
+			tr.finishOverdue(d)
+		}
 	}
 }
 

@@ -329,6 +329,22 @@ func TestTransferrer_KeepsGroupOrderAndRunningDelivery(t *testing.T) {
 	}
 }
 
+// A worker that stops sends its last outcomes just before it deregisters.
+func TestTransferrer_AppliesOutcomeBeforeWorkerLoss(t *testing.T) {
+	for _, acknowledged := range []bool{true, false} {
+		f, _ := start(t, "a")
+		lost := false
+		f.tracker.OnFailed = func(d *delivery.Delivery) { lost = d.Outcome == protocol.WorkerLost }
+		if acknowledged {
+			f.reply("a", protocol.Acknowledged)
+		}
+		f.tracker.HandleWorkerLost(f.tracker.Deliveries()[0].Consumer.Worker)
+		f.commit()
+		shardtest.Equal(t, "settled", f.Builtin.Ops() == "sync acknowledged a", acknowledged)
+		shardtest.Equal(t, "lost", lost, !acknowledged)
+	}
+}
+
 func TestTransferrer_KeepsDeliveryThatIsRequeuedMeanwhile(t *testing.T) {
 	f, _ := start(t, "a", "b")
 	f.outcomes.Handle(&nats.Msg{Subject: f.replies["a"], Header: nats.Header{protocol.HeaderStatus: {"503"}}})
