@@ -268,6 +268,11 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	if !q.Check {
 		o.env.Definitions.Apply(q.Queue, q.Config, q.Revision)
 	}
+	if q.Config == nil {
+		if err := o.awaitTransfer(ctx, scope.JobsQueue(q.Queue)); err != nil {
+			return protocol.ShardDefineReply{}, err
+		}
+	}
 	reply, err := queryShard(ctx, o, func(sh *shard) protocol.ShardDefineReply { return sh.countOrPurgeJobs(&q) })
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)

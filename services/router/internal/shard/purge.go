@@ -1,9 +1,12 @@
 package shard
 
 import (
+	"context"
 	"iter"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -43,6 +46,26 @@ func (sh *shard) DeleteQueue(name string) bool {
 	sh.admission.Forget(q)
 	sh.accounts.Forget(name)
 	return true
+}
+
+// transferPollInterval is the time between two checks of whether a transfer has ended.
+const transferPollInterval = 5 * time.Millisecond
+
+// awaitTransfer waits until no message of a queue is moving from a remote broker to the ledger. Such a
+// message cannot be discarded in either store.
+func (o *Handle) awaitTransfer(ctx context.Context, name string) error {
+	for {
+		transferring, err := queryShard(ctx, o, func(sh *shard) bool {
+			q := sh.queues.Lookup(name)
+			return q != nil && q.Hold == queue.HoldTransfer
+		})
+		if err != nil || !transferring {
+			return err
+		}
+		if !mesh.Sleep(ctx, transferPollInterval) {
+			return ctx.Err()
+		}
+	}
 }
 
 // countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"context"
 	"errors"
 	"reflect"
 	"strings"
@@ -149,4 +150,20 @@ func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
 	_, err = f.Define(ctx, protocol.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
 	f.must(err)
 	f.run(func(sh *shard) { shardtest.Equal(t, "paused queues", sh.controls.Pauses.Count(), 1) })
+}
+
+// The removal of a named queue would miss the jobs that are moving from a broker to the ledger.
+func TestDefine_RemovalWaitsForTransfer(t *testing.T) {
+	t.Parallel()
+	f, name := newFixture(t, nil), scope.JobsQueue("jobs")
+	removal := protocol.ShardDefineRequest{Queue: "jobs", Purge: true, Check: true}
+	f.run(func(sh *shard) { sh.backlog.BeginTransfer(sh.queues.GetOrCreate(name), nil) })
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if _, err := f.Define(ctx, removal); err == nil {
+		t.Error("during the transfer: got a reply, want a timeout")
+	}
+	f.run(func(sh *shard) { sh.queues.Lookup(name).EndTransfer() })
+	_, err := f.Define(meshtest.Context(t), removal)
+	f.must(err)
 }
