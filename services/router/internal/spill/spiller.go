@@ -16,8 +16,10 @@ import (
 
 const (
 	checkInterval = int64(time.Second)
-	// batchInterval replaces checkInterval for a queue that is spilling.
+	// A queue that is spilling is checked batchInterval after an arrival and during a transfer,
+	// and otherwise every pollInterval.
 	batchInterval = int64(5 * time.Millisecond)
+	pollInterval  = int64(100 * time.Millisecond)
 	// spillPeriod is how long a queue counts as spilling after its latest transfer.
 	spillPeriod  = int64(10 * time.Second)
 	warnInterval = int64(time.Minute)
@@ -88,10 +90,13 @@ func (s *Spiller) Tick() {
 	}
 	s.nextCheck, s.failed = 0, make(map[*queue.Queue]error)
 	for q := range s.spillingUntil {
+		if q.Hold == queue.HoldTransfer {
+			s.checkWithin(batchInterval)
+		}
 		if !s.IsSpilling(q) {
 			delete(s.spillingUntil, q)
 		}
-		s.checkWithin(checkInterval)
+		s.checkWithin(pollInterval)
 	}
 	for _, r := range s.Stores.Remotes {
 		if r.Caps.TopicsOnly || r.Detaching {
@@ -118,8 +123,8 @@ func (s *Spiller) starvedQueues(r *stores.Remote) map[*queue.Queue][]*broker.Ent
 			starved[q] = append(received, e)
 		}
 	}
-	for q := range seen {
-		s.OnArrived(q)
+	if len(seen) > 0 {
+		s.checkWithin(checkInterval)
 	}
 	return starved
 }
@@ -153,6 +158,7 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	}
 	if n > 0 {
 		s.spillingUntil[q] = s.Clock.Now + spillPeriod
+		s.checkWithin(batchInterval)
 	}
 	s.failed[q] = err
 	if err != nil && s.Clock.Now >= s.nextWarning {

@@ -98,8 +98,8 @@ func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry) (n int, er
 	return len(staged), err
 }
 
-// stage adds a copy of e to the ledger's next commit. It returns false without an error if e is already
-// leaving its broker.
+// stage adds a copy of e to the ledger's next commit. It returns false without an error if e cannot be
+// transferred now.
 func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error) {
 	r := tr.Stores.RemoteOf(e)
 	m, meta := r.Store.Message(e), r.Store.Meta(e)
@@ -108,6 +108,9 @@ func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error)
 	}
 	key, own := dedupKey(r, e)
 	repeated := tr.Ledger.IsDuplicate(key)
+	if repeated && queue.StateOf(e) == queue.StateInFlight {
+		return false, nil // no new entry could take over its delivery
+	}
 	staged = r.Store.Transfer(e, func(settle func()) bool {
 		err = tr.Ledger.Adopt(m, meta, &key, &Transfer{entry: e, settle: settle, batch: b})
 		return err == nil
