@@ -18,13 +18,14 @@ import (
 // Backlog is the number of blocked messages ahead of a deliverable one, and their approximate size in bytes.
 type Backlog struct{ Messages, Size int }
 
-// The smallest backlogs that exceed the prefetch window of every broker.
+// Small backlogs that exceed the prefetch window of every broker.
 var (
-	smallBacklog = Backlog{Messages: 300, Size: 2 << 10}
+	// Artemis counts the window in bytes, and can send twice as many messages as requested.
+	smallBacklog = Backlog{Messages: 600, Size: 2 << 10}
 	// Artemis limits the window of a FIFO queue to 8 MiB.
 	smallFIFOBacklog = Backlog{Messages: 560, Size: 16 << 10}
 	// A shard sets 1,024 jobs aside for busy workers, even on the builtin broker.
-	smallBusyBacklog = Backlog{Messages: 1100}
+	smallBusyBacklog = Backlog{Messages: 1100, Size: 1 << 10}
 )
 
 // RunHeadOfLine runs the head-of-line blocking cases one at a time, with a backlog of the given size.
@@ -195,6 +196,10 @@ func (s *suite) drainInOrder(w *worker, b Backlog, done map[int]bool, attempts m
 	for len(done) < b.Messages {
 		d := w.next()
 		n := d.number()
+		if n < 0 { // the message behind the backlog, which a restart redelivers if it is in flight
+			d.end(protocol.Acknowledged)
+			continue
+		}
 		if done[n] || n >= blockedGroupCount && !done[n-blockedGroupCount] {
 			s.Fatalf("got message %d again, or before its predecessor in its group", n)
 		}

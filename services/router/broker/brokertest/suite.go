@@ -206,6 +206,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 		sum.DetachedAt, sum.Receiving, sum.RetainedUntil, sum.Retention = q.DetachedAt, q.Receiving, q.RetainedUntil, q.Retention
 	}
 	sum.Ready += q.Ready
+	sum.Bytes += q.Bytes
 	sum.InFlight += q.InFlight
 	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
