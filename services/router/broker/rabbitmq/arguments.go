@@ -25,6 +25,7 @@ const (
 	argumentLimit    = "x-delivery-limit"
 	argumentDLX      = "x-dead-letter-exchange"
 	argumentDLKey    = "x-dead-letter-routing-key"
+	argumentSingle   = "x-single-active-consumer"
 	// argumentAge is valid only for streams. It makes the creation of any other queue fail and is
 	// ignored when an existing one is redeclared.
 	argumentAge = "x-max-age"
@@ -228,7 +229,7 @@ func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c 
 	if err != nil {
 		return err
 	}
-	b.recordType(n, c.Queue, m.args[argumentType])
+	b.recordArgs(n, c.Queue, m.args)
 	argument, value := b.unsafeArgument(n, m)
 	if argument == "" {
 		return nil

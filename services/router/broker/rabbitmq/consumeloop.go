@@ -29,6 +29,7 @@ type consumeLoop struct {
 	buffered       atomic.Int64                     // length of session.requeueBuffer
 	connecting     atomic.Bool                      // the session waits for a connection
 	requeuePending bool                             // a closed channel requeued messages that the broker may not count yet
+	otherConsumers int                              // the number of consecutive attempts to consume that found another consumer
 }
 
 var _ driver.Consumer = (*consumeLoop)(nil)
@@ -63,6 +64,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	log, queue := c.b.Log, c.handle.queue
 	e, ok := errors.AsType[*amqp.Error](err)
 	switch {
+	case errors.Is(err, errOtherConsumer): // checkSoleConsumer logs it
 	case isConsumerTimeout(err):
 		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or slow handlers are repeated", "code", protocol.CodeTimeout, "queue", queue, "error", err)
 	case c.b.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
@@ -77,12 +79,46 @@ func isConsumerTimeout(err error) bool {
 	return isCode(err, amqp.PreconditionFailed) && strings.Contains(err.Error(), "timed out")
 }
 
+var errOtherConsumer = errors.New("the queue has another consumer")
+
+// warnAfterAttempts is the attempt at which another consumer is logged. The first attempts can find this
+// loop's own previous consumer, which the broker removes asynchronously.
+const warnAfterAttempts = 4
+
+// checkSoleConsumer returns an error while a FIFO queue that was declared without a single active
+// consumer has a consumer. After a lost connection or a hung node, the broker keeps the previous consumer
+// and its deliveries for a while, so a new one would receive later messages first.
+func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
+	if _, single := c.b.single.Load(c.handle.ledger); single {
+		return nil
+	}
+	q, _, slow, err := c.b.timedPassive(ctx, c.handle.queue)
+	switch {
+	case err != nil:
+		return err
+	case slow:
+		return errBusy
+	case q.Consumers == 0:
+		c.otherConsumers = 0
+		return nil
+	}
+	if c.otherConsumers++; c.otherConsumers == warnAfterAttempts {
+		c.b.Log.Warn("FIFO queue has another consumer on the broker; waiting until it is gone", "queue", c.handle.queue)
+	}
+	return errOtherConsumer
+}
+
 // runSession consumes on one channel.
 func (c *consumeLoop) runSession(ctx context.Context) error {
 	spec, topic := c.Config()
 	fifo := spec.FIFO || c.wanted.Load().FIFO // the queue may have been declared before it was known to be FIFO
 	if err := c.handle.Declare(ctx, spec, topic); err != nil {
 		return err
+	}
+	if fifo {
+		if err := c.checkSoleConsumer(ctx); err != nil {
+			return err
+		}
 	}
 	c.connecting.Store(true)
 	ch, link, err := c.b.in.channel(ctx)

@@ -81,6 +81,7 @@ func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 	err := s.b.DeadLetters.Exclude(ctx, s.ledger, func() error { return s.b.remove(ctx, s.queue, s.dead) })
 	if err == nil {
 		s.b.classic.Delete(s.ledger)
+		s.b.single.Delete(s.ledger)
 	}
 	return errors.Join(holdingErr, err)
 }

@@ -41,6 +41,7 @@ type Broker struct {
 	declaring  driverutil.KeyedMutex // serializes declaring, counting and deleting a queue
 	conflicts  conflictLog
 	classic    sync.Map // set of the broker-independent names of classic queues
+	single     sync.Map // likewise for the queues with a single active consumer
 
 	// isVersion4 reports whether the node that declares queues runs RabbitMQ 4 or later. Its quorum
 	// queues have a default delivery limit, and let high-priority messages overtake others.
@@ -108,16 +109,22 @@ func (b *Broker) Durability(queue string) string {
 	return protocol.DurabilityFsync
 }
 
-// recordType records whether a queue is classic or quorum, for Durability. It does nothing unless
-// name is n's main queue.
-func (b *Broker) recordType(n names, name string, queueType any) {
-	switch {
-	case name != n.queue:
-	case queueType == typeQuorum:
-		b.classic.Delete(n.ledger)
-	default:
-		b.classic.Store(n.ledger, struct{}{})
+// recordArgs records the properties of n's main queue that the driver needs later. It does nothing if
+// name is another queue.
+func (b *Broker) recordArgs(n names, name string, args amqp.Table) {
+	if name != n.queue {
+		return
 	}
+	record := func(set *sync.Map, is bool) {
+		if is {
+			set.Store(n.ledger, struct{}{})
+		} else {
+			set.Delete(n.ledger)
+		}
+	}
+	single, _ := args[argumentSingle].(bool)
+	record(&b.classic, args[argumentType] != typeQuorum)
+	record(&b.single, single)
 }
 
 // ValidateName returns an error if the queue's name cannot be represented on RabbitMQ.

@@ -51,7 +51,7 @@ func (b *Broker) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 	args[argumentType], args["x-dead-letter-strategy"] = typeQuorum, "at-least-once"
 	b.disableDeliveryLimit(args)
 	if d.FIFO {
-		args["x-single-active-consumer"] = true
+		args[argumentSingle] = true
 	}
 	return args
 }
@@ -80,7 +80,7 @@ func (b *Broker) declare(ctx context.Context, n names, d driver.QueueSpec) error
 func (b *Broker) ensureQueue(ctx context.Context, n names, name string, args amqp.Table) error {
 	err := b.declareQueue(ctx, name, args)
 	if err == nil {
-		b.recordType(n, name, args[argumentType])
+		b.recordArgs(n, name, args)
 	}
 	c, ok := errors.AsType[*ConflictError](err)
 	if !ok {
