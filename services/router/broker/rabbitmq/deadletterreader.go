@@ -28,7 +28,8 @@ import (
 type deadLetterReader struct {
 	republisher // its channel also declares the lock queue
 
-	conn *connection // nil until the first read
+	conn    *connection // nil until the first read
+	hasLock bool        // conn owns the lock queue
 
 	windows  []*window       // those with unsettled dead letters, oldest first
 	buffered []amqp.Delivery // the part of the last window that Next has not returned
@@ -151,7 +152,7 @@ func (b *Broker) countDeadLetters(ctx context.Context, n names) (int64, error) {
 	return count, err
 }
 
-// connect opens the reader's connection and creates the lock queue, once.
+// connect opens the reader's connection and takes the lock, once.
 func (r *deadLetterReader) connect(ctx context.Context) error {
 	if r.conn != nil {
 		return nil
@@ -163,17 +164,30 @@ func (r *deadLetterReader) connect(ctx context.Context) error {
 	if err != nil {
 		return r.wrap(err)
 	}
-	err = r.b.awaitUnlocked(ctx, r.n, func() (err error) {
-		if r.ch, err = conn.Channel(); err == nil {
-			_, err = r.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
-		}
-		return err
-	})
+	err = r.b.awaitUnlocked(ctx, r.n, func() error { return r.lock(ctx, conn) })
 	if err != nil {
 		return errors.Join(r.wrap(err), conn.CloseDeadline(time.Now().Add(dialTimeout)))
 	}
 	r.conn = conn
 	return nil
+}
+
+// lock opens r.ch and creates the lock queue. If another connection owns that queue but holds no dead
+// letters, lock succeeds without it. RabbitMQ 4 keeps the exclusive queues of a failed node until the
+// node returns, and the abandoned queue excludes other routers as well as this reader's own would.
+func (r *deadLetterReader) lock(ctx context.Context, conn *connection) (err error) {
+	if r.ch, err = conn.Channel(); err != nil {
+		return err
+	}
+	_, lockErr := r.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
+	if r.hasLock = lockErr == nil; !isCode(lockErr, amqp.ResourceLocked) {
+		return lockErr
+	}
+	if _, consumers, err := r.b.reliableDepth(ctx, r.n.dead); err != nil || consumers > 0 {
+		return cmp.Or(err, lockErr)
+	}
+	r.ch, err = conn.Channel()
+	return err
 }
 
 // Next returns the next dead letter. If one was written twice, it returns the first copy and deletes
@@ -318,7 +332,7 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 			_, err = r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
 		}
 	}
-	if err == nil {
+	if err == nil && r.hasLock {
 		_, err = r.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
 	}
 	if err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout))); err != nil {
