@@ -176,6 +176,10 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	HandlerFinished(e *Entry) bool
 	// IsInFlight reports whether the entry was sent to a worker and its outcome is not yet recorded.
 	IsInFlight(e *Entry) bool
+	// CopyRefused reports that the broker has no space for the copy that Retry or DeadLetter writes
+	// with meta. The shard calls RemoteStore.Transfer to store the message in the mesh instead. If it
+	// cannot, it returns false, and the Store keeps trying to write the copy.
+	CopyRefused(e *Entry, meta Meta) bool
 	// MarkLeaving prevents delivery of an entry whose outcome is already known, until
 	// HandoverStarted or Lost is called for it.
 	MarkLeaving(e *Entry)

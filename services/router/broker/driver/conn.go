@@ -195,6 +195,10 @@ type CopyID struct {
 var (
 	// ErrRejected means that the broker rejected the message.
 	ErrRejected = errors.New("the broker rejected the message")
+	// ErrFull means that the broker does not have the message because it, or the destination, has
+	// reached a limit. Create it with driverutil.Identity.FullError. Conn.Unavailable returns it too
+	// while a limit applies to the whole broker.
+	ErrFull = errors.New("the broker has reached a limit")
 	// ErrUnroutable means that no queue received the message, usually because the queues were
 	// deleted. The store declares them again and repeats the write once.
 	ErrUnroutable = errors.New("the message was not routed to any queue")

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Identity identifies a broker in metadata, errors and logs.
@@ -51,6 +52,18 @@ func (i Identity) AuthError(err error) error {
 func (i Identity) UnavailableError(err error) error {
 	return i.Errorf(protocol.CodeUnavailable, "cannot be reached (%s); retry when it is available", DescribeDialError(err))
 }
+
+// FullError returns the UNAVAILABLE error for a write that a limit of the broker prevents. It matches
+// driver.ErrFull. The text is formatted as for Errorf, and should name the limit and the remedy.
+func (i Identity) FullError(format string, args ...any) error {
+	return fullError{i.Errorf(protocol.CodeUnavailable, format, args...)}
+}
+
+// fullError makes a coded error match driver.ErrFull.
+type fullError struct{ error }
+
+// Unwrap returns the coded error and driver.ErrFull.
+func (e fullError) Unwrap() []error { return []error{e.error, driver.ErrFull} }
 
 var errTimeout = errors.New("no response from the broker")
 

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Reconnector maintains one connection of type C and redials with backoff when it is lost. The
@@ -15,7 +17,8 @@ type Reconnector[C comparable] struct {
 	// Dial opens a connection.
 	Dial func(ctx context.Context) (C, error)
 	// Watch blocks until the connection is lost and returns the reason. If ctx ends first, it closes
-	// the connection.
+	// the connection. If the broker closed the connection only to refuse a message, the reason matches
+	// driver.ErrRejected, and the next dial is not delayed.
 	Watch func(ctx context.Context, conn C) error
 	// OnConnect is called for each new connection, before Current returns it.
 	OnConnect func(conn C)
@@ -50,7 +53,7 @@ func (r *Reconnector[C]) Run(ctx context.Context) {
 			return
 		}
 		r.Fail(err)
-		if connected && r.Eager {
+		if connected && (r.Eager || errors.Is(err, driver.ErrRejected)) {
 			wait = minBackoff
 			continue
 		}

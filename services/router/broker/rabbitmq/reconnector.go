@@ -13,7 +13,6 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -166,6 +165,7 @@ func (l *reconnector) onError(err error, lost bool) {
 func (l *reconnector) setBlocked(now amqp.Blocking) {
 	if !now.Active {
 		l.blocked.Store(nil)
+		l.b.Log.Info("broker is no longer blocking publishes", "address", l.b.Address)
 		return
 	}
 	l.blocked.Store(&now.Reason)
@@ -176,7 +176,7 @@ func (l *reconnector) setBlocked(now amqp.Blocking) {
 func (l *reconnector) unavailable() error {
 	err := l.unreachable()
 	if reason := l.blocked.Load(); err == nil && reason != nil {
-		return l.b.Errorf(protocol.CodeUnavailable, "is blocking publishes (%s); free resources on the broker and retry", *reason)
+		return l.b.FullError("is blocking publishes (%s); free resources on the broker and retry", *reason)
 	}
 	return err
 }

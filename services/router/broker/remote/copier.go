@@ -126,6 +126,10 @@ func (s *copier) Transfer(e *broker.Entry, persist func(persisted func()) bool) 
 
 // beginCopy writes the copy once its destination exists.
 func (s *copier) beginCopy(c *pendingCopy) {
+	if errors.Is(s.conn.Unavailable(), driver.ErrFull) || s.owner.pressure.admit(&c.out) != nil {
+		s.post(func() { s.onCopyRefused(c) })
+		return
+	}
 	c.writing = true
 	switch {
 	case c.out.Delay > 0:
@@ -186,11 +190,14 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 		return // a repeated result
 	}
 	c.writing = false
+	s.recordWrite(&c.out, err)
 	v := c.original
 	v.queue.copyErr = err
 	switch {
 	case err == nil:
 		s.finishCopy(c)
+	case errors.Is(err, driver.ErrFull):
+		s.onCopyRefused(c)
 	case v.lost:
 		s.interruptCopy(c)
 	default:
@@ -202,6 +209,23 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 		}
 		s.after(copyRetryDelay, func() { s.resumeCopy(c) })
 	}
+}
+
+// onCopyRefused stores the message in the mesh, because the broker has no space for its copy. Waiting
+// for space could last forever: the unacknowledged original itself occupies the full queue, and such
+// originals would fill the prefetch window. Only a message that the mesh cannot store waits.
+func (s *copier) onCopyRefused(c *pendingCopy) {
+	v := c.original
+	if v.lost {
+		s.interruptCopy(c)
+		return
+	}
+	v.leaving = false // allows Transfer, which sets it again
+	if s.shard.CopyRefused(&v.entry, c.meta) {
+		return
+	}
+	v.leaving = true
+	s.after(copyRetryDelay, func() { s.resumeCopy(c) })
 }
 
 // finishCopy settles the original of a confirmed copy.

@@ -187,7 +187,10 @@ type fakeShard struct {
 	receipt  broker.Receipt
 	finished bool // the result of HandlerFinished
 	inFlight *broker.Entry
+	transfer func(e *broker.Entry) bool // implements CopyRefused
 }
+
+func (s *fakeShard) CopyRefused(e *broker.Entry, _ message.Meta) bool { return s.transfer(e) }
 
 func (s *fakeShard) record(event string)                         { s.events = append(s.events, event) }
 func (s *fakeShard) Post(f func()) bool                          { s.posted <- f; return true }
@@ -219,13 +222,14 @@ func (d *fakeDriver) Close(context.Context) error         { return nil }
 
 type fakeConn struct {
 	epoch      uint64
-	maxHeaders int // if not 0, Encode rejects a message with more headers
+	err        error // the result of Unavailable
+	maxHeaders int   // if not 0, Encode rejects a message with more headers
 	written    []*driver.Outgoing
 	queues     map[string]*fakeQueue
 	topics     map[string]func(driver.Delivery)
 }
 
-func (c *fakeConn) Unavailable() error       { return nil }
+func (c *fakeConn) Unavailable() error       { return c.err }
 func (c *fakeConn) Backlog() int64           { return 0 }
 func (c *fakeConn) Epoch() uint64            { return c.epoch }
 func (c *fakeConn) Write(w *driver.Outgoing) { c.written = append(c.written, w) }

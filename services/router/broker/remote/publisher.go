@@ -84,6 +84,9 @@ func (s *publisher) Publish(p broker.Publish) error {
 	if err := s.conn.Encode(&x.out); err != nil {
 		return err
 	}
+	if err := s.owner.pressure.admit(&x.out); err != nil && !s.dedups.IsDuplicate(&p) {
+		return err
+	}
 	if s.dedups.Deduplicate(&p, s.shard) {
 		return nil
 	}
@@ -176,9 +179,13 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		return
 	}
 	x.writing = false
+	s.recordWrite(&x.out, err)
 	switch {
 	case err == nil:
 		s.accept(x)
+	case errors.Is(err, driver.ErrFull):
+		s.invalidateDeclarations(x) // a driver may read the queue's limits when it declares the queue
+		s.reject(x, protocol.AsError(err))
 	case errors.Is(err, driver.ErrUnroutable) && !x.retried:
 		x.retried = true
 		s.invalidateDeclarations(x)

@@ -26,6 +26,7 @@ type Broker struct {
 	warnings  driverutil.ConfigWarnings // queues that were found missing
 	inTransit *inTransitRetries
 	drops     dropLog
+	pressure  backpressure
 
 	ctx     context.Context //nolint:containedctx // the broker's lifetime
 	cancel  context.CancelFunc
@@ -41,6 +42,7 @@ func New(d driver.Driver, log *slog.Logger) *Broker {
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.drops.owner = b
+	b.pressure.owner, b.pressure.full = b, make(map[writeTarget]*refusal)
 	return b
 }
 
@@ -51,11 +53,13 @@ func (b *Broker) Close(ctx context.Context) error {
 	return cmp.Or(err, driverutil.RunWithContext(ctx, b.running.Wait))
 }
 
-// Health returns the driver's health together with the stores' warnings.
+// Health returns the driver's health together with the stores' warnings, which include each full
+// destination.
 func (b *Broker) Health() driver.Health {
 	h := b.Driver.Health()
-	h.Warnings = append(h.Warnings, b.warnings.Warnings()...)
+	h.Warnings = slices.Concat(h.Warnings, b.warnings.Warnings(), b.pressure.warnings())
 	slices.Sort(h.Warnings)
+	h.Warnings = slices.Compact(h.Warnings)
 	return h
 }
 

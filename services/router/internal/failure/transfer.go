@@ -25,11 +25,21 @@ type Transfer struct {
 // or, if meta has a reason, dead-lettered. It returns false if r is nil, the shard no longer holds
 // e, or e cannot be stored.
 func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker.Meta) bool {
+	return mv.transfer(r, e, meta, meta.Reason != "") // a truncated dead letter is better than none
+}
+
+// TransferIntact moves a remote message into the shard's ledger, to be delayed or, if meta has a
+// reason, dead-lettered. It returns false if the ledger cannot store the whole message.
+func (mv *Mover) TransferIntact(e *broker.Entry, meta broker.Meta) bool {
+	return mv.TargetsKnown() && mv.transfer(mv.Stores.RemoteOf(e), e, meta, false)
+}
+
+func (mv *Mover) transfer(r *stores.Remote, e *broker.Entry, meta broker.Meta, mayTruncate bool) bool {
 	if r == nil {
 		return false
 	}
 	m := r.Store.Message(e)
-	return m != nil && r.Store.Transfer(e, func(onStored func()) bool { return mv.stageTransfer(e, m, meta, onStored) })
+	return m != nil && r.Store.Transfer(e, func(onStored func()) bool { return mv.stageTransfer(e, m, meta, mayTruncate, onStored) })
 }
 
 // meshDelayRemote returns e's broker if it is configured to leave delayed messages to Waybill's
@@ -42,7 +52,7 @@ func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
 	return r
 }
 
-func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.Meta, onStored func()) bool {
+func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.Meta, mayTruncate bool, onStored func()) bool {
 	dedupKey := transferDedupKey(e)
 	repeated := mv.Ledger.IsDuplicate(dedupKey)
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
@@ -50,7 +60,7 @@ func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.M
 		meta.Error, meta.History, meta.Spans = "", nil, ""
 		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	}
-	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge && meta.Reason != "" { // a truncated dead letter is better than none
+	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge && mayTruncate {
 		m, meta.Error = truncateMessage(m)
 		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	}

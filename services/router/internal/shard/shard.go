@@ -300,6 +300,11 @@ func (sh *shard) HandoverDone(e *broker.Entry) {
 // HandoverAborted records that e's handover may never complete.
 func (sh *shard) HandoverAborted(e *broker.Entry) { sh.actions.AbortHandover(e) }
 
+// CopyRefused moves e to the retry or DLQ service because its broker has no space for a copy.
+func (sh *shard) CopyRefused(e *broker.Entry, meta broker.Meta) bool {
+	return sh.mover.TransferIntact(e, meta)
+}
+
 // Lost drops an entry that can no longer be settled on its broker.
 func (sh *shard) Lost(e *broker.Entry) { sh.tracker.Drop(e) }
 
