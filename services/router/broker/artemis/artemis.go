@@ -24,6 +24,7 @@ type Broker struct {
 	requeuing       driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
 	uncounted       uncounted
 	settledStranded settledStranded
+	limits          addressLimits
 	sessions        driverutil.Sessions[*session]
 	used            sync.Map     // set of declared queues
 	lastLoss        atomic.Int64 // time of the last lost connection, in Unix nanoseconds
@@ -131,6 +132,9 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 	}
 	if err == nil {
 		err = b.checkSettings(ctx, conn)
+	}
+	if isDiskFull(err) {
+		return b.diskFullError()
 	}
 	if _, coded := errors.AsType[*protocol.Error](err); err != nil && !coded {
 		return b.Errorf(protocol.CodeUnavailable, "cannot be managed over STOMP; grant the user the manage permission and the permissions to create and delete queues and addresses (%v)", err)

@@ -67,7 +67,7 @@ func (b *Broker) isInterchangeable(ctx context.Context, other driver.Driver) (bo
 // creates a queue with the prefix and one without, sends a message, and checks which queue receives
 // it.
 func (b *Broker) findPrefixes(ctx context.Context, conn *connection) error {
-	base := "waybill.probe." + nuid.Next()
+	base := temporaryPrefix + "probe." + nuid.Next()
 	var err error
 	if b.queuePrefix, err = b.findPrefix(ctx, conn, scope.QueuePrefix, base+".queue", anycast); err != nil {
 		return err
@@ -166,8 +166,8 @@ func (b *Broker) checkSettings(ctx context.Context, conn *connection) error {
 	if err != nil {
 		return err
 	}
-	problem, err := settingsProblem(replies[0])
-	if err == nil && problem != "" {
+	s, err := parseSettings(replies[0])
+	if problem := s.problem(); err == nil && problem != "" {
 		return b.Errorf(protocol.CodeUnsupported, "has settings that would lose or delay messages: %s (see the address-setting for %s in broker.xml; deploy/brokers/artemis/broker.xml has a suitable one)", problem, address)
 	}
 	return err
@@ -204,6 +204,7 @@ func (b *Broker) checkQueues(ctx context.Context, samples map[string]strandedSam
 		addresses = append(addresses, address)
 		return len(addresses) < maxChecked
 	})
+	var blocking []string
 	for batch := range slices.Chunk(addresses, checkBatchSize) {
 		requests := make([]request, len(batch))
 		for i, address := range batch {
@@ -214,48 +215,57 @@ func (b *Broker) checkQueues(ctx context.Context, samples map[string]strandedSam
 			return err
 		}
 		for i, address := range batch {
-			b.updateSettingsWarning(address, replies[i])
+			if b.updateSettings(address, replies[i])["addressFullMessagePolicy"] == policyBlock {
+				blocking = []string{blockWarning}
+			}
 		}
 		if err := b.reportStranded(ctx, batch, samples); err != nil {
 			return err
 		}
 	}
+	b.SetWarnings(b.Log, blockWarning, blocking...)
 	return nil
 }
+
+const blockWarning = "address-full-policy is BLOCK, which Artemis does not apply to STOMP, so queues exceed their limits and can exhaust the broker's memory: set it to PAGE or FAIL"
 
 func settingsOf(address string) request {
 	return request{resource: onBroker, operation: "getAddressSettingsAsJSON", arguments: []any{address}}
 }
 
-// settingsProblem decodes the reply to settingsOf and returns the first problem in it.
-func settingsProblem(reply response) (string, error) {
+// parseSettings decodes the reply to settingsOf.
+func parseSettings(reply response) (settings, error) {
 	text, err := reply.text()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	var s settings
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		return "", fmt.Errorf("address settings are not valid JSON: %w", err)
+		return nil, fmt.Errorf("address settings are not valid JSON: %w", err)
 	}
-	return s.problem(), nil
+	return s, nil
 }
 
-// updateSettingsWarning sets or clears the warning about one queue's settings, which the startup
-// check does not cover. The queue is consumed either way.
-func (b *Broker) updateSettingsWarning(queue string, reply response) {
-	problem, err := settingsProblem(reply)
+// updateSettings records a queue's limit, and sets or clears the warning about its settings, which the
+// startup check does not cover. The queue is consumed either way. It returns the settings, or nil if the
+// reply is an error.
+func (b *Broker) updateSettings(queue string, reply response) settings {
+	s, err := parseSettings(reply)
 	if err != nil {
-		return
+		return nil
 	}
+	b.limits.set(queue, s.limit())
+	problem := s.problem()
 	if problem == "" {
 		b.SetWarnings(b.Log, queue)
-		return
+		return s
 	}
 	where := "queue " + queue
 	if strings.HasSuffix(queue, defaultsProbeQueue) {
 		where = "queues without their own settings"
 	}
 	b.SetWarnings(b.Log, queue, fmt.Sprintf("an address setting for %s overrides Waybill and may lose or delay messages: %s", where, problem))
+	return s
 }
 
 // problem describes the first unsafe setting and its remedy, or returns "" if there is none.
@@ -266,8 +276,8 @@ func (s settings) problem() string {
 		return fmt.Sprintf("max-delivery-attempts is %d: set it to -1 or at least %d, because each lost connection counts as an attempt", deliveries, minDeliveryAttempts)
 	case deliveries >= 0 && s["deadLetterAddress"] == nil:
 		return "max-delivery-attempts is limited and there is no dead-letter-address: set one, or set max-delivery-attempts to -1"
-	case s["addressFullMessagePolicy"] == "DROP":
-		return "address-full-policy is DROP: set it to PAGE, BLOCK or FAIL"
+	case s.limit().policy == policyDrop:
+		return s.limit().setting + " is DROP: set it to FAIL, or let the address page without a limit"
 	case s["autoCreateQueues"] == false:
 		return "auto-create-queues is false: set it to true, because messages published to a deleted queue would be confirmed and dropped"
 	case s.number("slowConsumerThreshold", -1) >= 0 && s["slowConsumerPolicy"] == "KILL":

@@ -4,6 +4,7 @@ package artemis
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,6 +24,7 @@ type shardConn struct {
 	b       *Broker
 	ctx     context.Context //nolint:containedctx // the shard's lifetime
 	out, in *reconnector
+	gate    *sendGate // in front of out
 	size    atomic.Int64
 
 	mu        sync.Mutex
@@ -35,6 +37,9 @@ var _ driver.Conn = (*shardConn)(nil)
 func newShardConn(ctx context.Context, b *Broker) *shardConn {
 	s := &shardConn{b: b, ctx: ctx, out: newReconnector(b, "publish"), in: newReconnector(b, "consume")}
 	s.in.finish = s.awaitConsumers
+	s.gate = newSendGate(s.out.send)
+	s.out.failed = s.gate.fail
+	b.Running.Go(func() { s.gate.run(ctx) })
 	return s
 }
 
@@ -93,18 +98,35 @@ const outgoingBytes = 512
 // Write sends w's frame on the publishing connection and calls w.Done with the result.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	f, _ := w.Encoded.(*frame.Frame)
+	addresses := addressesOf(w)
+	mayRefuse, err := s.b.checkLimits(addresses...)
+	if err != nil {
+		w.Done(err)
+		return
+	}
+	to := stream{f.Header.Get(frame.Destination), w.Kind}
+	var group any // all writes that no limit can refuse form one group
+	switch {
+	case mayRefuse && w.Kind == driver.KindPublish:
+		group = to
+	case mayRefuse: // a copy is sent alone: if it were left unconfirmed, both the broker and the mesh could store it
+		group = w
+	}
 	size := int64(len(f.Body) + outgoingBytes)
 	s.size.Add(size)
 	s.out.start(s.ctx)
-	s.out.send(f, func(err error) {
+	s.gate.add(to, gatedFrame{f, group, func(err error) {
 		s.size.Add(-size)
 		s.b.uncounted.confirm(addressOf(w))
-		if err == nil && w.Kind == driver.KindDeadLetter && w.Resent {
+		switch {
+		case errors.Is(err, driver.ErrRejected):
+			s.b.Running.Go(func() { w.Done(s.b.explainRejection(s.ctx, err, addresses...)) })
+		case err == nil && w.Kind == driver.KindDeadLetter && w.Resent:
 			s.b.Running.Go(func() { w.Done(s.awaitDeadLetter(w)) })
-			return
+		default:
+			w.Done(err)
 		}
-		w.Done(err)
-	})
+	}})
 }
 
 // enqueueTimeout bounds the time between the broker registering a duplicate id and enqueuing

@@ -4,6 +4,7 @@ package artemis
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,6 +55,7 @@ type connection struct {
 	mu           sync.Mutex
 	err          error // the reason the connection ended
 	disconnected bool  // DISCONNECT was sent, so no more frames may follow
+	rejected     bool  // the broker ended the connection to refuse a SEND frame
 	waiting      []*outgoing
 	pending      map[string]*outgoing // written frames, by receipt ID
 	handlers     map[string]func(f *frame.Frame)
@@ -291,13 +293,14 @@ func (w deadlineReader) Read(p []byte) (int, error) {
 
 func (c *connection) read() {
 	var lastCheck time.Time // check receipts here too, because the writer may be blocked
+	var diskFull error      // a second ERROR frame follows this one and identifies the refused frame
 	for {
 		f, err := c.in.Read()
 		if err != nil {
 			if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
 				err = errReadTimeout
 			}
-			c.abort(err, "")
+			c.abort(cmp.Or(diskFull, err), "")
 			return
 		}
 		if f == nil { // a heartbeat, or the line feed that Artemis sends after every frame
@@ -313,7 +316,12 @@ func (c *connection) read() {
 		case frame.RECEIPT:
 			c.handleReceipt(f.Header.Get(frame.ReceiptId))
 		case frame.ERROR:
-			c.abort(frameError(f), f.Header.Get(frame.ReceiptId))
+			err := frameError(f)
+			if diskFull == nil && isDiskFull(err) && f.Header.Get(frame.ReceiptId) == "" {
+				diskFull = err
+				continue
+			}
+			c.abort(cmp.Or(diskFull, err), f.Header.Get(frame.ReceiptId))
 			return
 		}
 	}
@@ -350,6 +358,7 @@ func (c *connection) abort(err error, refused string) {
 	c.err = err
 	waiting, pending := c.waiting, c.pending
 	c.waiting, c.pending = nil, nil
+	c.rejected = pending[refused] != nil && pending[refused].frame.Command == frame.SEND
 	c.mu.Unlock()
 	close(c.done)
 	c.nc.Close() //nolint:errcheck // the connection has already failed
@@ -372,6 +381,13 @@ func (c *connection) ended() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.endedLocked()
+}
+
+// wasRejected reports whether the broker ended the connection to refuse a message.
+func (c *connection) wasRejected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.rejected
 }
 
 func (c *connection) endedLocked() error {

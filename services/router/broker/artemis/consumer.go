@@ -5,6 +5,7 @@ package artemis
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -33,7 +34,8 @@ func (c *consumer) Err() error {
 // more messages are needed, or ctx ends.
 func (c *consumer) runSession(ctx context.Context) error {
 	spec, topic := c.Config()
-	if err := c.handle.Declare(ctx, spec, topic); err != nil {
+	// A broker with a full disk refuses the declaration, but it delivers, which is what frees the disk.
+	if err := c.handle.Declare(ctx, spec, topic); err != nil && !errors.Is(err, driver.ErrFull) {
 		return err
 	}
 	conn, err := c.shard.in.connection(ctx)

@@ -209,6 +209,9 @@ func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) er
 	if err := r.s.restore(ctx); err != nil {
 		return err
 	}
+	if _, err := r.b.checkLimits(r.s.address); err != nil {
+		return err
+	}
 	results := make(chan error, len(all))
 	for _, w := range all {
 		w.Target = r.s
@@ -221,7 +224,11 @@ func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) er
 			results <- err
 		})
 	}
-	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", driverutil.AwaitConfirms(ctx, len(all), results))
+	err := driverutil.AwaitConfirms(ctx, len(all), results)
+	if err != nil && r.conn.wasRejected() {
+		err = r.b.explainRejection(ctx, err, r.s.address)
+	}
+	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", err)
 }
 
 // Settle acknowledges dead letters, which removes them, and waits for the receipt of the last
@@ -239,12 +246,13 @@ func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) (
 	return r.b.Wrap("failed to remove dead letters from "+r.s.deadletter, err)
 }
 
-// restore recreates the queue if it was deleted.
+// restore recreates the queue if it was deleted, and reads its current limit.
 func (s *queueHandle) restore(ctx context.Context) error {
-	replies, err := s.b.call(ctx, request{resource: onQueue(s.address), attribute: addressAttribute})
+	replies, err := s.b.call(ctx, request{resource: onQueue(s.address), attribute: addressAttribute}, settingsOf(s.address))
 	if err != nil {
 		return err
 	}
+	s.b.updateSettings(s.address, replies[1])
 	if isNotFound(replies[0].err) {
 		return s.Declare(ctx, driver.QueueSpec{}, "")
 	}

@@ -18,6 +18,11 @@ import (
 // manageAddress is the broker's management address.
 const manageAddress = "activemq.management"
 
+// temporaryPrefix starts the names of the driver's temporary queues. The broker applies no memory limit
+// to an address that begins with its management address, so replies still arrive at global-max-size. The
+// hyphen keeps the names from matching the security settings of activemq.management.#.
+const temporaryPrefix = manageAddress + "-waybill."
+
 // manageTimeout limits the wait for management replies.
 const manageTimeout = 10 * time.Second
 
@@ -68,7 +73,7 @@ func newManagementClient(b *Broker) *managementClient {
 
 // open creates and subscribes to the connection's temporary reply queue.
 func (d *managementClient) open(ctx context.Context, conn *connection) error {
-	reply := "waybill.reply." + nuid.Next()
+	reply := temporaryPrefix + "reply." + nuid.Next()
 	create, err := requestFrame(request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(reply, anycast)}})
 	if err != nil {
 		return err
@@ -188,6 +193,9 @@ func (d *managementClient) callOn(ctx context.Context, conn *connection, all ...
 		select {
 		case replies[i] = <-wait.reply:
 		case <-conn.done:
+			if isDiskFull(conn.ended()) {
+				return nil, d.link.b.diskFullError()
+			}
 			return nil, d.link.b.Wrap("management request failed", conn.ended())
 		case <-ctx.Done():
 			return nil, d.link.b.Wrap("no reply to management request", ctx.Err())

@@ -25,8 +25,11 @@ type reconnector struct {
 	// connection's users have sent their last frames. Either may be nil.
 	prepare func(ctx context.Context, conn *connection) error
 	finish  func()
+	failed  func(err error) // if not nil, fails the frames that wait outside the reconnector
 	begin   sync.Once
 	refused atomic.Bool // a failed dial was logged since the last connection
+	// diskFull is set while the broker's full disk prevents this connection. Only Run's goroutine uses it.
+	diskFull bool
 
 	mu      sync.Mutex
 	conn    *connection // the connection that send uses; nil while disconnected
@@ -72,11 +75,23 @@ func (l *reconnector) onConnect(conn *connection) {
 	l.conn, l.waiting = conn, nil
 	l.refused.Store(false)
 	l.b.Log.Debug("connected", "connection", l.role, "address", l.b.Address)
+	if l.diskFull {
+		l.diskFull = false
+		l.b.Log.Info("broker is no longer blocking publishes", "address", l.b.Address)
+	}
 }
 
-// onError fails the waiting frames.
+// onError fails the waiting frames. After a rejection, they wait for the next connection instead.
 func (l *reconnector) onError(err error, lost bool) {
-	if lost && !errors.Is(err, errClosed) {
+	switch {
+	case lost && errors.Is(err, driver.ErrRejected):
+		return
+	case isDiskFull(err):
+		if l == l.b.management.link && !l.diskFull {
+			l.diskFull = true
+			l.b.Log.Warn("broker is low on resources and is blocking publishes", "address", l.b.Address, "reason", err)
+		}
+	case lost && !errors.Is(err, errClosed):
 		l.b.lossLogger()("broker connection lost; reconnecting", "connection", l.role, "address", l.b.Address, "error", err)
 	}
 	if !lost && !errors.Is(err, errClosed) && l.b.Unavailable() == nil && !l.refused.Swap(true) { // an outage is logged elsewhere
@@ -86,8 +101,12 @@ func (l *reconnector) onError(err error, lost bool) {
 	waiting := l.waiting
 	l.conn, l.waiting = nil, nil
 	l.mu.Unlock()
+	err = fmt.Errorf("%w (%w)", driver.ErrNotWritten, err)
+	if l.failed != nil {
+		l.failed(err)
+	}
 	for _, o := range waiting {
-		o.done(fmt.Errorf("%w (%w)", driver.ErrNotWritten, err))
+		o.done(err)
 	}
 }
 
@@ -96,6 +115,9 @@ func (l *reconnector) live() (*connection, error) {
 	conn, err := l.Current()
 	if err == nil {
 		err = conn.ended()
+	}
+	if isDiskFull(err) {
+		return nil, l.b.diskFullError()
 	}
 	if err != nil {
 		return nil, l.b.UnavailableError(err)
@@ -119,6 +141,9 @@ func (l *reconnector) watch(ctx context.Context, conn *connection) error {
 		}
 		conn.close()
 	}
+	if conn.wasRejected() {
+		return fmt.Errorf("%w: %w", driver.ErrRejected, conn.ended())
+	}
 	return conn.ended()
 }
 
@@ -126,7 +151,7 @@ func (l *reconnector) watch(ctx context.Context, conn *connection) error {
 func (l *reconnector) send(f *frame.Frame, done func(err error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.conn != nil {
+	if l.conn != nil && !l.conn.wasRejected() {
 		l.conn.send(f, done)
 		return
 	}

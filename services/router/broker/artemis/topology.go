@@ -165,7 +165,7 @@ func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) e
 		return s.b.Errorf(protocol.CodeConflict, "has a queue %s that is bound to address %s, so messages sent to %s do not reach it; delete or rename it on the broker", name, at, name)
 	}
 	s.b.used.Store(name, true)
-	s.b.updateSettingsWarning(name, replies[3])
+	s.b.updateSettings(name, replies[3])
 	if exclusive && string(replies[2].value) != "true" {
 		return s.makeExclusive(ctx, name)
 	}
@@ -252,6 +252,7 @@ func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 func (s *queueHandle) remove(ctx context.Context) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)
+		s.b.limits.set(queue, addressLimit{})
 		s.b.SetWarnings(s.b.Log, queue)
 		s.b.SetWarnings(s.b.Log, strandedSourcePrefix+queue)
 	}

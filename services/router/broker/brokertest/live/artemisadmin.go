@@ -42,7 +42,7 @@ type StoredMessage struct {
 // Removing a reply queue while its connection closes can block the broker's management API
 // permanently.
 func isInternalName(name string) bool {
-	return strings.HasPrefix(name, "waybill.reply.") || name == "DLQ" || name == "ExpiryQueue" || strings.HasPrefix(name, "$") || strings.HasPrefix(name, "activemq.")
+	return name == "DLQ" || name == "ExpiryQueue" || strings.HasPrefix(name, "$") || strings.HasPrefix(name, "activemq.")
 }
 
 // Queues returns all non-internal queues by name.
