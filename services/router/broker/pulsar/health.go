@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -155,12 +156,34 @@ func (b *Broker) policyProblems(ctx context.Context) (all []string, err error) {
 		p.Inactive == nil && set["brokerDeleteInactiveTopicsEnabled"] == "true" && set["brokerDeleteInactiveTopicsMode"] == caughtUp {
 		all = append(all, "the inactive topic policy "+caughtUp+", which deletes idle empty queues and loses the messages published afterwards")
 	}
-	for _, quota := range p.BacklogQuota {
-		if quota.Policy == "consumer_backlog_eviction" {
-			return append(all, "the backlog quota policy consumer_backlog_eviction, which drops queued messages"), nil
-		}
+	if p.evictsBacklog(set) {
+		all = append(all, "the backlog quota policy "+eviction+", which drops queued messages")
 	}
 	return all, nil
+}
+
+// eviction is the backlog quota policy that deletes the oldest unacknowledged messages.
+const eviction = "consumer_backlog_eviction"
+
+// evictsBacklog reports whether the size or age quota has the eviction policy. The broker's defaults
+// apply to each type of quota that the namespace does not set.
+func (p *policies) evictsBacklog(defaults map[string]string) bool {
+	for kind, limits := range map[string][]string{
+		"destination_storage": {"backlogQuotaDefaultLimitBytes", "backlogQuotaDefaultLimitGB"},
+		"message_age":         {"backlogQuotaDefaultLimitSecond"},
+	} {
+		quota, isSet := p.BacklogQuota[kind]
+		if !isSet && slices.ContainsFunc(limits, func(name string) bool {
+			n, err := strconv.ParseFloat(defaults[name], 64)
+			return err == nil && n > 0
+		}) {
+			quota.Policy = defaults["backlogQuotaDefaultRetentionPolicy"]
+		}
+		if quota.Policy == eviction {
+			return true
+		}
+	}
+	return false
 }
 
 // preflight rejects a namespace that is missing, inaccessible or has unsafe policies.

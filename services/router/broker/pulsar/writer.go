@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -181,10 +182,20 @@ func (w *writer) ensureProducer(p *producer) *producer {
 	}
 	created, err := w.newProducer()
 	if err != nil {
-		w.failPending(fmt.Errorf("%w (%w)", driver.ErrNotWritten, err))
+		w.failPending(w.producerError(err))
 		return nil
 	}
 	return created
+}
+
+// producerError converts a failure to create a producer to one of the write errors of package driver.
+// Pulsar enforces a backlog quota by closing a topic's producers and refusing new ones. The client
+// reports that only as text, which begins the same for both blocking policies.
+func (w *writer) producerError(err error) error {
+	if strings.Contains(err.Error(), "ProducerBlockedQuotaExceeded") {
+		return w.b.FullError("refuses writes to topic %s, which exceeds its backlog quota; drain or purge it, or raise the quota (pulsar-admin namespaces set-backlog-quota), and retry", w.topic)
+	}
+	return fmt.Errorf("%w (%w)", driver.ErrNotWritten, err)
 }
 
 // newProducer creates a producer that does not reconnect. The client calls BackOffPolicyFunc when
