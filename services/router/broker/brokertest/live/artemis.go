@@ -1,6 +1,11 @@
 package live
 
-import "testing"
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
 
 // Artemis is a running Apache ActiveMQ Artemis.
 type Artemis struct{ *server }
@@ -32,6 +37,22 @@ func RunArtemis(parentDir string, environment ...string) (*Artemis, error) {
 func StartArtemis(t testing.TB, config ...string) *Artemis {
 	t.Helper()
 	return &Artemis{artemis.start(t, config...)}
+}
+
+// FillDisk makes a broker that was started with minDiskFree find no free space at its next disk scan,
+// until free is called. The broker measures the file system of its paging directory, which FillDisk
+// replaces with a link to /proc.
+func (a *Artemis) FillDisk(t testing.TB) (free func()) {
+	t.Helper()
+	paging := filepath.Join(a.dir, "instance", "data", "paging")
+	if err := errors.Join(os.Rename(paging, paging+".real"), os.Symlink("/proc", paging)); err != nil {
+		t.Fatal(err)
+	}
+	return func() {
+		if err := errors.Join(os.Remove(paging), os.Rename(paging+".real", paging)); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // URL returns the STOMP URL, with credentials. On this acceptor, a destination that starts with

@@ -1,0 +1,105 @@
+//go:build integration
+
+package artemis_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/artemis"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// setAddresses adds an address setting, and returns a function that removes it.
+func setAddresses(t *testing.T, server *live.Artemis, match, settings string) (remove func()) {
+	t.Helper()
+	server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", match, settings)
+	return func() { server.Manage(t, nil, "", "removeAddressSettings(java.lang.String)", match) }
+}
+
+// limitRoute adds an address setting to route "r" and its dead-letter queue.
+func limitRoute(t *testing.T, server *live.Artemis, execution, settings string) (remove func()) {
+	t.Helper()
+	return setAddresses(t, server, execution+"/r.#", settings)
+}
+
+func runBackpressure(t *testing.T, server *live.Artemis, limit brokertest.Limit) {
+	t.Helper()
+	brokertest.RunBackpressure(t, startInProcess(t, server.URL(), config.DelayNative).Target(artemis.Name, artemis.Capabilities), limit)
+}
+
+func TestBackpressure_FullAddress(t *testing.T) {
+	t.Parallel()
+	server := shared(t)
+	runBackpressure(t, server, brokertest.Limit{Name: "max-size-messages 1", Apply: func(t *testing.T, execution string) func() {
+		return limitRoute(t, server, execution, `{"addressFullMessagePolicy": "FAIL", "maxSizeMessages": 1}`)
+	}})
+}
+
+// With the policy FAIL as the default, global-max-size also applies to management replies. The neighbor
+// queue of the scenario must keep accepting publishes, so it pages. The test needs its own broker.
+func TestBackpressure_GlobalMaxSize(t *testing.T) {
+	t.Parallel()
+	if harness.Soak(t) == 0 {
+		return
+	}
+	server := live.StartArtemis(t, "globalMaxSize=500000")
+	runBackpressure(t, server, brokertest.Limit{Name: "global-max-size", Apply: func(t *testing.T, execution string) func() {
+		for _, match := range []string{"waybill.#", "activemq.#"} {
+			setAddresses(t, server, match, `{"addressFullMessagePolicy": "FAIL"}`)
+		}
+		limitRoute(t, server, execution, `{"addressFullMessagePolicy": "FAIL"}`)
+		// The scenario's own messages are large, so they are not in memory. BLOCK lets these exceed the limit.
+		setAddresses(t, server, "filler/r", `{"addressFullMessagePolicy": "BLOCK"}`)
+		for range 20 {
+			putSTOMP(t, server.URL(), "/queue/filler/r", nil, bytes.Repeat([]byte{'x'}, 40<<10))
+		}
+		return func() { server.Purge(t, "filler/r") }
+	}})
+}
+
+// The test needs its own broker.
+func TestBackpressure_FullDisk(t *testing.T) {
+	t.Parallel()
+	if harness.Soak(t) == 0 {
+		return
+	}
+	server := live.StartArtemis(t, "minDiskFree=1000000", "diskScanPeriod=100")
+	runBackpressure(t, server, brokertest.Limit{Name: "max-disk-usage", BrokerWide: true, BlocksQueries: true, Apply: func(t *testing.T, _ string) func() {
+		blocked := func() int { return strings.Count(server.Log(t), "AMQ224128") }
+		before, free := blocked(), server.FillDisk(t)
+		harness.Await(t, "the broker to scan its disk", func() bool { return blocked() > before })
+		return free
+	}})
+}
+
+// With the policy DROP, Artemis confirms the messages that exceed the limit and discards them.
+func TestBackpressure_AvoidsAddressesThatDrop(t *testing.T) {
+	t.Parallel()
+	server := shared(t)
+	p := newFixture(t, server, server.URL())
+	execution := nuid.Next()
+	const drop = `{"addressFullMessagePolicy": "DROP", "maxSizeMessages": 1}`
+	to, remove := client.Queue(execution, "r"), setAddresses(t, server, execution+"/r", drop)
+	if err := harness.TryPublish(t, p.client, to, "x"); protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "address-full-policy") {
+		t.Errorf("got %v, want UNAVAILABLE with the setting", err)
+	}
+	remove()
+	harness.Await(t, "a publish to succeed", func() bool { return harness.TryPublish(t, p.client, to, "x") == nil })
+
+	p.publish(to, "x")
+	setAddresses(t, server, execution+"/r.dlq", drop)
+	p.handle(execution, "r", func(context.Context, *client.Delivery) error { return client.Reject(io.EOF) })
+	p.awaitSettled(execution, "r", 2)
+	p.mesh.Balanced()
+}
