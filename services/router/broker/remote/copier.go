@@ -126,7 +126,12 @@ func (s *copier) Transfer(e *broker.Entry, persist func(persisted func()) bool) 
 
 // beginCopy writes the copy once its destination exists.
 func (s *copier) beginCopy(c *pendingCopy) {
-	if errors.Is(s.conn.Unavailable(), driver.ErrFull) || s.owner.pressure.admit(&c.out) != nil {
+	err := s.conn.Unavailable()
+	if !errors.Is(err, driver.ErrFull) {
+		err = s.owner.pressure.admit(&c.out)
+	}
+	if err != nil {
+		c.original.queue.copyErr = err
 		s.post(func() { s.onCopyRefused(c) })
 		return
 	}
