@@ -140,11 +140,12 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/migrate, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/move, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/spill, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
         router-components:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{control,failure,inspect,migrate,spill,staging}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{control,failure,inspect,migrate,move,spill,staging}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }

@@ -142,6 +142,7 @@ var rules = []Rule{
 	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator, Action: "dlq.discard"},
 
 	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: ActionConfigChange},
+	{Subject: protocol.SubjectTaskMove, Role: admin, Action: "broker.move"},
 	{Subject: protocol.SubjectBackupBegin, Role: admin, Action: "backup.begin"},
 	{Subject: protocol.SubjectBackupRead, Role: admin},
 	{Subject: protocol.SubjectClusterRemove, Role: admin, Action: "cluster.remove"},

@@ -340,6 +340,12 @@ func (s sums) of(service, counter string) int64 {
 	return int64(s[service].Counters[counter])
 }
 
+// ofRouter returns one of the router's handover counters without the transfers between its ledgers and
+// remote brokers, which involve no other service.
+func (s sums) ofRouter(counter string) int64 {
+	return s.of(routerService, counter) - s.of(routerService, protocol.CountMoved)
+}
+
 // onBroker reports whether some of the route's messages are stored on a remote broker.
 func (s sums) onBroker() bool {
 	for _, sum := range s {
@@ -365,7 +371,7 @@ var flows = []flow{
 	{
 		from:     []string{routerService},
 		equation: "router sent = retry received + dlq received, except messages still in transit",
-		sent:     func(s sums) int64 { return s.of(routerService, protocol.CountHandoversSent) },
+		sent:     func(s sums) int64 { return s.ofRouter(protocol.CountHandoversSent) },
 		received: func(s sums) int64 {
 			return s.of(retryService, protocol.CountHandoversReceived) + s.of(dlqService, protocol.CountHandoversReceived)
 		},
@@ -376,7 +382,7 @@ var flows = []flow{
 		sent: func(s sums) int64 {
 			return s.of(retryService, protocol.CountHandoversSent) + s.of(dlqService, protocol.CountHandoversSent)
 		},
-		received: func(s sums) int64 { return s.of(routerService, protocol.CountHandoversReceived) },
+		received: func(s sums) int64 { return s.ofRouter(protocol.CountHandoversReceived) },
 	},
 }
 

@@ -109,6 +109,17 @@ func TestCheckRoutes_AllowMessagesInHandover(t *testing.T) {
 	}
 }
 
+// A router counts a transfer between its ledger and a remote broker as both sent and received. The counters
+// must still balance after that broker is retired.
+func TestCheckRoutes_IgnoreTransfersFromBrokers(t *testing.T) {
+	audits := auditsByLedger{"router-00": {Routes: map[string]protocol.AuditRoute{"r": {Counters: map[string]uint64{
+		protocol.CountHandoversSent: 5, protocol.CountHandoversReceived: 5, protocol.CountMoved: 5,
+	}}}}}
+	var r Reconciliation
+	r.checkRoutes(audits, audits)
+	equal(t, "gaps", len(r.Gaps), 0)
+}
+
 func TestReconciliation_ErrIsMostSevereResult(t *testing.T) {
 	r := Reconciliation{}
 	equal(t, "balanced", r.Err(), nil)

@@ -27,6 +27,13 @@ func (c *TaskClient) Start(ctx context.Context, kind string, q protocol.TaskStar
 	return mesh.Request[protocol.Task](ctx, c.client.nc, subject, q)
 }
 
+// Move starts a task that moves messages to another broker. It starts none and returns NOT_FOUND if the
+// broker is unknown or no queue matches, CONFLICT if a queue is routed to another broker, UNSUPPORTED if the
+// broker stores no messages, and UNAVAILABLE if the messages cannot be counted.
+func (c *TaskClient) Move(ctx context.Context, q protocol.BrokerMoveRequest) (protocol.Task, error) {
+	return mesh.Request[protocol.Task](ctx, c.client.nc, protocol.SubjectTaskMove, q)
+}
+
 // List returns all tasks that were created before q.Before, if it is set, newest first.
 func (c *TaskClient) List(ctx context.Context, q protocol.TasksRequest) (protocol.TasksPage, error) {
 	all := protocol.TasksPage{Tasks: []protocol.Task{}}

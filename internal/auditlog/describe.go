@@ -38,6 +38,8 @@ func targetOf(request any) string {
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
 	case protocol.TaskStartRequest:
 		return describeTaskStart(&q)
+	case protocol.BrokerMoveRequest:
+		return pairs("pattern", q.Pattern, "to", q.To, "rate", q.Rate)
 	case protocol.TaskRequest:
 		return pairs("task", q.ID)
 	case protocol.TaskResumeRequest:
@@ -163,6 +165,8 @@ func isExempt(request any) bool {
 	case protocol.ConfigEdit:
 		return q.Check
 	case protocol.TaskStartRequest:
+		return q.DryRun
+	case protocol.BrokerMoveRequest:
 		return q.DryRun
 	case protocol.DLQEditRequest:
 		return q.DryRun

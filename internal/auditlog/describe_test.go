@@ -48,6 +48,7 @@ var samples = map[string]struct {
 		"cause=c since=1970-01-01T00:00:00Z search=true filter=true limit=5 rate=0.5", "task=t state=running total=5",
 	},
 	protocol.SubjectTaskDiscard:    {protocol.TaskStartRequest{All: true}, protocol.Task{ID: "t"}, "all=true", "task=t total=0"},
+	protocol.SubjectTaskMove:       {protocol.BrokerMoveRequest{Pattern: "/jobs/a", To: "b", Rate: 5}, protocol.Task{ID: "t"}, "pattern=/jobs/a to=b rate=5", "task=t total=0"},
 	protocol.SubjectTaskPause:      {protocol.TaskRequest{ID: "t"}, protocol.Task{Total: 5, Done: 2}, "task=t", "total=5 done=2"},
 	protocol.SubjectTaskResume:     {protocol.TaskResumeRequest{ID: "t", Rate: 10}, protocol.Task{}, "task=t rate=10", "total=0"},
 	protocol.SubjectTaskCancel:     {protocol.TaskRequest{ID: "t"}, protocol.Task{}, "task=t", "total=0"},

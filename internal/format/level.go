@@ -20,6 +20,7 @@ const (
 	BrokerCertificates Feature = "broker-certificates"
 
 	DeliveryLimitPolicy Feature = "delivery-limit-policy"
+	BrokerMove          Feature = "broker-move"
 )
 
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
@@ -32,4 +33,5 @@ var features = []Requirement{
 	{BrokerFailover, 2, "List several addresses in a broker URL"},
 	{BrokerCertificates, 2, "Log in to a broker with a client certificate"},
 	{DeliveryLimitPolicy, 2, "Use queues that were created on RabbitMQ 3 with RabbitMQ 4"},
+	{BrokerMove, 2, "Move a backlog to another broker"},
 }

@@ -34,6 +34,9 @@ const (
 	Unverified         // messages missing from an external broker that are not known to be lost
 	UnverifiedAccepted // the part of Unverified that an operator has accepted
 	Expired            // dead letters deleted by retention; also counted as Discarded
+	// Moved counts the messages transferred between a ledger and a remote broker. A router shard also counts
+	// each of them as HandoversSent and as HandoversReceived, because the message stays in its queue.
+	Moved
 	NumCounters
 )
 
@@ -56,7 +59,7 @@ var counterNames = [NumCounters]string{
 	WorkerLost: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
 	HandoversReceived: protocol.CountHandoversReceived, HandoversSent: protocol.CountHandoversSent,
 	Requeued: protocol.CountRequeued, WrittenOff: protocol.CountWrittenOff,
-	Dropped: protocol.CountDropped, Expired: protocol.CountExpired,
+	Dropped: protocol.CountDropped, Expired: protocol.CountExpired, Moved: protocol.CountMoved,
 	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
 }
 
@@ -71,11 +74,11 @@ func CountersByName(c *[NumCounters]uint64) map[string]uint64 {
 	return named
 }
 
-// PublicCounters is like CountersByName, but omits HandoversReceived and HandoversSent, which only
-// describe internal transfers between ledgers. It returns nil if all other counters are zero.
+// PublicCounters is like CountersByName, but omits HandoversReceived, HandoversSent and Moved, which
+// only describe internal transfers. It returns nil if all other counters are zero.
 func PublicCounters(c *[NumCounters]uint64) map[string]uint64 {
 	shown := *c
-	shown[HandoversReceived], shown[HandoversSent] = 0, 0
+	shown[HandoversReceived], shown[HandoversSent], shown[Moved] = 0, 0, 0
 	if shown == [NumCounters]uint64{} {
 		return nil
 	}

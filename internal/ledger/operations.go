@@ -137,7 +137,7 @@ func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 }
 
 // Settle stages the removal of the entry and increments the counter finalState, which must be
-// Acknowledged, Filtered or Discarded. With a nil tag the commit may be deferred by up to 50 ms,
+// Acknowledged, Filtered, Discarded or Moved. With a nil tag the commit may be deferred by up to 50 ms,
 // because losing the record only causes a redelivery. Settle returns false if the entry has already
 // been passed to Settle or Decide.
 func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {

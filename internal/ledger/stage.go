@@ -56,7 +56,7 @@ type settlementGroup struct {
 }
 
 // settleCounters lists the valid outcomes of a settlement.
-var settleCounters = [...]Counter{Acknowledged, Filtered, Discarded}
+var settleCounters = [...]Counter{Acknowledged, Filtered, Discarded, Moved}
 
 // counterDelta holds the increments to a queue's counters that are committed atomically with a
 // batch's records.

@@ -144,6 +144,25 @@ func AppendMeta(b []byte, num protowire.Number, m *Meta) []byte {
 	return pbwire.EndNested(b, start)
 }
 
+// fieldSegment is the field of Meta.Segment. It is held in Meta.Extra, which a ledger keeps in memory only
+// for the few entries that have it.
+const fieldSegment = 15
+
+// SetSegment records the migration segment into which a move puts a message. m must not have one yet.
+func (m *Meta) SetSegment(id uint64) {
+	m.Extra = pbwire.AppendFixed(bytes.Clone(m.Extra), fieldSegment, id)
+}
+
+// Segment returns the value that was passed to SetSegment, or 0.
+func (m *Meta) Segment() uint64 {
+	for f := pbwire.NewReader(m.Extra); f.Next(); {
+		if f.Num == fieldSegment {
+			return f.Uint()
+		}
+	}
+	return 0
+}
+
 // Interner converts bytes to a string, reusing an existing string where possible.
 type Interner func([]byte) string
 

@@ -17,6 +17,10 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"dlq_store_reply":     DLQStoreReply{},
 		"dlq_expire_request":  DLQExpireRequest{},
 		"dlq_expire_reply":    DLQExpireReply{},
+		"move_step":           MoveStep{},
+		"move_result":         MoveResult{},
+		"dlq_move_request":    DLQMoveRequest{},
+		"dlq_move_reply":      DLQMoveReply{},
 		"paused_page":         PausedPage{},
 	})
 }

@@ -6,6 +6,7 @@ import "time"
 const (
 	SubjectTaskRedrive = Prefix + "task.start.redrive" // TaskStartRequest → Task
 	SubjectTaskDiscard = Prefix + "task.start.discard" // TaskStartRequest → Task
+	SubjectTaskMove    = Prefix + "task.start.move"    // BrokerMoveRequest → Task
 	SubjectTasks       = Prefix + "task.list"          // TasksRequest → TasksPage
 	SubjectTaskShow    = Prefix + "task.show"          // TaskRequest → Task
 	SubjectTaskPause   = Prefix + "task.pause"         // TaskRequest → Task
@@ -17,6 +18,7 @@ const (
 const (
 	TaskRedrive = "redrive"
 	TaskDiscard = "discard"
+	TaskMove    = "move"
 )
 
 // DefaultMaxFailedPercent is the default of TaskStartRequest.MaxFailedPercent.
@@ -41,14 +43,17 @@ func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCancel
 // that survives restarts.
 type Task struct {
 	ID    string    `json:"id"`
-	Kind  string    `json:"kind"` // "redrive" or "discard"
+	Kind  string    `json:"kind"` // "redrive", "discard" or "move"
 	State TaskState `json:"state"`
 	// Reason explains why the task is paused or failed, or why a running task makes no progress.
 	Reason string `json:"reason,omitempty"`
 	// Selector selects the dead letters of a redrive or discard.
 	Selector DLQSelector `json:"selector,omitzero"`
-	Limit    int64       `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
-	Rate     float64     `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	// Pattern selects the queues of a move, and To is the name of its target broker.
+	Pattern string  `json:"pattern,omitempty"`
+	To      string  `json:"to,omitempty"`
+	Limit   int64   `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
+	Rate    float64 `json:"rate,omitempty"`  // messages per second; 0 is unlimited
 	// MaxFailedPercent is the percentage of redriven messages that may fail again before the task
 	// pauses. With 100, the task never pauses.
 	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
@@ -61,6 +66,9 @@ type Task struct {
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
 	// Refused is the number of dead letters that were not redriven because their executions are closed.
 	Refused int64 `json:"refused,omitempty"`
+	// Kept is the number of messages that a move has stored or left in the mesh, because its target could
+	// not preserve their order, due times or edits. Done includes those that came from another broker.
+	Kept int64 `json:"kept,omitempty"`
 	// FailedAgain is the number of redriven messages that have become dead letters again. It is
 	// no longer updated after the task has ended.
 	FailedAgain int64     `json:"failed_again,omitempty"`
@@ -85,6 +93,20 @@ type TaskStartRequest struct {
 	DryRun bool `json:"dry_run,omitempty"`
 	// Actor identifies the requester in the task and in the history of redriven messages. It is
 	// limited to 100 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// BrokerMoveRequest starts a task that moves the messages of queues from all other brokers to the broker
+// to which the queues are routed.
+type BrokerMoveRequest struct {
+	// Pattern selects the queues. It has the syntax of Route.Pattern.
+	Pattern string `json:"pattern"`
+	// To is the name of the target broker. The routes must send all selected queues to it.
+	To   string  `json:"to"`
+	Rate float64 `json:"rate,omitempty"` // messages per second; 0 is unlimited
+	// DryRun only counts the messages. The reply is a completed Task without an ID.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Actor identifies the requester in the task. It is limited to 100 bytes.
 	Actor string `json:"actor,omitempty"`
 }
 

@@ -18,6 +18,9 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"read_reply":        readReply{},
 		"show_request":      showRequest{},
 		"show_reply":        showReply{},
+		"move_request":      moveRequest{},
+		"move_reply":        moveReply{},
+		"move_cursor":       moveCursor{},
 		"search_page":       triage.Page{},
 	})
 }

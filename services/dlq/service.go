@@ -70,7 +70,9 @@ func New(o Options) (*Service, error) {
 		return nil, err
 	}
 	s.host = host
-	s.tasks = newTaskHost(host, map[string]task.Kind{protocol.TaskRedrive: deadLetterTasks{s}, protocol.TaskDiscard: deadLetterTasks{s}}, o.Logger)
+	s.tasks = newTaskHost(host, map[string]task.Kind{
+		protocol.TaskRedrive: deadLetterTasks{s}, protocol.TaskDiscard: deadLetterTasks{s}, protocol.TaskMove: moveTasks{s},
+	}, o.Logger)
 	return s, nil
 }
 
@@ -85,6 +87,7 @@ func (s *Service) Start(ctx context.Context) error {
 			s.tasks.addEndpoints(),
 			mesh.Endpoint(m, "task-redrive", protocol.SubjectTaskRedrive, deadLetterTasks{s}.starter(protocol.TaskRedrive)),
 			mesh.Endpoint(m, "task-discard", protocol.SubjectTaskDiscard, deadLetterTasks{s}.starter(protocol.TaskDiscard)),
+			mesh.Endpoint(m, "task-move", protocol.SubjectTaskMove, moveTasks{s}.start),
 			mesh.Endpoint(m, "list", protocol.SubjectDLQList, s.list),
 			mesh.Endpoint(m, "show", protocol.SubjectDLQShow, s.show),
 			mesh.Endpoint(m, "search", protocol.SubjectDLQSearch, s.searchDeadLetters),
@@ -117,6 +120,8 @@ func (s *Service) serve(shard *shardhost.Shard[*dlqShard]) ([]*mesh.Subscription
 	served.Add(shardhost.Serve(s.host, shard, expireRPC))
 	served.Add(shardhost.Serve(s.host, shard, existsRPC))
 	served.Add(shardhost.Serve(s.host, shard, closeRPC))
+	served.Add(shardhost.Serve(s.host, shard, moveCountRPC))
+	served.Add(shardhost.Serve(s.host, shard, s.moveRPC()))
 	s.tasks.serve(shard, &served)
 	return served.All, served.Err()
 }

@@ -42,15 +42,27 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.Tas
 		if q.Limit > 0 {
 			r.Task.Total = min(r.Task.Total, q.Limit)
 		}
-		if q.DryRun {
-			now := time.Now().UTC()
-			r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = protocol.TaskCompleted, now, now
-			return r.Task, nil
-		}
-		r.Task.ID, r.Trace = task.NewID(), tracing.Headers{}
-		tracing.Inject(ctx, r.Trace)
-		return forward(k.s.tasks, k.s.tasks.add)(ctx, r)
+		return k.s.startTask(ctx, &r, q.DryRun)
 	}
+}
+
+// startTask stores and starts a task. For a dry run, it returns the task as completed instead.
+func (s *Service) startTask(ctx context.Context, r *task.Record, dryRun bool) (protocol.Task, error) {
+	if dryRun {
+		now := time.Now().UTC()
+		r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = protocol.TaskCompleted, now, now
+		return r.Task, nil
+	}
+	r.Task.ID, r.Trace = task.NewID(), tracing.Headers{}
+	tracing.Inject(ctx, r.Trace)
+	return forward(s.tasks, s.tasks.add)(ctx, *r)
+}
+
+func checkTaskActor(actor string) error {
+	if len(actor) > maxTaskActor || !utf8.ValidString(actor) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxTaskActor)
+	}
+	return nil
 }
 
 func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
@@ -60,12 +72,10 @@ func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
 		return err
 	case selector.MatchesAll() && !q.All:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "nothing selected to %s: set a field of selector, or set all to select every dead letter", kind)
-	case len(q.Actor) > maxTaskActor || !utf8.ValidString(q.Actor):
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(q.Actor), maxTaskActor)
 	case kind != protocol.TaskRedrive && q.MaxFailedPercent != 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "discarded messages cannot fail again: omit max_failed_percent")
 	default:
-		return task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent)
+		return cmp.Or(checkTaskActor(q.Actor), task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent))
 	}
 }
 

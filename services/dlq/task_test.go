@@ -85,7 +85,10 @@ func TestTasks_NeedFormatLevel(t *testing.T) {
 		t.Fatal(err)
 	}
 	start(t, m, "one")
-	for subject, q := range map[string]any{protocol.SubjectTaskDiscard: protocol.TaskStartRequest{All: true}, protocol.SubjectTasks: protocol.TasksRequest{}} {
+	for subject, q := range map[string]any{
+		protocol.SubjectTaskDiscard: protocol.TaskStartRequest{All: true}, protocol.SubjectTasks: protocol.TasksRequest{},
+		protocol.SubjectTaskMove: protocol.BrokerMoveRequest{Pattern: "/**", To: "builtin"},
+	} {
 		if _, err := mesh.Request[protocol.Task](meshtest.Context(t), m.Conn, subject, q); protocol.CodeOf(err) != protocol.CodeUnsupported {
 			t.Errorf("%s: got %v, want UNSUPPORTED", subject, err)
 		}

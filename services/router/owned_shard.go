@@ -85,6 +85,9 @@ func (o *ownedShard) serve(index int) error {
 		serveVerb(o, control.VerbPeek, controls.Peeker.Peek),
 		serveVerb(o, control.VerbPurge, controls.Purger.Purge),
 		serveVerb(o, control.VerbCancel, controls.Canceler.Cancel),
+		serveVerb(o, shardhost.VerbMoveCount, o.Mover().Count),
+		serveVerb(o, shardhost.VerbMove, o.Mover().Step),
+		serveVerb(o, shardhost.VerbDLQMove, o.Mover().ImportDeadLetters),
 		// Validation must not wait for the lease, because the registry accepts subscriptions unchecked
 		// if it gets no reply.
 		o.track(mesh.Serve(o.host.mesh, protocol.VerbValidate+"-"+o.Name(), o.subject(protocol.VerbValidate), o.Validate)),

@@ -49,7 +49,7 @@ var documents = []any{
 	protocol.Config{}, protocol.Adapter{}, protocol.ConfigRequest{}, protocol.StoredConfig{}, protocol.ConfigRevision{}, protocol.ConfigDifference{}, protocol.ConfigEdit{}, protocol.ConfigEditReply{},
 	protocol.User{}, protocol.Restrictions{}, protocol.Credential{}, protocol.UserList{}, protocol.UserAddRequest{}, protocol.UserRotateRequest{}, protocol.UserLimitsRequest{}, protocol.UserRemoveRequest{},
 	protocol.ConfigHistoryRequest{}, protocol.ConfigHistory{},
-	protocol.Task{}, protocol.TaskStartRequest{}, protocol.TaskRequest{}, protocol.TaskResumeRequest{}, protocol.TasksRequest{}, protocol.TasksPage{},
+	protocol.Task{}, protocol.TaskStartRequest{}, protocol.TaskRequest{}, protocol.TaskResumeRequest{}, protocol.TasksRequest{}, protocol.TasksPage{}, protocol.BrokerMoveRequest{},
 	protocol.AuditLogRequest{}, protocol.AuditLogPage{}, protocol.AuditLogEntry{},
 	protocol.UpgradeStatus{}, protocol.UpgradeInstance{}, protocol.UpgradeFeature{}, protocol.FinalizeRequest{}, protocol.FinalizeReply{},
 	protocol.BackupRequest{}, protocol.NodeRemoveRequest{}, protocol.ClusterStatus{}, protocol.ClusterNode{}, protocol.ClusterStore{}, protocol.Replica{}, protocol.ClusterInstance{},

@@ -77,7 +77,7 @@ type sample struct {
 
 // ledgerCounters count internal events: transfers of messages between services, and shard
 // failovers. They do not describe message traffic, so stats --watch leaves them out of its totals.
-var ledgerCounters = []string{protocol.CountHandoversReceived, protocol.CountHandoversSent, protocol.CountFailovers}
+var ledgerCounters = []string{protocol.CountHandoversReceived, protocol.CountHandoversSent, protocol.CountMoved, protocol.CountFailovers}
 
 func sampleOf(all []protocol.Stats, before *sample) *sample {
 	s := &sample{At: time.Now().UTC(), Counters: map[string]uint64{}, Rates: map[string]float64{}, Gauges: map[string]float64{}}

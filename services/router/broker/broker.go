@@ -68,7 +68,29 @@ type Demand struct {
 	// FIFO requests ordered delivery. A nonzero MaxPriority requests priorities up to that value.
 	FIFO        bool
 	MaxPriority uint8
+	// Move is set while the queue's messages are being moved to another broker. The store then passes on
+	// messages that are not due yet, and does not change the queue's specification.
+	Move bool
 }
+
+// Import is a request to store a message from another broker, with its delivery state.
+type Import struct {
+	Message *Message
+	Meta    Meta // Queue selects the destination
+	Dead    bool // store the message as a dead letter
+	// Repeated reports that an interrupted attempt may already have stored the dead letter.
+	Repeated bool
+	// Copy distinguishes the message from the copies that the broker has held before. It is at least
+	// MinImportCopy. The store treats a repetition with the same value as a duplicate.
+	Copy    uint32
+	Segment ledger.Key // as Publish.Segment
+	// Done is called on the shard's goroutine, with nil once the broker has confirmed the message. It is not
+	// called if the store is closed first.
+	Done func(err error)
+}
+
+// MinImportCopy is the lowest Import.Copy. It exceeds the copy numbers that retries produce.
+const MinImportCopy = 1 << 20
 
 // Copy describes one destination queue of a topic publish.
 type Copy struct {
@@ -212,6 +234,9 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// Transfer returns false if persist does, in which case the entry stays, or if the entry has
 	// already left.
 	Transfer(e *Entry, persist func(persisted func()) bool) bool
+	// Import writes a message after all earlier publishes to its queue. No counter changes. If Import
+	// returns an error, nothing was stored and Done is not called.
+	Import(i Import) error
 	// CopyID identifies the broker's copy of the entry's message across redeliveries. own is false if a
 	// program other than Waybill wrote the message.
 	CopyID(e *Entry) (id driver.CopyID, own bool)

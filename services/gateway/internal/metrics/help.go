@@ -31,6 +31,7 @@ var counterHelp = map[string]string{
 
 	protocol.CountSurplus:            "Messages found on a remote broker that were not counted as published.",
 	protocol.CountExpired:            "Dead letters deleted because they exceeded dead_letters.max_age_ms or dead_letters.max_bytes. They are also counted as discarded.",
+	protocol.CountMoved:              "Messages transferred between a remote broker and the mesh, in either direction.",
 	protocol.CountUnverified:         "Messages absent from a remote broker but possibly not lost: an unclean failover or a consumer outside Waybill can explain their absence.",
 	protocol.CountUnverifiedAccepted: "Messages absent from a remote broker but possibly not lost, whose absence an operator has accepted.",
 }

@@ -12,7 +12,7 @@ import (
 
 // excludedFromRoutes lists the counters that are not exported per route. They count internal
 // transfers of messages between services, not a route's traffic.
-var excludedFromRoutes = map[string]bool{protocol.CountHandoversReceived: true, protocol.CountHandoversSent: true}
+var excludedFromRoutes = map[string]bool{protocol.CountHandoversReceived: true, protocol.CountHandoversSent: true, protocol.CountMoved: true}
 
 // initialCounters lists the counters that a route has before their first increment. Otherwise the
 // function increase would miss that increment, such as a route's first dead letter.

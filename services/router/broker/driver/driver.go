@@ -88,6 +88,9 @@ type Info struct {
 	SetupConcurrency int
 	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
 	ImmutableQueues bool
+	// SeparateTopicStorage means that a subscriber's queue stores the messages of its topic apart from those
+	// that are written to the queue itself, so that the two have no common order.
+	SeparateTopicStorage bool
 	// MaxTransit is the longest time for which Depth omits a delayed message that has become due,
 	// while the broker moves it back to its main queue. It is 0 if Depth never omits one.
 	MaxTransit time.Duration

@@ -107,6 +107,7 @@ func (b *Broker) Durability(string) string {
 func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	info.Defaults.RetryDelay = time.Duration(b.o.RetryDelayMs) * time.Millisecond
+	info.SeparateTopicStorage = true
 	return info
 }
 

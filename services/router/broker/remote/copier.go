@@ -146,14 +146,16 @@ func (s *copier) beginCopy(c *pendingCopy) {
 	}
 }
 
-func (s *copier) prepare(c *pendingCopy) {
-	p := c.original.queue
+func (s *copier) prepare(c *pendingCopy) { s.prepareAndWrite(c.original.queue, &c.out) }
+
+// prepareAndWrite writes w once its holding queue or dead-letter queue exists.
+func (s *shardEnv) prepareAndWrite(p *queueState, w *driver.Outgoing) {
 	s.setup.Do(p.queue, func(ctx context.Context) {
-		if err := p.prepare(ctx, &c.out); err != nil {
-			c.out.Done(err)
+		if err := p.prepare(ctx, w); err != nil {
+			w.Done(err)
 			return
 		}
-		s.conn.Write(&c.out)
+		s.conn.Write(w)
 	})
 }
 

@@ -33,6 +33,7 @@ type pendingPublish struct {
 	queues  []*queueState // the destination queues, which must be ready first
 	out     driver.Outgoing
 	meta    message.Meta
+	done    func(err error) // replaces the reply to the shard for an imported message
 	retried bool
 	writing bool // a result is expected from the driver
 
@@ -170,6 +171,10 @@ func (s *publisher) unblock(to destination) {
 
 func (s *publisher) send(x *pendingPublish) {
 	x.writing = true
+	if x.out.Kind == driver.KindDeadLetter {
+		s.prepareAndWrite(x.queues[0], &x.out)
+		return
+	}
 	s.conn.Write(&x.out)
 }
 
@@ -181,6 +186,8 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 	x.writing = false
 	s.recordWrite(&x.out, err)
 	switch {
+	case err == nil && x.done != nil:
+		x.done(nil)
 	case err == nil:
 		s.accept(x)
 	case errors.Is(err, driver.ErrFull):
@@ -188,8 +195,12 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		s.reject(x, protocol.AsError(err))
 	case errors.Is(err, driver.ErrUnroutable) && !x.retried:
 		x.retried = true
+		x.out.Failures++
 		s.invalidateDeclarations(x)
 		s.write(x)
+	case x.done != nil && protocol.CodeOf(err) != protocol.CodePayloadTooLarge:
+		s.invalidateDeclarations(x)
+		x.done(s.owner.identity.Errorf(protocol.CodeUnavailable, "did not confirm a message for %s: %v", x.name(), err))
 	case errors.Is(err, driver.ErrUnroutable), errors.Is(err, driver.ErrRejected):
 		s.invalidateDeclarations(x)
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
@@ -235,6 +246,10 @@ func (s *publisher) accept(x *pendingPublish) {
 }
 
 func (s *publisher) reject(x *pendingPublish, err error) {
+	if x.done != nil {
+		x.done(err)
+		return
+	}
 	s.shard.Rejected(x.Tag, err)
 	s.dedups.Rejected(&x.Publish, err, s.shard)
 }

@@ -128,7 +128,8 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 	}
 	v.syncEntry()
 	s.live.track(v)
-	if !v.hasRetryState && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
+	keepsPosition := v.hasRetryState || p.demand.Move || p.demand.FIFO && d.Copy >= broker.MinImportCopy
+	if !keepsPosition && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
 		s.copier.Retry(&v.entry, v.meta) // not yet due: the broker's clock is ahead or its maximum delay is too short
 		return
 	}

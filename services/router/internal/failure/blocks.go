@@ -126,6 +126,17 @@ func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	}
 }
 
+// Recheck discards the results of the running searches for a queue's blocking dead letters. It must be called
+// while a dead letter that is being moved is in both places, because a search could miss it in each.
+func (b *Blocks) Recheck(queueName string) {
+	for name, block := range b.byGroup {
+		if name.queue == queueName {
+			block.version++
+			block.offBroker = false
+		}
+	}
+}
+
 // add blocks e's group. It is called just before e is dead-lettered.
 func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
 	if b.blockFor(e) != nil {

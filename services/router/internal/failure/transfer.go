@@ -53,7 +53,7 @@ func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
 }
 
 func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.Meta, mayTruncate bool, onStored func()) bool {
-	dedupKey := transferDedupKey(e)
+	dedupKey := transferDedupKey(mv.Stores.RemoteOf(e), e)
 	repeated := mv.Ledger.IsDuplicate(dedupKey)
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that Waybill added
@@ -73,6 +73,7 @@ func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.M
 	}
 	if !repeated {
 		mv.Queues.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received, so count it as sent to keep the totals equal
+		mv.Queues.CountWith(e, ledger.Moved)
 	}
 	return true
 }
@@ -103,8 +104,12 @@ func truncateMessage(m *broker.Message) (*broker.Message, string) {
 
 // transferDedupKey returns the deduplication key for transferring one attempt of a message. The NUL
 // prefix separates it from publishers' ids, which cannot contain NUL.
-func transferDedupKey(e *broker.Entry) ledger.DedupKey {
-	return ledger.NewDedupKey(e.Queue.Name, fmt.Sprintf("\x00%x %d %d", e.ID, e.Generation, e.Attempt))
+func transferDedupKey(r *stores.Remote, e *broker.Entry) ledger.DedupKey {
+	text := fmt.Sprintf("\x00%x %d %d", e.ID, e.Generation, e.Attempt)
+	if id, _ := r.Store.CopyID(e); id.Copy >= broker.MinImportCopy { // a move can return a transferred attempt to a broker
+		text += " " + strconv.FormatUint(uint64(id.Copy), 10)
+	}
+	return ledger.NewDedupKey(e.Queue.Name, text)
 }
 
 // largeMessageSize is the size in bytes from which a broker may refuse to store a message again
@@ -118,10 +123,10 @@ func (mv *Mover) SettleIfTransferred(e *broker.Entry) bool {
 	if r == nil && e.Size >= largeMessageSize {
 		r = mv.Stores.RemoteOf(e)
 	}
-	if r == nil || !mv.Ledger.IsDuplicate(transferDedupKey(e)) {
+	if r == nil || !mv.Ledger.IsDuplicate(transferDedupKey(r, e)) {
 		return false
 	}
 	return r.Store.Transfer(e, func(onStored func()) bool {
-		return mv.Ledger.Adopt(r.Store.Message(e), r.Store.Meta(e), new(transferDedupKey(e)), &Transfer{OnStored: onStored}) == nil
+		return mv.Ledger.Adopt(r.Store.Message(e), r.Store.Meta(e), new(transferDedupKey(r, e)), &Transfer{OnStored: onStored}) == nil
 	})
 }

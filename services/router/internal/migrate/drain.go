@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -52,6 +53,8 @@ func (dc *DrainChecker) checkAll() {
 	for q, checking := range dc.Segments.draining {
 		switch {
 		case checking:
+		case q.HeldForMove:
+			delete(dc.quietSince, q)
 		case dc.Segments.watchIfMigrating(q):
 			dc.check(q)
 		default:
@@ -69,7 +72,12 @@ func (dc *DrainChecker) check(q *queue.Queue) {
 	i := dc.Segments.of(q).activeIndex()
 	seg, sources := dc.Segments.of(q)[i], dc.Stores.RemotesByID(dc.Segments.of(q)[i].BrokerID)
 	if len(sources) == 0 { // the broker is builtin, not connected yet, or detached
-		dc.Segments.Refresh(q)
+		switch {
+		case seg.BrokerID != builtin.Name:
+			dc.Segments.Refresh(q)
+		case dc.Segments.isDrainedInLedger(q, i):
+			dc.finishCheck(q, seg, false) // Segments.Refresh marks it as drained
+		}
 		return
 	}
 	later := dc.countLaterEntries(q, i, sources)

@@ -128,7 +128,7 @@ func (mg *Migrator) placeQueue(q *queue.Queue) {
 }
 
 func (mg *Migrator) migrateQueue(q *queue.Queue, to broker.Store) {
-	if mg.Segments.mayBeFIFO(q) {
+	if mg.Segments.MayBeFIFO(q) {
 		mg.Segments.start(q, to)
 	}
 	q.Store = to

@@ -20,6 +20,10 @@ type segment struct {
 	Drained  bool  `json:"drained,omitempty"` // none of its messages remain
 	// FIFO records that the broker's default type was FIFO when the queue migrated away.
 	FIFO bool `json:"fifo,omitempty"`
+	// Moved marks a segment that a move has inserted. Its messages are tagged with Since, even in the ledger.
+	Moved bool `json:"moved,omitempty"`
+	// Unused records that the segment has no messages yet, so that a move can write older ones to its broker.
+	Unused bool `json:"unused,omitempty"`
 }
 
 // segments lists a queue's migration segments, oldest first. New publishes go to the last one. To
@@ -86,11 +90,11 @@ func (s segments) indexOnBroker(id string, tag ledger.Key) int {
 	return at
 }
 
-// indexOnBuiltin returns the segment index of the builtin message with key k, or -1.
+// indexOnBuiltin returns the segment index of the untagged builtin message with key k, or -1.
 func (s segments) indexOnBuiltin(builtinID string, k ledger.Key) int {
 	at := -1
 	for i := range s {
-		if s[i].BrokerID == builtinID && s[i].FirstKey <= k {
+		if s[i].BrokerID == builtinID && !s[i].Moved && s[i].FirstKey <= k {
 			at = i
 		}
 	}
@@ -114,8 +118,8 @@ func (s segments) compact(relevant func(seg segment) bool) segments {
 		switch last := kept.current(); {
 		case !isCurrent && (!relevant(seg) || seg.Drained && s.brokerRecurs(i)):
 			continue
-		case len(kept) > 0 && last.BrokerID == seg.BrokerID && !last.Drained: // adjacent segments on the same broker
-			seg.Since, seg.FirstKey = last.Since, last.FirstKey
+		case len(kept) > 0 && last.BrokerID == seg.BrokerID && !last.Drained && !last.isMovedToLedger() && !seg.isMovedToLedger():
+			seg.Since, seg.FirstKey, seg.Unused = last.Since, last.FirstKey, last.Unused && seg.Unused // merge adjacent segments
 			kept = kept[:len(kept)-1]
 		}
 		kept = append(kept, seg)

@@ -28,9 +28,10 @@ type Segments struct {
 	OnCommitted func()
 
 	states      map[*queue.Queue]*migrationState
-	draining    map[*queue.Queue]bool // FIFO queues with an undrained earlier segment; true while a check runs
-	uncommitted int                   // metadata entries that are being committed
-	opening     bool                  // the shard has not placed its queues yet
+	draining    map[*queue.Queue]bool            // FIFO queues with an undrained earlier segment; true while a check runs
+	unused      map[string]map[*queue.Queue]bool // queues whose current segment is unused, by topic or else by name
+	uncommitted int                              // metadata entries that are being committed
+	opening     bool                             // the shard has not placed its queues yet
 }
 
 // migrationState is the state of a queue that has segments.
@@ -38,6 +39,7 @@ type migrationState struct {
 	segments         segments
 	stagedToPrevious int64      // unconfirmed publishes that go to the previous broker
 	segmentStart     ledger.Key // the Since field of the newest segment
+	witness          ledger.Key // a ledger entry that was last seen in the active segment; see holdsMoved
 }
 
 // of returns q's segments, or nil if it is on one broker.
@@ -51,6 +53,7 @@ func (sg *Segments) of(q *queue.Queue) segments {
 // replace sets q's segments without persisting them.
 func (sg *Segments) replace(q *queue.Queue, s segments) {
 	q.InheritsFIFO = s.hasFIFOBacklog()
+	sg.trackUnused(q, s.current().Unused)
 	switch m := sg.states[q]; {
 	case len(s) == 0:
 		delete(sg.states, q)
@@ -147,8 +150,8 @@ func (sg *Segments) Restore() {
 	}
 }
 
-// mayBeFIFO reports whether the queue is FIFO or its type is not known yet.
-func (sg *Segments) mayBeFIFO(q *queue.Queue) bool {
+// MayBeFIFO reports whether the queue is FIFO or its type is not known yet.
+func (sg *Segments) MayBeFIFO(q *queue.Queue) bool {
 	unknown := len(q.Consumers) == 0 && (q.Jobs == nil || q.Jobs.Definition == nil)
 	return q.Policy.FIFO || unknown
 }
@@ -188,11 +191,12 @@ func (sg *Segments) keyAfterEntries(q *queue.Queue) (k ledger.Key) {
 
 // set compacts s and, if the result differs, stores and persists it as q's segments.
 func (sg *Segments) set(q *queue.Queue, s segments) {
+	current := s.current().BrokerID
 	s = s.compact(func(seg segment) bool {
 		if seg.BrokerID == builtin.Name {
 			return !seg.Drained
 		}
-		return sg.brokerMayHold(q, seg.BrokerID)
+		return seg.Moved && seg.BrokerID == current || sg.brokerMayHold(q, seg.BrokerID)
 	})
 	changed := !slices.Equal(s, sg.of(q))
 	sg.replace(q, s)
@@ -220,12 +224,12 @@ func (sg *Segments) Refresh(q *queue.Queue) {
 	if len(sg.Stores.Remotes)+len(sg.Stores.Placement.Pending)+len(sg.of(q))+q.ParkedCount() == 0 {
 		return
 	}
-	if !sg.mayBeFIFO(q) {
+	if !sg.MayBeFIFO(q) {
 		sg.set(q, nil)
 	} else {
 		sg.set(q, append(sg.unrecorded(q), sg.of(q)...))
-		for i := sg.of(q).activeIndex(); sg.of(q).hasPending() && !sg.hasStagedToPrevious(q) && sg.of(q)[i].BrokerID == builtin.Name; i = sg.of(q).activeIndex() {
-			sg.set(q, sg.of(q).withDrained(i)) // all builtin entries are in memory, and their keys sort first
+		for i := sg.of(q).activeIndex(); sg.of(q).hasPending() && !sg.hasStagedToPrevious(q) && sg.isDrainedInLedger(q, i); i = sg.of(q).activeIndex() {
+			sg.set(q, sg.of(q).withDrained(i))
 		}
 	}
 	q.Unpark()
@@ -265,6 +269,9 @@ func (sg *Segments) unrecorded(q *queue.Queue) (s segments) {
 // indexOf returns the index of e's segment, or -1 if e belongs to none.
 func (sg *Segments) indexOf(q *queue.Queue, e *broker.Entry) int {
 	if !stores.IsRemote(e) {
+		if i := sg.indexOfMoved(q, e); i >= 0 {
+			return i
+		}
 		return sg.of(q).indexOnBuiltin(builtin.Name, e.Key)
 	}
 	r := sg.Stores.RemoteOf(e)

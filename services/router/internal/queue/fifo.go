@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -189,7 +190,11 @@ func (q *Queue) Remove(e *broker.Entry) {
 		g.redriven = nil
 	case g.pending.Remove(e):
 	default:
-		*q.parked.Edit() = slices.DeleteFunc(q.parked.Get(), func(x *broker.Entry) bool { return x == e })
+		parked := q.parked.Get()
+		if i := slices.Index(parked, e); i >= 0 { // shift the earlier entries, because a move removes the oldest
+			copy(parked[1:], parked[:i])
+			parked[0], *q.parked.Edit() = nil, parked[1:]
+		}
 	}
 }
 
@@ -204,7 +209,7 @@ func (q *Queue) keepGroupPosition(e *broker.Entry) {
 // park holds e back if the queue is migrating and earlier messages on a previous broker must be
 // delivered first. It reports whether e was parked.
 func (q *Queue) park(e *broker.Entry) bool {
-	if !q.table.MustPark(q, e) {
+	if !q.table.MustPark(q, e) || q.BlocksGroup(e) {
 		return false
 	}
 	*q.parked.Edit() = append(q.parked.Get(), e)
@@ -222,6 +227,29 @@ func (q *Queue) Unpark() {
 	for _, e := range parked {
 		q.Add(e)
 	}
+}
+
+// Repark parks the deliverable and pending entries that must now wait for an earlier segment.
+func (q *Queue) Repark() {
+	var all []*broker.Entry
+	for _, g := range q.groups {
+		if e := g.next; e != nil && q.removeDeliverable(e) {
+			all, g.next = append(all, e), nil
+		}
+		for e := g.pending.Pop(); e != nil; e = g.pending.Pop() {
+			all = append(all, e)
+		}
+	}
+	slices.SortFunc(all, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	for _, e := range all {
+		q.Add(e)
+	}
+}
+
+// BlocksGroup reports whether e is the redriven dead letter for which its FIFO group is waiting.
+func (q *Queue) BlocksGroup(e *broker.Entry) bool {
+	g := q.groups[q.GroupID(e)]
+	return g != nil && g.isBlocked() && g.blockedBy == e.ID
 }
 
 // ParkedCount returns the number of entries that wait for a previous broker to drain.

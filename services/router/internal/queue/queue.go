@@ -68,10 +68,12 @@ type Queue struct {
 	InheritsFIFO bool
 	// Paused is set while an operator has paused the queue, and Hold while an operation needs it to
 	// deliver nothing.
-	Paused     bool
-	Hold       Hold
-	awaitsLoad bool // listed in Backlog.waiting
-	inRound    bool // listed among the queues that the shard will dispatch next
+	Paused bool
+	Hold   Hold
+	// HeldForMove stops the deliveries and the drain checks while a move rearranges the queue's segments.
+	HeldForMove bool
+	awaitsLoad  bool // listed in Backlog.waiting
+	inRound     bool // listed among the queues that the shard will dispatch next
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
@@ -192,6 +194,16 @@ func (q *Queue) Demand() broker.Demand {
 	return d
 }
 
+// MoveDemand is like Demand for a broker whose messages are being moved to another one. It does not depend
+// on the consumers. If ordered is set, messages that are not moved return to the broker in order.
+func (q *Queue) MoveDemand(ordered bool) broker.Demand {
+	d := broker.Demand{Window: q.FifoPrefetch(), FIFO: ordered, MaxPriority: q.Policy.MaxPriority, Move: true}
+	if q.table.Draining || q.Hold == HoldIdle {
+		d.Window = 0
+	}
+	return d
+}
+
 // FifoPrefetch returns how many unacknowledged messages of a FIFO queue the shard takes from a
 // remote broker at a time. It is 1 for a serial queue, which delivers all its messages one at a
 // time.
@@ -213,7 +225,7 @@ func (q *Queue) StoredSize() (messages, bytes int64) {
 
 // IsIdle reports whether the queue has no consumer and no operation in progress.
 func (q *Queue) IsIdle() bool {
-	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil && q.Hold == HoldNone
+	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil && q.Hold == HoldNone && !q.HeldForMove
 }
 
 // Remote returns the remote broker, such as RabbitMQ, that receives the queue's publishes. It

@@ -38,7 +38,7 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
-	if q.Paused || q.Hold != HoldNone {
+	if q.Paused || q.Hold != HoldNone || q.HeldForMove {
 		return false
 	}
 	if q.Jobs != nil {

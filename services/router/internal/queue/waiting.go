@@ -21,7 +21,7 @@ func (q *Queue) LastDispatch() int64 { return q.lastDispatch.at }
 
 // IsSuspended reports whether the queue delivers nothing at an operator's request.
 func (q *Queue) IsSuspended() bool {
-	return q.Paused || q.Hold == HoldDeliveries || q.Hold == HoldIdle || q.Hold == HoldPurge
+	return q.Paused || q.HeldForMove || q.Hold == HoldDeliveries || q.Hold == HoldIdle || q.Hold == HoldPurge
 }
 
 // IdleConsumers describes the consumers of a queue that have unused concurrency.

@@ -76,6 +76,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.blocks.Tick()
 	sh.decider.Tick()
 	sh.migrator.Tick()
+	sh.moves.Tick()
 	sh.quarantine.Tick()
 	more := sh.dispatch()
 	sh.spiller.Tick()
@@ -105,6 +106,7 @@ func (sh *shard) nextTick() int64 {
 		sh.nextTombstoneDeadline(), sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
+		sh.moves.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

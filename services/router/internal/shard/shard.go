@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/move"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/spill"
@@ -72,6 +73,8 @@ type shard struct {
 	demand   migrate.Demand
 	drains   migrate.DrainChecker
 	migrator migrate.Migrator
+
+	moves move.Mover
 
 	stager    staging.Stager
 	admission staging.Admission
@@ -242,9 +245,11 @@ func (sh *shard) dispatch() bool {
 	return sh.queues.HasRound()
 }
 
-// Loaded passes a loaded body to the builtin store.
-func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, _ message.Meta, err error) {
-	sh.builtinStore.Loaded(e, m, err)
+// Loaded passes a loaded body to the move or the builtin store that has requested it.
+func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
+	if !sh.moves.OnLoaded(e, m, meta, err) {
+		sh.builtinStore.Loaded(e, m, err)
+	}
 }
 
 // Read receives a body that dispatch or a peek has requested.

@@ -36,6 +36,7 @@ func (sh *shard) wire() {
 	sh.wireStalls()
 	sh.wireRequests()
 	sh.wireControls()
+	sh.wireMoves()
 }
 
 func (sh *shard) wireQueues() {

@@ -28,6 +28,8 @@ type Store struct {
 	Published []broker.Publish
 	Binds     []func()        // the callbacks of Bind
 	Traffic   broker.Activity // the activity of every queue
+	// OnImport implements Import.
+	OnImport func(i broker.Import) error
 
 	entries map[ledger.Key]*broker.Entry
 	ops     []string
@@ -72,6 +74,12 @@ func (s *Store) Publish(p broker.Publish) error {
 	p.To = slices.Clone(p.To)
 	s.Published = append(s.Published, p)
 	return nil
+}
+
+// Import declares the queue and calls s.OnImport.
+func (s *Store) Import(i broker.Import) error {
+	s.Declared[i.Meta.Queue] = true
+	return s.OnImport(i)
 }
 
 // IsDuplicate reports whether p's deduplication id was published.

@@ -51,6 +51,7 @@ type Transfer struct {
 // batch is the state of one call of Transferrer.Start.
 type batch struct {
 	queue       *queue.Queue
+	segment     ledger.Key
 	uncommitted int
 }
 
@@ -72,10 +73,15 @@ func IsMovable(e *broker.Entry) bool {
 // be stored stays on its broker, with the rest of its FIFO group. If n is positive, q has queue.HoldTransfer
 // until the transfer is complete.
 func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry) (n int, err error) {
+	return tr.StartInSegment(q, entries, 0)
+}
+
+// StartInSegment is like Start, but tags the ledger entries with a migration segment unless it is 0.
+func (tr *Transferrer) StartInSegment(q *queue.Queue, entries []*broker.Entry, segment ledger.Key) (n int, err error) {
 	if tr.Ledger.IsDedupNearlyFull() {
 		return 0, errDedupFull
 	}
-	b := &batch{queue: q}
+	b := &batch{queue: q, segment: segment}
 	staged := make([]*broker.Entry, 0, len(entries))
 	failedGroups := make(map[uint64]bool)
 	for _, e := range entries {
@@ -106,6 +112,7 @@ func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error)
 	if e.Group != message.GroupHash(m.Group) { // taken from a payload field
 		meta.Group = e.Group
 	}
+	meta.SetSegment(uint64(b.segment))
 	key, own := dedupKey(r, e)
 	repeated := tr.Ledger.IsDuplicate(key)
 	if repeated && queue.StateOf(e) == queue.StateInFlight {
@@ -117,6 +124,7 @@ func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error)
 	})
 	if staged && !repeated {
 		tr.Queues.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received
+		tr.Queues.CountWith(e, ledger.Moved)
 		if !own {
 			tr.Queues.CountWith(e, ledger.Surplus) // an external message was never counted as published
 		}

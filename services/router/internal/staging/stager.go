@@ -72,6 +72,9 @@ type Stager struct {
 
 // Submit stages the publish, or refuses it.
 func (st *Stager) Submit(p *Publication) {
+	if p.Route != nil {
+		st.Segments.BeforePublish(cmp.Or(p.Route.Topic, p.Route.Queue))
+	}
 	if st.Segments.HasUncommitted() {
 		st.held = append(st.held, p)
 		return

@@ -20,11 +20,23 @@ type Remote struct {
 	// CheckingEmpty holds the queues that are being checked for deletion. PausedQueues holds those
 	// whose consumption is paused while a migration checks that they are empty.
 	CheckingEmpty, PausedQueues map[string]bool
-	PendingPublishes            int // sent but not confirmed
+	// Moving holds the queues whose messages are being moved away from this broker. The value reports whether
+	// the queue is consumed for that purpose; otherwise it is not consumed at all.
+	Moving           map[string]bool
+	PendingPublishes int // sent but not confirmed
 	// Detaching is set when the configuration no longer uses this connection. The shard detaches
 	// from it once no message from it is unsettled, or at DetachDeadline.
 	Detaching      bool
 	DetachDeadline int64
+}
+
+// IsMoving reports whether a queue's messages are being moved away from the broker. r may be nil.
+func (r *Remote) IsMoving(name string) bool {
+	if r == nil {
+		return false
+	}
+	_, moving := r.Moving[name]
+	return moving
 }
 
 // Delays returns the retry delays, in milliseconds, that a queue has used on the broker.

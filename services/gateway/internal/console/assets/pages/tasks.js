@@ -16,6 +16,10 @@ const fractionDone = (task) => (task.total > 0 ? Math.min(task.done / task.total
 const progressBar = (task) =>
   bar(fractionDone(task), toneOf(task.state), { role: 'progressbar', 'aria-label': 'Progress', 'aria-valuenow': Math.floor(100 * fractionDone(task)) });
 
+const describeSelection = (task) => (task.kind === 'move' ? [['Queues', task.pattern], ['To', task.to]] : describeSelector(task.selector));
+
+const doneLabels = { redrive: 'Redriven', discard: 'Discarded', move: 'Moved' };
+
 export const taskTable = (tasks) => table({
   rows: tasks,
   key: (t) => t.id,
@@ -26,7 +30,7 @@ export const taskTable = (tasks) => table({
       style: 'main',
       cell: (t) => [
         h('a', { href: href('tasks', {}, t.id) }, `${label(t.kind)} ${t.id}`),
-        h('small.clamp', describeSelector(t.selector).map(([name, value], i) => [i > 0 && ' · ', `${name}: `, value])),
+        h('small.clamp', describeSelection(t).map(([name, value], i) => [i > 0 && ' · ', `${name}: `, value])),
       ],
     },
     { name: 'State', cell: (t) => stateBadge(t.state) },
@@ -45,7 +49,7 @@ function liveWithCauses(signal, options) {
 }
 
 export const tasksPage = ({ signal }) => [
-  pageHeader({ title: 'Tasks', description: 'Bulk redrives and discards. They run in the mesh and survive restarts.' }),
+  pageHeader({ title: 'Tasks', description: 'Bulk redrives, discards and moves between brokers. They run in the mesh and survive restarts.' }),
   liveWithCauses(signal, {
     interval: 2000,
     load: () => get('/tasks', {}, signal),
@@ -98,7 +102,7 @@ function taskActions(task) {
 }
 
 function render(task) {
-  const remaining = Math.max(task.total - task.done - (task.refused ?? 0) - (task.unconfirmed ?? 0), 0);
+  const remaining = task.kind === 'move' && task.state === 'completed' ? 0 : Math.max(task.total - task.done - (task.refused ?? 0) - (task.unconfirmed ?? 0), 0);
   const { message_ids: ids, filter, ...selector } = task.selector ?? {};
   const matching = href('dead-letters', { ...selector, filter: filter && JSON.stringify(filter) });
   const estimate = task.state === 'running' && task.rate > 0 && `About ${duration(Math.max((1000 * remaining) / task.rate, 1000))} left`;
@@ -106,16 +110,17 @@ function render(task) {
     h('div.notices', task.reason && notice(task.state === 'failed' ? 'bad' : 'warn', `The task is ${task.state}`, label(task.reason))),
     card({ title: 'Progress', note: `${Math.floor(100 * fractionDone(task))}%`, actions: stateBadge(task.state) }, h('div.body', progressBar(task))),
     tiles([
-      { name: task.kind === 'redrive' ? 'Redriven' : 'Discarded', value: number(task.done), note: `of ${number(task.total)}` },
+      { name: doneLabels[task.kind] ?? 'Done', value: number(task.done), note: `of ${number(task.total)}` },
       { name: 'Remaining', value: number(remaining), note: estimate },
       task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%` },
       task.refused > 0 && { name: 'Refused', value: count(task.refused, 'warn'), note: 'Their executions are closed' },
+      task.kept > 0 && { name: 'Kept in the mesh', value: number(task.kept), note: 'To preserve their order, due times or edits' },
       task.unconfirmed > 0 && { name: 'Unconfirmed', value: count(task.unconfirmed, 'warn'), note: 'May have been processed' },
       { name: 'Rate', value: task.rate ? number(task.rate) : 'Unlimited', note: task.rate > 0 && 'messages per second' },
     ].filter(Boolean)),
     h('div.columns',
-      card({ title: 'Selection', actions: h('a', { href: matching }, 'Show dead letters') },
-        facts([...describeSelector(task.selector), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0])]])),
+      card({ title: 'Selection', actions: task.kind !== 'move' && h('a', { href: matching }, 'Show dead letters') },
+        facts([...describeSelection(task), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0])]])),
       card({ title: 'Details' }, facts([['Started by', task.actor], ['Started', timestamp(task.created_at)], ['Updated', timestamp(task.updated_at)]]))),
   ];
 }

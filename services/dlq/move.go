@@ -1,0 +1,187 @@
+package dlq
+
+import (
+	"context"
+	"fmt"
+	"math"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Limits of one batch of dead letters that a shard moves to a remote broker.
+const (
+	maxMoveCount = 256
+	maxMoveBytes = 256 << 10
+)
+
+var moveCountRPC = rpc[shardhost.MoveStep, shardhost.MoveResult]{Verb: shardhost.VerbMoveCount, Handle: handleMoveCount}
+
+// deadLetterCursor is the last dead letter that a move has visited. A shard's queues are visited in the order
+// of their names.
+type deadLetterCursor struct {
+	Queue string  `json:"queue,omitempty"`
+	After sortKey `json:"after,omitzero"`
+}
+
+// moveRequest moves a shard's next dead letters to the remote broker of their queue.
+type moveRequest struct {
+	Step   shardhost.MoveStep `json:"step"`
+	Cursor deadLetterCursor   `json:"cursor,omitzero"`
+}
+
+// moveReply is the reply to moveRequest.
+type moveReply struct {
+	Result shardhost.MoveResult `json:"result"`
+	Next   deadLetterCursor     `json:"next,omitzero"`
+	// Code and Error describe the router's refusal. As an error of the request, UNAVAILABLE would be mistaken
+	// for a DLQ shard without an owner.
+	Code  protocol.Code `json:"code,omitempty"`
+	Error string        `json:"error,omitempty"`
+}
+
+func (s *Service) moveRPC() rpc[moveRequest, moveReply] {
+	return rpc[moveRequest, moveReply]{Verb: shardhost.VerbMove, Handle: s.handleMove}
+}
+
+// moveDeadLetters sends q to a DLQ shard.
+func (s *Service) moveDeadLetters(ctx context.Context, shard string, q moveRequest) (shardhost.MoveResult, deadLetterCursor, error) {
+	reply, err := shardhost.SendRequest(ctx, s.host, shard, s.moveRPC(), q)
+	if err == nil && reply.Code != "" {
+		err = protocol.Errorf(reply.Code, "%s", reply.Error)
+	}
+	return reply.Result, reply.Next, err
+}
+
+func handleMoveCount(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shardhost.MoveStep) (shardhost.MoveResult, error) {
+	matches, err := config.MatchQueues(q.Pattern)
+	if err != nil {
+		return shardhost.MoveResult{}, err
+	}
+	return shardhost.Query(ctx, shard, func(d *dlqShard) (r shardhost.MoveResult) {
+		for queue := range d.ledger.Queues() {
+			if n := stateOf(queue).index.total(); n > 0 && matches(queue.Name) {
+				r.Count, r.Queues = r.Count+int64(n), r.Queues+1
+			}
+		}
+		return r
+	})
+}
+
+// moveBatch holds dead letters of one queue. They are not in the indexes while the router writes them, so
+// that no other operation can take them.
+type moveBatch struct {
+	claimed []*deadLetter
+	request shardhost.DLQMoveRequest
+	visited int // including the edited and unreadable ones, which stay in the shard
+	next    deadLetterCursor
+}
+
+func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqShard], q moveRequest) (reply moveReply, err error) {
+	matches, err := config.MatchQueues(q.Step.Pattern)
+	if err != nil {
+		return reply, err
+	}
+	local := context.WithoutCancel(ctx) // claimed dead letters must always be released
+	b, err := shardhost.Await(local, shard, func(d *dlqShard, respond func(*moveBatch)) {
+		d.writes.whenIdle(func() { d.claim(d.nextToMove(matches, q.Cursor, min(q.Step.Limit, maxMoveCount)), respond) })
+	})
+	if err != nil {
+		return reply, err
+	}
+	var stored shardhost.DLQMoveReply
+	var refusal error
+	router := s.host.Routers.ForQueue(b.request.Queue)
+	if len(b.claimed) > 0 {
+		b.request.To, b.request.Repeated = q.Step.To, q.Step.Repeated
+		stored, refusal = requestRouter[shardhost.DLQMoveReply](ctx, s, router, shardhost.VerbDLQMove, b.request)
+	}
+	if _, err := shardhost.Await(local, shard, func(d *dlqShard, respond func(struct{})) {
+		d.release(b.claimed, stored.Stored, func() { respond(struct{}{}) })
+	}); err != nil {
+		return reply, err
+	}
+	if e := protocol.AsError(refusal); e != nil {
+		return moveReply{Code: e.Code, Error: e.Message}, nil
+	}
+	if stored.Stored {
+		reply.Result.Count, b.request.DeadLetters = int64(len(b.claimed)), nil
+		_, _ = requestRouter[shardhost.DLQMoveReply](ctx, s, router, shardhost.VerbDLQMove, b.request) // a failure leaves only unused metadata
+	}
+	reply.Result.Kept, reply.Result.Done, reply.Next = int64(b.visited)-reply.Result.Count, b.visited == 0, b.next
+	return reply, nil
+}
+
+// nextToMove returns up to limit dead letters after c, all from the first matching queue that has any.
+func (d *dlqShard) nextToMove(matches func(string) bool, c deadLetterCursor, limit int) (letters []*deadLetter) {
+	after := &deadLetter{failedAt: c.After.FailedAt, id: c.After.ID, key: c.After.Key}
+	isVisited := func(l *deadLetter) bool { return l.entry.Queue.Name == c.Queue && compareDeadLetters(l, after) <= 0 }
+	var next *ledger.Queue
+	for q := range d.ledger.Queues() {
+		items := stateOf(q).index.items
+		if len(items) > 0 && q.Name >= c.Queue && (next == nil || q.Name < next.Name) && !isVisited(items[len(items)-1]) && matches(q.Name) {
+			next = q
+		}
+	}
+	if next == nil {
+		return nil
+	}
+	letters, _ = stateOf(next).index.first(math.MaxInt64, max(limit, 1), isVisited)
+	size := 0
+	for i, l := range letters {
+		if size += int(l.entry.Size); i > 0 && size > maxMoveBytes {
+			return letters[:i]
+		}
+	}
+	return letters
+}
+
+// claim reads dead letters and removes those that can be moved from the indexes.
+func (d *dlqShard) claim(letters []*deadLetter, respond func(*moveBatch)) {
+	b := &moveBatch{visited: len(letters)}
+	if len(letters) == 0 {
+		respond(b)
+		return
+	}
+	last, left := letters[len(letters)-1], len(letters)
+	b.request.Queue = last.entry.Queue.Name
+	b.next = deadLetterCursor{Queue: b.request.Queue, After: last.sortKey()}
+	d.load(letters, func(l *deadLetter, m *message.Message, meta message.Meta, _ error) {
+		switch {
+		case l.removed:
+		case m != nil && m.Edits == 0 && d.writes.editing != l.id: // a broker cannot store the original payload of an edit
+			d.remove(l)
+			d.pendingRemoval[l.id]++
+			meta.Due = 0 // see Incoming
+			b.claimed = append(b.claimed, l)
+			b.request.Refs = append(b.request.Refs, fmt.Sprintf("%s %d %s", d.ledger.Name(), l.key, l.id))
+			b.request.DeadLetters = append(b.request.DeadLetters, shardhost.EncodeDeadLetter(m, &meta))
+		}
+		if left--; left == 0 {
+			respond(b)
+		}
+	})
+}
+
+// release deletes claimed dead letters if they were moved, and otherwise returns them to the indexes. It calls
+// done after the commit.
+func (d *dlqShard) release(claimed []*deadLetter, moved bool, done func()) {
+	for _, l := range claimed {
+		e := l.entry
+		if moved && d.ledger.Settle(e, ledger.Moved, nil) {
+			d.ledger.CountWith(e.Queue, ledger.HandoversSent)
+			continue
+		}
+		d.finishRemoval(e)
+		if d.closed.IsPurged(e.Queue.Name) {
+			d.discard(e, nil)
+			continue
+		}
+		d.insert(&deadLetter{entry: e, failedAt: l.failedAt, id: l.id, key: l.key, cause: l.cause})
+	}
+	// Records commit in order. Deleting an unused key changes nothing, and cannot exceed the size limit.
+	_ = d.ledger.PutMetadata("barrier", nil, onCommit(done))
+}

@@ -1,0 +1,45 @@
+package remote
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// Import writes a message from another broker to its queue or dead-letter queue.
+func (s *queueStore) Import(i broker.Import) error {
+	pub := s.publisher
+	if err := pub.conn.Unavailable(); err != nil {
+		return err
+	}
+	q, err := s.useQueue(i.Meta.Queue)
+	if err != nil {
+		return err
+	}
+	x := &pendingPublish{Publish: broker.Publish{Message: i.Message, Queue: q.queue}, queues: []*queueState{q}, meta: i.Meta, done: i.Done}
+	spec := s.resolveSpec(q)
+	x.out = driver.Outgoing{
+		Kind: driver.KindPublish, Target: q.handle, Queue: q.queue, Spec: spec, KeepOrder: spec.FIFO || q.demand.FIFO || i.Segment != 0,
+		Message: i.Message, Meta: &x.meta, Copy: i.Copy, Segment: uint64(i.Segment),
+		Done: func(err error) { pub.post(func() { pub.onWriteResult(x, err) }) },
+	}
+	if i.Dead {
+		x.out.Kind = driver.KindDeadLetter
+	}
+	if err := pub.conn.Encode(&x.out); err != nil {
+		return err
+	}
+	if err := pub.owner.pressure.admit(&x.out); err != nil {
+		return err
+	}
+	if i.Dead && i.Repeated {
+		s.scheduleDLQDedup(q)
+	}
+	pub.write(x)
+	return nil
+}
+
+// Import returns UNSUPPORTED.
+func (s *pubSubStore) Import(broker.Import) error {
+	return s.owner.identity.Errorf(protocol.CodeUnsupported, "stores no messages")
+}

@@ -1,0 +1,190 @@
+package move
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+)
+
+const name = "/queue/e/r"
+
+// fixture is a shard whose queue has its backlog in the ledger and is routed to the broker "to".
+type fixture struct {
+	*shardtest.Fixture
+	mover    Mover
+	segments migrate.Segments
+	to       *shardtest.Broker
+
+	written []string // the bodies that the target has confirmed, with "|" after each commit that follows a write
+	imports []broker.Import
+}
+
+type fakeLedger struct {
+	*shardtest.Ledger
+	f *fixture
+}
+
+func (l fakeLedger) Load(entries ...*ledger.Entry) {
+	for _, e := range entries {
+		l.f.mover.OnLoaded(e, l.f.Builtin.Message(e), broker.Meta{Queue: name, Attempt: e.Attempt}, nil)
+	}
+}
+
+func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
+	t.Helper()
+	f := &fixture{Fixture: shardtest.New(t), to: shardtest.NewBroker("to")}
+	f.UseBroker(f.to)
+	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
+	f.Queues.OnPolicyChanged, f.Queues.MustPark = f.segments.Refresh, f.segments.MustPark
+	f.segments.Restore()
+	f.mover = Mover{
+		Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Segments: &f.segments,
+		Exec: func(_ context.Context, run func()) error {
+			f.Ledger.Commit()
+			run()
+			return nil
+		},
+		Commit: func(_ context.Context, run func() error) error {
+			f.written = append(f.written, "|")
+			return run()
+		},
+		ListQueues:   func(protocol.QueuesRequest) []protocol.QueueInfo { return []protocol.QueueInfo{{Queue: name}} },
+		UpdateDemand: func(*queue.Queue) {}, RecheckBlocks: func(string) {}, HoldsLease: func() bool { return true },
+		IsPurged: func(string) bool { return false }, HasPendingShortfall: func(string) bool { return false },
+		BeginAdminOp: func(string) func(bool) { return func(bool) {} },
+		Return: func(e *broker.Entry) {
+			queue.SetState(e, queue.StateReady)
+			f.Queues.Of(e).Add(e)
+		},
+	}
+	f.to.Store.OnImport = f.confirm
+	f.Subscribe("w", sub)
+	return f
+}
+
+func (f *fixture) confirm(i broker.Import) error {
+	f.written, f.imports = append(f.written, string(i.Message.Body)), append(f.imports, i)
+	f.to.Held.Ready++
+	i.Done(nil)
+	return nil
+}
+
+// enqueue adds messages whose first letters are their groups.
+func (f *fixture) enqueue(bodies ...string) (all []*broker.Entry) {
+	for _, body := range bodies {
+		all = append(all, f.Enqueue(name, uint64(body[0]), body))
+	}
+	return all
+}
+
+func (f *fixture) step(t *testing.T, limit int) (shardhost.MoveResult, error) {
+	t.Helper()
+	return f.mover.Step(t.Context(), shardhost.MoveStep{Pattern: "/queue/**", To: "to", Task: "t", Limit: limit})
+}
+
+func (f *fixture) wantStep(t *testing.T, limit int, count, kept int64, done bool) {
+	t.Helper()
+	if r, err := f.step(t, limit); err != nil || r.Count != count || r.Kept != kept || r.Done != done {
+		t.Fatalf("got %+v and %v, want count %d, kept %d and done %t", r, err, count, kept, done)
+	}
+}
+
+func TestCount_RefusesInvalidTargets(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Queue: name})
+	code := func(pattern, to string) protocol.Code {
+		_, err := f.mover.Count(t.Context(), shardhost.MoveStep{Pattern: pattern, To: to})
+		return protocol.CodeOf(err)
+	}
+	shardtest.Equal(t, "invalid pattern", code("queue", "to"), protocol.CodeInvalidArgs)
+	shardtest.Equal(t, "unknown broker", code("/**", "other"), protocol.CodeNotFound)
+	shardtest.Equal(t, "other route", code("/**", "builtin"), protocol.CodeConflict)
+	f.Stores.Active("to").Caps.TopicsOnly = true
+	shardtest.Equal(t, "broker without storage", code("/**", "to"), protocol.CodeUnsupported)
+}
+
+func TestStep_WritesOneMessagePerFIFOGroupAndBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, shardtest.FIFO(name, ""))
+		f.enqueue("a1", "a2", "b1", "a3", "b2")[0].Attempt = 3
+		f.wantStep(t, 100, 5, 0, true)
+		shardtest.Equal(t, "writes", strings.Join(f.written, " "), "a1 b1 | a2 b2 | a3 |")
+		shardtest.Equal(t, "attempt", f.imports[0].Meta.Attempt, 3)
+		shardtest.Equal(t, "sent minus received", f.Count(name, ledger.HandoversSent)-f.Count(name, ledger.HandoversReceived), 0)
+	})
+}
+
+func TestStep_KeepsFIFOOrderWhenInterrupted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, shardtest.FIFO(name, ""))
+		q := f.Queues.Of(f.enqueue("a1", "a2", "a3")[0])
+		f.wantStep(t, 1, 1, 0, false)
+		shardtest.Equal(t, "deliveries while the first message is on the target", f.Deliveries(), "")
+		f.wantStep(t, 1, 1, 0, false)
+
+		f.segments.BeforePublish(name)
+		shardtest.Equal(t, "the publish waits for a commit", f.segments.HasUncommitted(), true)
+		shardtest.Equal(t, "the publish follows the moved messages", f.segments.PublishTag(q) > f.imports[1].Segment, true)
+		f.wantStep(t, 100, 0, 1, true)
+		shardtest.Equal(t, "writes", strings.Join(f.written, " "), "a1 | a2 |")
+	})
+}
+
+func TestStep_WaitsForRunningHandler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, shardtest.FIFO(name, ""))
+		running := f.enqueue("a1", "a2", "b1")[0]
+		q := f.Queues.Of(running)
+		f.Backlog.Unlink(running)
+		q.MarkOutstanding(running)
+		queue.SetState(running, queue.StateRecovering)
+		f.wantStep(t, 100, 1, 0, false)
+		_, err := f.step(t, 100)
+		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnavailable)
+		f.mover.Return(running)
+		f.wantStep(t, 100, 2, 0, true)
+		shardtest.Equal(t, "writes", strings.Join(f.written, " "), "b1 | a1 | a2 |")
+	})
+}
+
+func TestStep_LeavesUnconfirmedMessagesInSource(t *testing.T) {
+	for failure, c := range map[string]struct {
+		onImport func(i broker.Import) error
+		want     protocol.Code
+	}{
+		"too large": {func(broker.Import) error { return protocol.Errorf(protocol.CodePayloadTooLarge, "too large") }, protocol.CodePayloadTooLarge},
+		"rejected":  {func(i broker.Import) error { i.Done(protocol.Errorf(protocol.CodeUnavailable, "full")); return nil }, protocol.CodeUnavailable},
+		"silent":    {func(broker.Import) error { return nil }, protocol.CodeUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, protocol.Subscription{Queue: name, Concurrency: 10})
+			f.enqueue("a", "b")
+			f.to.Store.OnImport = c.onImport
+			_, err := f.step(t, 100)
+			shardtest.Equal(t, failure+": code", protocol.CodeOf(err), c.want)
+			shardtest.Equal(t, failure+": operations on the source", f.Builtin.Ops(), "")
+			shardtest.Equal(t, failure+": deliveries", f.Deliveries(), "a>w b>w")
+		})
+	}
+}
+
+func TestImportDeadLetters_CountsRepetitionOnce(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Queue: name})
+	r := shardhost.DLQMoveRequest{Queue: name, To: "to", Refs: []string{"ref"}}
+	r.DeadLetters = [][]byte{shardhost.EncodeDeadLetter(&broker.Message{ID: protocol.MessageID{1}}, &broker.Meta{Queue: name, Attempt: 3})}
+	for range 2 {
+		if reply, err := f.mover.ImportDeadLetters(t.Context(), r); err != nil || !reply.Stored {
+			t.Fatalf("got %+v and %v, want the dead letter to be stored", reply, err)
+		}
+	}
+	shardtest.Equal(t, "received", f.Count(name, ledger.HandoversReceived), 1)
+	shardtest.Equal(t, "the repetition is a duplicate", f.imports[0].Dead && f.imports[0].Copy == f.imports[1].Copy, true)
+}
