@@ -106,6 +106,7 @@ var permittedUsers = map[string]string{
 	"worker":                "worker-a worker operator admin service",
 	"viewer":                "viewer operator admin service",
 	"operator":              "operator admin service",
+	"admin":                 "admin service",
 	"private":               "",
 }
 
