@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
@@ -120,9 +121,10 @@ func (f *Function) run(call *functionCall) {
 	if ctx.Err() != nil {
 		return // the caller's deadline has passed
 	}
+	ctx, span := f.c.tracer.StartCall(ctx, trace.SpanKindServer, f.spec)
 	var output []byte
 	err := errors.New("the handler called runtime.Goexit")
-	defer func() { f.respond(call.msg, output, err) }()
+	defer func() { tracing.EndCall(span, f.respond(call.msg, output, err)) }()
 	err = callRecovering(func() (err error) {
 		output, err = f.handler(ctx, call.msg.Data)
 		return err
@@ -137,14 +139,17 @@ func (c *functionCall) withDeadline(ctx context.Context) (context.Context, conte
 	return context.WithDeadline(ctx, c.deadline)
 }
 
-func (f *Function) respond(msg *nats.Msg, output []byte, err error) {
-	if err != nil {
-		f.fail(msg, functionError(err))
-		return
+// respond replies to a call with its output or error. It returns the error that the caller receives.
+func (f *Function) respond(msg *nats.Msg, output []byte, err error) error {
+	if err == nil {
+		if !errors.Is(msg.Respond(output), nats.ErrMaxPayload) {
+			return nil
+		}
+		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the function's result of %d bytes exceeds the maximum payload size", len(output))
 	}
-	if err := msg.Respond(output); errors.Is(err, nats.ErrMaxPayload) {
-		f.fail(msg, protocol.Errorf(protocol.CodePayloadTooLarge, "the function's result of %d bytes exceeds the maximum payload size", len(output)))
-	}
+	coded := functionError(err)
+	f.fail(msg, coded)
+	return coded
 }
 
 func functionError(err error) *protocol.Error {
@@ -223,11 +228,14 @@ func (f *Function) finish(ctx context.Context) error {
 // Call returns FUNCTION_NOT_FOUND if no worker serves the function, and TIMEOUT if no reply arrives
 // in time, in which case the function may have run. If the handler fails, Call returns its coded
 // error, or FUNCTION_FAILED with the error's text.
-func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) ([]byte, error) {
+func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (output []byte, err error) {
 	subject, err := functionSubject(namespace, id)
 	if err != nil {
 		return nil, err
 	}
+	target := protocol.FunctionSpec{Namespace: namespace, ID: id}
+	ctx, span := c.tracer.StartCall(ctx, trace.SpanKindClient, target)
+	defer func() { tracing.EndCall(span, err) }()
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	msg := &nats.Msg{Subject: subject, Data: input}
@@ -236,7 +244,7 @@ func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (
 	}
 	injectTrace(ctx, msg)
 	var reply *nats.Msg
-	if (protocol.FunctionSpec{Namespace: namespace, ID: id}).IsReserved() {
+	if target.IsReserved() {
 		reply, err = c.exchange(ctx, msg)
 	} else {
 		reply, err = c.roundTrip(ctx, msg, c.requestWorker)

@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// TracerProvider sets the provider for the client's spans, one per publish and one per handled
-// delivery. The default is OpenTelemetry's global provider at the time of Connect. If no SDK is
-// configured, the client creates no spans but still propagates trace context.
+// TracerProvider sets the provider for the client's spans, one per publish, handled delivery and
+// function call. The default is OpenTelemetry's global provider at the time of Connect. If no SDK
+// is configured, the client creates no spans but still propagates trace context.
 func TracerProvider(p trace.TracerProvider) Option {
 	return connectFunc(func(o *options) error {
 		if p == nil {

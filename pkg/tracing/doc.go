@@ -9,6 +9,8 @@
 //	└ deliver     the next attempt, linked to the publish, to the previous attempt
 //	              and, after a redrive, to the redrive span in the operator's trace
 //
+// A function call has a client span and a server span, which follow the RPC conventions.
+//
 // A message's traceparent is never modified. The publisher makes the sampling decision, and
 // unsampled messages get no spans.
 package tracing

@@ -56,7 +56,6 @@ func newOperation(name string, kind trace.SpanKind, what ...attribute.KeyValue) 
 var (
 	publish         = newOperation("publish", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
 	deliver         = newOperation("deliver", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
-	handle          = newOperation("process", trace.SpanKindInternal)
 	process         = newOperation("process", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
 	wait            = newOperation("delay", trace.SpanKindInternal)
 	dead            = newOperation("dead_letter", trace.SpanKindInternal)
@@ -193,16 +192,14 @@ func EndDelivery(span trace.Span, outcome protocol.Outcome, text string) {
 }
 
 // Process starts the span of a handler. ctx must be the result of Extract for the delivery's
-// headers. If parentIsDelivery, the router created a span for the attempt, and the new span is its
-// internal child. Otherwise it is a consumer span that represents the attempt.
+// headers. If parentIsDelivery, the parent is the router's span for the attempt, which already links
+// to the publish. Otherwise the parent is the publish, and the new span links to it.
 func (t *Tracer) Process(ctx context.Context, parentIsDelivery bool, at *Destination, m Message) (context.Context, trace.Span) {
 	parent := trace.SpanContextFromContext(ctx)
 	switch {
 	case parent.IsValid() && !parent.IsSampled():
 		return ctx, nil
-	case parentIsDelivery:
-		return t.start(ctx, handle, at, &m, nil)
-	case parent.IsValid():
+	case parent.IsValid() && !parentIsDelivery:
 		return t.start(ctx, process, at, &m, []trace.Link{{SpanContext: parent}})
 	default:
 		return t.start(ctx, process, at, &m, nil)

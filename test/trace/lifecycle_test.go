@@ -119,12 +119,15 @@ func (p *messageTrace) check(t *testing.T, id string) {
 			t.Errorf("%s ends before it begins", what)
 		}
 	}
-	expect("the publish", p.publish, otlp.Span_SPAN_KIND_PRODUCER, "waybill", appSpan)
+	expect("the publish", p.publish, otlp.Span_SPAN_KIND_PRODUCER, "waybill-cli", appSpan)
 	expect("the wait", p.wait, otlp.Span_SPAN_KIND_INTERNAL, "waybill-retry", p.attempts[0].ID)
 	expect("the dead letter", p.dead, otlp.Span_SPAN_KIND_INTERNAL, "waybill-dlq", p.attempts[1].ID)
 	for i, s := range p.attempts {
 		expect("an attempt", s, otlp.Span_SPAN_KIND_CONSUMER, "waybill-router", p.publish.ID)
-		expect("a handler", p.handled[i], otlp.Span_SPAN_KIND_INTERNAL, "waybill", s.ID)
+		expect("a handler", p.handled[i], otlp.Span_SPAN_KIND_CONSUMER, "waybill-worker", s.ID)
+		if got := p.handled[i].Attribute("messaging.operation.type"); got != "process" {
+			t.Errorf("a handler has the operation type %v, want process", got)
+		}
 	}
 	if ms := (p.wait.GetEndTimeUnixNano() - p.wait.GetStartTimeUnixNano()) / 1e6; ms < 20 {
 		t.Errorf("the wait took %d ms, less than the delay", ms)

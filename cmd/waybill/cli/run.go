@@ -122,7 +122,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	defer abort(nil)
 	a := &app{ctx: ctx, abort: abort, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
 	if err = cmp.Or(validateFlags(command), checkLoginFlags(command, cmp.Or(c.Config.Data, c.Restore.Data))); err == nil {
-		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
+		err = a.traced(command.Command(), func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 		err = cmp.Or(a.denial(), err)
 	}
 	if err != nil && !errors.Is(err, errNoMatch) && !errors.Is(err, errUnhealthy) {
