@@ -52,6 +52,7 @@ type Client struct {
 	namespace        string
 	log              *slog.Logger
 	drainTimeout     time.Duration
+	middleware       []Middleware
 	online           *gate // open while connected
 	session          *session
 	shards           *shardCache
@@ -90,6 +91,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		user:    o.user,
 		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
+		middleware: o.middleware,
 		online:     newGate(),
 		publishers: make(map[*Publisher]struct{}),
 		closed:     make(chan struct{}),
@@ -107,6 +109,9 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 	c.monitor.Go(c.monitorLogin)
 	return c, nil
 }
+
+// Namespace returns the client's namespace, which the Namespace option sets.
+func (c *Client) Namespace() string { return c.namespace }
 
 // open connects to NATS and starts the client's own publisher. On failure it leaves nothing open.
 func (c *Client) open(ctx context.Context, address string, o *options) (err error) {

@@ -39,6 +39,7 @@ type Delivery struct {
 	Execution  string
 	Route      string
 	Topic      string // set instead of Route (the queue's name in its execution) for a topic message
+	Function   string // set instead of Route for a job
 	Attempt    int    // starts at 1 and is reset by a redrive
 	MaxRetries int    // failed attempts before the message is dead-lettered
 	Generation int    // number of times the message was redriven
@@ -59,12 +60,13 @@ type Delivery struct {
 }
 
 // newDelivery builds a Delivery from its wire form f and starts its timeout.
-func newDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliveryRecord) *Delivery {
+func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 	d := &Delivery{
 		ID:         f.ID.String(),
-		Execution:  spec.Execution,
-		Route:      spec.Route,
-		Topic:      spec.Topic,
+		Execution:  w.spec.Execution,
+		Route:      w.spec.Route,
+		Topic:      w.spec.Topic,
+		Function:   w.function,
 		Attempt:    int(f.Attempt),
 		MaxRetries: int(f.MaxRetries),
 		Generation: int(f.Generation),

@@ -15,6 +15,9 @@
 // In this example, "run-7" is an execution (one run of a pipeline) and "parse" is a route (the
 // name of a queue within that execution).
 //
+// Package typed adds payload types, Use adds middleware, and package waybilltest (in the module
+// github.com/waybill-mq/waybill/cmd/waybill) runs a mesh inside a test.
+//
 // To log in to a mesh with authentication, pass the Auth option to Connect.
 //
 // Errors carry a code such as UNAVAILABLE or TIMEOUT, which protocol.CodeOf returns.

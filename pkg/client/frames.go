@@ -39,7 +39,7 @@ func (p *session) receive(msg *nats.Msg) {
 			if w.fifo.Load() != d.FIFO {
 				w.fifo.Store(d.FIFO)
 			}
-			w.submit(newDelivery(&w.spec, d, j))
+			w.submit(newDelivery(w, d, j))
 		}
 	}
 }

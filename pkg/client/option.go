@@ -35,6 +35,7 @@ type options struct {
 	auth         natsauth.Options
 	user         string
 	tracing      trace.TracerProvider
+	middleware   []Middleware
 }
 
 type workOptions struct {

@@ -67,7 +67,7 @@ func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, 
 }
 
 func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
-	w := &Worker{c: c, spec: spec, handler: h, ready: newGate(), parents: newHandlerParents()}
+	w := &Worker{c: c, spec: spec, handler: wrap(h, c.middleware), ready: newGate(), parents: newHandlerParents()}
 	w.watchdog.w = w
 	limit := protocol.MaxConcurrency // the router enforces the actual limit
 	if spec.Concurrency != nil {
