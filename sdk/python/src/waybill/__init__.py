@@ -1,0 +1,48 @@
+"""Publish and consume Waybill messages, jobs and function calls.
+
+Use `connect` in an asyncio program and `connect_sync` in a program without an event loop. Both clients accept `def`
+and `async def` handlers. All durations are seconds.
+"""
+
+from ._auth import Auth
+from ._client import Client, Scoped, Worker, connect
+from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
+from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, WaybillError
+from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
+from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
+
+__all__ = [
+    "Auth",
+    "BatchError",
+    "Call",
+    "CancelReason",
+    "Cancelled",
+    "Client",
+    "Code",
+    "ConnectOptions",
+    "Delivery",
+    "Destination",
+    "FunctionHandler",
+    "Handler",
+    "Job",
+    "ListenOptions",
+    "Message",
+    "ObserveOptions",
+    "PublishOptions",
+    "Queue",
+    "QueueOptions",
+    "Receipt",
+    "Reject",
+    "RetryAfter",
+    "Scoped",
+    "SyncClient",
+    "SyncScoped",
+    "SyncWorker",
+    "Topic",
+    "WaybillError",
+    "WorkOptions",
+    "Worker",
+    "connect",
+    "connect_sync",
+]

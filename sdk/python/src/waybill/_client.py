@@ -1,0 +1,351 @@
+"""The client for asyncio programs. `SyncClient` runs the same methods without an event loop."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from typing_extensions import Self, Unpack
+
+from . import _function, _names, _options, _tracing
+from ._concurrency import log
+from ._consumer import Consumer
+from ._core import Core, Waiter
+from ._delivery import FunctionHandler, Handler
+from ._errors import BatchError, WaybillError, invalid, milliseconds
+from ._executor import BoundHandler
+from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
+from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from ._publisher import Outgoing
+
+if TYPE_CHECKING:
+    from ._sync import SyncClient
+
+DEFAULT_URL = "nats://127.0.0.1:4222"
+
+
+async def connect(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> Client:
+    """Connect to a mesh. For a cluster, `url` can list several nodes, separated by commas.
+
+    Raises UNAVAILABLE if no node can be reached within 5 s each, FORBIDDEN if the credentials or the server's
+    certificate are refused, and INVALID_ARGS if an option is invalid.
+    """
+    return await open_client(url, options, Waiter())
+
+
+async def open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Client:
+    core = Core(url, options)
+    try:
+        await waiter.result(core.opened)
+    except BaseException:
+        core.begin_close()
+        raise
+    return Client(core, waiter)
+
+
+class Client:
+    """A connection to a mesh, created by `connect`. Use one per process, from any thread or event loop.
+
+    The client reconnects indefinitely, unless its credentials are revoked or expire. An `async def` handler runs on
+    the event loop that subscribed it, and a `def` handler runs on a thread. All errors are `WaybillError`.
+    """
+
+    def __init__(self, core: Core, waiter: Waiter) -> None:
+        self._core = core
+        self._waiter = waiter
+
+    @property
+    def sync(self) -> SyncClient:
+        """The same connection with blocking methods, for `def` handlers and other threads."""
+        from ._sync import SyncClient  # that module imports this one
+
+        return SyncClient(self._core)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def publish(
+        self, to: Destination, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+    ) -> Receipt:
+        """Publish one message, and return once it is stored.
+
+        While the mesh is unavailable or does not reply, the message is sent again for `timeout` seconds (default 10,
+        or 25 on a cluster). It is stored only once. UNAVAILABLE means that it was not stored. TIMEOUT, like a
+        cancellation, means that it may have been stored; publishing it again is safe if it has a `dedup_id`.
+        """
+        item = Outgoing(Message(to, data, **options))
+        await self._publish([item], timeout)
+        if isinstance(item.result, Receipt):
+            return item.result
+        assert item.result is not None
+        raise WaybillError(item.result.code, item.result.message)  # several items can share one error object
+
+    async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Receipt]:
+        """Publish messages in a pipeline, and return their receipts. Messages to one destination keep their order.
+
+        It retries like `publish`, until a destination has made no progress for `timeout` seconds. If a message fails,
+        it raises `BatchError` once all messages have a result. After UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED, later
+        messages to that destination fail too, so publishing the failed messages again keeps the order.
+        """
+        items = []
+        for message in messages:
+            if not isinstance(message, Message):
+                raise invalid(f"invalid message of type {type(message).__name__}: use waybill.Message")
+            items.append(Outgoing(message))
+        if items:
+            await self._publish(items, timeout)
+        receipts = [item.result for item in items if isinstance(item.result, Receipt)]
+        if len(receipts) == len(items):
+            return receipts
+        results = [item.result for item in items if item.result is not None]
+        first = next(result for result in results if isinstance(result, WaybillError))
+        raise BatchError(first.code, first.message, results)
+
+    async def _publish(self, items: list[Outgoing], timeout: float | None) -> None:
+        if timeout is not None:
+            milliseconds("timeout", timeout)
+        spans = [(span, item) for item in items if (span := self._core.tracing.start_publish(item))]
+        interruption = None
+        try:
+            await self._waiter.publish(self._core, items, timeout)
+        except BaseException as error:
+            interruption = error
+            raise
+        finally:
+            for span, item in spans:
+                _tracing.end_request(span, item.result or interruption)
+
+    async def enqueue(
+        self,
+        queue: str,
+        function: str,
+        data: bytes | str,
+        *,
+        timeout: float | None = None,
+        **options: Unpack[PublishOptions],
+    ) -> Receipt:
+        """Store a job for a function in the client's namespace. `data` is the function's JSON input.
+
+        In addition to the errors of `publish`, it raises NOT_FOUND if the named queue is not defined.
+        """
+        return await self.publish(Job(queue, self._core.namespace, function), data, timeout=timeout, **options)
+
+    async def define(self, queue: str, **options: Unpack[QueueOptions]) -> bool:
+        """Create or update a named queue, and report whether its definition has changed.
+
+        Raises CONFLICT if the queue was changed concurrently or has a different `max_priority`.
+        """
+        request = {"queue": _names.QUEUE.check(queue), "config": _options.queue_config(options)}
+        connection, action = self._core.connection, f"define the named queue {queue}"
+        reply = await self._waiter.result(
+            self._core.submit(lambda: connection.request("registry.define", request, action))
+        )
+        for warning in reply.get("warnings") or ():
+            log.warning("registry warning: queue=%s warning=%s", queue, warning)
+        return bool(reply.get("changed"))
+
+    async def work(self, execution: str, route: str, handler: Handler, **options: Unpack[WorkOptions]) -> Worker:
+        """Consume a route of an execution together with its other workers. Returns once the worker is registered.
+
+        The handler acknowledges its message by returning. It raises `Reject` to dead-letter the message, and
+        `RetryAfter` or any other exception to fail the attempt.
+
+        Raises UNAVAILABLE or TIMEOUT if the registry cannot be reached, FORBIDDEN if the client's user may not
+        consume the route, and CONFLICT if another worker has requested a different ordering.
+        """
+        return await self._work(execution, route, handler, options)
+
+    async def _work(self, execution: str, route: str, handler: Handler, options: Mapping[str, object]) -> Worker:
+        route = _names.route(execution, route)
+        spec = _options.subscription_spec("work", options, execution=execution, route=route)
+        return await self._subscribe(spec, f"/queue/{execution}/{route}", self._bind(handler))
+
+    async def listen(self, topic: str, handler: Handler, **options: Unpack[ListenOptions]) -> Worker:
+        """Receive a topic's messages while connected, with one attempt each. Errors are those of `work`."""
+        return await self._subscribe_topic("listen", topic, self._bind(handler), options)
+
+    async def observe(self, topic: str, handler: Handler, **options: Unpack[ObserveOptions]) -> Worker:
+        """Receive a topic's messages through a durable queue, with retries.
+
+        In addition to the errors of `work`, it raises INVALID_FILTER, and OBSERVER_ID_CONFLICT if another worker
+        holds the observer id or held it recently.
+        """
+        return await self._subscribe_topic("observe", topic, self._bind(handler), options)
+
+    async def observe_function(
+        self, topic: str, namespace: str, function: str, **options: Unpack[ObserveOptions]
+    ) -> Worker:
+        """Like `observe`, but the handler is a function that this client serves with `handle`.
+
+        While the function is not served, messages stay in the queue and consume no attempts.
+        """
+        key = _names.NAMESPACE.check(namespace), _names.FUNCTION.check(function)
+        session, target = self._core.session, {"namespace": namespace, "id": function}
+        return await self._subscribe_topic("observe", topic, lambda: session.find_function(key), options, target=target)
+
+    async def handle(self, namespace: str, function: str, handler: FunctionHandler, *, concurrency: int = 10) -> Worker:
+        """Serve a function's calls and jobs, up to `concurrency` of each at a time. Returns once it can be called.
+
+        For a job, the handler's exceptions have the same effect as in `work`. A caller receives a `WaybillError` with
+        its code, and any other exception as FUNCTION_FAILED. Raises CONFLICT if this client already serves it.
+        """
+        served = _function.Function(
+            self._core.runtime,
+            _names.NAMESPACE.check(namespace),
+            _names.FUNCTION.check(function),
+            BoundHandler(handler, self._waiter.mailbox()),
+            _options.integer("concurrency", concurrency, 1, _options.MAX_CONCURRENCY),
+        )
+        return await self._add(served)
+
+    async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: float = 10) -> bytes:
+        """Call a function and return its output. The call is not retried.
+
+        Raises FUNCTION_NOT_FOUND if no worker serves the function, and FUNCTION_FAILED or the handler's own code if
+        it fails. After TIMEOUT, the function may have run.
+        """
+        method = f"{_names.NAMESPACE.check(namespace)}/{_names.FUNCTION.check(function)}"
+        body, connection = payload(data), self._core.connection
+        milliseconds("timeout", timeout)
+        span, headers = self._core.tracing.start_call(method)
+        failure = None
+        try:
+            return await self._waiter.result(
+                self._core.submit(lambda: _function.call(connection, namespace, function, body, headers, timeout))
+            )
+        except BaseException as error:
+            failure = error
+            raise
+        finally:
+            if span:
+                _tracing.end_request(span, failure)
+
+    def scoped(self, execution: str) -> Scoped:
+        """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""
+        return Scoped(self, _names.EXECUTION.check(execution))
+
+    async def run(self) -> None:
+        """Wait for SIGINT or SIGTERM, and then close the client. A second signal has its usual effect.
+
+        It must be called on the main thread. Errors are those of `wait_closed` and `close`.
+        """
+        if threading.current_thread() is not threading.main_thread():
+            raise invalid("run handles signals, so it must be called on the main thread: use wait_closed")
+        previous = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+
+        def restore() -> None:
+            for number, handler in previous.items():
+                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+        def shut_down(*_: object) -> None:
+            restore()
+            self._core.begin_close()
+
+        for number in previous:
+            signal.signal(number, shut_down)
+        try:
+            await self.wait_closed()
+        finally:
+            restore()
+        await self.close()
+
+    async def wait_closed(self) -> None:
+        """Wait until the client is closed. Raises FORBIDDEN if it closed itself because its key is no longer valid."""
+        self._core.check_process()
+        await self._waiter.result(self._core.closed)
+        if failure := self._core.failure:
+            raise WaybillError(failure.code, failure.message)
+
+    async def close(self) -> None:
+        """Shut down gracefully. Later calls have the same result.
+
+        The client stops accepting deliveries and waits up to `drain_timeout` for running handlers. It then cancels
+        them, requeues their messages without consuming an attempt, and waits for pending publishes. Raises TIMEOUT if
+        a handler is still running 5 s after its cancellation.
+        """
+        self._core.check_process()
+        self._core.begin_close()
+        unfinished = await self._waiter.result(self._core.closed)
+        self._core.join()
+        if unfinished:
+            raise WaybillError(unfinished.code, unfinished.message)
+
+    def _bind(self, handler: Handler) -> Callable[[], BoundHandler]:
+        bound = BoundHandler(handler, self._waiter.mailbox())
+        return lambda: bound
+
+    async def _subscribe_topic(
+        self,
+        kind: str,
+        topic: str,
+        find_handler: Callable[[], BoundHandler | None],
+        options: Mapping[str, object],
+        **fields: object,
+    ) -> Worker:
+        topic = _names.topic(topic)
+        spec = _options.subscription_spec(kind, options, topic=topic, **fields)
+        return await self._subscribe(spec, _names.TOPIC_PREFIX + topic, find_handler)
+
+    async def _subscribe(
+        self, spec: dict[str, Any], source: str, find_handler: Callable[[], BoundHandler | None]
+    ) -> Worker:
+        return await self._add(Consumer(self._core.runtime, spec, source, find_handler))
+
+    async def _add(self, consumer: Consumer) -> Worker:
+        await self._waiter.result(self._core.submit(lambda: self._core.session.add(consumer)))
+        return Worker(self, consumer)
+
+
+class Worker:
+    """A running subscription or function."""
+
+    def __init__(self, client: Client, consumer: Consumer) -> None:
+        self._client = client
+        self._consumer = consumer
+        self.id = consumer.id
+        """The subscription id, as `waybill subscription ls` shows it."""
+        self.observer_id: str | None = consumer.spec.get("observer_id")
+
+    async def stop(self) -> None:
+        """Stop gracefully, as `Client.close` does. An observer's id is released, and its queue remains."""
+        core = self._client._core
+        if not core.closed.done():
+            await self._client._waiter.result(core.submit(lambda: core.session.stop(self._consumer)))
+
+
+class Scoped:
+    """A client that is confined to one execution, created by `Client.scoped`.
+
+    A name is a route of the execution, with or without the prefix `/queue/` or `/queue/<execution>/`, or
+    `/topic/<topic>`. Topics are shared by all executions. Another execution's queue raises INVALID_NAME.
+    """
+
+    def __init__(self, client: Client, execution: str) -> None:
+        self._client = client
+        self.execution = execution
+
+    async def publish(
+        self, name: str, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+    ) -> Receipt:
+        """Publish to a route or topic. See `Client.publish`."""
+        to = Topic(name) if _names.is_topic(name) else Queue(self.execution, name)
+        return await self._client.publish(to, data, timeout=timeout, **options)
+
+    async def subscribe(
+        self, source: str, subscriber: str, handler: Handler, **options: Unpack[ObserveOptions]
+    ) -> Worker:
+        """Subscribe to a route or topic. The subscription is listed as `<subscriber>:<start of the execution id>`.
+
+        A topic subscription is an observer if it has `observer_id` or `consumer_group`, and otherwise a listener.
+        """
+        named = {"name": _names.SUBSCRIPTION.check(subscriber), **options}
+        if not _names.is_topic(source):
+            return await self._client._work(self.execution, source, handler, named)
+        kind = "observe" if "observer_id" in options or "consumer_group" in options else "listen"
+        bound = self._client._bind(handler)
+        return await self._client._subscribe_topic(kind, source, bound, {"execution": self.execution, **named})

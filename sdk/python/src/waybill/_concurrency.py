@@ -1,0 +1,166 @@
+"""Small tools for event loops and threads."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+log = logging.getLogger("waybill")
+
+
+def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, without an event loop."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    coroutine.close()
+    raise RuntimeError(f"{coroutine!r} suspended unexpectedly")
+
+
+def wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def cancel(task: asyncio.Task[Any]) -> None:
+    task.cancel()
+
+
+class Flag:
+    """Like `asyncio.Event`, with a timeout. Before Python 3.12, `asyncio.wait_for` can swallow a cancellation."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._waiters: set[asyncio.Future[None]] = set()
+
+    def set(self) -> None:
+        self.is_set = True
+        for waiter in self._waiters:
+            wake(waiter)
+
+    def clear(self) -> None:
+        self.is_set = False
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the flag is set or `timeout` seconds have passed, and report whether it is set."""
+        if not self.is_set:
+            loop = asyncio.get_running_loop()
+            waiter = loop.create_future()
+            timer = None if timeout is None else loop.call_later(timeout, wake, waiter)
+            self._waiters.add(waiter)
+            try:
+                await waiter
+            finally:
+                self._waiters.discard(waiter)
+                if timer:
+                    timer.cancel()
+        return self.is_set
+
+
+class Tasks:
+    """Owns background tasks. It logs their failures, and `close` cancels and awaits them."""
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = asyncio.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._reap)
+        return task
+
+    def pending(self) -> list[asyncio.Task[Any]]:
+        return list(self._tasks)
+
+    def _reap(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()):
+            log.error("background task failed", exc_info=error)
+
+    async def close(self) -> None:
+        await cancel_all(set(self._tasks))
+
+
+async def cancel_all(tasks: set[asyncio.Task[Any]]) -> None:
+    """Cancel tasks and wait for them. The cancellation is repeated, because the NATS client can swallow one."""
+    while tasks:
+        for task in tasks:
+            task.cancel()
+        _, tasks = await asyncio.wait(tasks, timeout=0.1)
+
+
+class Mailbox:
+    """Runs callbacks from any thread on an event loop, in order. A burst of callbacks wakes the loop only once."""
+
+    _local = threading.local()
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._items: deque[tuple[Callable[[Any], object], object]] = deque()
+        self._scheduled = False
+
+    @classmethod
+    def current(cls) -> Mailbox:
+        """Return the mailbox of the running event loop."""
+        loop = asyncio.get_running_loop()
+        mailbox: Mailbox | None = getattr(cls._local, "mailbox", None)
+        if mailbox is None or mailbox.loop is not loop:
+            mailbox = cls._local.mailbox = cls(loop)
+        return mailbox
+
+    def post(self, callback: Callable[[T], object], argument: T) -> None:
+        """Schedule `callback(argument)`. The callback is never called if the loop has been closed."""
+        self._items.append((callback, argument))
+        if not self._scheduled:
+            self._scheduled = True
+            try:
+                self.loop.call_soon_threadsafe(self._run)
+            except RuntimeError:
+                self._items.clear()
+                self._scheduled = False
+
+    def _run(self) -> None:
+        self._scheduled = False
+        for _ in range(len(self._items)):
+            callback, argument = self._items.popleft()
+            try:
+                callback(argument)
+            except Exception:
+                log.exception("internal callback failed")
+
+
+class LoopThread:
+    """An event loop on a thread of its own."""
+
+    def __init__(self, name: str) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.mailbox = Mailbox(self.loop)
+        self._stopping = Flag()
+        self._thread = threading.Thread(target=self._main, name=name, daemon=True)
+        self._thread.start()
+
+    def _main(self) -> None:
+        try:
+            self.loop.run_until_complete(self._serve())
+        finally:
+            self.loop.close()
+
+    async def _serve(self) -> None:
+        await self._stopping.wait()
+        await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
+
+    def stop(self) -> None:
+        """Run the callbacks that were posted so far, cancel all tasks and end the thread."""
+        self.mailbox.post(Flag.set, self._stopping)
+
+    def join(self, timeout: float) -> None:
+        if self._thread is not threading.current_thread():
+            self._thread.join(timeout)

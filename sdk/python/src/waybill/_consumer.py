@@ -1,0 +1,184 @@
+"""Subscriptions and the attempts that they run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+
+from opentelemetry.trace import Span
+
+from . import _tracing
+from ._concurrency import Flag, log
+from ._connection import Connection
+from ._delivery import Call, Delivery
+from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, error_text, milliseconds
+from ._executor import BoundHandler, Executor, Run
+from ._frames import ACKNOWLEDGED, FLAG_FIFO, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED, Item, Outcome
+from ._limiter import Limiter
+from ._options import MAX_CONCURRENCY
+from ._tracker import Shard, Tracker
+
+_SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
+_INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
+
+
+@dataclass
+class Runtime:
+    """The parts of a client that its subscriptions and functions share."""
+
+    connection: Connection
+    executor: Executor
+    tracker: Tracker
+    tracing: _tracing.Tracing
+    drain_timeout: float
+    creates_spans: bool = False
+    """Updated once per frame, because the check is too slow for every delivery."""
+    needs_revalidation: Flag = field(default_factory=Flag)
+
+
+class Consumer:
+    """A subscription of the client. Its methods are called on the I/O thread."""
+
+    def __init__(
+        self, runtime: Runtime, spec: dict[str, Any], source: str, find_handler: Callable[[], BoundHandler | None]
+    ) -> None:
+        self.runtime = runtime
+        self.spec = spec
+        self.source = source
+        """The queue, topic or function, for logs and errors."""
+        self.find_handler = find_handler
+        self.id = ""
+        self.refusal: WaybillError | None = None
+        self.stopping: asyncio.Task[WaybillError | None] | None = None
+        self.limiter = Limiter(runtime.executor, spec.get("concurrency", MAX_CONCURRENCY), source)
+        self.limiters = [self.limiter]
+        self.destination = _tracing.describe(source)
+        if group := spec.get("group"):
+            self.destination[1]["messaging.consumer.group.name"] = group
+        elif observer_id := spec.get("observer_id"):
+            self.destination[1]["messaging.destination.subscription.name"] = observer_id
+        self._origin = spec.get("execution", ""), spec.get("route", ""), spec.get("topic", "")
+        self.calls_function = "target" in spec
+
+    def receive(self, shard: Shard, item: Item, now: float) -> None:
+        """Run a delivery that is not a duplicate."""
+        _, token, _, _, delivery = item
+        if not (handler := self.find_handler()):
+            outcome = Outcome("cancelled", f"{Code.OBSERVER_NOT_ACTIVE}: the observer's function is not served")
+            self.runtime.tracker.answer(shard, token, outcome)
+            return
+        delivery.execution, delivery.route, delivery.topic = self._origin
+        attempt = shard.running[token] = Attempt(self, handler, shard, item, now)
+        self.limiter.submit(attempt)
+
+    def start(self) -> None:
+        """Prepare for the first registration."""
+
+    async def drain(self, timeout: float) -> int:
+        """Finish or hand back all deliveries. Returns the number of handlers that ignored their cancellation."""
+        self.limiter.close()
+        for shard in self.runtime.tracker.shards.values():
+            for attempt in [a for a in shard.running.values() if a.consumer is self and a.is_parked]:
+                self.runtime.tracker.discard(attempt)
+        return await self.limiter.drain(timeout)
+
+
+class Attempt(Run):
+    """The run of one delivery."""
+
+    __slots__ = (
+        "consumer", "shard", "token", "delivery", "term", "valid_until", "checked_at", "is_parked",
+        "_flags", "_span", "_outcome",
+    )  # fmt: skip
+
+    def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
+        _, self.token, timeout_ms, self._flags, delivery = item
+        context = handler.unsampled_context if self._flags & FLAG_UNSAMPLED else handler.context
+        argument = Call(delivery.data, delivery) if consumer.calls_function else delivery
+        Run.__init__(self, handler, argument, context, timeout_ms, now)
+        self.consumer = consumer
+        self.shard = shard
+        self.delivery: Delivery = delivery
+        connection = consumer.runtime.connection
+        self.term = connection.term if now < connection.contact_until else -1
+        """The period of contact with NATS in which the delivery was last known to be assigned to this worker."""
+        self.valid_until = 0.0
+        """The time until which a revalidation permits the handler to start."""
+        self.checked_at = now
+        self.is_parked = False
+        """Whether the handler waits for a revalidation."""
+        self._span: Span | None = None
+        self._outcome = _INTERNAL_FAILURE
+
+    def _is_assigned(self, now: float) -> bool:
+        connection = self.consumer.runtime.connection
+        return now < connection.contact_until and self.term == connection.term or now < self.valid_until
+
+    def begin(self) -> bool:
+        # The check is made here because the process or the event loop can stall after the delivery has arrived.
+        now = monotonic()
+        if self.argument._reason or now >= self.deadline or not self._is_assigned(now):
+            return False
+        self.has_begun = True
+        consumer = self.consumer
+        may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
+        if may_start_trace or "traceparent" in self.delivery.headers:
+            traced = bool(self._flags & FLAG_TRACED)
+            self._span = consumer.runtime.tracing.start_process(self.delivery, consumer.destination, traced)
+        return True
+
+    def end(self, result: object, error: BaseException | None) -> None:
+        self._outcome = ACKNOWLEDGED if error is None else self._outcome_of(error)
+        if self._span:
+            _tracing.end_process(self._span, self._outcome)
+
+    def _outcome_of(self, error: BaseException) -> Outcome:
+        reason = self.argument._reason
+        if reason in ("revoked", "cancelled"):
+            return REVOKED
+        if isinstance(error, Reject):
+            return Outcome("rejected", error_text(error))
+        if isinstance(error, RetryAfter):
+            return Outcome("failed", error_text(error), milliseconds("retry delay", error.delay, minimum=0))
+        if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
+            if reason == "shutdown":
+                return _SHUTTING_DOWN
+            return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
+        log.warning(
+            "handler failed: queue=%s message_id=%s attempt=%d",
+            self.consumer.source,
+            self.delivery.id,
+            self.delivery.attempt,
+            exc_info=error,
+        )
+        return Outcome("failed", error_text(error))
+
+    def report(self) -> None:
+        runtime, reason = self.consumer.runtime, self.argument._reason
+        if reason == "revoked":
+            runtime.tracker.discard(self)
+        elif reason == "cancelled":
+            runtime.tracker.settle(self, REVOKED)
+        elif self.has_begun:
+            runtime.tracker.settle(self, self._outcome)
+        elif monotonic() >= self.deadline:  # a FIFO group stays blocked until the worker replies
+            runtime.tracker.settle(self, Outcome("cancelled", "the delivery timed out before its handler started"))
+        elif self.consumer.limiter.is_closed:
+            self._hand_back()
+        else:
+            self.is_parked = True
+            runtime.needs_revalidation.set()
+
+    def abandon(self) -> None:
+        # Requeuing a message of a FIFO queue would let it run twice concurrently.
+        if not self.has_begun or not self._flags & FLAG_FIFO:
+            self._hand_back()
+
+    def _hand_back(self) -> None:
+        if self._is_assigned(monotonic()):
+            self.consumer.runtime.tracker.settle(self, _SHUTTING_DOWN)
+        else:
+            self.consumer.runtime.tracker.discard(self)

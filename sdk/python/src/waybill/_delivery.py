@@ -1,0 +1,127 @@
+"""The arguments of handlers."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Literal
+
+from ._errors import Cancelled
+
+CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
+"""Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
+operator cancelled its message."""
+
+_EVENT_LOCK = threading.Lock()
+
+
+class Input:
+    """The payload and the cancellation state that `Delivery` and `Call` have in common."""
+
+    __slots__ = ("data", "_reason", "_event")
+
+    data: bytes
+    """The payload."""
+    _reason: CancelReason | None
+    _event: threading.Event | None
+
+    def json(self) -> Any:
+        """Decode the payload as JSON. Raises ValueError if it is malformed."""
+        return json.loads(self.data)
+
+    @property
+    def cancel_reason(self) -> CancelReason | None:
+        """Why the handler should stop, or None. An `async def` handler also receives `asyncio.CancelledError`."""
+        return self._reason
+
+    def raise_if_cancelled(self) -> None:
+        """Raise `Cancelled` if the handler should stop. A long-running `def` handler should call this regularly."""
+        if self._reason:
+            raise Cancelled(self._reason)
+
+    def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Block until the handler is cancelled or `timeout` seconds have passed, and report whether it is cancelled."""
+        with _EVENT_LOCK:
+            event = self._event = self._event or threading.Event()
+        return self._reason is not None or event.wait(timeout)
+
+    def _cancel(self, reason: CancelReason) -> None:
+        self._reason = reason
+        if self._event:
+            self._event.set()
+
+
+class Delivery(Input):
+    """One attempt to process a message. To test a handler, pass it `Delivery(b"payload")`."""
+
+    __slots__ = (
+        "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        data: bytes,
+        raw_id: bytes = bytes(16),
+        attempt: int = 1,
+        max_retries: int = 3,
+        generation: int = 0,
+        group: str = "",
+        priority: int = 0,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        self.data = data
+        self._reason = self._event = None
+        self._id = raw_id
+        self.attempt = attempt
+        """The attempt number. It starts at 1, and a redrive resets it."""
+        self.max_retries = max_retries
+        """The number of failed attempts after which the message is dead-lettered."""
+        self.generation = generation
+        """The number of times the message was redriven."""
+        self.group = group
+        self.priority = priority
+        self.headers = {} if headers is None else headers
+        """The message's headers. Names are case-sensitive."""
+        self.execution = ""
+        self.route = ""
+        self.topic = ""
+        """Set instead of `route` for a topic message."""
+
+    @property
+    def id(self) -> str:
+        """The message id. It stays the same across attempts and redrives."""
+        digits = self._id.hex()
+        return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+    @property
+    def receipt(self) -> str:
+        """The receipt that the publisher of a job has set, or an empty string."""
+        return self.headers.get("Waybill-Receipt", "")
+
+    def __repr__(self) -> str:
+        return f"<Delivery {self.id} attempt {self.attempt}>"
+
+
+class Call(Input):
+    """One invocation of a function. To test a handler, pass it `Call(b"input")`."""
+
+    __slots__ = ("job",)
+
+    def __init__(self, data: bytes, job: Delivery | None = None) -> None:
+        self.data = data
+        self._reason = self._event = None
+        self.job = job
+        """The delivery of the job or observed message, or None for a direct call."""
+
+    def _cancel(self, reason: CancelReason) -> None:
+        super()._cancel(reason)
+        if self.job:
+            self.job._cancel(reason)
+
+
+Handler = Callable[[Delivery], object]
+"""A `def` or `async def` function that processes a delivery. Its return value is ignored."""
+
+FunctionHandler = Callable[[Call], bytes | str | None | Awaitable[bytes | str | None]]
+"""A `def` or `async def` function that returns a call's output. The output of a job is discarded."""

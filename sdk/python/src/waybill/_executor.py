@@ -1,0 +1,189 @@
+"""Runs handlers away from the I/O thread: `async def` on the application's event loop and `def` on threads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import math
+import queue
+import threading
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from ._concurrency import LoopThread, Mailbox, cancel, log
+from ._delivery import CancelReason, Input
+from ._errors import invalid
+from ._tracing import handler_context
+
+_JOIN_TIMEOUT = 1
+
+
+class BoundHandler:
+    """A handler with the event loop and context variables of the code that subscribed it."""
+
+    def __init__(self, function: Callable[[Any], Any], mailbox: Mailbox | None) -> None:
+        if not callable(function):
+            raise invalid(f"invalid handler {function!r:.80}: pass a function, not the result of calling it")
+        forms = (function, type(function).__call__)
+        if any(inspect.isgeneratorfunction(form) or inspect.isasyncgenfunction(form) for form in forms):
+            raise invalid(f"the handler {function!r:.80} is a generator, whose body would never run: remove its yield")
+        self.function = function
+        self.is_async = any(inspect.iscoroutinefunction(form) for form in forms)
+        self.mailbox = mailbox
+        """None if the subscriber has no event loop."""
+        self.context = handler_context(unsampled=False)
+        self.unsampled_context = handler_context(unsampled=True)
+
+    @property
+    def is_orphaned(self) -> bool:
+        """Whether the handler can no longer run, because its event loop has been closed."""
+        return self.is_async and self.mailbox is not None and self.mailbox.loop.is_closed()
+
+
+class Run:
+    """One execution of a handler. `begin` and `end` are called on the handler's thread, the rest on the I/O thread."""
+
+    __slots__ = ("handler", "argument", "context", "timeout", "deadline", "on_finished", "task", "has_begun")
+
+    on_finished: Callable[[Run], None]
+
+    def __init__(
+        self, handler: BoundHandler, argument: Input, context: contextvars.Context, timeout_ms: int, now: float
+    ) -> None:
+        self.handler = handler
+        self.argument = argument
+        self.context = context
+        self.timeout = timeout_ms / 1000
+        self.deadline = now + self.timeout if timeout_ms else math.inf
+        self.task: asyncio.Task[Any] | None = None
+        self.has_begun = False
+
+    def begin(self) -> bool:
+        """Set `has_begun` and prepare the handler's context, or return False if the handler must not start."""
+        raise NotImplementedError
+
+    def end(self, result: object, error: BaseException | None) -> None:
+        """Record what the handler returned or raised."""
+        raise NotImplementedError
+
+    def report(self) -> None:
+        """Send the recorded result, or hand the work back if the handler has not begun."""
+        raise NotImplementedError
+
+    def abandon(self) -> None:
+        """Give up on a handler that is still running at shutdown."""
+        raise NotImplementedError
+
+
+class Executor:
+    """Starts and cancels the runs of one client. Its methods are called on the I/O thread."""
+
+    def __init__(self, io: Mailbox) -> None:
+        self.io = io
+        self._queue: queue.SimpleQueue[Run | None] = queue.SimpleQueue()
+        self._threads: list[threading.Thread] = []
+        self._threaded_runs = 0
+        self._tasks: dict[Run, asyncio.Task[None]] = {}  # an event loop holds only weak references
+        self._own_loop: LoopThread | None = None
+        self._own_loop_lock = threading.Lock()
+
+    def start(self, run: Run) -> None:
+        if run.handler.is_async:
+            (run.handler.mailbox or self._mailbox(run)).post(self._spawn, run)
+            return
+        self._threaded_runs += 1
+        self._queue.put(run)
+        if self._threaded_runs > len(self._threads):
+            # Unlike those of ThreadPoolExecutor, daemon threads cannot keep a stuck handler's process alive.
+            thread = threading.Thread(target=self._serve, name="waybill-handler", daemon=True)
+            try:
+                thread.start()
+                self._threads.append(thread)
+            except RuntimeError as error:
+                log.warning("failed to start a handler thread; lower the concurrency: error=%s", error)
+
+    def cancel(self, run: Run, reason: CancelReason) -> None:
+        if run.argument._reason != reason:
+            # A run that sets its task after this point sees the reason.
+            run.argument._cancel(reason)
+            if task := run.task:
+                self._mailbox(run).post(cancel, task)
+
+    def close(self) -> None:
+        """End the threads. Those of stuck handlers are left behind."""
+        for _ in self._threads:
+            self._queue.put(None)
+        if not self._threaded_runs:
+            for thread in self._threads:
+                thread.join(_JOIN_TIMEOUT)
+        if self._own_loop:
+            self._own_loop.stop()
+            self._own_loop.join(_JOIN_TIMEOUT)
+
+    def _mailbox(self, run: Run) -> Mailbox:
+        if run.handler.mailbox is None:
+            with self._own_loop_lock:
+                self._own_loop = self._own_loop or LoopThread("waybill-async-handlers")
+                run.handler.mailbox = self._own_loop.mailbox
+        return run.handler.mailbox
+
+    def _spawn(self, run: Run) -> None:
+        self._tasks[run] = run.context.run(asyncio.get_running_loop().create_task, self._run_async(run))
+
+    async def _run_async(self, run: Run) -> None:
+        run.task = asyncio.current_task()
+        try:
+            if run.begin():
+                try:
+                    result = await run.handler.function(run.argument)
+                except BaseException as error:
+                    run.end(None, error)
+                    if isinstance(error, (KeyboardInterrupt, SystemExit, GeneratorExit)):
+                        raise
+                else:
+                    run.end(result, None)
+        finally:
+            run.task = None
+            self._tasks.pop(run, None)
+            self.io.post(run.on_finished, run)
+
+    def _serve(self) -> None:
+        while run := self._queue.get():
+            try:
+                run.context.copy().run(self._run_sync, run)
+            except Exception:
+                log.exception("failed to run a handler")
+            self.io.post(self._finish_threaded, run)
+            del run  # an idle thread must not keep the payload alive
+
+    def _finish_threaded(self, run: Run) -> None:
+        self._threaded_runs -= 1
+        run.on_finished(run)
+
+    def _run_sync(self, run: Run) -> None:
+        if not run.begin():
+            return
+        try:
+            result = run.handler.function(run.argument)
+            if result is not None and inspect.isawaitable(result):  # for example from a lambda or a decorator
+                loop = self._mailbox(run).loop
+                result, raised = asyncio.run_coroutine_threadsafe(_await(run, result), loop).result()
+                if raised is not None:
+                    raise raised
+        except BaseException as error:
+            run.end(None, error)
+        else:
+            run.end(result, None)
+
+
+async def _await(run: Run, awaitable: Awaitable[object]) -> tuple[object, BaseException | None]:
+    run.task = task = asyncio.current_task()
+    if task and run.argument._reason:
+        task.cancel()
+    try:
+        return await awaitable, None
+    except BaseException as error:
+        return None, error
+    finally:
+        run.task = None

@@ -1,0 +1,136 @@
+"""Frames, which carry many deliveries or outcomes in one NATS message. See docs/reference/protocol.md."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ._delivery import Delivery
+
+VERSION = b"\x01"
+FLAG_UNSAMPLED = 1
+FLAG_FIFO = 2
+FLAG_TRACED = 4
+
+
+class Outcome(NamedTuple):
+    """The result of a delivery."""
+
+    name: str
+    error: str = ""
+    retry_after_ms: int = 0
+
+
+ACKNOWLEDGED = Outcome("acknowledged")
+REVOKED = Outcome("revoked")
+
+Item = tuple[bytes, bytes, int, int, Delivery]
+"""The subscription id, token, timeout in milliseconds, flags and content of one delivery."""
+
+
+def _number(data: bytes, at: int) -> tuple[int, int]:
+    """Read a varint, and return it with the position that follows it."""
+    value = data[at]
+    if value < 0x80:
+        return value, at + 1
+    if data[at + 1] < 0x80:
+        return value & 0x7F | data[at + 1] << 7, at + 2
+    value &= 0x7F
+    for shift in (7, 14, 21, 28, 35, 42, 49, 56, 63):
+        at += 1
+        value |= (data[at] & 0x7F) << shift
+        if data[at] < 0x80:
+            return value, at + 1
+    raise ValueError("a number in the frame is too long")
+
+
+def _bytes(data: bytes, at: int) -> tuple[bytes, int]:
+    size = data[at]
+    if size < 0x80:
+        at += 1
+    else:
+        size, at = _number(data, at)
+    return data[at : at + size], at + size
+
+
+def decode_deliveries(data: bytes) -> tuple[int, list[Item]]:
+    """Return the epoch and the items of a delivery frame. Raises ValueError if the frame is malformed."""
+    if data[:1] != VERSION:
+        raise ValueError("unknown frame version")
+    try:
+        epoch, at = _number(data, 1)
+        return epoch, _decode_items(data, at)
+    except IndexError:
+        raise ValueError("the frame is truncated") from None
+
+
+def _decode_items(data: bytes, at: int) -> list[Item]:
+    items = []
+    subscription = encoded_subscription = encoded_numbers = b""
+    attempt = generation = max_retries = timeout_ms = priority = 0
+    while at < len(data):
+        size, at = _number(data, at)
+        end = at + size
+        # Consecutive items mostly have the same subscription and numbers, which are then decoded only once.
+        if encoded_subscription and data.startswith(encoded_subscription, at):
+            at += len(encoded_subscription)
+        else:
+            subscription, after = _bytes(data, at)
+            encoded_subscription, at = data[at:after], after
+        token, at = _bytes(data, at)
+        message_id = data[at : at + 16]
+        at += 16
+        if encoded_numbers and data.startswith(encoded_numbers, at):
+            at += len(encoded_numbers)
+        else:
+            attempt, after = _number(data, at)
+            generation, after = _number(data, after)
+            max_retries, after = _number(data, after)
+            timeout_ms, after = _number(data, after)
+            priority, after = _number(data, after)
+            encoded_numbers, at = data[at:after], after
+        if data[at] or data[at + 1]:
+            group, headers, at = _decode_group_and_headers(data, at)
+        else:
+            group, headers, at = "", {}, at + 2
+        body, at = _bytes(data, at)
+        if not at <= end <= len(data):
+            raise IndexError
+        flags = data[at] if at < end else 0  # the known flags are in the first byte
+        delivery = Delivery(body, message_id, attempt, max_retries, generation, group, priority, headers)
+        items.append((subscription, token, timeout_ms, flags, delivery))
+        at = end
+    return items
+
+
+def _decode_group_and_headers(data: bytes, at: int) -> tuple[str, dict[str, str], int]:
+    group, at = _bytes(data, at)
+    count, at = _number(data, at)
+    headers: dict[str, str] = {}
+    for _ in range(count):
+        name, at = _bytes(data, at)
+        values, at = _number(data, at)
+        for _ in range(values):
+            value, at = _bytes(data, at)
+            headers.setdefault(name.decode(errors="replace"), value.decode(errors="replace"))
+    return group.decode(errors="replace"), headers, at
+
+
+def _encode_number(value: int) -> bytes:
+    encoded = bytearray()
+    while value >= 0x80:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
+
+
+def _encode_bytes(value: bytes) -> bytes:
+    return _encode_number(len(value)) + value
+
+
+def encode_outcome(token: bytes, outcome: Outcome) -> bytes:
+    """Return one item of an outcome frame."""
+    if outcome is ACKNOWLEDGED and len(token) < 0x7F:
+        return b"%c%c%b" % (len(token) + 1, len(token), token)
+    fields = (token, outcome.name.encode(), outcome.error.encode())
+    return _encode_bytes(b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.retry_after_ms))

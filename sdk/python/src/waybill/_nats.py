@@ -1,0 +1,180 @@
+"""One NATS connection. This is the only module that relies on the internals of nats-py."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import re
+import ssl
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import SplitResult, urlsplit
+
+import nats.aio.client
+from nats.aio.msg import Msg
+from nats.aio.subscription import Subscription
+
+from ._concurrency import Flag, log, run_inline
+from ._errors import Code, WaybillError, invalid
+
+_DIAL_TIMEOUT = 5
+_FOREVER = 10**9
+_DENIAL = re.compile(rb'-ERR \'Permissions Violation for \w+ to "([^"]+)"')
+
+Receiver = Callable[[Msg], None]
+
+
+def parse_urls(urls: object) -> list[SplitResult]:
+    """Parse comma-separated NATS URLs. Errors do not quote them, because they can contain credentials."""
+    error = invalid("invalid NATS URL: use nats://HOST:PORT or tls://HOST:PORT, separated by commas for a cluster")
+    if not isinstance(urls, str):
+        raise error
+    try:
+        parsed = [urlsplit(url if "://" in url else f"nats://{url}") for url in map(str.strip, urls.split(","))]
+        if all(url.scheme in ("nats", "tls") and url.hostname and url.port != 0 for url in parsed):
+            return parsed
+    except ValueError:
+        pass
+    raise error
+
+
+def address_of(url: SplitResult) -> str:
+    """Return HOST:PORT."""
+    return url.netloc.rpartition("@")[2] + ("" if url.port else ":4222")
+
+
+def has_ip_address(address: str) -> bool:
+    try:
+        ipaddress.ip_address(urlsplit(f"//{address}").hostname or "")
+    except ValueError:
+        return False
+    return True
+
+
+class LoginRefused(WaybillError):
+    """NATS has refused the credentials."""
+
+
+class Link(nats.aio.client.Client):
+    """A connection to one NATS server. It never reconnects, and its writes never suspend.
+
+    The library's reconnect logic does not fit the protocol's failover rules. It gives up after a server error, sends
+    buffered messages late, and waits for a frozen server to accept the remaining output.
+    """
+
+    def __init__(self, address: str, on_denied: Callable[[str], None]) -> None:
+        super().__init__()
+        self.address = address
+        self.announced: list[str] = []
+        """The addresses of the cluster's nodes that the server currently reaches."""
+        self.lost = Flag()
+        self._on_denied = on_denied
+        self._last_failure: Exception | None = None
+
+    async def open(self, options: dict[str, Any]) -> None:
+        """Connect and log in. Raises FORBIDDEN if the login or the certificate is refused, otherwise UNAVAILABLE."""
+        connecting = self.connect(
+            f"nats://{self.address}",
+            allow_reconnect=False,
+            max_reconnect_attempts=1,
+            reconnect_time_wait=0,
+            connect_timeout=_DIAL_TIMEOUT,
+            ping_interval=_FOREVER,
+            pending_size=0,  # With these two limits off, publish and subscribe never suspend.
+            flusher_queue_size=0,
+            skip_subject_validation=True,
+            error_cb=self._on_error,
+            disconnected_cb=self._on_disconnected,
+            **options,
+        )
+        try:
+            await asyncio.wait_for(connecting, _DIAL_TIMEOUT)
+            if not self.is_connected:
+                raise ConnectionError("the server closed the connection")
+        except BaseException as error:
+            await self.abort()
+            if isinstance(error, Exception):
+                raise self._explain(self._last_failure or error) from None
+            raise
+
+    def _explain(self, error: Exception) -> WaybillError:
+        if "authorization violation" in str(error).lower():
+            return LoginRefused(Code.FORBIDDEN, f"the mesh at {self.address} refused the login: check the credentials")
+        if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+            return WaybillError(
+                Code.FORBIDDEN, f"TLS with the mesh at {self.address} failed ({error}): check the ca and cert settings"
+            )
+        return WaybillError(
+            Code.UNAVAILABLE,
+            f"failed to connect to the mesh at {self.address} ({str(error) or type(error).__name__}): check the "
+            "address or start a mesh with `waybill up`",
+        )
+
+    async def abort(self) -> None:
+        """Close the connection and discard unsent output."""
+        self._pending, self._pending_data_size = [], 0
+        if transport := self._transport:
+            for name in ("_io_writer", "_bare_io_writer"):
+                getattr(transport, name).transport.abort()
+        self._transport = None
+        if self._flush_queue is not None:
+            with contextlib.suppress(OSError):
+                await self.close()
+        for subscription in self._subs.values():  # left over if the library's own close has failed
+            subscription._stop_processing()
+
+    @property
+    def is_usable(self) -> bool:
+        return self.is_connected and self._reading_task is not None and not self._reading_task.done()
+
+    @property
+    def is_clustered(self) -> bool:
+        return bool(self._server_info.get("cluster"))
+
+    @property
+    def requires_login(self) -> bool:
+        return bool(self._server_info.get("auth_required"))
+
+    def send(self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None) -> None:
+        run_inline(self.publish(subject, data, reply, headers or None))
+
+    def listen(self, subject: str, queue: str, receiver: Receiver) -> Subscription:
+        async def receive(message: Msg) -> None:
+            try:
+                receiver(message)
+            except Exception:
+                log.exception("failed to process a NATS message: subject=%s", subject)
+
+        return run_inline(self.subscribe(subject, queue, receive, pending_msgs_limit=0, pending_bytes_limit=0))
+
+    def stop_routing(self, subscription: Subscription) -> None:
+        """Unsubscribe at the server, but still accept the messages that are in transit."""
+        run_inline(self._send_unsubscribe(subscription._id))
+
+    async def ping(self) -> None:
+        """Wait for a round trip. The ping can overtake messages that were sent in the same loop iteration.
+
+        Cancel it only to discard the link: the library's reader fails when the reply to a cancelled ping arrives.
+        """
+        await self.flush(_FOREVER)
+
+    async def _on_error(self, error: Exception) -> None:
+        self._last_failure = error
+
+    async def _on_disconnected(self) -> None:
+        self.lost.set()
+
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
+        self.announced = info.get("connect_urls") or []
+        if initial_connection and "tls" in self.options:
+            # The library would send the credentials in plain text to a server that does not demand TLS.
+            info["tls_required"] = True
+
+    async def _process_err(self, err_msg: str) -> None:
+        # err_msg is in lower case, but subjects are case-sensitive. The parser's buffer starts with the original.
+        if denial := _DENIAL.match(self._ps.buf):
+            self._on_denied(denial[1].decode(errors="replace"))
+        else:
+            log.warning("NATS connection error: error=%s", err_msg)
+            self.lost.set()

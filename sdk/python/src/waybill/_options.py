@@ -1,0 +1,232 @@
+"""The options of clients, subscriptions and named queues, and their wire form."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Collection, Mapping
+from typing import Any, Literal, TypedDict
+
+from opentelemetry.trace import TracerProvider
+
+from . import _names
+from ._auth import Auth
+from ._errors import Code, WaybillError, invalid, milliseconds
+
+MAX_CONCURRENCY = 65536
+
+OnDeadLetter = Literal["continue", "block", "divert"]
+
+
+class ConnectOptions(TypedDict, total=False):
+    """The options of `connect` and `connect_sync`."""
+
+    name: str
+    """The worker name. The default is `<host>/<program>`. A worker reclaims the observer ids of an earlier worker with
+    the same name and namespace, so set a stable name in a container. Message histories show it as the publisher."""
+    namespace: str
+    """Qualifies `name`, and is the namespace of the functions in `enqueue`. The default is `default`."""
+    drain_timeout: float
+    """Seconds for which `close` and `stop` wait for running handlers before they cancel them. The default is 25."""
+    auth: Auth
+    """The credentials and TLS settings. The default is no credentials."""
+    user: str
+    """The Waybill user to act as. The default is the user that the key file names."""
+    tracer_provider: TracerProvider
+    """The provider of the client's spans. The default is OpenTelemetry's global provider."""
+
+
+class _SubscriptionOptions(TypedDict, total=False):
+    name: str
+    """The name in listings. The default is the route or topic."""
+    concurrency: int
+    """The maximum number of running handlers, up to 65,536. The default is 10, and 0 pauses the subscription."""
+    timeout: float
+    """The seconds allowed for one attempt. The default is 1,800, or 30 for an observer."""
+    fifo: bool
+    """True delivers each message group in order, one at a time. False turns a stored FIFO order off."""
+    on_dead_letter: OnDeadLetter
+    """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
+    max_priority: int
+    """1 to 255 enables priorities."""
+
+
+class ListenOptions(_SubscriptionOptions, total=False):
+    """The options of `listen`."""
+
+    execution: str
+    """An execution under which the subscription is listed. It does not affect which messages arrive."""
+
+
+class WorkOptions(_SubscriptionOptions, total=False):
+    """The options of `work`. An omitted ordering or retry option keeps the value that the queue has stored."""
+
+    max_retries: int
+    """The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3."""
+    backoff: float
+    """The seconds before the second attempt. The delay doubles with each further attempt. The default is 1."""
+
+
+class ObserveOptions(WorkOptions, ListenOptions, total=False):
+    """The options of `observe`."""
+
+    observer_id: str
+    """Names the durable queue. The default is a random id, which leaves an orphaned queue when the observer stops."""
+    consumer_group: str
+    """Shares one durable queue among all observers of the topic that use this name."""
+    filter: Mapping[str, object]
+    """Delivers only matching messages, such as `{"input.total": {"$gte": 100}}`. See docs/reference/filters.md."""
+    serial: bool
+    """True delivers all messages in order, one at a time, regardless of their groups."""
+    group_field: str
+    """Enables FIFO order, and takes each message's group from this field of its JSON payload."""
+    backoff_type: Literal["exponential", "linear", "fixed"]
+    """How the retry delay grows. The default is `exponential`."""
+    initial_delay: float
+    """The seconds between a publish and its first delivery. The default is 0."""
+    visibility_timeout: float
+    """The seconds after which an unsettled delivery fails. It applies only if it is shorter than `timeout`."""
+    retention: float | Literal["forever"]
+    """The seconds for which the queue keeps receiving the topic without a subscriber. The default depends on the
+    broker, and is 30 on builtin."""
+
+
+class QueueOptions(TypedDict, total=False):
+    """The options of `define`. An omitted option keeps the named queue's current value."""
+
+    group_field: str
+    """Enables FIFO order, and names the field of a job's JSON input that holds its group."""
+    fifo: bool
+    """False turns FIFO order off."""
+    on_dead_letter: OnDeadLetter
+    """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
+    concurrency: int
+    """The maximum number of running jobs across all workers. The default is 10."""
+    max_retries: int
+    """The number of failed attempts after which a job is dead-lettered. The default is 3."""
+    backoff: float
+    """The seconds before the second attempt. The delay doubles with each further attempt. The default is 1."""
+    timeout: float
+    """The seconds allowed for one attempt. The default is 1,800."""
+    max_priority: int
+    """1 to 255 enables priorities. It cannot be changed later."""
+    priority_field: str
+    """The field of a job's JSON input that holds its priority."""
+
+
+_OPTIONS_OF_KIND = {
+    "work": WorkOptions.__optional_keys__,
+    "listen": ListenOptions.__optional_keys__,
+    "observe": ObserveOptions.__optional_keys__,
+}
+
+
+def check_known(operation: str, options: Mapping[str, object], known: Collection[str]) -> None:
+    for option in options:
+        if option not in known:
+            raise invalid(f"{option!r} is not an option of {operation}: use {', '.join(sorted(known))}")
+
+
+def integer(option: str, value: object, minimum: int, maximum: int) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
+        raise invalid(f"invalid {option} {value!r}: must be an integer from {minimum} to {maximum}")
+    return value
+
+
+def text(option: str, value: object) -> str:
+    if not isinstance(value, str) or not value:
+        raise invalid(f"invalid {option} {value!r:.80}: must be a non-empty string")
+    return value
+
+
+def _boolean(option: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise invalid(f"invalid {option} {value!r:.80}: must be True or False")
+    return value
+
+
+def _choice(option: str, value: object, *choices: str) -> object:
+    if value not in choices:
+        raise invalid(f"invalid {option} {value!r:.80}: must be one of {', '.join(choices)}")
+    return value
+
+
+def _filter(value: object) -> object:
+    """Return a copy of a filter. The registry validates its operators."""
+    if not isinstance(value, Mapping):
+        raise WaybillError(Code.INVALID_FILTER, f"invalid filter {value!r:.80}: must be a dict")
+    try:
+        return json.loads(json.dumps(dict(value), allow_nan=False))
+    except (TypeError, ValueError) as error:
+        raise WaybillError(Code.INVALID_FILTER, f"the filter cannot be encoded as JSON: {error}") from None
+
+
+def _encode(options: Mapping[str, object]) -> dict[str, Any]:
+    """Convert options to wire fields. The callers derive the field `type`."""
+    fields: dict[str, Any] = {}
+    config: dict[str, object] = {}
+    for option, value in options.items():
+        match option:
+            case "name" | "priority_field":
+                fields[option] = text(option, value)
+            case "concurrency":
+                fields[option] = integer(option, value, 0, MAX_CONCURRENCY)
+            case "max_retries":
+                fields[option] = integer(option, value, 1, 1_000_000)
+            case "max_priority":
+                fields[option] = integer(option, value, 1, 255)
+            case "backoff" | "timeout":
+                fields[f"{option}_ms"] = milliseconds(option, value)
+            case "on_dead_letter":
+                fields[option] = _choice(option, value, "continue", "block", "divert")
+            case "execution":
+                fields[option] = _names.EXECUTION.check(value)
+            case "observer_id":
+                fields[option] = _names.OBSERVER.check(value)
+            case "consumer_group":
+                fields["group"] = _names.GROUP.check(value)
+            case "filter" if filters := _filter(value):
+                fields["filters"] = filters
+            case "retention":
+                fields[option] = value if value == "forever" else f"{milliseconds(option, value, minimum=0)}ms"
+            case "fifo":
+                _boolean(option, value)
+            case "serial" if _boolean(option, value):
+                config["type"] = "fifo"
+            case "group_field":
+                config["message_group_field"] = text(option, value)
+            case "backoff_type":
+                config[option] = _choice(option, value, "exponential", "linear", "fixed")
+            case "initial_delay":
+                config["delay_seconds"] = milliseconds(option, value, minimum=0) / 1000
+            case "visibility_timeout":
+                config[option] = milliseconds(option, value) / 1000
+    if config:
+        fields["queue_config"] = config
+    return fields
+
+
+def _ordering(options: Mapping[str, object], unordered: str) -> dict[str, str]:
+    implied = options.get("serial") or "group_field" in options
+    if options.get("fifo") is False:
+        if implied:
+            raise invalid("fifo=False contradicts serial and group_field, which enable FIFO order: remove one of them")
+        return {"type": unordered}
+    return {"type": "fifo"} if implied or options.get("fifo") else {}
+
+
+def subscription_spec(kind: str, options: Mapping[str, object], **source: object) -> dict[str, Any]:
+    """Return a subscription's entry in a registration. `source` has the fields that name its queue or topic."""
+    check_known(kind, options, _OPTIONS_OF_KIND[kind])
+    spec = {"kind": kind, **source, **_encode(options), **_ordering(options, "concurrent")}
+    if kind == "observe" and "group" not in spec:
+        spec.setdefault("observer_id", str(uuid.uuid4()))
+    return spec
+
+
+def queue_config(options: Mapping[str, object]) -> dict[str, Any]:
+    """Return the `config` of a request that defines a named queue."""
+    check_known("define", options, QueueOptions.__optional_keys__)
+    config = _encode(options)
+    config.update(config.pop("queue_config", {}))
+    return config | _ordering(options, "standard")
