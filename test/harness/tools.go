@@ -2,6 +2,7 @@ package harness
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -108,6 +109,13 @@ func runAll(all ...*exec.Cmd) error {
 func Program(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	t.Helper()
 	return spawn(t, name, cmd, nil)
+}
+
+// ProgramWithStdout is like Program, but writes the standard output to stdout. Unlike Process.Output,
+// that never omits anything.
+func ProgramWithStdout(t testing.TB, name string, cmd *exec.Cmd, stdout io.Writer) *Process {
+	t.Helper()
+	return spawn(t, name, cmd, stdout)
 }
 
 // Promtool returns the path of Prometheus's promtool.

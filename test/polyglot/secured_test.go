@@ -4,7 +4,6 @@ package polyglot_test
 
 import (
 	"context"
-	"os/exec"
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -18,33 +17,33 @@ func TestWorker_ActsAsRestrictedUser(t *testing.T) {
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		own := []string{l.name}
 		user := m.AddUser(t, l.name, protocol.RoleWorker, protocol.Restrictions{Executions: own, Topics: own, Queues: own, Namespaces: own})
-		withLogin := language{l.name, func(t *testing.T, program string, args ...string) *exec.Cmd {
-			t.Helper()
-			cmd := l.command(t, program, args...)
-			cmd.Env = append(cmd.Environ(), "NATS_NKEY="+user.Auth.NKey, "NATS_CA="+user.Auth.CA)
-			return cmd
-		}}
-		d := withLogin.start(t, options{NATS: m.NATS(), Execution: l.name, Topic: l.name, Observer: l.name, Window: 5})
 		c, err := client.Connect(t.Context(), m.NATS(), client.Auth(m.Admin.Auth))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close(context.Background())
-		for _, step := range []struct {
-			instruction
-			want protocol.Code
-		}{
-			{instruction{Do: "publish", Name: "permitted", Execution: l.name, Route: "results"}, ""},
-			{instruction{Do: "publish", Name: "denied", Execution: "other", Route: "results"}, protocol.CodeForbidden},
-			{instruction{Do: "call", Name: "caller", Execution: l.name}, ""},
-			{instruction{Do: "enqueue", Name: "outer", Execution: l.name, Route: l.name}, ""},
-		} {
-			publish(t, c, client.Queue(l.name, "jobs"), step.instruction)
-			if got := d.awaitEnd(step.Name, 1).Code; got != string(step.want) {
-				t.Errorf("%s: got code %q, want %q", step.Name, got, step.want)
-			}
+
+		d := l.launch(t)
+		d.mustFail(protocol.CodeForbidden, "connect", object{"url": m.NATS(), "ca": user.Auth.CA})
+		d.must("connect", object{"url": m.NATS(), "nkey": user.Auth.NKey, "ca": user.Auth.CA})
+		d.work(l.name, "jobs", quickRetries)
+		d.observe(l.name, l.name, nil)
+		function := object{"namespace": l.name, "function": "driver::obey"}
+		d.must("handle", with(function, object{"ref": "obey"}))
+
+		d.must("publish", object{"to": queue(l.name, "results"), "data": "x"})
+		d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("other", "results"), "data": "x"})
+		d.mustFail(protocol.CodeForbidden, "subscribe", object{"ref": "other", "kind": "work", "execution": "other", "route": "jobs", "options": object{}})
+		d.mustFail(protocol.CodeForbidden, "call", object{"namespace": "other", "function": "driver::obey", "input": "{}"})
+		if e := d.must("call", with(function, object{"input": ok("called")})); e.Output != ok("called") {
+			t.Errorf("got the output %s, want %s", e.Output, ok("called"))
 		}
-		d.awaitEnd("inner", 2)
+
+		d.must("define", object{"queue": l.name, "options": object{"max_retries": 2, "backoff_ms": 20}})
+		d.must("publish", object{"to": with(function, object{"queue": l.name}), "data": instruction{Do: "fail", Name: "job", Times: 1}.String()})
+		d.awaitEnd("job", 2)
+		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "worked"})
+		d.awaitEnd("worked", 1)
 		publish(t, c, client.Topic(l.name), instruction{Do: "ok", Name: "observed"})
 		d.awaitEnd("observed", 1)
 	})

@@ -1,217 +1,118 @@
 //go:build integration
 
-// Package polyglot_test runs Python and TypeScript workers, written only from docs/reference/protocol.md,
-// against real meshes.
 package polyglot_test
 
 import (
+	"context"
 	"encoding/json"
-	"os"
-	"path/filepath"
-	"regexp"
+	"strings"
+	"sync/atomic"
 	"testing"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+// quickRetries are the options of a subscription with three attempts and a short backoff.
+var quickRetries = object{"max_retries": 3, "backoff_ms": 20, "concurrency": 8}
 
-// instruction is a message payload that selects the behavior of the handler in the driver, which is
-// the Python or TypeScript worker program under test.
-type instruction struct {
-	Do        string `json:"do"`
-	Name      string `json:"name"`
-	Times     int    `json:"times,omitempty"`
-	Outcome   string `json:"outcome,omitempty"`
-	Until     string `json:"until,omitempty"`
-	Execution string `json:"execution,omitempty"`
-	Route     string `json:"route,omitempty"`
-}
-
-func publish(t *testing.T, c *client.Client, to client.Destination, o instruction) *client.Receipt {
-	t.Helper()
-	body, err := json.Marshal(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	receipt, err := c.Publish(t.Context(), to, body, client.Header("x-test", "of "+o.Name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return receipt
-}
-
-func forEachLanguage(t *testing.T, test func(t *testing.T, l *language)) {
-	for i := range languages {
-		l := &languages[i]
-		t.Run(l.name, func(t *testing.T) {
-			t.Parallel()
-			test(t, l)
-		})
-	}
-}
-
-func awaitCounters(t *testing.T, m *harness.Mesh, execution, route string, want map[string]uint64) {
-	t.Helper()
-	harness.Await(t, "the expected queue counters", func() bool {
-		got := m.Queue(execution, route).Counters
-		for name, n := range want {
-			if got[name] != n {
-				return false
-			}
-		}
-		return true
-	})
-}
-
-// The test covers every outcome, attempt counting, publishing and jobs in each language.
 func TestWorker_ReportsOutcomes(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		m := m.For(t)
-		c := m.Connect()
-		d := l.start(t, options{NATS: m.URL, Execution: l.name, Topic: l.name + ".events", Observer: l.name, Window: 5})
-		orders := client.Queue(l.name, "jobs")
-		receipt := publish(t, c, orders, instruction{Do: "ok", Name: "good"})
-		publish(t, c, orders, instruction{Do: "fail", Name: "flaky", Times: 2})
-		publish(t, c, orders, instruction{Do: "fail", Name: "broken", Times: 9})
-		publish(t, c, orders, instruction{Do: "reject", Name: "bad"})
-		if e := d.awaitStart("good", 1); e.ID != receipt.MessageID || e.Header != "of good" {
-			t.Errorf("got delivery %+v, want message %s", e, receipt.MessageID)
+		c, jobs := m.Connect(), client.Queue(l.name, "jobs")
+		d := l.start(t, m.URL, nil)
+		d.work(l.name, "jobs", quickRetries)
+		receipt := publish(t, c, jobs, instruction{Do: "ok", Name: "good"})
+		publish(t, c, jobs, instruction{Do: "fail", Name: "flaky", Times: 2})
+		publish(t, c, jobs, instruction{Do: "fail", Name: "broken", Times: 9})
+		publish(t, c, jobs, instruction{Do: "reject", Name: "bad"})
+		if e := d.awaitStart("good", 1); e.ID != receipt.MessageID || e.Header != "of good" || e.MaxRetries != 3 {
+			t.Errorf("got delivery %s, want message %s with its header and 3 attempts", e, receipt.MessageID)
 		}
 		d.awaitEnd("good", 1)
 		d.awaitEnd("flaky", 3)
 		d.awaitStart("broken", 3)
 		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 2, "failed": 5, "rejected": 1})
-		harness.Await(t, "two dead letters", func() bool { return m.Queue(l.name, "jobs").Dead == 2 })
+		m.AwaitDead(l.name, "jobs", 2)
 		for _, letter := range m.DeadLetters("/queue/" + l.name + "/jobs") {
 			switch {
 			case letter.Reason == protocol.ReasonRejected && letter.Error == "never" && letter.Attempts == 1:
-			case letter.Reason == protocol.ReasonFailed && regexp.MustCompile("no luck$").MatchString(letter.Error) && letter.Attempts == 3:
+			case letter.Reason == protocol.ReasonFailed && strings.HasSuffix(letter.Error, "no luck") && letter.Attempts == 3:
 			default:
-				t.Errorf("dead letter %+v", letter)
+				t.Errorf("got the dead letter %+v, want one rejection and one exhausted message", letter)
 			}
 		}
-		if n := d.starts("broken"); n != 3 {
-			t.Errorf("got %d attempts, want 3", n)
-		}
+		d.checkStarts("broken", 3)
 
-		if l.name == "python" {
-			checkIncompleteOutcomes(t, m, c, d, l)
-		}
-		checkPublish(t, m, c, d, l)
-		checkJobs(t, m, c, d, l)
+		checkRetryAfter(t, m, c, d, l)
 		checkLateOutcome(t, m, c, d, l)
 	})
 }
 
-// checkIncompleteOutcomes has the driver report each non-final outcome twice. The message must be
-// redelivered without consuming an attempt.
-func checkIncompleteOutcomes(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
-	t.Helper()
-	outcomes := []string{"pending", "delivered", "expired", "of a later version"}
-	for _, outcome := range outcomes {
-		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "incomplete", Name: outcome, Times: 2, Outcome: outcome})
-	}
-	for _, outcome := range outcomes {
-		d.awaitEnd(outcome, 1)
-		if n := d.starts(outcome); n != 3 {
-			t.Errorf("outcome %q: got %d calls, want 3", outcome, n)
-		}
-	}
-	awaitCounters(t, m, l.name, "jobs", map[string]uint64{"incomplete": 8, "acknowledged": 6, "failed": 5})
-	if q := m.Queue(l.name, "jobs"); q.Dead != 2 {
-		t.Errorf("got %d dead letters, want 2", q.Dead)
-	}
-}
-
-// checkPublish has the driver publish twice with one dedup id and once to an invalid name.
-func checkPublish(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
+// checkRetryAfter requests a delay that outlasts the test. A message that fails later is retried first.
+func checkRetryAfter(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
 	t.Helper()
 	jobs := client.Queue(l.name, "jobs")
-	publish(t, c, jobs, instruction{Do: "publish", Name: "first", Execution: l.name, Route: "results"})
-	first := d.awaitEnd("first", 1)
-	publish(t, c, jobs, instruction{Do: "publish", Name: "second", Execution: l.name, Route: "results"})
-	second := d.awaitEnd("second", 1)
-	if first.MessageID == "" || first.Duplicate || second.MessageID != first.MessageID || !second.Duplicate {
-		t.Errorf("got %+v and %+v, want the second publish to be a duplicate", first, second)
-	}
-	if q := m.Queue(l.name, "results"); q.Ready != 1 {
-		t.Errorf("%d messages are stored, want 1", q.Ready)
-	}
-	publish(t, c, jobs, instruction{Do: "publish", Name: "refused", Execution: l.name, Route: "results.dlq"})
-	if e := d.awaitEnd("refused", 1); e.Code != string(protocol.CodeInvalidName) {
-		t.Errorf("publish to an invalid name: got code %q, want INVALID_NAME", e.Code)
-	}
-}
-
-// checkJobs has the driver define a queue and enqueue a job for itself. It also calls the driver's
-// function from the driver and from Go.
-func checkJobs(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
-	t.Helper()
-	orders, queue := client.Queue(l.name, "jobs"), l.name+"-turns"
-	publish(t, c, orders, instruction{Do: "enqueue", Name: "outer", Execution: l.name, Route: queue})
-	if e := d.awaitEnd("outer", 1); e.MessageID == "" || e.Duplicate {
-		t.Errorf("defining a queue and enqueueing a job: got %+v", e)
-	}
-	if e := d.awaitEnd("inner", 2); e.Receipt != "r-1" {
-		t.Errorf("the job was %+v", e)
-	}
-	harness.Await(t, "the expected queue counters", func() bool {
-		got := m.QueueNamed("/jobs/" + queue).Counters
-		return got["failed"] == 1 && got["acknowledged"] == 1
-	})
-	publish(t, c, orders, instruction{Do: "call", Name: "caller", Execution: l.name})
-	if e := d.awaitEnd("caller", 1); e.Header != "answered" {
-		t.Errorf("unexpected call result %+v", e)
-	}
-	if answer, err := c.Call(t.Context(), l.name, "driver::obey", []byte(`{"do":"answer","name":"called"}`)); err != nil || !regexp.MustCompile(`"header": ?"answered"`).Match(answer) {
-		t.Errorf("call from Go: got %s, %v", answer, err)
-	}
-	if _, err := c.Call(t.Context(), l.name, "driver::obey", []byte(`{"do":"reject","name":"called"}`)); protocol.CodeOf(err) != protocol.CodeFunctionFailed {
-		t.Errorf("a call that fails: %v", err)
-	}
+	publish(t, c, jobs, instruction{Do: "retry_after", Name: "postponed", DelayMs: 3_000_000})
+	awaitCounters(t, m, l.name, "jobs", map[string]uint64{"failed": 6})
+	publish(t, c, jobs, instruction{Do: "retry_after", Name: "prompt", DelayMs: 100})
+	d.awaitEnd("prompt", 2)
+	harness.Await(t, "one delayed message", func() bool { return m.Queue(l.name, "jobs").Delayed == 1 })
+	d.checkStarts("postponed", 1)
 }
 
 // checkLateOutcome checks that an outcome sent after the handler's timeout is ignored and only
 // increments the "superseded" counter.
 func checkLateOutcome(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
 	t.Helper()
+	d.work(l.name, "hasty", with(quickRetries, object{"timeout_ms": 1500, "concurrency": 1}))
 	publish(t, c, client.Queue(l.name, "hasty"), instruction{Do: "late", Name: "slow"})
 	d.awaitEnd("slow", 2)
+	d.release("slow")
 	d.awaitEnd("slow", 1)
 	awaitCounters(t, m, l.name, "hasty", map[string]uint64{"failed": 1, "acknowledged": 1})
 	harness.Await(t, "the late outcome to be counted", func() bool { return m.Stats()["router"].Counters["superseded"] > 0 })
 }
 
-func TestObserver_RetriesAndResumesBacklog(t *testing.T) {
+// No SDK sends a non-final outcome, so a plain NATS worker reports each one twice. The message must be
+// redelivered without consuming an attempt.
+func TestPlainWorker_IncompleteOutcomeConsumesNoAttempt(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	forEachLanguage(t, func(t *testing.T, l *language) {
-		m := m.For(t)
-		c := m.Connect()
-		o := options{NATS: m.URL, Execution: l.name, Topic: l.name + ".events", Observer: l.name + "-observer", Window: 5}
-		d := l.start(t, o)
-		topic := client.Topic(o.Topic)
-		if r := publish(t, c, topic, instruction{Do: "fail", Name: "flaky", Times: 1}); r.Listeners != 1 {
-			t.Errorf("%d observers", r.Listeners)
+	nc, err := nats.Connect(m.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	calls := map[string]*atomic.Int32{"pending": {}, "delivered": {}, "expired": {}, "of a later version": {}}
+	startPlainWorker(t, nc, func(msg *nats.Msg) {
+		reply := nats.NewMsg(msg.Reply)
+		if attempt := msg.Header.Get(protocol.HeaderAttempt); attempt != "1" {
+			t.Errorf("outcome %q: got attempt %s, want 1", msg.Data, attempt)
 		}
-		d.awaitEnd("flaky", 2)
-		d.Terminate()
-		if code := d.Exit(harness.Timeout); code != 0 {
-			t.Errorf("driver exited with code %d:\n%s", code, d.Output())
+		if calls[string(msg.Data)].Add(1) <= 2 {
+			reply.Header.Set(protocol.HeaderOutcome, string(msg.Data))
 		}
-		publish(t, c, topic, instruction{Do: "ok", Name: "backlog"})
-		back := l.start(t, o)
-		back.awaitEnd("backlog", 1)
-		harness.Await(t, "nothing is left in its queue", func() bool {
-			q := m.QueueNamed(o.Topic + "::observer:" + o.Observer)
-			return q.Counters["acknowledged"] == 2 && q.Dead+q.Ready+q.Delayed+q.InFlight == 0
-		})
+		_ = nc.PublishMsg(reply) // a lost outcome shows in the counters
 	})
+	c := m.Connect()
+	for outcome := range calls {
+		harness.Publish(t, c, client.Queue("plain", "jobs"), outcome)
+	}
+	awaitCounters(t, m, "plain", "jobs", map[string]uint64{"incomplete": 8, "acknowledged": 4, "failed": 0})
+	for outcome, n := range calls {
+		if n.Load() != 3 {
+			t.Errorf("outcome %q: got %d calls, want 3", outcome, n.Load())
+		}
+	}
+	if q := m.Queue("plain", "jobs"); q.Dead != 0 {
+		t.Errorf("got %d dead letters, want 0", q.Dead)
+	}
 }
 
 func TestWorker_StopOrKillConsumesNoAttempt(t *testing.T) {
@@ -219,31 +120,50 @@ func TestWorker_StopOrKillConsumesNoAttempt(t *testing.T) {
 	m := harness.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		m := m.For(t)
-		c := m.Connect()
-		never := filepath.Join(t.TempDir(), "never")
-		o := options{NATS: m.URL, Execution: l.name, Topic: l.name + ".events", Observer: l.name, Window: 0.1}
-		d := l.start(t, o)
-		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "hold", Name: "held", Until: never})
-		d.awaitStart("held", 1)
-		d.Terminate()
-		if code := d.Exit(harness.Timeout); code != 0 {
-			t.Errorf("driver exited with code %d:\n%s", code, d.Output())
+		start := func() *driver {
+			d := l.start(t, m.URL, object{"drain_timeout_ms": 100})
+			d.work(l.name, "jobs", quickRetries)
+			d.awaitStart("held", 1)
+			return d
 		}
+		publish(t, m.Connect(), client.Queue(l.name, "jobs"), instruction{Do: "hold", Name: "held"})
+		d := start()
+		d.shutDown()
+		d.awaitHandler("cancelled", "held", 1)
 		if q := m.Queue(l.name, "jobs"); q.Ready != 1 || q.Consumers != 0 {
-			t.Errorf("unexpected queue state after a graceful stop: %+v", q)
+			t.Errorf("got %+v after a graceful stop, want one ready message and no consumer", q)
 		}
-		o.Observer += "-2"
-		d = l.start(t, o)
-		d.awaitStart("held", 1)
-		d.Kill()
-		o.Observer += "-3"
-		d = l.start(t, o)
-		d.awaitStart("held", 1)
-		if err := os.WriteFile(never, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		start().Kill()
+		d = start()
+		d.release("held")
 		d.awaitEnd("held", 1)
 		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0, "worker_lost": 1})
+	})
+}
+
+func TestWorker_StopWaitsForRunningHandlers(t *testing.T) {
+	t.Parallel()
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		m := harness.Start(t)
+		c, jobs := m.Connect(), client.Queue(l.name, "jobs")
+		d := l.start(t, m.URL, object{"drain_timeout_ms": harness.Timeout.Milliseconds()})
+		d.work(l.name, "jobs", object{"concurrency": 1})
+		publish(t, c, jobs, instruction{Do: "hold", Name: "running"})
+		publish(t, c, jobs, instruction{Do: "ok", Name: "next"})
+		d.awaitStart("running", 1)
+		stopping := d.send("stop", object{"ref": "jobs"})
+		awaitDraining(t, m)
+		d.release("running")
+		if e := d.reply(stopping); e.Code != "" {
+			t.Errorf("stop: got %s, want no error", e)
+		}
+		d.awaitEnd("running", 1)
+		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0})
+		d.shutDown()
+		d.checkStarts("next", 0)
+		if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
+			t.Errorf("got %v registered workers after the exit, want 0", n)
+		}
 	})
 }
 
@@ -252,61 +172,123 @@ func TestWorker_HandlerSurvivesMeshRestart(t *testing.T) {
 	t.Parallel()
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		m := harness.Start(t)
-		c := m.Connect()
-		until := filepath.Join(t.TempDir(), "until")
-		d := l.start(t, options{NATS: m.URL, Execution: l.name, Topic: l.name + ".events", Observer: l.name, Window: 5})
-		jobs := client.Queue(l.name, "jobs")
-		publish(t, c, jobs, instruction{Do: "hold", Name: "during", Until: until})
+		c, jobs := m.Connect(), client.Queue(l.name, "jobs")
+		d := l.start(t, m.URL, nil)
+		d.work(l.name, "jobs", quickRetries)
+		publish(t, c, jobs, instruction{Do: "hold", Name: "during"})
 		d.awaitStart("during", 1)
 		m.Kill()
-		if err := os.WriteFile(until, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		d.release("during")
 		d.awaitEnd("during", 1) // while the mesh is down
 		m.Restart()
 		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0})
 		publish(t, c, jobs, instruction{Do: "ok", Name: "after"})
 		d.awaitEnd("after", 1)
-		if n := d.starts("during"); n != 1 {
-			t.Errorf("handler started %d times, want 1", n)
-		}
+		d.checkStarts("during", 1)
 
-		again := filepath.Join(t.TempDir(), "again")
-		publish(t, c, jobs, instruction{Do: "hold", Name: "over", Until: again})
+		publish(t, c, jobs, instruction{Do: "hold", Name: "over"})
 		d.awaitStart("over", 1)
 		m.Kill()
 		m.Restart()
-		if err := os.WriteFile(again, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		d.release("over")
 		d.awaitEnd("over", 1)
 		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 3, "failed": 0})
-		if n := d.starts("over"); n != 1 {
-			t.Errorf("handler started %d times, want 1", n)
-		}
+		d.checkStarts("over", 1)
 	})
 }
 
-func TestExamples_PrintExpectedOutput(t *testing.T) {
+func TestCancellation_StopsHandler(t *testing.T) {
 	t.Parallel()
+	m := harness.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
-		m := harness.Start(t)
-		cmd := l.command(t, "example")
-		if cmd.Env == nil {
-			cmd.Env = os.Environ()
+		m := m.For(t)
+		c := m.Connect()
+		d := l.start(t, m.URL, nil)
+
+		// The FIFO group stays blocked until the worker reports that the cancelled handler has ended.
+		d.work(l.name, "jobs", with(quickRetries, object{"fifo": true}))
+		receipt := publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "hold", Name: "unwanted"})
+		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "next"})
+		d.awaitStart("unwanted", 1)
+		var reply protocol.CancelReply
+		if request(t, m, protocol.SubjectCancel, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply); reply.Running != 1 {
+			t.Errorf("cancel: got %+v, want one running message", reply)
 		}
-		cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
-		p := harness.Program(t, "example", cmd)
-		for _, line := range []string{`made a thumbnail of a\.png on attempt 1 of 3`, `made a thumbnail of b\.png on attempt 2 of 3`, `new upload: a\.png`, `published gallery spring of ann\n(.*\n)*published gallery summer of ann`, `"published": ?"now"`} {
-			p.AwaitOutput(regexp.MustCompile(line))
-		}
-		harness.Await(t, "a dead letter", func() bool { return m.Queue("run-1", "thumbnails").Dead == 1 })
-		p.Terminate()
-		if code := p.Exit(harness.Timeout); code != 0 {
-			t.Errorf("unexpected exit code %d:\n%s", code, p.Output())
-		}
-		if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
-			t.Errorf("got %v registered workers after the exit, want 0", n)
-		}
+		d.awaitHandler("cancelled", "unwanted", 1)
+		d.awaitEnd("next", 1)
+		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0})
+		m.AwaitDead(l.name, "jobs", 0)
+		d.checkStarts("unwanted", 1)
+
+		d.work(l.name, "hasty", object{"timeout_ms": 1500, "max_retries": 100, "backoff_ms": 20})
+		publish(t, c, client.Queue(l.name, "hasty"), instruction{Do: "hold", Name: "slow"})
+		d.await("a handler to time out", func(e event) bool { return e.Event == "cancelled" && e.Name == "slow" })
 	})
+}
+
+// startPlainWorker consumes /queue/plain/jobs without an SDK until the test ends.
+func startPlainWorker(t *testing.T, nc *nats.Conn, handle nats.MsgHandler) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	if _, err := nc.Subscribe("wb.v1.worker.plain.*", func(msg *nats.Msg) { _ = msg.Respond([]byte("{}")) }); err != nil {
+		t.Fatal(err)
+	}
+	registration := `{"worker_id": "plain", "name": "plain", "revision": 1, "subscriptions": [{"ref": "a", "execution": "plain", "route": "jobs"}]}`
+	msg, err := nc.RequestWithContext(ctx, protocol.SubjectRegister, []byte(registration))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var reply protocol.RegisterReply
+	decode(t, msg.Data, &reply)
+	if _, err := nc.Subscribe(reply.Subscriptions[0].Deliver, handle); err != nil {
+		t.Fatal(err)
+	}
+	stopped := make(chan struct{})
+	t.Cleanup(func() { <-stopped })
+	go func() {
+		defer close(stopped)
+		for t.Context().Err() == nil {
+			_ = nc.PublishRequest(protocol.SubjectKeepalive+"plain", nc.NewInbox(), []byte(`{"revision": 1}`)) // fails once the test has closed nc
+			harness.Wait(t, protocol.LoadInterval)
+		}
+	}()
+}
+
+// request sends an administrative request and decodes its reply.
+func request(t *testing.T, m *harness.Mesh, subject string, body, reply any) {
+	t.Helper()
+	nc, err := nats.Connect(m.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	msg, err := nc.Request(subject, encode(body), harness.Timeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	decode(t, msg.Data, reply)
+}
+
+func decode(t *testing.T, data []byte, reply any) {
+	t.Helper()
+	if e := protocol.ParseErrorBody(data); e != nil {
+		t.Fatal(e)
+	}
+	if err := json.Unmarshal(data, reply); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// subscriptions returns the registry's list of subscriptions as JSON.
+func subscriptions(t *testing.T, m *harness.Mesh) string {
+	t.Helper()
+	var page json.RawMessage
+	request(t, m, protocol.SubjectSubscription, object{}, &page)
+	return string(page)
+}
+
+func awaitDraining(t *testing.T, m *harness.Mesh) {
+	t.Helper()
+	harness.Await(t, "the subscription to drain", func() bool { return strings.Contains(subscriptions(t, m), `"draining"`) })
 }

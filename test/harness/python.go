@@ -1,0 +1,28 @@
+package harness
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+// PythonSDKDependencies are the versions of the Python SDK's dependencies that the tests use.
+var PythonSDKDependencies = []string{"nats-py==2.16.0", "nkeys==0.2.1", "opentelemetry-api==1.46.2"}
+
+// PythonSDK returns a command that runs Python with the given arguments. The interpreter can import the
+// working tree's SDK, the OpenTelemetry SDK and mypy, and keeps its caches outside the working tree.
+func PythonSDK(t testing.TB, args ...string) *exec.Cmd {
+	t.Helper()
+	root, err := repositoryRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	python := Python(t, slices.Concat(PythonSDKDependencies, []string{"opentelemetry-sdk==1.46.2", "mypy==2.5.0"})...)
+	cache := filepath.Join(filepath.Dir(python), "..", "cache")
+	cmd := exec.Command(python, args...)
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(root, "sdk", "python", "src"),
+		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "MYPY_CACHE_DIR="+filepath.Join(cache, "mypy"))
+	return cmd
+}

@@ -1,0 +1,181 @@
+//go:build integration
+
+package polyglot_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/toolcache"
+)
+
+func pythonDriver(t *testing.T) *exec.Cmd {
+	t.Helper()
+	return harness.PythonSDK(t, "testdata/driver.py")
+}
+
+// pythonSyncDriver is like pythonDriver, but uses the blocking client and def handlers.
+func pythonSyncDriver(t *testing.T) *exec.Cmd {
+	t.Helper()
+	return harness.PythonSDK(t, "testdata/driver.py", "sync")
+}
+
+// runToEnd runs a command and fails the test unless it succeeds.
+func runToEnd(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	if code := harness.Program(t, filepath.Base(cmd.Path), cmd).Exit(2 * harness.Timeout); code != 0 {
+		t.Fatalf("%v: got exit code %d, want 0", cmd.Args, code)
+	}
+}
+
+// pythonQuickStart returns the README's installation commands, program and start command.
+func pythonQuickStart(t *testing.T) (install, program, start string) {
+	t.Helper()
+	readme, err := os.ReadFile("../../sdk/python/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := regexp.MustCompile("(?s)```(?:sh|python)\n(.*?)```").FindAllStringSubmatch(string(readme), -1)
+	if len(blocks) != 3 {
+		t.Fatalf("got %d code blocks in the README, want 3", len(blocks))
+	}
+	return blocks[0][1], blocks[1][1], blocks[2][1]
+}
+
+func TestPython_PassesStrictTypeCheck(t *testing.T) {
+	t.Parallel()
+	_, program, _ := pythonQuickStart(t)
+	quickStart := filepath.Join(t.TempDir(), "quickstart.py")
+	if err := os.WriteFile(quickStart, []byte(program), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd := harness.PythonSDK(t, "-m", "mypy", "--config-file", "pyproject.toml", "src/waybill", "tests/typing_cases.py", quickStart)
+	cmd.Dir = "../../sdk/python"
+	cmd.Env = append(cmd.Env, "PYTHONPATH=")
+	runToEnd(t, cmd)
+}
+
+func TestPython_PassesUnitTests(t *testing.T) {
+	t.Parallel()
+	runToEnd(t, harness.PythonSDK(t, "-m", "unittest", "discover", "../../sdk/python/tests"))
+}
+
+// A handler that is not a coroutine function must not fail after it has run, which would run it again.
+func TestPython_RunsEveryFormOfHandlerOnce(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	cmd := harness.PythonSDK(t, "testdata/python_handlers.py")
+	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
+	runToEnd(t, cmd)
+	for _, route := range []string{"plain", "partial", "lambda", "object"} {
+		awaitCounters(t, m, "forms", route, map[string]uint64{"acknowledged": 1, "failed": 0})
+	}
+}
+
+// The handler blocks its thread, which for an async handler is that of the application's event loop.
+func TestPython_BlockedHandlerKeepsDelivery(t *testing.T) {
+	t.Parallel()
+	for _, l := range []language{{"async", pythonDriver}, {"def", pythonSyncDriver}} {
+		t.Run(l.name, func(t *testing.T) {
+			t.Parallel()
+			m := harness.Start(t)
+			d := l.start(t, m.URL, nil)
+			d.work("E1", "jobs", nil)
+			publish(t, m.Connect(), client.Queue("E1", "jobs"), instruction{Do: "block", Name: "blocking"})
+			d.awaitStart("blocking", 1)
+
+			nc, err := nats.Connect(m.URL)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer nc.Close()
+			keepalives := make(chan *nats.Msg, 64)
+			if _, err := nc.ChanSubscribe(protocol.SubjectKeepalive+">", keepalives); err != nil {
+				t.Fatal(err)
+			}
+			for seen := 0; seen < 2; {
+				var keepalive protocol.Keepalive
+				decode(t, harness.Receive(t, "a keepalive", keepalives).Data, &keepalive)
+				seen += min(keepalive.InFlight, 1)
+			}
+			if l.name == "async" {
+				d.AwaitOutput(regexp.MustCompile("the event loop is blocked"))
+			}
+
+			d.release("blocking")
+			awaitCounters(t, m, "E1", "jobs", map[string]uint64{"acknowledged": 1, "failed": 0, "worker_lost": 0})
+			d.checkStarts("blocking", 1)
+		})
+	}
+}
+
+// pythonWheels returns a cache directory with the wheels that installing the SDK needs.
+func pythonWheels(t *testing.T) string {
+	t.Helper()
+	packages := slices.Concat(harness.PythonSDKDependencies, []string{"flit_core==3.12.0"})
+	download := harness.PythonSDK(t, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check")
+	dir, err := toolcache.Install("wheels", packages, func(dir string) error {
+		download.Args = slices.Concat(download.Args, []string{"--wheel-dir", dir}, packages)
+		if out, err := download.CombinedOutput(); err != nil {
+			return fmt.Errorf("%w\n%s", err, out)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatalf("failed to download %s: %v", strings.Join(packages, ", "), err)
+	}
+	return dir
+}
+
+func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
+	t.Parallel()
+	install, program, start := pythonQuickStart(t)
+	clone, err := filepath.Abs("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	project, wheels := t.TempDir(), pythonWheels(t)
+	if err := os.WriteFile(filepath.Join(project, "quickstart.py"), []byte(program), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	shell := func(script string) *exec.Cmd {
+		cmd := exec.Command("sh", "-ec", script)
+		cmd.Dir = project
+		cmd.Env = append(os.Environ(), "WAYBILL="+clone, "PIP_NO_INDEX=1", "PIP_FIND_LINKS="+wheels, "PIP_COMPILE=0", "PYTHONUNBUFFERED=1")
+		return cmd
+	}
+	runToEnd(t, shell(install))
+
+	m := harness.Start(t)
+	cmd := shell("exec " + start)
+	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
+	p := harness.Program(t, "quickstart", cmd)
+	for _, line := range []string{
+		`made a thumbnail of a\.png on attempt 1 of 3`, `made a thumbnail of b\.png on attempt 2 of 3`, `new upload: a\.png`,
+		`(?s)published gallery spring of ann.*published gallery summer of ann`, `"published": "now"`,
+	} {
+		p.AwaitOutput(regexp.MustCompile(line))
+	}
+	harness.Await(t, "a dead letter", func() bool { return m.Queue("run-1", "thumbnails").Dead == 1 })
+	// The event loop runs this handler only after the program has installed its signal handlers.
+	harness.Publish(t, m.Connect(), client.Topic("uploads"), "c.png")
+	p.AwaitOutput(regexp.MustCompile(`new upload: c\.png`))
+	p.Terminate()
+	if code := p.Exit(harness.Timeout); code != 0 {
+		t.Errorf("got exit code %d, want 0", code)
+	}
+	if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
+		t.Errorf("got %v registered workers after the exit, want 0", n)
+	}
+}
