@@ -169,7 +169,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: these are the lowest layer of the registry }
         registry-stores:
           list-mode: lax
-          files: ["${base-path}/services/registry/internal/{executions,meshconfig}/*.go", "!$test"]
+          files: ["${base-path}/services/registry/internal/{executions,meshconfig,schedules}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/services/registry/internal/fanout$
             - github.com/waybill-mq/waybill/services/registry/internal/kv$

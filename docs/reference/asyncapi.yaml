@@ -426,6 +426,8 @@ components:
         tracestate: {type: string}
         baggage: {type: string, maxLength: 8192}
         x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
+        x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
+        x-schedule-tick: {type: string, description: "Set by a cron schedule to the time of the tick, in RFC 3339 and UTC."}
 
     PublishAck:
       type: object

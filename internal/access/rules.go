@@ -96,6 +96,7 @@ var rules = []Rule{
 	{Subject: protocol.SubjectDLQCauses, Role: viewer},
 	{Subject: protocol.SubjectTasks, Role: viewer},
 	{Subject: protocol.SubjectTaskShow, Role: viewer},
+	{Subject: protocol.SubjectSchedules, Role: viewer},
 	{Subject: protocol.SubjectWebhooks, Role: viewer},
 	{Subject: protocol.SubjectWebhookShow, Role: viewer},
 	{Subject: protocol.HistorySubject("router"), Role: viewer},
@@ -136,6 +137,9 @@ var rules = []Rule{
 	{Subject: protocol.SubjectWebhookSet, Role: operator, Action: "webhook.set"},
 	{Subject: protocol.SubjectWebhookRotate, Role: operator, Action: "webhook.rotate"},
 	{Subject: protocol.SubjectWebhookRemove, Role: operator, Action: "webhook.remove"},
+	// A schedule may have any destination, so its role must be one that cannot be restricted.
+	{Subject: protocol.SubjectScheduleAdd, Role: operator, Action: "schedule.add"},
+	{Subject: protocol.SubjectScheduleRemove, Role: operator, Action: "schedule.remove"},
 	{Subject: protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss, Role: operator, Action: "reconcile.accept-loss"},
 	{Subject: inAllNamespaces(protocol.FunctionRedrive), Role: operator, Action: "dlq.redrive"},
 	{Subject: inAllNamespaces(protocol.FunctionRedriveMessage), Role: operator, Action: "dlq.redrive"},

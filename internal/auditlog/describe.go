@@ -66,6 +66,11 @@ func targetOf(request any) string {
 		return pairs("webhook", q.Name)
 	case protocol.WebhookRequest:
 		return pairs("webhook", q.Name)
+	case protocol.ScheduleAddRequest:
+		return pairs("schedule", q.Name, "queue", q.Queue, "topic", q.Topic, "function", q.Function, "namespace", q.Namespace,
+			"cron", q.Cron, "time_zone", q.TimeZone, "replace", q.Replace)
+	case protocol.ScheduleRemoveRequest:
+		return pairs("schedule", q.Name)
 	case protocol.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
 	case protocol.BackupRequest:
@@ -177,10 +182,12 @@ func isExempt(request any) bool {
 
 // isNoOp reports whether a successful request is of a kind that is routinely sent without effect,
 // and had none. Workers define their queues at every start, deployments apply the same
-// configuration repeatedly, and a loss is accepted with one request to every shard.
+// configuration and schedules repeatedly, and a loss is accepted with one request to every shard.
 func isNoOp(request, reply any) bool {
 	switch r := reply.(type) {
 	case protocol.DefineReply:
+		return !r.Changed
+	case protocol.ScheduleAddReply:
 		return !r.Changed
 	case protocol.ConfigEditReply:
 		edit, _ := request.(protocol.ConfigEdit)

@@ -63,6 +63,12 @@ var samples = map[string]struct {
 	},
 	protocol.SubjectWebhookRotate: {protocol.WebhookRotateRequest{Name: "w", Secret: secret}, protocol.Webhook{SecretRef: secret}, "webhook=w", ""},
 	protocol.SubjectWebhookRemove: {protocol.WebhookRequest{Name: "w"}, protocol.Empty{}, "webhook=w", ""},
+	protocol.SubjectScheduleAdd: {
+		protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: "0 3 * * *", Topic: "t", Payload: []byte(secret), Headers: map[string]string{"a": secret}}},
+		protocol.ScheduleAddReply{Changed: true},
+		`schedule=s topic=t cron="0 3 * * *"`, "",
+	},
+	protocol.SubjectScheduleRemove: {protocol.ScheduleRemoveRequest{Name: "s"}, protocol.Empty{}, "schedule=s", ""},
 	protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss: {
 		protocol.AcceptLossRequest{}, protocol.AcceptLossReply{Missing: 2}, "all=true", "missing=2",
 	},

@@ -15,6 +15,7 @@ const (
 	DLQEdit      Feature = "dlq-edit"
 	DLQRetention Feature = "dlq-retention"
 	QueueControl Feature = "queue-control"
+	Schedules    Feature = "schedules"
 
 	BrokerFailover     Feature = "broker-failover"
 	BrokerCertificates Feature = "broker-certificates"
@@ -27,6 +28,7 @@ var features = []Requirement{
 	{DLQEdit, 2, "Edit and import dead letters"},
 	{DLQRetention, 2, "Limit the age and size of dead letters"},
 	{QueueControl, 2, "Pause, peek at and purge queues, and cancel messages"},
+	{Schedules, 2, "Publish messages on cron schedules"},
 	{BrokerFailover, 2, "List several addresses in a broker URL"},
 	{BrokerCertificates, 2, "Log in to a broker with a client certificate"},
 }

@@ -1,5 +1,6 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
-// functions, and stores the configuration, the users and the closed executions.
+// functions, and stores the configuration, the users and the closed executions. It also runs the cron
+// schedules.
 //
 // This package only wires, starts and stops the components in its internal directory.
 package registry
@@ -34,6 +35,7 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+	"github.com/waybill-mq/waybill/services/registry/internal/schedules"
 	"github.com/waybill-mq/waybill/services/registry/internal/workers"
 )
 
@@ -91,6 +93,8 @@ type Service struct {
 	functions  *functions.Provider
 	auditLog   *auditlog.Log
 	accounts   *accounts.Manager
+	schedules  *schedules.Store
+	cron       *schedules.Runner
 	cluster    *cluster.Inspector
 	upgrades   *upgrade.Coordinator
 	gate       *format.Gate
@@ -201,6 +205,8 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
 	})
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
+	s.schedules = &schedules.Store{Bucket: bucket, Gate: s.gate}
+	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
 	return nil
 }
 
@@ -221,6 +227,9 @@ func (s *Service) startBackground(ctx context.Context) error {
 	wg.Go(func() { s.config.Watch(background) })
 	wg.Go(func() { s.cluster.Prepare(background) })
 	wg.Go(func() { s.config.RetireReplaced(background) })
+	if !s.o.Offline {
+		wg.Go(func() { s.cron.Run(background) })
+	}
 	select {
 	case <-read:
 		return nil
@@ -232,7 +241,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 func (s *Service) serve(service *mesh.Service) error {
 	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
 	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
-	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service),
+	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
 		mesh.Endpoint(service, "register", protocol.SubjectRegister, s.workers.Register),
 		mesh.Endpoint(service, "deregister", protocol.SubjectDeregister, s.workers.Deregister),
 		mesh.Endpoint(service, "workers", protocol.SubjectWorkers, s.workers.ListWorkers),
@@ -286,11 +295,13 @@ func (s *Service) Err() error { return s.err }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
 	registered, subscriptions, served := s.workers.Size()
+	failing, failures := s.cron.Stats()
 	return protocol.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
-		Counters: map[string]uint64{},
+		Counters: map[string]uint64{"schedule_failures": failures},
 		Gauges: map[string]float64{
 			"workers": float64(registered), "subscriptions": float64(subscriptions), "functions": float64(served),
+			"schedules_failing": float64(failing),
 		},
 	}, nil
 }

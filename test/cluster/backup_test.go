@@ -4,6 +4,7 @@ package cluster_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
@@ -235,13 +237,14 @@ func importDeadLetters(t *testing.T, m *harness.Mesh, queue string, n int) (id s
 	return id
 }
 
-// startIncident pauses a queue, edits a dead letter and starts a slow bulk discard. The returned
-// function checks their state in a mesh that was restored from a later backup.
+// startIncident pauses a queue, edits a dead letter, adds a schedule and starts a slow bulk discard. The
+// returned function checks their state in a mesh that was restored from a later backup.
 func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.Mesh)) {
 	t.Helper()
 	edited := importDeadLetters(t, m, "/queue/incident/edited", 1)
 	runOK(t, m, "dlq", "edit", edited, "--patch", `[{"op":"add","path":"/fixed","value":true}]`)
 	runOK(t, m, "queue", "pause", "incident/edited")
+	runOK(t, m, "schedule", "add", "probe", "* * * * * *", "--topic", "probes")
 	importDeadLetters(t, m, "/queue/incident/discarded", 3)
 	task := m.StartTask(protocol.TaskDiscard, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Queue: "/queue/incident/discarded"}, Rate: 0.001})
 	m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.Done == 1 })
@@ -251,6 +254,12 @@ func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.
 			t.Errorf("got %+v, want the edited dead letter with its original payload", got)
 		}
 		wantOutput(t, runOK(t, restored, "queue", "pause", "incident/edited"), "already paused")
+		since := time.Now()
+		harness.Await(t, "the restored schedule publishes", func() bool {
+			var page protocol.SchedulesPage
+			err := json.Unmarshal([]byte(restored.Get("/api/v1/schedules")), &page)
+			return err == nil && len(page.Schedules) == 1 && page.Schedules[0].LastRun.After(since)
+		})
 		if got := restored.AwaitTask(task.ID, func(protocol.Task) bool { return true }); got.State != protocol.TaskPaused {
 			t.Errorf("got %+v, want a paused task", got)
 		}

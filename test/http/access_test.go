@@ -153,6 +153,7 @@ var operationAccess = map[string]string{
 	"list-tasks": "viewer", "show-task": "viewer",
 	"edit-dead-letter": "operator", "import-dead-letters": "operator",
 	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
+	"list-schedules": "viewer", "add-schedule": "operator", "remove-schedule": "operator",
 
 	"remove-job-queue": "operator", "close-execution": "operator", "purge-execution": "operator", "reopen-execution": "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",

@@ -50,6 +50,7 @@ var documents = []any{
 	protocol.User{}, protocol.Restrictions{}, protocol.Credential{}, protocol.UserList{}, protocol.UserAddRequest{}, protocol.UserRotateRequest{}, protocol.UserLimitsRequest{}, protocol.UserRemoveRequest{},
 	protocol.ConfigHistoryRequest{}, protocol.ConfigHistory{},
 	protocol.Task{}, protocol.TaskStartRequest{}, protocol.TaskRequest{}, protocol.TaskResumeRequest{}, protocol.TasksRequest{}, protocol.TasksPage{},
+	protocol.ScheduleSpec{}, protocol.Schedule{}, protocol.ScheduleAddRequest{}, protocol.ScheduleAddReply{}, protocol.ScheduleRemoveRequest{}, protocol.SchedulesRequest{}, protocol.SchedulesPage{},
 	protocol.AuditLogRequest{}, protocol.AuditLogPage{}, protocol.AuditLogEntry{},
 	protocol.UpgradeStatus{}, protocol.UpgradeInstance{}, protocol.UpgradeFeature{}, protocol.FinalizeRequest{}, protocol.FinalizeReply{},
 	protocol.BackupRequest{}, protocol.NodeRemoveRequest{}, protocol.ClusterStatus{}, protocol.ClusterNode{}, protocol.ClusterStore{}, protocol.Replica{}, protocol.ClusterInstance{},

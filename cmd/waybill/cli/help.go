@@ -94,6 +94,10 @@ var examples = map[string]string{
 	"webhook rotate": "waybill webhook rotate parser",
 	"webhook rm":     "waybill webhook rm parser",
 
+	"schedule add": "waybill schedule add nightly '30 2 * * *' --queue reports/build --time-zone Europe/Berlin\nwaybill schedule add heartbeat '*/10 * * * * *' ping --topic heartbeats\nwaybill schedule add cleanup @hourly '{\"days\": 30}' --queue default --function files::clean --replace",
+	"schedule ls":  "waybill schedule ls\nwaybill schedule ls --json",
+	"schedule rm":  "waybill schedule rm nightly",
+
 	"user add":         "waybill user add ops --role operator\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
 	"user ls":          "waybill user ls",
 	"user limits":      "waybill user limits parser\nwaybill user limits parser workers=5000 connections=5000",
@@ -171,7 +175,7 @@ var examples = map[string]string{
 // details holds the long help of the commands that need more than their summary line.
 var details = map[string]string{
 	"audit ls":            "Lists failed requests too. The actor is the authenticated user, or local for a client that did not log in as a user. The log keeps the newest 5,000 entries of each actor and 50,000 in total.",
-	"backup":              "Includes messages on the builtin broker, delayed messages, dead letters, the configuration, users, webhooks and the audit log. Messages on external brokers are not included. The mesh keeps running. On a secured mesh, the command requires the role admin.",
+	"backup":              "Includes messages on the builtin broker, delayed messages, dead letters, the configuration, users, webhooks, schedules and the audit log. Messages on external brokers are not included. The mesh keeps running. On a secured mesh, the command requires the role admin.",
 	"restore":             "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
@@ -205,6 +209,8 @@ var details = map[string]string{
 	"queue define":        "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
 	"queue show":          "For a named queue, the output includes its definition.",
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
+	"schedule add":        "Repeating the command changes nothing. After an outage, the ticks of the last two minutes are published, or else the latest missed tick. A time of day that daylight saving skips runs at the change, and one that it repeats runs once. Messages have the headers x-schedule-name and x-schedule-tick.",
+	"schedule ls":         "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed. With --json, the output also has the payloads, headers and full errors.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
 	"task cancel":         "Messages that the task has already redriven or discarded are not restored.",
 	"task ls":             "A task is a bulk redrive or discard that runs in the mesh. The list has all running and paused tasks, and the last 100 that ended.",

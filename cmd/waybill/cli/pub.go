@@ -93,25 +93,27 @@ func (c *publishFlags) options() ([]client.PublishOption, error) {
 	}
 	opts = append(opts, c.pubOrder.options()...)
 	opts = append(opts, client.DedupID(c.DedupID))
-	headers, err := c.headers()
-	return append(opts, headers...), err
+	headers, err := parseHeaders(c.Header)
+	for name, value := range headers {
+		opts = append(opts, client.Header(name, value))
+	}
+	return opts, err
 }
 
-func (c *publishFlags) headers() ([]client.PublishOption, error) {
-	var opts []client.PublishOption
-	seen := make(map[string]bool, len(c.Header))
-	for _, h := range c.Header {
+// parseHeaders parses the values of --header.
+func parseHeaders(flags []string) (map[string]string, error) {
+	headers := make(map[string]string, len(flags))
+	for _, h := range flags {
 		name, value, ok := strings.Cut(h, "=")
 		if !ok {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --header %q: must be NAME=VALUE", h)
 		}
-		if seen[name] {
+		if _, seen := headers[name]; seen {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "duplicate --header %s: a header can have only one value", name)
 		}
-		seen[name] = true
-		opts = append(opts, client.Header(name, value))
+		headers[name] = value
 	}
-	return opts, nil
+	return headers, nil
 }
 
 type pubQueueCmd struct {

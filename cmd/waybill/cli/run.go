@@ -71,6 +71,7 @@ type commands struct {
 	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`
 	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
+	Schedule     scheduleCmd     `cmd:"" group:"manage" help:"Manage cron schedules, which publish messages periodically."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`

@@ -8,6 +8,9 @@ await run(async (page) => {
   const task = await api('/tasks', { kind: 'redrive', selector: { cause: causes[1].id }, rate: 0.2 });
   const { message_id: id, queue } = causes.find((c) => c.pattern.includes('currency')).sample;
   await api(`/dead-letters/${id}/edit`, { queue, patch: [{ op: 'replace', path: '/currency', value: 'EUR' }] });
+  await api('/schedules', { name: 'nightly-report', cron: '30 2 * * mon-fri', time_zone: 'Europe/Berlin', queue: 'reports/build' });
+  await api('/schedules', { name: 'heartbeat', cron: '* * * * * *', topic: 'heartbeats' });
+  await api('/schedules', { name: 'warm-cache', cron: '* * * * * *', queue: 'caches', function: 'cache::warm' });
 
   for (const [name, route, text] of [
     ['queues', 'queues', 'No consumers'],
@@ -15,6 +18,7 @@ await run(async (page) => {
     ['topics', 'topics', 'Consumer group'],
     ['executions', 'executions', 'checkout'],
     ['delayed', 'delayed', 'Scheduled'],
+    ['schedules', 'schedules', 'NOT_FOUND'],
     ['dead-letters', `dead-letters?cause=${causes[0].id}`, 'Messages with this cause'],
     ['tasks', 'tasks', task.id],
     ['task', `tasks/${task.id}`, 'Remaining'],
@@ -50,6 +54,19 @@ await run(async (page) => {
   await inspect(page, 'redrive-dialog');
   await page.keyboard.press('Escape');
   await page.getByRole('dialog').waitFor({ state: 'detached' });
+
+  await open(page, 'schedules');
+  await click(page, 'Add schedule');
+  for (const [name, value] of Object.entries({ name: 'digest', cron: '@weekly', destination: 'mail/digest', payload: 'Grüße', headers: 'kind=a=b' })) {
+    await page.locator(`dialog [name=${name}]`).fill(value);
+  }
+  await inspect(page, 'schedule-dialog');
+  await confirm(page, 'Add');
+  const [digest] = (await api('/schedules')).schedules;
+  assert.deepEqual([Buffer.from(digest.payload, 'base64').toString(), digest.headers], ['Grüße', { kind: 'a=b' }]);
+  await click(page.getByRole('row', { name: 'digest' }), 'Remove');
+  await confirm(page, 'Remove schedule');
+  await page.getByRole('row', { name: 'digest' }).waitFor({ state: 'detached' });
 
   await page.keyboard.press('f');
   await page.keyboard.type(id);

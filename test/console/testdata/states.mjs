@@ -5,7 +5,7 @@ import { expectedErrors, inspect, open, run, see } from './browser.mjs';
 await run(async (page) => {
   for (const [route, text] of Object.entries({
     '': 'No queues yet', topics: 'No topics yet', executions: 'No executions yet', delayed: 'No delayed messages', tasks: 'No tasks yet',
-    workers: 'No workers are connected', nowhere: 'Page not found', 'dead-letters': 'No dead letters',
+    schedules: 'No schedules yet', workers: 'No workers are connected', nowhere: 'Page not found', 'dead-letters': 'No dead letters',
   })) {
     await open(page, route);
     await see(page, text);

@@ -90,6 +90,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	}
 	registerWebhooks(api, ac)
 	registerTasks(api, ac)
+	registerSchedules(api, ac)
 	addSpecification(mux, api.OpenAPI())
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {

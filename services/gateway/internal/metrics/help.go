@@ -33,6 +33,8 @@ var counterHelp = map[string]string{
 	protocol.CountExpired:            "Dead letters deleted because they exceeded dead_letters.max_age_ms or dead_letters.max_bytes. They are also counted as discarded.",
 	protocol.CountUnverified:         "Messages absent from a remote broker but possibly not lost: an unclean failover or a consumer outside Waybill can explain their absence.",
 	protocol.CountUnverifiedAccepted: "Messages absent from a remote broker but possibly not lost, whose absence an operator has accepted.",
+
+	"schedule_failures": "Failed attempts to publish a tick of a cron schedule, and times that missed ticks were skipped. Each registry counts from its own start.",
 }
 
 // gaugeHelp maps the names of service gauges to help texts.
@@ -49,6 +51,7 @@ var gaugeHelp = map[string]string{
 	"workers":                  "Registered workers, summed over the service's instances.",
 	"subscriptions":            "Registered subscriptions, summed over the service's instances.",
 	"functions":                "Registered functions, summed over the service's instances.",
+	"schedules_failing":        "Cron schedules whose last attempt to publish failed, summed over the service's instances.",
 	"queues_without_consumers": "Queues that hold messages, have no consumer and are not paused.",
 	"queues_paused":            "Queues that an operator has paused.",
 	"stalled_seconds":          "Longest observed time, in seconds, that the same message has been at the head of its queue. Paused queues are excluded.",

@@ -20,7 +20,7 @@ import (
 )
 
 // BucketName is the KV bucket that stores workers, queue options, the id reservations of durable
-// topic subscribers, closed executions and the configuration.
+// topic subscribers, closed executions, cron schedules and the configuration.
 const BucketName = layout.RegistryBucket
 
 // subjectPrefix is followed by a key in the subjects of the bucket's stream.

@@ -16,6 +16,7 @@ import { messagePage } from './pages/message.js';
 import { overviewPage } from './pages/overview.js';
 import { queuePage } from './pages/queue.js';
 import { queuesPage } from './pages/queues.js';
+import { schedulesPage } from './pages/schedules.js';
 import { taskPage, tasksPage } from './pages/tasks.js';
 import { topicsPage } from './pages/topics.js';
 import { workersPage } from './pages/workers.js';
@@ -29,6 +30,7 @@ const routes = [
   { path: 'topics', title: 'Topics', symbol: 'topics', key: 't', list: topicsPage },
   { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage },
   { path: 'delayed', title: 'Delayed', symbol: 'clock', key: 'l', list: delayedPage },
+  { path: 'schedules', title: 'Schedules', symbol: 'calendar', key: 's', list: schedulesPage },
   { path: 'dead-letters', title: 'Dead letters', symbol: 'warning', key: 'd', group: 'Recovery', list: deadLettersPage, item: deadLetterPage },
   { path: 'tasks', title: 'Tasks', symbol: 'tasks', key: 'r', list: tasksPage, item: taskPage },
   { path: 'workers', title: 'Workers', symbol: 'workers', key: 'w', group: 'System', list: workersPage },

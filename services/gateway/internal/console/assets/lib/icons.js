@@ -9,6 +9,7 @@ const paths = {
   topics: 'M1.5 8h12.5M5 8c3 0 2-5 5-5h4M5 8c3 0 2 5 5 5h4',
   executions: 'M2 2h5v5H2zM9 9h5v5H9zM4.5 7v4.5H9',
   clock: `${circle}M8 4.5V8l2.5 1.5`,
+  calendar: 'M2 3.5h12v10.5H2zM2 7h12M5 1.75V4.5M11 1.75V4.5',
   warning: 'M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.01',
   tasks: 'M2 4l1.5 1.5L6 3M2 11l1.5 1.5L6 10M9 4.5h5M9 11.5h5',
   workers: 'M4 4h8v8H4zM6.5 1.5V4M9.5 1.5V4M6.5 12v2.5M9.5 12v2.5M1.5 6.5H4M1.5 9.5H4M12 6.5h2.5M12 9.5h2.5',

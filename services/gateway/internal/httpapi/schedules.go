@@ -1,0 +1,46 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type addScheduleInput struct {
+	Replace bool `query:"replace" doc:"Replace an existing schedule of this name. Without it, a different definition returns CONFLICT."`
+	Body    protocol.ScheduleSpec
+}
+
+type scheduleInput struct {
+	Name string `path:"name" doc:"The schedule's name."`
+}
+
+// registerSchedules registers the operations on cron schedules.
+func registerSchedules(api huma.API, ac *admin.Client) {
+	schedules, tags := admin.NewScheduleClient(ac), []string{"schedules"}
+	addOperation(api, viewer, huma.Operation{
+		OperationID: "list-schedules", Method: http.MethodGet, Path: "/schedules", Tags: tags,
+		Summary: "List all cron schedules with their next and last runs, ordered by name",
+	}, func(ctx context.Context, _ *struct{}) (*response[protocol.SchedulesPage], error) {
+		return respond(schedules.List(ctx, protocol.SchedulesRequest{}))
+	})
+	addOperation(api, operator, huma.Operation{
+		OperationID: "add-schedule", Method: http.MethodPost, Path: "/schedules", Tags: tags,
+		Summary: "Add a cron schedule that publishes one message at each tick",
+		Description: "Set either `topic` or `queue`. A named queue also needs `function`. The payload is in base64. " +
+			"Repeating a request changes nothing, and `changed` is then false.",
+	}, func(ctx context.Context, in *addScheduleInput) (*response[protocol.ScheduleAddReply], error) {
+		return respond(schedules.Add(ctx, protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}))
+	})
+	addOperation(api, operator, huma.Operation{
+		OperationID: "remove-schedule", Method: http.MethodDelete, Path: "/schedules/{name}", Tags: tags,
+		Summary: "Remove a cron schedule and keep the messages that it has published",
+	}, func(ctx context.Context, in *scheduleInput) (*empty, error) {
+		_, err := schedules.Remove(ctx, protocol.ScheduleRemoveRequest{Name: in.Name, Actor: actorHTTP})
+		return nil, err
+	})
+}

@@ -1,0 +1,121 @@
+package schedules
+
+import (
+	"sort"
+	"strings"
+	"time"
+	_ "time/tzdata" // container images and Windows have no zone database
+
+	"github.com/robfig/cron/v3"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// catchUpWindow is how late a tick may be and still be published although a newer tick is due.
+	catchUpWindow = 2 * time.Minute
+
+	maxExpressionBytes = 256
+	allHours           = 1<<24 - 1
+	day                = 24 * time.Hour
+)
+
+// calendar computes the ticks of a cron expression in a time zone.
+type calendar struct {
+	// wall matches wall clock readings, which are represented as times in UTC. The library's own zone
+	// support would drop a tick in a skipped hour and double one in a repeated hour.
+	wall *cron.SpecSchedule
+	zone *time.Location
+}
+
+// parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
+func parseCalendar(expression, zoneName string) (*calendar, error) {
+	zone, err := time.LoadLocation(zoneName)
+	if err != nil || zoneName == "Local" || zoneName == "localtime" { // the local zone can differ between registries
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q: use an IANA name such as Europe/Berlin or UTC", zoneName)
+	}
+	invalid := func(cause string) error {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid cron expression %.100q: %s; use [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\", "+
+			"or @hourly, @daily, @weekly, @monthly or @yearly", expression, cause)
+	}
+	if len(expression) > maxExpressionBytes {
+		return nil, invalid("it is too long")
+	}
+	if strings.Contains(expression, "=") { // the parser panics on some TZ= prefixes
+		return nil, invalid("the time zone is a separate setting")
+	}
+	parsed, err := cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor).Parse(expression)
+	if err != nil {
+		return nil, invalid(err.Error())
+	}
+	wall, ok := parsed.(*cron.SpecSchedule)
+	if !ok {
+		return nil, invalid("@every is not supported")
+	}
+	if min(wall.Second, wall.Minute, wall.Hour, wall.Dom, wall.Month, wall.Dow) == 0 { // Next would test every second of five years
+		return nil, invalid("a field has no value")
+	}
+	wall.Location = time.UTC
+	if wall.Next(time.Unix(0, 0)).IsZero() {
+		return nil, invalid("no date matches it")
+	}
+	return &calendar{wall, zone}, nil
+}
+
+// next returns the first tick after a time, in UTC, or the zero time if there is none within five years.
+//
+// An expression that matches every hour follows elapsed time across a daylight saving change. Any other
+// expression names times of day: those in a skipped hour become one tick at the change, and those in a
+// repeated hour tick only in its first pass.
+func (c *calendar) next(after time.Time) time.Time {
+	// Each iteration searches from the time at to the end of a period with a constant UTC offset.
+	for at := after.UTC().Truncate(time.Second).Add(time.Second); ; {
+		start, end := at.In(c.zone).ZoneBounds()
+		if !end.IsZero() && !end.After(at) { // ZoneBounds can end a leap year one day early
+			end = at.Truncate(day).Add(day)
+		}
+		offset := c.offset(at)
+		reading := at.Add(offset)
+		if c.wall.Hour&allHours != allHours && !start.IsZero() {
+			if reached := start.Add(c.offset(start.Add(-time.Second))); at.Equal(start) || reading.Before(reached) {
+				reading = reached // continue from the reading at which the previous period ended
+			}
+		}
+		match := c.wall.Next(reading.Add(-time.Second))
+		if match.IsZero() {
+			return match
+		}
+		tick := match.Add(-offset).UTC()
+		switch {
+		case tick.Before(at): // the clock skipped the matching time
+			return at
+		case end.IsZero() || tick.Before(end):
+			return tick
+		}
+		at = end.UTC()
+	}
+}
+
+// offset returns the zone's offset from UTC at t.
+func (c *calendar) offset(t time.Time) time.Duration {
+	_, seconds := t.In(c.zone).Zone()
+	return time.Duration(seconds) * time.Second
+}
+
+// pending returns the tick to publish next if all ticks up to cursor are finished. It skips each tick that
+// is at least catchUpWindow late, except the newest tick that is due.
+func (c *calendar) pending(cursor, now time.Time) time.Time {
+	oldest := now.Add(-catchUpWindow)
+	if first := c.next(cursor); first.IsZero() || first.After(oldest) {
+		return first
+	}
+	if recent := c.next(oldest); !recent.IsZero() && !recent.After(now) {
+		return recent
+	}
+	// The newest due tick is the first second after which no tick is due.
+	second := func(i int) time.Time { return time.Unix(cursor.Unix()+int64(i), 0).UTC() }
+	return second(sort.Search(int(now.Unix()-cursor.Unix()), func(i int) bool {
+		tick := c.next(second(i))
+		return tick.IsZero() || tick.After(now)
+	}))
+}

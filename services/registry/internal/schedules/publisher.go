@@ -1,0 +1,99 @@
+package schedules
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// ShardPublisher is the Publisher that sends to the shard subjects, as the SDK does. The SDK itself is
+// unsuitable, because it sets the expiry of a publish only when it sends it.
+type ShardPublisher struct{ Conn *nats.Conn }
+
+// ShardInfo implements Publisher.
+func (p ShardPublisher) ShardInfo(ctx context.Context) (protocol.ShardInfo, error) {
+	info, err := mesh.Query[protocol.ShardInfo](ctx, p.Conn, protocol.SubjectShardInfo, protocol.Empty{})
+	if err == nil && info.Shards < 1 {
+		err = protocol.Errorf(protocol.CodeInternal, "a router reported %d shards", info.Shards)
+	}
+	return info, err
+}
+
+// Publish implements Publisher. All its errors have a code.
+func (p ShardPublisher) Publish(ctx context.Context, info protocol.ShardInfo, t Tick) (string, error) {
+	msg, err := encode(p.Conn.NewInbox(), info, t)
+	if err != nil {
+		return "", err
+	}
+	reply, err := p.request(ctx, msg)
+	switch {
+	case errors.Is(err, nats.ErrNoResponders):
+		return "", protocol.Errorf(protocol.CodeUnavailable, "no router owns the destination's shard; the message was not stored")
+	case errors.Is(err, nats.ErrMaxPayload):
+		return "", protocol.Errorf(protocol.CodePayloadTooLarge, "the message exceeds the NATS max_payload")
+	case err != nil:
+		return "", protocol.Errorf(protocol.CodeTimeout, "the router did not confirm the publish (%v); the message may have been stored", err)
+	}
+	if refusal := protocol.ParseErrorBody(reply.Data); refusal != nil {
+		return "", refusal
+	}
+	var ack protocol.PublishAck
+	if err := json.Unmarshal(reply.Data, &ack); err != nil || ack.Stream == "" {
+		return "", protocol.Errorf(protocol.CodeInternal, "invalid reply to a publish: %.200q", reply.Data)
+	}
+	return ack.MessageID, nil
+}
+
+// request sends msg and waits for the reply. Unlike nats.Conn.RequestMsg, it keeps the reply subject.
+func (p ShardPublisher) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
+	replies, err := p.Conn.SubscribeSync(msg.Reply)
+	if err != nil {
+		return nil, err
+	}
+	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+	if err := p.Conn.PublishMsg(msg); err != nil {
+		return nil, err
+	}
+	return replies.NextMsgWithContext(ctx)
+}
+
+// encode returns the publish of a tick, with a reply subject below inbox.
+func encode(inbox string, info protocol.ShardInfo, t Tick) (*nats.Msg, error) {
+	s := t.Spec
+	msg := &nats.Msg{Data: s.Payload, Header: nats.Header{}}
+	for name, value := range s.Headers {
+		msg.Header.Set(name, value)
+	}
+	msg.Header.Set(protocol.HeaderScheduleName, s.Name)
+	msg.Header.Set(protocol.HeaderScheduleTick, t.Time.UTC().Format(time.RFC3339))
+	// The id does not depend on when the schedule was added, so it also covers a removal followed by an add.
+	msg.Header.Set(protocol.HeaderDedup, "schedule/"+s.Name+"/"+strconv.FormatInt(t.Time.Unix(), 10))
+
+	subject, shardKey := protocol.PublishTopicSubject(s.Topic), s.Topic+"::"
+	if queue, isNamed := scope.NamedQueue(s.Queue); isNamed {
+		subject, shardKey = protocol.PublishJobSubject(s.Namespace, queue), s.Queue
+		msg.Header.Set(protocol.HeaderFunction, s.Function)
+	} else if s.Queue != "" {
+		execution, route, err := scope.ParseScoped(s.Queue)
+		if err != nil {
+			return nil, err
+		}
+		subject, shardKey = protocol.PublishQueueSubject(execution, route), s.Queue
+	}
+	msg.Subject = protocol.ShardSubject(protocol.ShardOf(shardKey, info.Shards), subject)
+	stamp := protocol.PublishStamp{
+		Producer:  inbox + "." + protocol.PublisherToken(cmp.Or(t.User, "schedule/"+s.Name)),
+		ExpiresMs: info.TimeMs + protocol.PublishTTL.Milliseconds(),
+	}
+	msg.Reply = string(stamp.AppendReply(nil)) + "1"
+	return msg, nil
+}

@@ -1,0 +1,273 @@
+package schedules
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/logthrottle"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+const (
+	// operationTimeout limits each publish and each operation on the bucket.
+	operationTimeout = 5 * time.Second
+	// claimDuration is how long the other registries leave a tick to the one that has claimed it.
+	claimDuration = operationTimeout + time.Second
+	// The delay before a retry is the tick's lateness divided by backoffDivisor, within these bounds.
+	minBackoff     = 500 * time.Millisecond
+	maxBackoff     = 15 * time.Second
+	backoffDivisor = 10
+	// maxSleep limits the effect of a step of the wall clock, which timers do not follow.
+	maxSleep = time.Minute
+	// stopGrace is how long an attempt may continue during a shutdown, so that its result is recorded.
+	stopGrace = time.Second
+	// maxErrorBytes limits the stored text of an error.
+	maxErrorBytes = 512
+)
+
+// errRemoved reports that a schedule no longer exists.
+var errRemoved = errors.New("the schedule was removed")
+
+// Publisher sends the messages of schedules to the routers.
+type Publisher interface {
+	// ShardInfo returns the number of shards and the routers' current time.
+	ShardInfo(ctx context.Context) (protocol.ShardInfo, error)
+	// Publish sends a tick once and returns its message id. The routers must deduplicate it by schedule
+	// name and time, and must refuse it from protocol.PublishTTL after the time in info.
+	Publish(ctx context.Context, info protocol.ShardInfo, t Tick) (string, error)
+}
+
+// Tick is one run of a schedule.
+type Tick struct {
+	Spec *protocol.ScheduleSpec
+	Time time.Time
+	// User is the authenticated user that added the schedule, or empty.
+	User string
+}
+
+// Runner publishes the ticks of all schedules, with one goroutine for each schedule. Any number of
+// registries may run one.
+type Runner struct {
+	bucket    Bucket
+	publisher Publisher
+	log       *slog.Logger
+	failures  atomic.Uint64
+
+	mu    sync.Mutex
+	loops map[string]*loop // by schedule name
+}
+
+// loop is the state of one schedule's goroutine.
+type loop struct {
+	name    string
+	changed chan struct{} // holds a token if the record may have changed since it was read
+	failing atomic.Bool
+}
+
+// NewRunner returns a runner that is ready to Run.
+func NewRunner(bucket Bucket, publisher Publisher, log *slog.Logger) *Runner {
+	return &Runner{bucket: bucket, publisher: publisher, log: logthrottle.New(log), loops: map[string]*loop{}}
+}
+
+// Run publishes ticks until ctx ends, and returns when its goroutines have ended.
+func (r *Runner) Run(ctx context.Context) {
+	var loops sync.WaitGroup
+	attempts, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	r.bucket.Watch(ctx, mesh.Watcher{
+		Keys: keyPrefix + "*",
+		OnEntry: func(_ context.Context, entry jetstream.KeyValueEntry, _ bool) {
+			if l, isNew := r.notify(strings.TrimPrefix(entry.Key(), keyPrefix)); isNew {
+				loops.Go(func() { r.runLoop(attempts, l, ctx.Done()) })
+			}
+		},
+		OnError: func(err error) { r.log.Warn("failed to watch the schedules; retrying", "error", err) },
+	})
+	defer time.AfterFunc(stopGrace, abort).Stop()
+	loops.Wait()
+}
+
+// Stats returns the number of schedules whose last attempt failed, and how often this runner has failed
+// to publish a tick or has skipped ticks. It is safe for concurrent use.
+func (r *Runner) Stats() (failing int, failures uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range r.loops {
+		if l.failing.Load() {
+			failing++
+		}
+	}
+	return failing, r.failures.Load()
+}
+
+// notify wakes a schedule's loop. If it has none, notify returns a new one for the caller to run.
+func (r *Runner) notify(name string) (l *loop, isNew bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if l = r.loops[name]; l == nil {
+		r.loops[name] = &loop{name: name, changed: make(chan struct{}, 1)}
+		return r.loops[name], true
+	}
+	select {
+	case l.changed <- struct{}{}:
+	default:
+	}
+	return l, false
+}
+
+// retire unregisters the loop of a removed schedule. It returns false if the name may be in use again.
+func (r *Runner) retire(l *loop) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(l.changed) > 0 {
+		return false
+	}
+	delete(r.loops, l.name)
+	return true
+}
+
+// runLoop runs a schedule until it is removed or stop is closed. ctx aborts an attempt.
+func (r *Runner) runLoop(ctx context.Context, l *loop, stop <-chan struct{}) {
+	for {
+		wait, err := r.step(ctx, l)
+		switch {
+		case errors.Is(err, errRemoved):
+			if r.retire(l) {
+				return
+			}
+		case errors.Is(err, kv.ErrConflict): // another registry was faster
+			wait = minBackoff
+		case err != nil && ctx.Err() == nil:
+			r.log.Warn("failed to run a schedule; retrying", "schedule", l.name, "error", err)
+			wait = minBackoff
+		}
+		select {
+		case <-stop:
+			return
+		case <-l.changed:
+		case <-time.After(min(wait, maxSleep)):
+		}
+		select {
+		case <-stop: // takes precedence over another attempt
+			return
+		default:
+		}
+	}
+}
+
+// step attempts a schedule's pending tick if it is due and unclaimed. It returns the time until the next step.
+func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
+	reading, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	rec, err := load(reading, r.bucket, l.name)
+	if err != nil {
+		return 0, err
+	}
+	l.failing.Store(rec.Failing)
+	if rec.Removed {
+		_ = r.bucket.PurgeThrough(reading, keyPrefix+l.name, rec.revision) // the watch reports a remaining record again
+	}
+	if !rec.exists() {
+		return 0, errRemoved
+	}
+	c, err := parseCalendar(rec.Cron, rec.TimeZone)
+	if err != nil {
+		return 0, err
+	}
+	tick := c.pending(rec.Cursor, time.Now())
+	if tick.IsZero() {
+		return maxSleep, nil
+	}
+	if wait := max(time.Until(tick), time.Until(rec.NotBefore)); wait > 0 {
+		return wait, nil
+	}
+	return 0, r.attempt(ctx, rec, c.next(rec.Cursor), tick)
+}
+
+// attempt claims a tick, publishes it and records the result. The ticks from first up to tick are skipped.
+func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time) error {
+	// The routers' time is read before the claim, which proves that the tick was still unfinished afterward.
+	// If this process freezes, its publish therefore expires while the routers still remember the
+	// deduplication id of the registry that took over.
+	querying, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	info, err := r.publisher.ShardInfo(querying)
+	if claimErr := r.claim(ctx, rec, first, tick); claimErr != nil {
+		return claimErr
+	}
+	if err != nil {
+		return r.recordFailure(ctx, rec, tick, protocol.Errorf(protocol.CodeUnavailable, "no router is available (%v)", err))
+	}
+	publishing, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	id, err := r.publisher.Publish(publishing, info, Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User})
+	if err != nil {
+		return r.recordFailure(ctx, rec, tick, err)
+	}
+	return r.recordSuccess(ctx, rec.Name, tick, id)
+}
+
+// claim reserves a tick for claimDuration and skips the ticks from first up to it. It returns
+// kv.ErrConflict if the record has changed.
+func (r *Runner) claim(ctx context.Context, rec *record, first, tick time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	now, skips := time.Now().UTC(), first.Before(tick)
+	rec.NotBefore, rec.Cursor = now.Add(claimDuration), tick.Add(-time.Second)
+	if skips && !rec.Failing { // the error of a failing schedule is the reason for the delay
+		rec.LastError = fmt.Sprintf("skipped the missed ticks from %s until before %s", first.Format(time.RFC3339), tick.Format(time.RFC3339))
+		rec.LastErrorAt = now
+	}
+	err := save(ctx, r.bucket, rec)
+	if err == nil && skips {
+		r.failures.Add(1)
+		r.log.Warn("skipped missed ticks of a schedule", "schedule", rec.Name, "from", first, "until", tick)
+	}
+	return err
+}
+
+// recordSuccess finishes a tick even if the claim has expired, so that slow attempts still make progress.
+func (r *Runner) recordSuccess(ctx context.Context, name string, tick time.Time, messageID string) error {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	_, err := update(ctx, r.bucket, name, func(rec *record) (bool, error) {
+		if !rec.exists() || !rec.Cursor.Before(tick) {
+			return false, nil
+		}
+		rec.Cursor, rec.NotBefore = tick, time.Time{}
+		rec.LastRun, rec.LastMessageID, rec.Failing = tick, messageID, false
+		return true, nil
+	})
+	return err
+}
+
+// recordFailure schedules a retry, or drops a tick that the mesh has refused for good. It returns
+// kv.ErrConflict if the record has changed since the claim.
+func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time, cause error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	r.failures.Add(1)
+	r.log.Warn("failed to publish a tick of a schedule", "schedule", rec.Name, "tick", tick, "error", cause)
+	now := time.Now().UTC()
+	rec.Failing, rec.LastError, rec.LastErrorAt = true, truncate(cause.Error(), maxErrorBytes), now
+	switch protocol.CodeOf(cause) {
+	case protocol.CodeUnavailable, protocol.CodeTimeout, protocol.CodeQuotaExceeded, protocol.CodeLimitExceeded, protocol.CodeInternal:
+		rec.NotBefore = now.Add(min(max(now.Sub(tick)/backoffDivisor, minBackoff), maxBackoff))
+	default:
+		rec.Cursor, rec.NotBefore = tick, time.Time{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	return save(ctx, r.bucket, rec)
+}

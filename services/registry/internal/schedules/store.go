@@ -1,0 +1,233 @@
+// Package schedules stores cron schedules and publishes their ticks.
+//
+// Every registry runs every schedule. They compete for each tick with a compare-and-swap on the
+// schedule's record, and the router deduplicates a tick that is attempted more than once. See
+// docs/decisions/0034-cron-schedules.md.
+package schedules
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+const (
+	keyPrefix = "schedule."
+	// requestTimeout limits the storage operations of one request.
+	requestTimeout = 20 * time.Second
+	// pageBytes is the encoded size after which a page ends, so that it fits into one NATS message.
+	pageBytes = 256 << 10
+	// maxActorBytes limits the self-reported name of the user that adds a schedule.
+	maxActorBytes = 128
+)
+
+// Bucket is the part of kv.Bucket that stores schedules.
+type Bucket interface {
+	Get(ctx context.Context, key string, r kvdoc.Record) (uint64, error)
+	Put(ctx context.Context, key string, r kvdoc.Record, expected uint64) (uint64, error)
+	Keys(ctx context.Context, pattern string) ([]string, error)
+	PurgeThrough(ctx context.Context, key string, last uint64) error
+	Watch(ctx context.Context, w mesh.Watcher)
+}
+
+// record is a stored schedule. Its NextRun is not stored.
+type record struct {
+	kvdoc.Header
+	protocol.Schedule
+
+	// User is the authenticated user that added the schedule, if any. Messages count toward its quota.
+	User string `json:"user,omitempty"`
+	// Cursor is the time up to which all ticks have been published, refused or skipped.
+	Cursor time.Time `json:"cursor,omitzero"`
+	// NotBefore is the end of a registry's claim on the pending tick, or of the backoff after a failure.
+	NotBefore time.Time `json:"not_before,omitzero"`
+	// Removed marks a record that is about to be purged.
+	Removed bool `json:"removed,omitempty"`
+
+	revision uint64 // 0 if the key does not exist
+}
+
+func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
+
+// view returns the schedule as replies show it.
+func (r *record) view() protocol.Schedule {
+	s := r.Schedule
+	if c, err := parseCalendar(s.Cron, s.TimeZone); err == nil { // only a registry with older zone data can fail
+		s.NextRun = c.pending(r.Cursor, time.Now())
+	}
+	return s
+}
+
+func load(ctx context.Context, b Bucket, name string) (*record, error) {
+	r := &record{}
+	revision, err := b.Get(ctx, keyPrefix+name, r)
+	r.revision = revision
+	return r, err
+}
+
+// save stores r. It returns kv.ErrConflict if the stored record has changed since r was read or saved.
+func save(ctx context.Context, b Bucket, r *record) error {
+	revision, err := b.Put(ctx, keyPrefix+r.Name, r, r.revision)
+	if err == nil {
+		r.revision = revision
+	}
+	return err
+}
+
+// update applies change to a schedule's record, which may not exist, and stores it if change returns true.
+// It starts again after a concurrent write.
+func update(ctx context.Context, b Bucket, name string, change func(*record) (bool, error)) (*record, error) {
+	for {
+		r, err := load(ctx, b, name)
+		if err != nil {
+			return nil, err
+		}
+		if changed, err := change(r); err != nil || !changed {
+			return r, err
+		}
+		if err := save(ctx, b, r); !errors.Is(err, kv.ErrConflict) {
+			return r, err
+		}
+	}
+}
+
+// Store serves the requests that add, list and remove schedules. It is safe for concurrent use.
+type Store struct {
+	Bucket Bucket
+	Gate   *format.Gate
+
+	adding sync.Mutex // keeps concurrent requests to this registry from exceeding protocol.MaxSchedules
+}
+
+// Serve adds the schedule endpoints to service.
+func (s *Store) Serve(service *mesh.Service) error {
+	return errors.Join(
+		mesh.Endpoint(service, "schedule-add", protocol.SubjectScheduleAdd, s.add),
+		mesh.Endpoint(service, "schedules", protocol.SubjectSchedules, s.list),
+		mesh.Endpoint(service, "schedule-remove", protocol.SubjectScheduleRemove, s.remove),
+	)
+}
+
+// add does not check the destination against the sender's restrictions, because only operators may add
+// schedules and they cannot be restricted.
+func (s *Store) add(ctx context.Context, q protocol.ScheduleAddRequest) (reply protocol.ScheduleAddReply, err error) {
+	if err := normalize(&q.ScheduleSpec); err != nil {
+		return reply, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	s.adding.Lock()
+	defer s.adding.Unlock()
+	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (changed bool, err error) {
+		reply.Changed, err = s.define(ctx, r, &q)
+		return reply.Changed, err
+	})
+	if err != nil {
+		return protocol.ScheduleAddReply{}, err
+	}
+	reply.Schedule = r.view()
+	return reply, nil
+}
+
+// define applies a request to a record and reports whether the record has changed.
+func (s *Store) define(ctx context.Context, r *record, q *protocol.ScheduleAddRequest) (bool, error) {
+	if err := r.Require(s.Gate, format.Schedules); err != nil {
+		return false, err
+	}
+	now, keepsTicks := time.Now().UTC(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
+	switch {
+	case !r.exists():
+		if err := s.checkCapacity(ctx); err != nil {
+			return false, err
+		}
+	case keepsTicks && haveSameMessage(&r.ScheduleSpec, &q.ScheduleSpec):
+		return false, nil
+	case !q.Replace:
+		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)
+	}
+	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
+		r.Cursor, r.NotBefore = now, time.Time{}
+	}
+	r.ScheduleSpec, r.Actor, r.User, r.UpdatedAt = q.ScheduleSpec, truncate(q.Actor, maxActorBytes), mesh.UserOf(ctx), now
+	r.Removed, r.Failing = false, false
+	return true, nil
+}
+
+func (s *Store) checkCapacity(ctx context.Context) error {
+	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
+	if len(keys) >= protocol.MaxSchedules {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the mesh has reached its limit of %d schedules: remove one, or let one schedule's handler publish several messages", protocol.MaxSchedules)
+	}
+	return err
+}
+
+func (s *Store) list(ctx context.Context, q protocol.SchedulesRequest) (protocol.SchedulesPage, error) {
+	page := protocol.SchedulesPage{Schedules: []protocol.Schedule{}}
+	if err := s.Gate.Require(format.Schedules); err != nil {
+		return page, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
+	if err != nil {
+		return page, err
+	}
+	slices.Sort(keys)
+	size := 0
+	for _, key := range slices.DeleteFunc(keys, func(key string) bool { return key <= keyPrefix+q.After }) {
+		if page.More = size >= pageBytes; page.More {
+			break
+		}
+		r, err := load(ctx, s.Bucket, strings.TrimPrefix(key, keyPrefix))
+		if err != nil {
+			return page, err
+		}
+		if !r.exists() {
+			continue
+		}
+		encoded, err := json.Marshal(r.Schedule)
+		if err != nil {
+			return page, err
+		}
+		size += len(encoded)
+		page.Schedules = append(page.Schedules, r.view())
+	}
+	return page, nil
+}
+
+// remove marks the record and then purges it up to that revision. Deleting the key instead could also
+// delete a schedule of the same name that is added in the meantime.
+func (s *Store) remove(ctx context.Context, q protocol.ScheduleRemoveRequest) (protocol.Empty, error) {
+	if err := checkName(q.Name); err != nil {
+		return protocol.Empty{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (bool, error) {
+		if !r.exists() {
+			return false, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
+		}
+		*r = record{Header: r.Header, Removed: true, revision: r.revision}
+		r.Name = q.Name
+		return true, nil
+	})
+	if err == nil {
+		_ = s.Bucket.PurgeThrough(ctx, keyPrefix+q.Name, r.revision) // if this fails, a Runner purges the record
+	}
+	return protocol.Empty{}, err
+}
+
+// truncate shortens text to at most limit bytes of valid UTF-8.
+func truncate(text string, limit int) string {
+	return strings.ToValidUTF8(text[:min(len(text), limit)], "")
+}

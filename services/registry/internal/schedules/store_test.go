@@ -1,0 +1,105 @@
+package schedules
+
+import (
+	"encoding/json"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		for code, changes := range map[protocol.Code][]string{
+			protocol.CodeInvalidName: {`"name": "a.b"`, `"name": ""`, `"queue": "a b/c"`, `"queue": "jobs", "function": "a b"`},
+			protocol.CodeInvalidArgs: {
+				`"cron": ""`, `"cron": "* * * *"`, `"cron": "TZ=UTC"`, `"cron": "@every 5s"`, `"cron": "0 0 30 2 *"`, `"cron": ", * * * * *"`,
+				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`,
+				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
+			},
+			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`},
+			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", protocol.MaxScheduleBytes) + `"}`},
+		} {
+			for _, change := range changes {
+				q := protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: "@daily", Queue: "run/route"}}
+				if err := json.Unmarshal([]byte("{"+change+"}"), &q); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := f.store.add(t.Context(), q); protocol.CodeOf(err) != code {
+					t.Errorf("%.60s: got %v, want %s", change, err, code)
+				}
+			}
+		}
+	})
+}
+
+func TestAdd_IsIdempotentAndNeedsLevel(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		add := func(cron, queue string) (protocol.ScheduleAddReply, error) {
+			return f.store.add(t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: cron, Queue: queue}})
+		}
+		f.store.Gate.Set(format.First)
+		if _, err := add("0 3 * * *", "run/route"); protocol.CodeOf(err) != protocol.CodeUnsupported || len(f.bucket.entries) > 0 {
+			t.Errorf("at level 1: got %v, want UNSUPPORTED and no record", err)
+		}
+		f.store.Gate.Set(format.Newest)
+		if r, err := add("0 3 * * *", "run/route"); err != nil || !r.Changed || time.Until(r.Schedule.NextRun) != 3*time.Hour {
+			t.Errorf("got %+v and %v, want a new schedule that runs at 03:00", r, err)
+		}
+		if r, err := add(" 0  3 * * *", "/queue/run/route"); err != nil || r.Changed {
+			t.Errorf("got %+v and %v, want no change", r, err)
+		}
+		if _, err := add("0 3 * * *", "run/other"); protocol.CodeOf(err) != protocol.CodeConflict {
+			t.Errorf("got %v, want CONFLICT", err)
+		}
+	})
+}
+
+func TestStore_LimitsAndPagesSchedules(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		add := func(i int) error {
+			spec := protocol.ScheduleSpec{Name: strconv.Itoa(i), Cron: "@daily", Topic: "t", Payload: make([]byte, 1000)}
+			_, err := f.store.add(t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: spec})
+			return err
+		}
+		for i := range protocol.MaxSchedules {
+			if err := add(i); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if over, again := add(protocol.MaxSchedules), add(0); protocol.CodeOf(over) != protocol.CodeLimitExceeded || again != nil {
+			t.Errorf("got %v for a new schedule and %v for an existing one, want LIMIT_EXCEEDED and nil", over, again)
+		}
+		listed, pages := 0, 0
+		for q, more := (protocol.SchedulesRequest{}), true; more; pages++ {
+			page, err := f.store.list(t.Context(), q)
+			if err != nil {
+				t.Fatal(err)
+			}
+			listed += len(page.Schedules)
+			q.After, more = page.Schedules[len(page.Schedules)-1].Name, page.More
+		}
+		if listed != protocol.MaxSchedules || pages < 2 {
+			t.Errorf("got %d schedules in %d pages, want all in several", listed, pages)
+		}
+	})
+}
+
+// The routers charge a message to the quota of the publisher that its reply subject names.
+func TestEncode_PublishesAsAuthenticatedUser(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		for user, want := range map[string]string{"alice": "alice", "": "schedule/s"} {
+			q := protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: "@daily", Topic: "t" + user}, Replace: true, Actor: "bob"}
+			f.store.add(mesh.WithUser(t.Context(), user), q)
+			r, _ := load(t.Context(), f.bucket, "s")
+			msg, err := encode("_INBOX.test", protocol.ShardInfo{Shards: 1}, Tick{Spec: &r.ScheduleSpec, User: r.User})
+			if err != nil || protocol.PublisherOf(msg.Reply) != want {
+				t.Errorf("got %+v and %v, want the publisher %s", msg, err, want)
+			}
+		}
+	})
+}

@@ -1,0 +1,33 @@
+package http_test
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestSchedules_AddListAndRemove(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	const path = api + "/schedules"
+	spec := map[string]any{"name": "s", "cron": "@yearly", "queue": "undefined", "function": "f", "payload": []byte("{}")}
+	for _, want := range []bool{true, false} {
+		if got := read[protocol.ScheduleAddReply](t, send(t, m.HTTP, "POST", path, spec), http.StatusOK); got.Changed != want {
+			t.Errorf("got %+v, want changed: %t", got, want)
+		}
+	}
+	spec["cron"] = "* * * * * *"
+	wantProblem(t, send(t, m.HTTP, "POST", path, spec), http.StatusConflict, protocol.CodeConflict)
+	read[protocol.ScheduleAddReply](t, send(t, m.HTTP, "POST", path+"?replace=true", spec), http.StatusOK)
+	harness.Await(t, "the schedule fails, because its named queue does not exist", func() bool {
+		all := read[protocol.SchedulesPage](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK).Schedules
+		return len(all) == 1 && all[0].Failing && string(all[0].Payload) == "{}"
+	})
+	harness.Await(t, "the failure is in the metrics", func() bool {
+		return m.Metric("waybill_schedule_failures_total") > 0 && m.Metric("waybill_schedules_failing") == 1
+	})
+	call(t, m.HTTP, "DELETE", path+"/s", "")
+	wantProblem(t, call(t, m.HTTP, "DELETE", path+"/s", ""), http.StatusNotFound, protocol.CodeNotFound)
+}
