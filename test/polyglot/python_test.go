@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/secured"
 	"github.com/waybill-mq/waybill/test/toolcache"
 )
 
@@ -118,6 +119,20 @@ func TestPython_BlockedHandlerKeepsDelivery(t *testing.T) {
 			d.checkStarts("blocking", 1)
 		})
 	}
+}
+
+func TestPython_RevokedKeyEndsClient(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	user := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
+	d := (&language{"python", pythonDriver}).start(t, m.NATS(), object{"nkey": user.Auth.NKey, "ca": user.Auth.CA})
+	d.work("E1", "jobs", nil)
+	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: user.Name})
+	d.AwaitOutput(regexp.MustCompile("not reconnecting"))
+	if e := d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("E1", "jobs"), "data": "x"}); !strings.Contains(e.Error, "revoked") {
+		t.Errorf("got the error %q, want one that reports the revoked key", e.Error)
+	}
+	d.shutDown()
 }
 
 // pythonWheels returns a cache directory with the wheels that installing the SDK needs.

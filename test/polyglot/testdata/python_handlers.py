@@ -16,7 +16,11 @@ POLL_SECONDS = 0.1
 
 
 def waybill_threads():
-    return [thread.name for thread in threading.enumerate() if thread.name.startswith("waybill")]
+    """Return the names of the SDK's threads that do not end."""
+    threads = [thread for thread in threading.enumerate() if thread.name.startswith("waybill")]
+    for thread in threads:
+        thread.join(TIMEOUT)
+    return [thread.name for thread in threads if thread.is_alive()]
 
 
 class AsyncClientTest(unittest.IsolatedAsyncioTestCase):
