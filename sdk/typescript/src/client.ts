@@ -1,0 +1,395 @@
+import { randomUUID } from "node:crypto";
+import { hostname } from "node:os";
+import { basename } from "node:path";
+import { headers as newHeaders } from "@nats-io/transport-node";
+import { deferred, limitOf } from "./async.js";
+import { keyFileUser } from "./auth.js";
+import { Connection, localUser } from "./connection.js";
+import { type Handler, RequeueError } from "./delivery.js";
+import { Dialer } from "./dialer.js";
+import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import {
+  callFunction,
+  type FunctionHandler,
+  type FunctionName,
+  FunctionServer,
+  type ServedFunction,
+} from "./functions.js";
+import { defaultLogger } from "./logger.js";
+import { type Destination, destinationRule, encodeHeaders, encodeJson, encodePayload, job } from "./message.js";
+import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
+import { checkName, parseRoute, parseTopic } from "./names.js";
+import {
+  type ConnectOptions,
+  type EnqueueOptions,
+  type HandleOptions,
+  type ListenOptions,
+  type ObserveFunctionOptions,
+  type ObserveOptions,
+  type PublishOptions,
+  type QueueConfig,
+  type RequestOptions,
+  type StopOptions,
+  type WorkOptions,
+  queueDefinition,
+  rules,
+  subscriptionSpec,
+} from "./options.js";
+import { type Producer, Publisher } from "./publisher.js";
+import { isDenied, requestService } from "./request.js";
+import { ScopedClient } from "./scoped.js";
+import { Session } from "./session.js";
+import { endFailed, inject, isUnsampled, Tracing } from "./tracing.js";
+import { checkOptions } from "./validate.js";
+import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
+
+const callTimeoutMs = 10_000;
+const noOptions = Object.freeze({});
+
+/** The error of a `publishMany` in which a message failed. Its code is that of the first failure. */
+export class BatchError extends WaybillError {
+  constructor(
+    first: WaybillError,
+    /** One result for each message, in the order of the messages. */
+    readonly results: readonly PromiseSettledResult<Receipt>[],
+  ) {
+    const failed = results.filter(({ status }) => status === "rejected").length;
+    super(first.code, `${failed} of ${results.length} messages failed; the first: ${first.detail}`, { cause: first });
+  }
+}
+
+/**
+ * Connects to a mesh. For a cluster, pass several addresses as an array or separated by commas.
+ *
+ * @throws UNAVAILABLE if no server responds within 5 s, FORBIDDEN if the server rejects the credentials or its
+ * certificate is not trusted, LIMIT_EXCEEDED if the user has too many connections, and INVALID_ARGS or INVALID_NAME for
+ * an invalid option.
+ */
+export async function connect(
+  address: string | readonly string[] = "nats://127.0.0.1:4222",
+  options: ConnectOptions = {},
+): Promise<Client> {
+  checkOptions("connect", options, rules.connect);
+  const { auth = {}, signal } = options;
+  const name = options.name ?? `${hostname()}/${basename(process.argv[1] ?? "node")}`;
+  const user = options.user ?? keyFileUser(auth) ?? localUser;
+  if (!/^[a-z0-9][a-z0-9_-]{0,31}$/.test(user)) {
+    const want = "use 1 to 32 lowercase letters, digits, - or _, starting with a letter or digit";
+    throw new WaybillError("INVALID_NAME", `invalid user name ${quote(user)}: ${want}`);
+  }
+  const connection = new Connection(new Dialer(address, { ...auth }, name), user, options.logger ?? defaultLogger);
+  await connection.open(signal);
+  try {
+    // With the credentials of another user, every request would time out, because no reply could arrive.
+    const inbox = connection.subscribe(connection.newInbox(), () => {});
+    if (await isDenied(connection, inbox, limitOf(connection.defaultTimeoutMs, signal))) {
+      const remedy = "set the option user to the user that they were issued for";
+      throw new WaybillError("FORBIDDEN", `the credentials may not act as user ${user}: ${remedy}`);
+    }
+    connection.unsubscribe(inbox);
+    return new Client(connection, name, options);
+  } catch (error) {
+    await connection.close();
+    throw error;
+  }
+}
+
+/**
+ * A connection to a mesh. Create one per process with {@link connect}. It reconnects indefinitely, unless its
+ * credentials are revoked or expire, and keeps the process alive until it is closed.
+ *
+ * Every method rejects with INVALID_ARGS or INVALID_NAME for an invalid argument or an unknown option, and with
+ * FORBIDDEN for an operation that the client's user may not perform.
+ */
+export class Client {
+  readonly #connection: Connection;
+  readonly #namespace: string;
+  readonly #tracing: Tracing;
+  readonly #publisher: Publisher;
+  readonly #session: Session;
+  readonly #closed = deferred<WaybillError | undefined>();
+  #closing: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(connection: Connection, name: string, options: ConnectOptions) {
+    this.#connection = connection;
+    this.#namespace = options.namespace ?? "default";
+    this.#tracing = new Tracing(options.tracerProvider);
+    this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name);
+    this.#session = new Session(connection, this.#tracing, options.drainTimeoutMs ?? 25_000, {
+      name,
+      namespace: this.#namespace,
+    });
+    connection.on("ended", () => {
+      // The credentials are no longer valid. No outcome can be sent, so the handlers are aborted at once.
+      this.#closing ??= this.#close(AbortSignal.abort()).catch((error: unknown) => {
+        connection.log.warn("failed to stop all handlers", { error: errorText(error) });
+      });
+    });
+  }
+
+  /**
+   * Publishes a message and resolves when it is stored. Concurrent publishes to one destination are stored in the order
+   * of the calls. While the mesh is unavailable, the message is sent again until the timeout, without being stored
+   * twice.
+   *
+   * @throws UNAVAILABLE if the message was not stored, and TIMEOUT if it may have been. Publishing it again is then
+   * safe if you set `dedupId`. For other codes, such as PAYLOAD_TOO_LARGE or QUOTA_EXCEEDED, it was not stored.
+   */
+  publish(to: Destination, data: Payload, options: PublishOptions = noOptions): Promise<Receipt> {
+    // An async function would add two promises to every publish.
+    try {
+      if (options !== noOptions) checkOptions("publish", options, rules.publish);
+      return this.#publish(to, data, options, options);
+    } catch (error) {
+      return Promise.reject(error);
+    }
+  }
+
+  /**
+   * Publishes messages in a pipeline, and resolves with their receipts once all are stored. After a message fails with
+   * UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED, later messages to its destination are not stored ahead of it, so publishing
+   * the failed messages again keeps the order. The timeout applies to each message.
+   *
+   * @throws BatchError, with the result of each message, if any message fails.
+   */
+  async publishMany(messages: readonly Message[], options: RequestOptions = {}): Promise<Receipt[]> {
+    checkOptions("publishMany", options, rules.request);
+    if (!Array.isArray(messages)) throw invalidArgs(`invalid messages ${quote(messages)}: must be an array`);
+    const batch = this.#publisher.newBatch();
+    const results = await Promise.allSettled(
+      messages.map(async (message: Message) => {
+        checkOptions("a message", message, rules.message);
+        return this.#publish(message.to, message.data, message, options, batch);
+      }),
+    );
+    return results.map((result) => {
+      if (result.status === "fulfilled") return result.value;
+      throw result.reason instanceof WaybillError ? new BatchError(result.reason, results) : result.reason;
+    });
+  }
+
+  /**
+   * Adds a job for a function to a named queue, and resolves when it is stored. The input is any JSON value.
+   *
+   * @throws NOT_FOUND if the queue is not defined, and the errors of `publish`.
+   */
+  async enqueue(queue: string, functionId: string, input: unknown, options: EnqueueOptions = {}): Promise<Receipt> {
+    checkOptions("enqueue", options, rules.enqueue);
+    const to = job(queue, options.namespace ?? this.#namespace, functionId);
+    return this.#publish(to, encodeJson("the job's input", input), options, options);
+  }
+
+  /**
+   * Creates or updates a named queue, and resolves with whether its definition changed. Every named queue except
+   * `default` must be defined before use.
+   *
+   * @throws CONFLICT if the queue was changed concurrently or has a different `maxPriority`.
+   */
+  async define(queue: string, config: QueueConfig = {}, options: RequestOptions = {}): Promise<boolean> {
+    checkOptions("the queue's config", config, rules.define);
+    checkOptions("define", options, rules.request);
+    const connection = this.#connection;
+    const request = { queue: checkName("queue", queue), config: queueDefinition(config) };
+    const limit = limitOf(options.timeoutMs ?? connection.defaultTimeoutMs, options.signal);
+    const action = `define the named queue ${queue}`;
+    const reply = await requestService<{ changed: boolean; warnings?: string[] }>(
+      connection,
+      "registry.define",
+      request,
+      action,
+      limit,
+    );
+    for (const warning of reply.warnings ?? []) connection.log.warn("registry warning", { queue, warning });
+    return reply.changed;
+  }
+
+  /**
+   * Subscribes a handler to a route within an execution, and resolves once the subscription is registered. Each message
+   * goes to one of the route's workers.
+   *
+   * @throws CONFLICT if an ordering option contradicts another worker's, and UNAVAILABLE or TIMEOUT if the registry
+   * cannot be reached.
+   */
+  async work(execution: string, route: string, handler: Handler, options: WorkOptions = {}): Promise<Worker> {
+    checkOptions("work", options, rules.work);
+    const spec = {
+      ...subscriptionSpec(options),
+      kind: "work",
+      execution,
+      route: parseRoute(execution, route),
+    } as const;
+    return Subscription.start(this.#session, spec, handler, options.signal);
+  }
+
+  /**
+   * Creates a listener, a non-durable subscription to a topic. Each message gets one attempt, and unhandled messages
+   * are discarded when the listener stops. It throws the errors of `work`.
+   */
+  async listen(topic: string, handler: Handler, options: ListenOptions = {}): Promise<Worker> {
+    checkOptions("listen", options, rules.listen);
+    const spec = { ...subscriptionSpec(options), kind: "listen", topic: parseTopic(topic) } as const;
+    return Subscription.start(this.#session, spec, handler, options.signal);
+  }
+
+  /**
+   * Creates an observer, a durable subscription to a topic with retries. It has its own queue (`observerId`) or shares
+   * one (`consumerGroup`).
+   *
+   * @throws OBSERVER_ID_CONFLICT if another worker holds the id or held it recently, INVALID_FILTER, and the errors of
+   * `work`.
+   */
+  async observe(topic: string, handler: Handler, options: ObserveOptions = {}): Promise<Worker> {
+    checkOptions("observe", options, rules.observe);
+    return Subscription.start(this.#session, observerSpec(topic, options), handler, options.signal);
+  }
+
+  /**
+   * Creates an observer whose handler is a function that this client serves with `handle`. While the client does not
+   * serve the function, messages stay queued without consuming attempts. It throws the errors of `observe`.
+   */
+  async observeFunction(topic: string, functionId: string, options: ObserveFunctionOptions = {}): Promise<Worker> {
+    checkOptions("observeFunction", options, rules.observeFunction);
+    const target = functionName(options.namespace ?? this.#namespace, functionId);
+    const key = `${target.namespace}.${target.id}`;
+    const handler: Handler = (delivery) => {
+      for (const member of this.#session.members) {
+        if (member instanceof FunctionServer && member.key === key) return member.runJob(delivery);
+      }
+      throw new RequeueError(
+        `OBSERVER_NOT_ACTIVE: the function ${target.id} in namespace ${target.namespace} is not served`,
+      );
+    };
+    return Subscription.start(this.#session, { ...observerSpec(topic, options), target }, handler, options.signal);
+  }
+
+  /**
+   * Serves a function's calls and jobs, and resolves once it can be called. They are distributed among all clients that
+   * serve the function.
+   *
+   * @throws UNAVAILABLE or TIMEOUT if the registry cannot be reached.
+   */
+  async handle<I = unknown, O = unknown>(
+    namespace: string,
+    functionId: string,
+    handler: FunctionHandler<I, O>,
+    options: HandleOptions = {},
+  ): Promise<ServedFunction> {
+    checkOptions("handle", options, rules.handle);
+    return FunctionServer.start(
+      this.#session,
+      functionName(namespace, functionId),
+      handler as FunctionHandler,
+      options,
+    );
+  }
+
+  /**
+   * Calls a function with a JSON value and resolves with its output, which is not checked against O. A call is not
+   * retried.
+   *
+   * @throws FUNCTION_NOT_FOUND if no worker serves the function, TIMEOUT if no reply arrives in time (the function may
+   * have run), and the handler's WaybillError or FUNCTION_FAILED if the handler fails.
+   */
+  async call<O = unknown>(
+    namespace: string,
+    functionId: string,
+    input: unknown,
+    options: RequestOptions = {},
+  ): Promise<O> {
+    checkOptions("call", options, rules.request);
+    const limit = limitOf(options.timeoutMs ?? callTimeoutMs, options.signal);
+    return (await callFunction(
+      this.#connection,
+      this.#tracing,
+      functionName(namespace, functionId),
+      input,
+      limit,
+    )) as O;
+  }
+
+  /**
+   * Returns a view of this client that is confined to one execution.
+   *
+   * @throws INVALID_NAME
+   */
+  scoped(execution: string): ScopedClient {
+    return new ScopedClient(this, execution);
+  }
+
+  /**
+   * Shuts down gracefully and disconnects. It stops all subscriptions and functions as `Worker.stop` does, and then
+   * waits for pending publishes, unless the signal has aborted. Later calls return the same result. A handler must not
+   * await it, because it waits for that handler.
+   *
+   * @throws TIMEOUT if a handler is still running 5 s after its signal was aborted. The client is closed regardless.
+   */
+  async close(options: StopOptions = {}): Promise<void> {
+    checkOptions("close", options, rules.abort);
+    return (this.#closing ??= this.#close(options.signal));
+  }
+
+  /**
+   * Resolves when the client has stopped for good: with undefined after `close`, or with a FORBIDDEN error if its
+   * credentials were revoked or have expired. A program that only handles messages should check the result, because it
+   * makes no call that could fail.
+   */
+  closed(): Promise<WaybillError | undefined> {
+    return this.#closed.promise;
+  }
+
+  async #close(signal: AbortSignal | undefined): Promise<void> {
+    try {
+      await this.#session.close(signal);
+    } finally {
+      await this.#publisher.close(signal);
+      const failure = this.#connection.endError;
+      await this.#connection.close();
+      await Promise.all([this.#session.wait(), this.#publisher.wait()]);
+      this.#closed.resolve(failure);
+    }
+  }
+
+  #publish(
+    to: Destination,
+    payload: Payload,
+    message: MessageOptions,
+    request: RequestOptions,
+    batch?: Producer,
+  ): Promise<Receipt> {
+    destinationRule(to, "destination");
+    const data = encodePayload(payload);
+    let headers = encodeHeaders(to, message);
+    const traced = message.headers?.traceparent ? undefined : this.#tracing.startPublish(to.name, data.length);
+    const unsampled = traced !== undefined && isUnsampled(traced.ctx);
+    const carrier = traced && !unsampled ? inject(traced.ctx) : undefined;
+    if (carrier) for (const [name, value] of Object.entries(carrier)) (headers ??= newHeaders()).set(name, value);
+    const timeoutMs = request.timeoutMs ?? this.#connection.defaultTimeoutMs;
+    const hasDedupId = message.dedupId !== undefined;
+    const result = this.#publisher.publish(
+      { to, data, headers, hasDedupId, isUnsampled: unsampled, timeoutMs, signal: request.signal },
+      batch,
+    );
+    const span = traced?.span;
+    if (!span) return result;
+    return result.then(
+      (receipt) => {
+        span.setAttribute("messaging.message.id", receipt.messageId).end();
+        return receipt;
+      },
+      (error: unknown) => {
+        endFailed(span, error);
+        throw error;
+      },
+    );
+  }
+}
+
+function functionName(namespace: string, id: string): FunctionName {
+  return { namespace: checkName("namespace", namespace), id: checkName("function", id) };
+}
+
+function observerSpec(topic: string, options: ObserveOptions): SubscriptionSpec {
+  const observerId = options.observerId ?? (options.consumerGroup === undefined ? randomUUID() : undefined);
+  return { ...subscriptionSpec({ ...options, observerId }), kind: "observe", topic: parseTopic(topic) };
+}

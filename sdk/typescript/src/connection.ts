@@ -1,0 +1,337 @@
+import { randomBytes, randomInt } from "node:crypto";
+import { EventEmitter } from "node:events";
+import { errors, type Msg, type MsgHdrs, type NatsConnection, type Subscription } from "@nats-io/transport-node";
+import { deferred, sleep, Tasks } from "./async.js";
+import { type Dialer, WithdrawnError } from "./dialer.js";
+import { clientClosed, errorText, isTransient, WaybillError } from "./errors.js";
+import { Lease } from "./lease.js";
+import type { Logger } from "./logger.js";
+import { Membership } from "./membership.js";
+
+export const localUser = "local";
+
+const checkIntervalMs = 1000;
+// Silence is counted in checks instead of time, so that a pause of this process is not mistaken for a hung server.
+const maxSilentChecks = { cluster: 4, single: 15 };
+const probeTimeoutMs = { first: 5000, reconnect: 2000 };
+
+/** A subscription that outlives reconnects. */
+export interface Route {
+  readonly subject: string;
+  readonly queue: string | undefined;
+  readonly receive: (msg: Msg) => void;
+  /** Set once NATS has denied the subscription. */
+  isDenied: boolean;
+  current?: Subscription;
+}
+
+interface Events {
+  connected(): void;
+  disconnected(): void;
+  /** The lease was renewed. */
+  renewed(): void;
+  /** NATS denied a publish. */
+  denied(subject: string): void;
+  /** The connection has ended for good. */
+  ended(): void;
+}
+
+/**
+ * The client's connection to NATS. It replaces the reconnect logic of nats.js, which forgets the addresses that an
+ * isolated node withdraws, cannot leave a hung node while a write is blocked, and does not report refused logins.
+ */
+export class Connection {
+  readonly lease = new Lease();
+  /** The start of the subjects that name the client's user, including the final dot. */
+  readonly prefix: string;
+  isClustered = false;
+  /** Whether NATS authenticates clients, and may therefore deny subjects. */
+  isSecured = false;
+  maxPayload = 0;
+  reconnects = 0;
+  /** Why the connection has ended for good. */
+  endError: WaybillError | undefined;
+
+  #nc: NatsConnection | undefined; // undefined while disconnected
+  #address = "";
+  #preferred: string | undefined; // a node outside the minority that the client is leaving
+  readonly #routes = new Set<Route>();
+  readonly #flushes = new Set<(flushed: boolean) => void>();
+  readonly #events = new EventEmitter().setMaxListeners(0);
+  readonly #membership: Membership;
+  readonly #ending = new AbortController();
+  readonly #tasks = new Tasks((error) => this.log.error("connection task failed", { error: errorText(error) }));
+
+  constructor(
+    private readonly dialer: Dialer,
+    readonly user: string,
+    readonly log: Logger,
+  ) {
+    this.prefix = user === localUser ? "wb.v1." : `wb.v1.user.${user}.`;
+    this.#membership = new Membership(dialer.addresses.length);
+  }
+
+  get isOnline(): boolean {
+    return this.#nc?.isClosed() === false;
+  }
+
+  get isIsolated(): boolean {
+    return this.#membership.isMinority();
+  }
+
+  /** The default timeout of operations that must outlast a failover, which stalls a cluster for up to 15 s. */
+  get defaultTimeoutMs(): number {
+    return this.isClustered ? 25_000 : 10_000;
+  }
+
+  /** Adds a listener and returns a function that removes it. */
+  on<E extends keyof Events>(event: E, listener: Events[E]): () => void {
+    this.#events.on(event, listener);
+    return () => void this.#events.off(event, listener);
+  }
+
+  newInbox(): string {
+    return `${this.user === localUser ? "_INBOX" : `_INBOX_${this.user}`}.${randomBytes(12).toString("base64url")}`;
+  }
+
+  /** Returns the error for an action that NATS denied, such as "call function f". */
+  forbidden(action: string): WaybillError {
+    const who = this.user === localUser ? "this NATS login" : `user ${this.user}`;
+    const remedy = "an administrator can list roles and restrictions with `waybill user ls`";
+    return new WaybillError("FORBIDDEN", `${who} may not ${action} (${remedy})`);
+  }
+
+  notConnected(): WaybillError {
+    const remedy = "check that `waybill up` is running";
+    return new WaybillError(
+      "UNAVAILABLE",
+      `not connected to the mesh at ${this.#address}; nothing was sent (${remedy})`,
+    );
+  }
+
+  /** Connects for the first time, and then keeps the connection up until close is called. */
+  async open(signal?: AbortSignal): Promise<void> {
+    const nc = await this.#dialAny(probeTimeoutMs.first, signal);
+    this.isSecured = this.user !== localUser || (this.dialer.hasLogin && nc.info?.auth_required === true);
+    this.#tasks.add(this.#run(nc));
+  }
+
+  async close(): Promise<void> {
+    this.#end(clientClosed());
+    await this.#nc?.close();
+    await this.#tasks.wait();
+  }
+
+  /**
+   * Sends a message and returns true, or returns false if the client is disconnected. Nothing is buffered.
+   *
+   * @throws PAYLOAD_TOO_LARGE
+   */
+  publish(subject: string, data: Uint8Array | string, reply = "", headers?: MsgHdrs): boolean {
+    if (!this.#nc || this.#nc.isClosed()) return false;
+    try {
+      this.#nc.publish(subject, data, headers ? { reply, headers } : { reply });
+      return true;
+    } catch (cause) {
+      if (!errorText(cause).includes("max_payload")) throw new WaybillError("INTERNAL", errorText(cause), { cause });
+      const remedy = "send a reference to the data instead";
+      throw new WaybillError(
+        "PAYLOAD_TOO_LARGE",
+        `the message exceeds the limit of ${this.maxPayload} bytes: ${remedy}`,
+      );
+    }
+  }
+
+  /** Makes a round trip to NATS. The result is false if the connection is down or is lost first. */
+  flush(): Promise<boolean> {
+    if (!this.#nc) return Promise.resolve(false);
+    const { promise, resolve } = deferred<boolean>();
+    this.#flushes.add(resolve); // nats.js never settles the flushes of a closed connection
+    this.#nc.flush().then(
+      () => resolve(true),
+      () => resolve(false),
+    );
+    return promise.finally(() => this.#flushes.delete(resolve));
+  }
+
+  subscribe(subject: string, receive: (msg: Msg) => void, queue?: string): Route {
+    const route = { subject, queue, receive, isDenied: false };
+    this.#routes.add(route);
+    this.#attach(route);
+    return route;
+  }
+
+  unsubscribe(route: Route): void {
+    this.#routes.delete(route);
+    route.current?.unsubscribe();
+  }
+
+  /** Unsubscribes, but still receives the messages that NATS has already sent. */
+  async drain(route: Route): Promise<void> {
+    this.#routes.delete(route);
+    route.current?.drain().catch(() => {}); // fails only if the subscription has ended already
+    await this.flush();
+  }
+
+  #attach(route: Route): void {
+    if (!this.#nc || this.#nc.isClosed()) return;
+    const callback = (error: Error | null, msg: Msg) => {
+      try {
+        if (error) route.isDenied = true;
+        else route.receive(msg);
+      } catch (thrown) {
+        // An exception that reached nats.js would stop it from reading the connection.
+        this.log.warn("ignoring malformed message", { subject: route.subject, error: errorText(thrown) });
+      }
+    };
+    route.current = this.#nc.subscribe(route.subject, route.queue ? { callback, queue: route.queue } : { callback });
+  }
+
+  #end(error: WaybillError): void {
+    if (this.endError) return;
+    this.endError = error;
+    this.#ending.abort();
+    this.#events.emit("ended");
+  }
+
+  async #run(first: NatsConnection): Promise<void> {
+    for (let nc: NatsConnection | undefined = first; nc;) {
+      const cause = await this.#serve(nc);
+      if (this.endError) return;
+      this.log.warn("connection to the mesh lost; reconnecting", { server: this.#address, error: cause });
+      nc = await this.#reconnect(/authentication revoked/i.test(cause));
+      if (!nc) return;
+      this.reconnects++;
+      this.log.info("reconnected to the mesh", { server: this.#address });
+    }
+  }
+
+  /** Uses nc until it is closed, and returns the cause. */
+  async #serve(nc: NatsConnection): Promise<string> {
+    if (this.endError || nc.isClosed()) return nc.close().then(() => "closed during the login");
+    this.#nc = nc;
+    this.isClustered = Boolean(nc.info?.cluster);
+    this.maxPayload = nc.info?.max_payload ?? 0;
+    this.#observeCluster(nc);
+    this.lease.beginRenewal()(); // a new connection holds no old deliveries
+    for (const route of this.#routes) this.#attach(route);
+    this.#tasks.add(this.#readStatus(nc));
+    let cause = "closed by the server";
+    const timer = this.#watch(nc, (reason) => {
+      cause = reason;
+      return nc.close();
+    });
+    this.#events.emit("connected");
+    const error = await nc.closed();
+    clearInterval(timer);
+    this.#nc = undefined;
+    this.lease.expire();
+    for (const resolve of this.#flushes) resolve(false);
+    this.#events.emit("disconnected");
+    return error ? errorText(error) : cause;
+  }
+
+  async #readStatus(nc: NatsConnection): Promise<void> {
+    for await (const status of nc.status()) {
+      if (status.type === "update") this.#observeCluster(nc);
+      if (status.type !== "error") continue;
+      const { error } = status;
+      this.log.debug("NATS connection error", { error: errorText(error) });
+      if (error instanceof errors.PermissionViolationError && error.operation === "publish") {
+        this.#events.emit("denied", error.subject);
+      }
+    }
+  }
+
+  #observeCluster(nc: NatsConnection): void {
+    if (nc.info?.cluster) this.#membership.observe(nc.info.connect_urls ?? []);
+  }
+
+  /** Renews the lease every second, and calls leave if the server hangs or is cut off from its cluster. */
+  #watch(nc: NatsConnection, leave: (reason: string) => Promise<void>): NodeJS.Timeout {
+    let silentChecks = 0;
+    let received = 0;
+    const ping = async () => {
+      const renew = this.lease.beginRenewal();
+      if (!(await this.flush()) || this.#nc !== nc) return;
+      silentChecks = 0;
+      renew();
+      this.#events.emit("renewed");
+    };
+    const leaveMinority = async () => {
+      this.#preferred = await this.#findMajority();
+      if (this.#preferred) await leave("the NATS node is cut off from the majority of its cluster");
+    };
+    return setInterval(() => {
+      const { inMsgs } = nc.stats();
+      if (inMsgs !== received) silentChecks = 0;
+      received = inMsgs;
+      if (silentChecks++ >= maxSilentChecks[this.isClustered ? "cluster" : "single"]) {
+        return this.#tasks.add(leave("the NATS server stopped responding"));
+      }
+      if (this.isClustered && this.#membership.check()) this.#tasks.add(leaveMinority());
+      this.#tasks.add(ping());
+    }, checkIntervalMs);
+  }
+
+  /** Returns a responsive node that the connected node does not reach. Without one, the client stays. */
+  #findMajority(): Promise<string | undefined> {
+    const reached = [this.#address, ...this.#membership.reached()];
+    const others = this.#addresses().filter((address) => !reached.includes(address));
+    const probe = (address: string) => this.dialer.probe(address, probeTimeoutMs.reconnect, this.#ending.signal);
+    return Promise.any(others.map((address) => probe(address).then(() => address))).catch(() => undefined);
+  }
+
+  /** Returns all known addresses in random order, except that a preferred node is first and the latest node is last. */
+  #addresses(): string[] {
+    const shuffled: string[] = [];
+    for (const address of new Set([...this.dialer.addresses, ...this.#membership.members])) {
+      shuffled.splice(randomInt(shuffled.length + 1), 0, address);
+    }
+    const rank = (address: string) => Number(address === this.#address) - Number(address === this.#preferred);
+    return shuffled.sort((a, b) => rank(a) - rank(b));
+  }
+
+  /** Connects to the first server that accepts the login. If none does, it throws the most specific error. */
+  async #dialAny(timeoutMs: number, signal?: AbortSignal): Promise<NatsConnection> {
+    let failure: unknown;
+    for (const address of this.#addresses()) {
+      try {
+        const nc = await this.dialer.dial(address, timeoutMs, signal);
+        this.#address = address;
+        this.#preferred = undefined;
+        return nc;
+      } catch (error) {
+        if (signal?.aborted || error instanceof WithdrawnError) throw error;
+        if (!failure || isTransient(failure)) failure = error;
+      }
+    }
+    throw failure;
+  }
+
+  /** Returns a new connection, or undefined if the connection has ended for good. */
+  async #reconnect(wasRevoked: boolean): Promise<NatsConnection | undefined> {
+    const { signal } = this.#ending;
+    this.#membership.leave();
+    let hasWarned = false;
+    for (let delayMs = randomInt(100); ;) {
+      await sleep(delayMs, signal);
+      if (signal.aborted) return undefined;
+      try {
+        return await this.#dialAny(probeTimeoutMs.reconnect, signal);
+      } catch (error) {
+        if (signal.aborted) return undefined;
+        const isRefusal = error instanceof WaybillError && error.code === "FORBIDDEN";
+        if (error instanceof WithdrawnError || (wasRevoked && isRefusal)) {
+          this.#end(error instanceof WithdrawnError ? error : new WithdrawnError(this.#address, "were revoked"));
+          this.log.error("the credentials are no longer valid; not reconnecting", { error: errorText(this.endError) });
+          return undefined;
+        }
+        // Other refusals may be transient: a restarting mesh refuses every user until its user store is open.
+        if (!isTransient(error) && !hasWarned) this.log.warn("login failed; retrying", { error: errorText(error) });
+        hasWarned ||= !isTransient(error);
+        delayMs = (isTransient(error) ? 100 : 1000) + randomInt(200);
+      }
+    }
+  }
+}

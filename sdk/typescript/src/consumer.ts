@@ -1,0 +1,180 @@
+import type { Connection } from "./connection.js";
+import {
+  acknowledged,
+  type Handler,
+  type Origin,
+  ReceivedDelivery,
+  revoked,
+  settlementOf,
+  shuttingDown,
+} from "./delivery.js";
+import { WaybillError } from "./errors.js";
+import type { Settlement } from "./frames.js";
+import { Limiter } from "./limiter.js";
+import { revalidateIntervalMs, type Revalidator } from "./revalidator.js";
+import { endProcess, type Tracing, withContext } from "./tracing.js";
+import type { Attempt, Tracker } from "./tracker.js";
+import { maxTimerMs } from "./validate.js";
+
+const warningShare = 0.8; // of the timeout
+
+/** The parts of a client that all of its consumers share. */
+export interface Runtime {
+  readonly connection: Connection;
+  readonly tracker: Tracker;
+  readonly revalidator: Revalidator;
+  readonly tracing: Tracing;
+  readonly drainTimeoutMs: number;
+}
+
+export interface ConsumerOptions {
+  /** The queue, topic or function, for logs, errors and spans. */
+  source: string;
+  origin: Origin;
+  /** If it is unset, only the router limits the concurrency. */
+  concurrency: number | undefined;
+  isFifo: boolean;
+}
+
+/** Runs a handler for the deliveries of one subscription, or for the jobs of one function. */
+export class Consumer {
+  isDraining = false;
+  #isFifo: boolean;
+  readonly #limiter: Limiter<Attempt>;
+
+  constructor(
+    private readonly runtime: Runtime,
+    private readonly options: ConsumerOptions,
+    private readonly handler: Handler,
+  ) {
+    this.#isFifo = options.isFifo;
+    this.#limiter = new Limiter(options.concurrency ?? Infinity, (attempt) => this.#start(attempt));
+  }
+
+  receive(attempt: Attempt): void {
+    this.#isFifo = this.options.isFifo || attempt.wire.isFifo;
+    attempt.term = this.runtime.connection.lease.term;
+    this.#submit(attempt);
+  }
+
+  /**
+   * Requeues the deliveries that have not started, and waits for the running handlers.
+   *
+   * @throws TIMEOUT if a handler ignores its aborted signal.
+   */
+  async drain(signal: AbortSignal | undefined): Promise<void> {
+    this.isDraining = true;
+    for (const attempt of this.#limiter.takeQueued()) this.#requeue(attempt);
+    const abort = (attempt: Attempt) => attempt.abort("shutdown", shuttingDown.text);
+    if (await this.#limiter.drain(this.runtime.drainTimeoutMs, signal, abort)) return;
+    const { running } = this.#limiter;
+    for (const attempt of running) {
+      clearTimeout(attempt.timer);
+      if (!this.#isFifo) this.#requeue(attempt); // a requeued FIFO message could run twice concurrently
+    }
+    const result = this.#isFifo
+      ? "their FIFO message groups are blocked until they end or the client closes"
+      : "their messages were requeued";
+    throw new WaybillError(
+      "TIMEOUT",
+      `${running.size} handlers of ${this.options.source} are still running after their signal was aborted; ${result}`,
+    );
+  }
+
+  #submit(attempt: Attempt): void {
+    if (this.isDraining) return this.#requeue(attempt);
+    attempt.startTimeout(performance.now());
+    this.#limiter.submit(attempt);
+  }
+
+  #requeue(attempt: Attempt): void {
+    const { connection, tracker } = this.runtime;
+    // An unconfirmed delivery may have been reassigned under the same token, and an outcome would affect that worker.
+    if (attempt.isRevoked || !connection.lease.covers(attempt.term)) tracker.drop(attempt);
+    else tracker.settle(attempt, shuttingDown);
+  }
+
+  #start(attempt: Attempt): boolean {
+    const { connection, tracker, revalidator } = this.runtime;
+    const now = performance.now();
+    if (this.isDraining) {
+      this.#requeue(attempt);
+    } else if (attempt.reason) {
+      tracker.settle(attempt, revoked); // an operator has cancelled the message
+    } else if (!connection.lease.covers(attempt.term)) {
+      revalidator.defer(attempt, () => this.#submit(attempt)); // a new shard owner restarts the timeout too
+    } else if (now < attempt.deadline) {
+      this.#run(attempt, now);
+      return true;
+    } else if (this.#isFifo) {
+      // The mesh has counted the timeout, but blocks the group until it learns that the handler is not running.
+      tracker.settle(attempt, { outcome: "cancelled", text: "the delivery timed out before its handler started" });
+    } else {
+      tracker.drop(attempt);
+    }
+    return false;
+  }
+
+  #run(attempt: Attempt, now: number): void {
+    const { handler, options, runtime } = this;
+    const { ctx, span } = runtime.tracing.startProcess(options.source, attempt.wire);
+    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt);
+    attempt.isRunning = true;
+    attempt.checkAt = now + revalidateIntervalMs;
+    this.#watch(attempt, now, false);
+    const finish = (settlement: Settlement) => {
+      clearTimeout(attempt.timer);
+      attempt.isRunning = false;
+      if (attempt.isRevoked) runtime.tracker.discard(attempt);
+      else runtime.tracker.settle(attempt, settlement);
+      endProcess(span, settlement);
+      this.#limiter.finish(attempt, !attempt.isOverdue);
+    };
+    let result: unknown;
+    try {
+      result = withContext(ctx, () => handler(delivery));
+    } catch (error) {
+      result = Promise.reject(error);
+    }
+    // The limiter owns this promise: drain waits until finish has been called.
+    Promise.resolve(result).then(
+      () => finish(acknowledged),
+      (error: unknown) => {
+        const settlement = settlementOf(error, attempt);
+        finish(settlement);
+        runtime.connection.log.debug("delivery not acknowledged", {
+          ...this.#logFields(attempt),
+          outcome: settlement.outcome,
+          error,
+        });
+      },
+    );
+  }
+
+  /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */
+  #watch(attempt: Attempt, now: number, hasWarned: boolean): void {
+    if (attempt.deadline === Infinity) return;
+    const { timeoutMs } = attempt.wire;
+    const dueAt = hasWarned ? attempt.deadline : attempt.deadline - (1 - warningShare) * timeoutMs;
+    const onTimer = () => {
+      const later = performance.now();
+      if (later < dueAt) return this.#watch(attempt, later, hasWarned);
+      if (!hasWarned) {
+        const fields = { ...this.#logFields(attempt), timeout_ms: timeoutMs };
+        this.runtime.connection.log.warn(
+          "handler has used 80% of its timeout; raise timeoutMs if it needs longer",
+          fields,
+        );
+        return this.#watch(attempt, later, true);
+      }
+      attempt.isOverdue = true;
+      attempt.abort("timeout", `delivery timed out after ${timeoutMs} ms (set by timeoutMs)`);
+      this.#limiter.releaseSlot();
+    };
+    attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
+  }
+
+  #logFields({ wire }: Attempt) {
+    return { queue: this.options.source, message_id: wire.id, attempt: wire.attempt };
+  }
+}

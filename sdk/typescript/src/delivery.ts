@@ -1,0 +1,155 @@
+import { errorText, HandlerAbortError, RejectError, RetryAfterError } from "./errors.js";
+import type { Settlement, WireDelivery } from "./frames.js";
+import { maxScheduleMs } from "./validate.js";
+
+/** One attempt to process a message. */
+export interface Delivery {
+  /** The message's id. It stays the same across attempts and redrives. */
+  readonly id: string;
+  /** The execution of the queue or subscription, if it has one. */
+  readonly execution: string | undefined;
+  /** Set for a message from an execution's queue. */
+  readonly route: string | undefined;
+  /** Set for a message from a topic. */
+  readonly topic: string | undefined;
+  /** Starts at 1, and is reset by a redrive. */
+  readonly attempt: number;
+  /** The number of failed attempts after which the message is dead-lettered. */
+  readonly maxRetries: number;
+  /** The number of times that the message was redriven. */
+  readonly generation: number;
+  /** The message's ordering key, if it has one. */
+  readonly group: string | undefined;
+  /** 0 to 255. */
+  readonly priority: number;
+  /** The `jobReceipt` with which a job was enqueued. */
+  readonly jobReceipt: string | undefined;
+  /** The publisher's headers. Names are case-sensitive. */
+  readonly headers: Readonly<Record<string, string>>;
+  /** The payload. It shares memory with other deliveries, so copy it if you keep it after the handler has ended. */
+  readonly data: Uint8Array;
+  /** Aborts with a {@link HandlerAbortError} on timeout, shutdown, revocation or cancellation. */
+  readonly signal: AbortSignal;
+  /** Returns the payload decoded as UTF-8. */
+  text(): string;
+  /**
+   * Returns the payload parsed as JSON. The value is not checked against T.
+   *
+   * @throws RejectError if the payload is not JSON, because no retry could succeed.
+   */
+  json<T = unknown>(): T;
+}
+
+/**
+ * Processes one delivery. Returning acknowledges the message. Throwing a {@link RejectError} dead-letters it. Throwing
+ * anything else fails the attempt, so that the message is retried with backoff until its attempts are exhausted.
+ * Throwing the signal's abort error during a shutdown requeues the message without consuming an attempt.
+ */
+export type Handler = (delivery: Delivery) => unknown;
+
+/** Where a subscription's messages come from. */
+export interface Origin {
+  readonly execution?: string | undefined;
+  readonly route?: string | undefined;
+  readonly topic?: string | undefined;
+}
+
+/** An abort signal that is created on first use, because that costs more than the rest of a delivery. */
+export class LazyAbort {
+  reason: HandlerAbortError | undefined;
+  #controller: AbortController | undefined;
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.reason) this.#controller.abort(this.reason);
+    return this.#controller.signal;
+  }
+
+  abort(kind: HandlerAbortError["kind"], message: string): void {
+    this.reason ??= new HandlerAbortError(kind, message);
+    this.#controller?.abort(this.reason);
+  }
+
+  /** Reports whether a handler threw error because of the signal. Node's own functions wrap the reason. */
+  caused(error: unknown): boolean {
+    for (let depth = 0; this.reason && error instanceof Error && depth < 16; depth++, error = error.cause) {
+      if (error.name === "AbortError") return true;
+    }
+    return false;
+  }
+}
+
+export class ReceivedDelivery implements Delivery {
+  readonly id: string;
+  readonly execution: string | undefined;
+  readonly route: string | undefined;
+  readonly topic: string | undefined;
+  readonly attempt: number;
+  readonly maxRetries: number;
+  readonly generation: number;
+  readonly group: string | undefined;
+  readonly priority: number;
+  readonly jobReceipt: string | undefined;
+  readonly data: Buffer;
+  readonly #wireHeaders: Readonly<Record<string, string>>;
+  #headers: Readonly<Record<string, string>> | undefined;
+  readonly #abort: LazyAbort;
+
+  constructor(origin: Origin, wire: WireDelivery, abort: LazyAbort) {
+    this.id = wire.id;
+    this.execution = origin.execution;
+    this.route = origin.route;
+    this.topic = origin.topic;
+    this.attempt = wire.attempt;
+    this.maxRetries = wire.maxRetries;
+    this.generation = wire.generation;
+    this.group = wire.group || undefined;
+    this.priority = wire.priority;
+    this.jobReceipt = wire.headers["Waybill-Receipt"];
+    this.data = wire.data;
+    this.#wireHeaders = wire.headers;
+    this.#abort = abort;
+  }
+
+  get headers(): Readonly<Record<string, string>> {
+    return (this.#headers ??= Object.fromEntries(
+      Object.entries(this.#wireHeaders).filter(([name]) => !/^waybill-/i.test(name)),
+    ));
+  }
+
+  get signal(): AbortSignal {
+    return this.#abort.signal;
+  }
+
+  text(): string {
+    return this.data.toString();
+  }
+
+  json<T>(): T {
+    try {
+      return JSON.parse(this.text()) as T;
+    } catch (cause) {
+      throw new RejectError("the payload is not JSON", { cause });
+    }
+  }
+}
+
+/** Requeues a delivery without consuming an attempt. */
+export class RequeueError extends Error {}
+
+export const acknowledged: Settlement = { outcome: "acknowledged", text: "" };
+export const revoked: Settlement = { outcome: "revoked", text: "" };
+export const shuttingDown: Settlement = { outcome: "cancelled", text: "the worker is shutting down" };
+
+/** Converts the error that a handler threw to its delivery's result. */
+export function settlementOf(error: unknown, abort: LazyAbort): Settlement {
+  const text = errorText(error);
+  if (abort.reason?.kind === "cancelled") return revoked;
+  if (error instanceof RequeueError) return { outcome: "cancelled", text };
+  if (error instanceof RejectError) return { outcome: "rejected", text };
+  if (abort.caused(error)) {
+    return abort.reason?.kind === "shutdown" ? shuttingDown : { outcome: "failed", text: errorText(abort.reason) };
+  }
+  if (!(error instanceof RetryAfterError)) return { outcome: "failed", text };
+  return { outcome: "failed", text, retryAfterMs: Math.min(Math.ceil(error.delayMs), maxScheduleMs) };
+}

@@ -1,0 +1,155 @@
+// Frames batch many deliveries or outcomes into one NATS message. See "Frames" in docs/reference/protocol.md.
+
+const version = 1;
+const flags = { unsampled: 1, fifo: 2, traced: 4 };
+const noHeaders = Object.freeze({});
+
+export interface WireDelivery {
+  readonly subscription: string;
+  readonly token: string;
+  readonly id: string;
+  readonly attempt: number;
+  readonly generation: number;
+  readonly maxRetries: number;
+  readonly timeoutMs: number;
+  readonly priority: number;
+  readonly group: string;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly data: Buffer;
+  readonly isUnsampled: boolean;
+  readonly isFifo: boolean;
+  /** The traceparent header names the router's span for this delivery. */
+  readonly isTraced: boolean;
+}
+
+/** The result of a delivery. The outcome `cancelled` requeues the message without consuming an attempt. */
+export interface Settlement {
+  readonly outcome: "acknowledged" | "failed" | "rejected" | "cancelled" | "revoked";
+  readonly text: string;
+  readonly retryAfterMs?: number;
+}
+
+class Reader {
+  offset = 0;
+  end: number; // of the current item
+
+  constructor(readonly buffer: Buffer) {
+    this.end = buffer.length;
+  }
+
+  /** Advances by length bytes and returns the previous offset. */
+  skip(length: number): number {
+    if (length > this.end - this.offset) throw new Error("the delivery frame is truncated");
+    return (this.offset += length) - length;
+  }
+
+  number(): number {
+    for (let value = 0, scale = 1; ; scale *= 128) {
+      const byte = this.buffer[this.skip(1)] as number;
+      value += (byte & 127) * scale;
+      if (byte < 128) return value;
+    }
+  }
+
+  text(): string {
+    const start = this.skip(this.number());
+    return start === this.offset ? "" : this.buffer.toString("utf8", start, this.offset);
+  }
+
+  uuid(): string {
+    const hex = this.buffer.toString("hex", this.skip(16), this.offset);
+    return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20)}`;
+  }
+
+  headers(): Readonly<Record<string, string>> {
+    let remaining = this.number();
+    if (remaining === 0) return noHeaders;
+    const entries: [string, string][] = [];
+    for (; remaining > 0; remaining--) {
+      const name = this.text();
+      for (let i = 0, values = this.number(); i < values; i++) {
+        const value = this.text();
+        if (i === 0) entries.push([name, value]);
+      }
+    }
+    return Object.fromEntries(entries);
+  }
+
+  delivery(): WireDelivery {
+    const subscription = this.text();
+    const token = this.text();
+    const id = this.uuid();
+    const attempt = this.number();
+    const generation = this.number();
+    const maxRetries = this.number();
+    const timeoutMs = this.number();
+    const priority = this.number();
+    const group = this.text();
+    const headers = this.headers();
+    const data = this.buffer.subarray(this.skip(this.number()), this.offset);
+    const bits = this.offset < this.end ? this.number() : 0;
+    return {
+      subscription,
+      token,
+      id,
+      attempt,
+      generation,
+      maxRetries,
+      timeoutMs,
+      priority,
+      group,
+      headers,
+      data,
+      isUnsampled: (bits & flags.unsampled) !== 0,
+      isFifo: (bits & flags.fifo) !== 0,
+      isTraced: (bits & flags.traced) !== 0,
+    };
+  }
+}
+
+/** Decodes a delivery frame, or throws if it is malformed. The payloads share the memory of frame. */
+export function decodeDeliveries(frame: Uint8Array): { epoch: number; deliveries: WireDelivery[] } {
+  const reader = new Reader(Buffer.from(frame.buffer, frame.byteOffset, frame.length));
+  if (frame[reader.skip(1)] !== version) throw new Error(`unknown frame version ${frame[0]}`);
+  const epoch = reader.number();
+  const deliveries: WireDelivery[] = [];
+  while (reader.offset < frame.length) {
+    const start = reader.skip(reader.number());
+    reader.end = reader.offset;
+    reader.offset = start;
+    deliveries.push(reader.delivery());
+    reader.offset = reader.end; // later versions can append fields
+    reader.end = frame.length;
+  }
+  return { epoch, deliveries };
+}
+
+/** Builds an outcome frame. */
+export class OutcomeFrame {
+  // Each character is one byte. Appending to a string is much faster than many small writes to a Buffer.
+  #bytes = String.fromCharCode(version);
+
+  get size(): number {
+    return this.#bytes.length;
+  }
+
+  /** The token must be ASCII, as every subject token of the mesh is. */
+  add(token: string, { outcome, text, retryAfterMs = 0 }: Settlement): void {
+    let item = sized(token);
+    if (outcome !== "acknowledged")
+      item += sized(outcome) + sized(Buffer.from(text).toString("latin1")) + varint(retryAfterMs);
+    this.#bytes += sized(item);
+  }
+
+  encode(): Buffer {
+    return Buffer.from(this.#bytes, "latin1");
+  }
+}
+
+function varint(n: number): string {
+  return n < 128 ? String.fromCharCode(n) : String.fromCharCode((n % 128) + 128) + varint(Math.floor(n / 128));
+}
+
+function sized(bytes: string): string {
+  return varint(bytes.length) + bytes;
+}

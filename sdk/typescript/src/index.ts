@@ -1,0 +1,27 @@
+export { authFromEnv, type AuthOptions } from "./auth.js";
+export { BatchError, type Client, connect } from "./client.js";
+export type { Delivery, Handler } from "./delivery.js";
+export { type ErrorCode, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
+export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
+export type { Logger } from "./logger.js";
+export { job, queue, topic } from "./message.js";
+export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";
+export type {
+  AbortOptions,
+  ConnectOptions,
+  EnqueueOptions,
+  HandleOptions,
+  ListenOptions,
+  ObserveFunctionOptions,
+  ObserveOptions,
+  OnDeadLetter,
+  PublishOptions,
+  QueueConfig,
+  RequestOptions,
+  StopOptions,
+  SubscriptionOptions,
+  WorkOptions,
+} from "./options.js";
+export type { ScopedClient } from "./scoped.js";
+export { activeContext, withContext } from "./tracing.js";
+export type { Worker } from "./worker.js";

@@ -1,0 +1,32 @@
+/** Well below the 15 s without a keepalive after which the mesh reassigns a worker's deliveries. */
+export const leaseMs = 5000;
+
+/**
+ * Tracks whether the client has been in continuous contact with NATS. Each uninterrupted period is a term. A delivery
+ * that was received in an earlier or expired term may have been reassigned while it waited in a buffer.
+ */
+export class Lease {
+  term = 0;
+  #renewedAt = -Infinity;
+  #renewedAtWall = -Infinity; // the monotonic clock stops while the machine is suspended
+
+  covers(term: number): boolean {
+    return (
+      term === this.term && performance.now() - this.#renewedAt < leaseMs && Date.now() - this.#renewedAtWall < leaseMs
+    );
+  }
+
+  expire(): void {
+    this.#renewedAt = -Infinity;
+  }
+
+  /** Call this before a round trip, and call its result once the round trip has succeeded. */
+  beginRenewal(): () => void {
+    const [startedAt, startedAtWall] = [performance.now(), Date.now()];
+    return () => {
+      if (!this.covers(this.term)) this.term++;
+      this.#renewedAt = startedAt;
+      this.#renewedAtWall = startedAtWall;
+    };
+  }
+}

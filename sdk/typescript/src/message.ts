@@ -1,0 +1,186 @@
+import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
+import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
+import * as is from "./validate.js";
+
+/** Identifies where a message is published. Create one with {@link queue}, {@link topic} or {@link job}. */
+export class Destination {
+  /** The full name: `/queue/<execution>/<route>`, `/topic/<topic>` or `/jobs/<queue>`. */
+  readonly name: string;
+  /** @internal The end of the publish subject. */
+  readonly path: string;
+  /** @internal */
+  readonly functionId: string | undefined;
+
+  /** @internal */
+  constructor(name: string, path: string, functionId?: string) {
+    this.name = name;
+    this.path = path;
+    this.functionId = functionId;
+  }
+}
+
+/**
+ * Returns the destination for a route (a queue name) within an execution (one run of a pipeline).
+ *
+ * @throws INVALID_NAME
+ */
+export function queue(execution: string, route: string): Destination {
+  route = parseRoute(execution, route);
+  return new Destination(`${queuePrefix}${execution}/${route}`, `queue.${execution}.${route}`);
+}
+
+/**
+ * Returns the destination for a topic. Every listener and observer of the topic receives a copy of each message.
+ *
+ * @throws INVALID_NAME
+ */
+export function topic(name: string): Destination {
+  name = parseTopic(name);
+  return new Destination(topicPrefix + name, `topic.${name}`);
+}
+
+/**
+ * Returns the destination for the jobs of a function in a named queue. The payload is the function's JSON input.
+ *
+ * @throws INVALID_NAME
+ */
+export function job(queueName: string, namespace: string, functionId: string): Destination {
+  const name = `/jobs/${checkName("queue", queueName)}`;
+  return new Destination(
+    name,
+    `job.${checkName("namespace", namespace)}.${queueName}`,
+    checkName("function", functionId),
+  );
+}
+
+/** A message's payload. A string is sent as UTF-8. Do not modify a byte array until its publish has settled. */
+export type Payload = string | Uint8Array;
+
+/** The optional fields of a message. */
+export interface MessageOptions {
+  /** Delivered unchanged. Names that start with `Nats-` or `Waybill-`, or that a broker interprets, are reserved. */
+  headers?: Readonly<Record<string, string>> | undefined;
+  /**
+   * Makes publishing idempotent; at most 512 bytes. A second publish with the same id to the same queue or topic within
+   * two minutes is not stored, and returns the receipt of the first.
+   */
+  dedupId?: string | undefined;
+  /** Delays delivery by this many milliseconds, rounded up, for at most ten years. It excludes `deliverAt`. */
+  delayMs?: number | undefined;
+  /** Delays delivery until this time, at most ten years ahead. A past time means immediate delivery. */
+  deliverAt?: Date | undefined;
+  /** The ordering key, at most 256 bytes. A FIFO queue delivers the messages of a group in order, one at a time. */
+  group?: string | undefined;
+  /** 0 (the default) to 255. A priority queue delivers higher values first. */
+  priority?: number | undefined;
+  /** For jobs only: an id of at most 256 bytes that is delivered with the job. */
+  jobReceipt?: string | undefined;
+}
+
+/** A message for `Client.publishMany`. */
+export interface Message extends MessageOptions {
+  to: Destination;
+  data: Payload;
+}
+
+/** Confirms that a message is stored. */
+export interface Receipt {
+  /** The message's id. For a duplicate, it is the id of the original. */
+  readonly messageId: string;
+  /** Whether the `dedupId` was already known, so that nothing new was stored. */
+  readonly duplicate: boolean;
+  /** The position in the queue's log. Several messages can share one. */
+  readonly seq: number;
+  /** The name of the broker that stores the message. */
+  readonly broker: string;
+  /** Describes the weakest stored copy; see docs/reference/protocol.md. */
+  readonly durability: "fsync" | "replicated" | "interval" | "memory" | "none";
+  /** The number of the queue's consumers or the topic's subscribers. */
+  readonly listeners: number;
+}
+
+export const messageRules: is.Rules<MessageOptions> = {
+  headers: is.record,
+  dedupId: is.text,
+  delayMs: is.rule("from 0 to ten years", (v) => typeof v === "number" && v >= 0 && v <= is.maxScheduleMs),
+  deliverAt: is.rule("a Date at most ten years ahead", (v) => v instanceof Date && +v - Date.now() <= is.maxScheduleMs),
+  group: is.text,
+  priority: is.integer(0, 255),
+  jobReceipt: is.text,
+};
+
+export const destinationRule = is.rule("the result of queue(), topic() or job()", (v) => v instanceof Destination);
+
+const maxHeaderBytes = 64 << 10;
+
+export function encodePayload(data: Payload): Uint8Array {
+  if (data instanceof Uint8Array) return data;
+  if (typeof data === "string") return Buffer.from(data);
+  throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
+}
+
+/** Encodes the input or output of a function. Undefined becomes null. */
+export function encodeJson(what: string, value: unknown): string {
+  try {
+    const json = JSON.stringify(value ?? null) as string | undefined;
+    if (json === undefined) throw new Error(`it is a ${typeof value}`);
+    return json;
+  } catch (cause) {
+    throw invalidArgs(`${what} cannot be encoded as JSON: ${errorText(cause)}`, { cause });
+  }
+}
+
+/** Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */
+export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs | undefined {
+  const { dedupId, delayMs, deliverAt, group, priority, jobReceipt } = options;
+  if (delayMs && deliverAt) throw invalidArgs("both delayMs and deliverAt are set: use only one");
+  if (jobReceipt && !to.functionId)
+    throw invalidArgs("jobReceipt is only valid for jobs: use enqueue, or publish to job()");
+  if (dedupId && Buffer.byteLength(dedupId) > 512) {
+    throw new WaybillError("LIMIT_EXCEEDED", "the dedupId exceeds the limit of 512 bytes: use a hash of it");
+  }
+  if (group && Buffer.byteLength(group) > 256)
+    throw invalidArgs(`invalid group ${quote(group)}: must be 1 to 256 bytes`);
+  let headers: MsgHdrs | undefined;
+  const set = (name: string, value: string) => (headers ??= newHeaders()).append(name, checkHeaderValue(name, value));
+  if (options.headers) {
+    let size = 0;
+    for (const [name, value] of Object.entries(options.headers)) {
+      set(checkHeaderName(name), value);
+      size += name.length + Buffer.byteLength(value) + 4;
+    }
+    if (size > maxHeaderBytes) {
+      throw new WaybillError("LIMIT_EXCEEDED", `headers of ${size} bytes exceed the limit of ${maxHeaderBytes}`);
+    }
+  }
+  if (to.functionId) set("Waybill-Function", to.functionId);
+  if (jobReceipt) set("Waybill-Receipt", jobReceipt);
+  if (dedupId) set("Nats-Msg-Id", dedupId);
+  if (delayMs) set("Waybill-Delay-Ms", String(Math.ceil(delayMs)));
+  if (deliverAt) set("Waybill-Deliver-At", String(Math.max(+deliverAt, 0)));
+  if (group) set("Waybill-Group", group);
+  if (priority) set("Waybill-Priority", String(priority));
+  return headers;
+}
+
+// The mesh rejects the names that brokers interpret. These names must not be sent at all, because NATS or the mesh
+// would act on them.
+function checkHeaderName(name: string): string {
+  if (/^(nats-|waybill-|status$)/i.test(name)) {
+    const remedy = "rename it, or use an option such as dedupId, delayMs, group or priority";
+    throw new WaybillError("RESERVED_HEADER", `header ${quote(name)} is reserved: ${remedy}`);
+  }
+  if (!/^[\w!#$%&'*+.^`|~-]+$/.test(name)) {
+    throw invalidArgs(`header name ${quote(name)} is malformed: use only letters, digits and !#$%&'*+-.^_\`|~`);
+  }
+  return name;
+}
+
+function checkHeaderValue(name: string, value: unknown): string {
+  const invalid = (fault: string) => invalidArgs(`the value of header ${quote(name)} ${fault}: encode it`);
+  if (typeof value !== "string") throw invalid("is not a string");
+  if (/[\r\n\0]/.test(value)) throw invalid("contains CR, LF or NUL");
+  if (value.trim() !== value) throw invalid("begins or ends with white space, which NATS strips");
+  return value;
+}

@@ -1,0 +1,273 @@
+import type { TracerProvider } from "@opentelemetry/api";
+import { type AuthOptions, checkAuth } from "./auth.js";
+import { invalidArgs, quote, WaybillError } from "./errors.js";
+import type { Logger } from "./logger.js";
+import { destinationRule, type MessageOptions, messageRules } from "./message.js";
+import * as is from "./validate.js";
+
+export interface AbortOptions {
+  /** Stops the operation, which then rejects with the signal's reason. The operation may still have taken effect. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface RequestOptions extends AbortOptions {
+  /** Limits the operation, in milliseconds. The default is 10 s. On a cluster it is 25 s, except for `call`. */
+  timeoutMs?: number | undefined;
+}
+
+export interface StopOptions {
+  /** Ends the drain timeout early, so that the signals of running handlers are aborted at once. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface ConnectOptions extends AbortOptions {
+  /**
+   * The worker's name in listings, and the publisher in the history of its messages. A restarted worker with the same
+   * name and namespace reclaims its observer ids at once. The default is `<host name>/<script name>`, which changes
+   * when a container is replaced, so set a stable name if you use `observerId`.
+   */
+  name?: string | undefined;
+  /** Qualifies `name`, and is the default namespace of `enqueue` and `observeFunction`. The default is `default`. */
+  namespace?: string | undefined;
+  /** The login and TLS options. By default the client uses no credentials; see `authFromEnv`. */
+  auth?: AuthOptions | undefined;
+  /** The Waybill user that the client acts as. The default is the user that `auth.nkeyFile` names. */
+  user?: string | undefined;
+  /**
+   * How long a shutdown waits for running handlers before it aborts their signals, in milliseconds. The default is 25
+   * s.
+   */
+  drainTimeoutMs?: number | undefined;
+  /** Limits the publishes that await their acknowledgement. Further ones wait in memory. The default is 4,096. */
+  maxPending?: number | undefined;
+  /** By default, warnings and errors go to standard error. */
+  logger?: Logger | undefined;
+  /** Creates the client's spans. The default is OpenTelemetry's global provider. */
+  tracerProvider?: TracerProvider | undefined;
+}
+
+export interface PublishOptions extends MessageOptions, RequestOptions {}
+
+export interface EnqueueOptions extends PublishOptions {
+  /** The function's namespace. The default is the client's. */
+  namespace?: string | undefined;
+}
+
+/** What a FIFO queue does with the rest of a group after one of its messages is dead-lettered. */
+export type OnDeadLetter = "continue" | "block" | "divert";
+
+/**
+ * The options of every subscription. A queue stores its ordering and retry options, and an omitted one keeps its value.
+ */
+export interface SubscriptionOptions {
+  /** The name in listings. The default is the route or topic. */
+  name?: string | undefined;
+  /** Limits the deliveries that this client handles at once, up to 65,536. 0 pauses delivery. The default is 10. */
+  concurrency?: number | undefined;
+  /** Limits one attempt, in milliseconds. The default is 30 minutes, or 30 s for an observer. */
+  timeoutMs?: number | undefined;
+  /** true delivers each group's messages in order, one at a time. false turns that off for the queue. */
+  fifo?: boolean | undefined;
+  /** Applies to a FIFO queue. The default is `continue`. */
+  onDeadLetter?: OnDeadLetter | undefined;
+  /** 1 to 255 enables priorities, and higher priorities count as this value. A FIFO queue has no priorities. */
+  maxPriority?: number | undefined;
+  /** Stops waiting for the registration. It has no effect once the subscription is registered; use `stop` then. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface WorkOptions extends SubscriptionOptions {
+  /** The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3. */
+  maxRetries?: number | undefined;
+  /** The delay before the second attempt, in milliseconds. It doubles up to one hour. The default is 1 s. */
+  backoffMs?: number | undefined;
+}
+
+export interface ListenOptions extends SubscriptionOptions {
+  /** Assigns the subscription to an execution in listings. It still receives all messages of the topic. */
+  execution?: string | undefined;
+}
+
+export interface ObserveOptions extends WorkOptions, ListenOptions {
+  /**
+   * Names the observer's durable queue. Only one worker can hold an id at a time. The default is a random UUID, which
+   * leaves an orphaned queue when the observer stops.
+   */
+  observerId?: string | undefined;
+  /** Shares one durable queue with all observers of the topic that use this name. */
+  consumerGroup?: string | undefined;
+  /** Delivers only the matching messages, such as `{ "input.total": { $gte: 100 } }`; see docs/reference/filters.md. */
+  filter?: Readonly<Record<string, unknown>> | undefined;
+  /** Delivers all messages one at a time, in publish order and regardless of their groups. */
+  serial?: boolean | undefined;
+  /** Enables FIFO order, and takes each message's group from this field of its JSON payload. */
+  groupField?: string | undefined;
+  /** How the retry delay grows from `backoffMs`. The default is `exponential`. */
+  backoffType?: "exponential" | "linear" | "fixed" | undefined;
+  /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
+  initialDelayMs?: number | undefined;
+  /** Fails a delivery that is not settled within this many milliseconds, if that is shorter than `timeoutMs`. */
+  visibilityTimeoutMs?: number | undefined;
+  /**
+   * How long the queue keeps receiving the topic without a subscriber, in milliseconds: up to one year, or Infinity.
+   * The default is 30 s on the builtin broker, and unlimited on other durable brokers.
+   */
+  retentionMs?: number | undefined;
+}
+
+export interface ObserveFunctionOptions extends ObserveOptions {
+  /** The function's namespace. The default is the client's. */
+  namespace?: string | undefined;
+}
+
+export interface HandleOptions {
+  /** Limits the calls, and separately the jobs, that this client handles at once: 1 to 65,536. The default is 10. */
+  concurrency?: number | undefined;
+  /** Stops waiting for the registration. It has no effect once the function is registered; use `stop` then. */
+  signal?: AbortSignal | undefined;
+}
+
+/** Configures a named queue. An omitted field keeps the queue's current value. */
+export interface QueueConfig {
+  /** Only needed, as false, to turn FIFO order off again. */
+  fifo?: boolean | undefined;
+  /** Enables FIFO order. It names the field of a job's input that holds its group. */
+  groupField?: string | undefined;
+  /** Applies to a FIFO queue. The default is `continue`. */
+  onDeadLetter?: OnDeadLetter | undefined;
+  /** Limits the jobs in flight across all workers, from 1 to 65,536. The default is 10. */
+  concurrency?: number | undefined;
+  /** The number of failed attempts, including the first, after which a job is dead-lettered. The default is 3. */
+  maxRetries?: number | undefined;
+  /** The delay before the second attempt, in milliseconds. It doubles up to one hour. The default is 1 s. */
+  backoffMs?: number | undefined;
+  /** Limits one attempt, in milliseconds. The default is 30 minutes. */
+  timeoutMs?: number | undefined;
+  /** 1 to 255 enables priorities. It cannot be changed later. */
+  maxPriority?: number | undefined;
+  /** Names the field of a job's input that holds its priority. */
+  priorityField?: string | undefined;
+}
+
+const maxConcurrency = 65_536;
+const maxRetentionMs = 365 * 24 * 3600_000;
+
+const abort: is.Rules<AbortOptions> = { signal: is.signal };
+const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
+const publish: is.Rules<PublishOptions> = { ...messageRules, ...request };
+const retries = { maxRetries: is.integer(1, 1_000_000), backoffMs: is.duration };
+const delivery = {
+  timeoutMs: is.duration,
+  fifo: is.flag,
+  onDeadLetter: is.oneOf("continue", "block", "divert"),
+  maxPriority: is.integer(1, 255),
+};
+const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...delivery, ...abort };
+const listen: is.Rules<ListenOptions> = { ...subscription, execution: is.name("execution") };
+const observe: is.Rules<ObserveOptions> = {
+  ...listen,
+  ...retries,
+  observerId: is.name("observer"),
+  consumerGroup: is.name("group"),
+  filter: is.record,
+  serial: is.flag,
+  groupField: is.text,
+  backoffType: is.oneOf("exponential", "linear", "fixed"),
+  initialDelayMs: is.integer(0, is.maxScheduleMs),
+  visibilityTimeoutMs: is.duration,
+  retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
+};
+
+/** @internal The rules for the options of each operation. */
+export const rules = {
+  abort,
+  request,
+  publish,
+  listen,
+  observe,
+  connect: {
+    ...abort,
+    name: is.text,
+    namespace: is.name("namespace"),
+    auth: checkAuth,
+    user: is.text,
+    drainTimeoutMs: is.integer(0, is.maxTimerMs),
+    maxPending: is.integer(1, 1 << 20),
+    logger: is.withMethods("debug", "info", "warn", "error"),
+    tracerProvider: is.withMethods("getTracer"),
+  } satisfies is.Rules<ConnectOptions>,
+  message: { ...messageRules, to: destinationRule, data: () => {} },
+  enqueue: { ...publish, namespace: is.name("namespace") } satisfies is.Rules<EnqueueOptions>,
+  work: { ...subscription, ...retries } satisfies is.Rules<WorkOptions>,
+  observeFunction: { ...observe, namespace: is.name("namespace") } satisfies is.Rules<ObserveFunctionOptions>,
+  handle: { ...abort, concurrency: is.integer(1, maxConcurrency) } satisfies is.Rules<HandleOptions>,
+  define: {
+    ...delivery,
+    ...retries,
+    groupField: is.text,
+    concurrency: is.integer(1, maxConcurrency),
+    priorityField: is.text,
+  } satisfies is.Rules<QueueConfig>,
+};
+
+/** @internal Returns the wire form of validated subscription options. JSON omits the undefined fields. */
+export function subscriptionSpec(o: ObserveOptions) {
+  const isFifo = wantsFifo(o.fifo, o.serial || o.groupField !== undefined);
+  const queueConfig = {
+    type: o.serial ? "fifo" : undefined,
+    message_group_field: o.groupField,
+    backoff_type: o.backoffType,
+    delay_seconds: o.initialDelayMs && o.initialDelayMs / 1000,
+    visibility_timeout: o.visibilityTimeoutMs && o.visibilityTimeoutMs / 1000,
+  };
+  return {
+    name: o.name,
+    execution: o.execution,
+    observer_id: o.observerId,
+    group: o.consumerGroup,
+    concurrency: o.concurrency,
+    max_retries: o.maxRetries,
+    backoff_ms: o.backoffMs,
+    timeout_ms: o.timeoutMs,
+    type: isFifo === undefined ? undefined : isFifo ? "fifo" : "concurrent",
+    on_dead_letter: o.onDeadLetter,
+    max_priority: o.maxPriority,
+    filters: o.filter && copyFilter(o.filter),
+    queue_config: Object.values(queueConfig).some((value) => value !== undefined) ? queueConfig : undefined,
+    retention: o.retentionMs === undefined ? undefined : o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`,
+  };
+}
+
+/** @internal Returns the wire form of a validated QueueConfig. */
+export function queueDefinition(config: QueueConfig) {
+  const isFifo = wantsFifo(config.fifo, config.groupField !== undefined);
+  return {
+    type: isFifo === undefined ? undefined : isFifo ? "fifo" : "standard",
+    message_group_field: config.groupField,
+    on_dead_letter: config.onDeadLetter,
+    concurrency: config.concurrency,
+    max_retries: config.maxRetries,
+    backoff_ms: config.backoffMs,
+    timeout_ms: config.timeoutMs,
+    max_priority: config.maxPriority,
+    priority_field: config.priorityField,
+  };
+}
+
+function wantsFifo(fifo: boolean | undefined, isImplied: boolean): boolean | undefined {
+  if (isImplied && fifo === false)
+    throw invalidArgs("fifo is false, but serial or groupField requests FIFO order: remove one of them");
+  return isImplied || fifo;
+}
+
+// JSON.stringify would drop an undefined operand or turn a RegExp into {}, and the filter would then match more
+// messages.
+function copyFilter(filter: unknown): unknown {
+  const check = (key: string, value: unknown) => {
+    const isJson = /^\[object (Object|Array|String|Boolean|Null)\]$/.test(Object.prototype.toString.call(value));
+    if (!isJson && !Number.isFinite(value))
+      throw new WaybillError("INVALID_FILTER", `the value of ${quote(key)} in the filter is not JSON`);
+    return value;
+  };
+  return JSON.parse(JSON.stringify(filter, check));
+}

@@ -1,0 +1,121 @@
+import type { Msg, MsgHdrs } from "@nats-io/transport-node";
+import { completes, deferred, type Limit, sleep, within } from "./async.js";
+import type { Connection, Route } from "./connection.js";
+import { isTransient, replyError, WaybillError } from "./errors.js";
+
+const repeatIntervalMs = 2000;
+const retryDelayMs = 250;
+
+export interface Request {
+  subject: string;
+  data: string;
+  /** Describes the request in a FORBIDDEN error, such as "register as a worker". */
+  action: string;
+  headers?: MsgHdrs;
+  /** The default is a new inbox. */
+  reply?: string | undefined;
+  /**
+   * Marks the request as idempotent. It is sent again at this interval, which may be Infinity, and after a reconnect.
+   */
+  repeatMs?: number;
+}
+
+export function isNoResponders(msg: Msg): boolean {
+  return msg.headers?.code === 503 && msg.data.length === 0;
+}
+
+/** Sends a request as soon as the client is connected, and returns the first reply, which may have status 503. */
+export async function exchange(connection: Connection, request: Request, limit: Limit): Promise<Msg> {
+  limit.signal?.throwIfAborted();
+  if (connection.endError) throw connection.endError;
+  const { subject, repeatMs } = request;
+  const result = deferred<Msg>();
+  const route = connection.subscribe(request.reply ?? connection.newInbox(), result.resolve);
+  let wasSent = false;
+  const send = () => {
+    if ((wasSent && repeatMs === undefined) || performance.now() >= limit.deadline) return;
+    try {
+      wasSent = connection.publish(subject, request.data, route.subject, request.headers) || wasSent;
+    } catch (error) {
+      result.reject(error);
+    }
+  };
+  const unanswered = (event: string) =>
+    new WaybillError("TIMEOUT", `the request to ${subject} ${event} and may have taken effect`);
+  const listeners = [
+    connection.on("connected", send),
+    connection.on("denied", (denied) => denied === subject && result.reject(connection.forbidden(request.action))),
+    connection.on("ended", () =>
+      result.reject(wasSent ? unanswered("had no reply when the client closed") : connection.endError),
+    ),
+  ];
+  const timer = Number.isFinite(repeatMs) ? setInterval(send, repeatMs) : undefined;
+  try {
+    send();
+    return await within(result.promise, limit, () => (wasSent ? unanswered("timed out") : connection.notConnected()));
+  } finally {
+    clearInterval(timer);
+    for (const remove of listeners) remove();
+    connection.unsubscribe(route);
+  }
+}
+
+/** Decodes the JSON reply of a service, and throws the error that it contains. */
+export function decodeReply<T>(msg: Msg, subject: string): T {
+  if (isNoResponders(msg)) {
+    const remedy = "check `waybill stats` or run `waybill up`";
+    throw new WaybillError("UNAVAILABLE", `no service is available for ${subject} (${remedy})`);
+  }
+  let body: unknown;
+  try {
+    body = msg.json();
+  } catch (cause) {
+    throw new WaybillError("INTERNAL", `invalid reply on ${subject}: it is not JSON`, { cause });
+  }
+  const error = replyError(body);
+  if (error) throw error;
+  return body as T;
+}
+
+/** Sends an idempotent JSON request to a service. On a cluster, it repeats the request until a failover is over. */
+export async function requestService<T>(
+  connection: Connection,
+  verb: string,
+  body: unknown,
+  action: string,
+  limit: Limit,
+): Promise<T> {
+  const subject = connection.prefix + verb;
+  const repeatMs = connection.isClustered ? repeatIntervalMs : Infinity;
+  const request = { subject, data: JSON.stringify(body), action, repeatMs };
+  for (;;) {
+    try {
+      return decodeReply<T>(await exchange(connection, request, limit), subject);
+    } catch (error) {
+      const hasTime = limit.deadline - performance.now() > 2 * retryDelayMs;
+      if (!connection.isClustered || !isTransient(error) || !hasTime || connection.endError) throw error;
+    }
+    await sleep(retryDelayMs, limit.signal);
+  }
+}
+
+/** Reports whether NATS denies a new subscription. That takes a round trip on a server with authentication. */
+export async function isDenied(connection: Connection, route: Route, limit: Limit): Promise<boolean> {
+  while (connection.isSecured) {
+    const flushed = connection.flush();
+    if ((await completes(flushed, limit.deadline - performance.now(), limit.signal)) && (await flushed)) break;
+    await sleep(retryDelayMs, limit.signal);
+    limit.signal?.throwIfAborted();
+    if (connection.endError || performance.now() >= limit.deadline)
+      throw connection.endError ?? connection.notConnected();
+  }
+  return route.isDenied;
+}
+
+/**
+ * Reports whether the client may reply to a request. The sender chooses the reply subject, so an unchecked one would
+ * let it publish to the mesh's own subjects with this client's permissions.
+ */
+export function hasSafeReply({ reply = "" }: Msg): boolean {
+  return Buffer.byteLength(reply) <= 1024 && !/^(wb\.|\$)/.test(reply);
+}

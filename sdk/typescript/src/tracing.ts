@@ -1,0 +1,199 @@
+// Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/tracing. Trace context always
+// travels in the W3C headers, because the mesh reads them, whichever propagator the application has installed.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { unescape } from "node:querystring";
+import {
+  type Attributes,
+  type BaggageEntry,
+  baggageEntryMetadataFromString,
+  type Context,
+  context,
+  createTraceState,
+  isSpanContextValid,
+  propagation,
+  ROOT_CONTEXT,
+  type Span,
+  type SpanContext,
+  SpanKind,
+  SpanStatusCode,
+  trace,
+  TraceFlags,
+  type Tracer,
+  type TracerProvider,
+} from "@opentelemetry/api";
+import { errorText, WaybillError } from "./errors.js";
+import type { Settlement, WireDelivery } from "./frames.js";
+import { queuePrefix } from "./names.js";
+
+type Headers = Readonly<Record<string, string>>;
+
+// The parent of work that belongs to a message without a trace which the sampler did not choose.
+const placeholder: SpanContext = {
+  traceId: "f".repeat(32),
+  spanId: "f".repeat(16),
+  traceFlags: TraceFlags.NONE,
+  isRemote: true,
+};
+const unsampledContext = trace.setSpanContext(ROOT_CONTEXT, placeholder);
+
+// Holds a handler's context if the application has registered no context manager.
+const fallback = new AsyncLocalStorage<Context>();
+
+/**
+ * Returns the current OpenTelemetry context. Unlike `context.active()`, it works in a handler without a context
+ * manager.
+ */
+export function activeContext(): Context {
+  const active = context.active();
+  return active === ROOT_CONTEXT ? (fallback.getStore() ?? active) : active;
+}
+
+/** Calls run with ctx as the current context. Unlike `context.with()`, it works without a context manager. */
+export function withContext<T>(ctx: Context, run: () => T): T {
+  // The fallback is entered only when it is needed, because an AsyncLocalStorage slows down all promises.
+  return context.with(ctx, () => (activeContext() === ctx ? run() : fallback.run(ctx, run)));
+}
+
+/** A context to continue in, and the span that was started in it if that span is recorded. */
+export interface Traced {
+  readonly ctx: Context;
+  readonly span: Span | undefined;
+}
+
+const untraced: Traced = { ctx: ROOT_CONTEXT, span: undefined };
+const unsampled: Traced = { ctx: unsampledContext, span: undefined };
+
+export class Tracing {
+  readonly #tracer: Tracer;
+
+  constructor(provider: TracerProvider = trace.getTracerProvider()) {
+    this.#tracer = provider.getTracer("@waybill-mq/client");
+  }
+
+  startPublish(destination: string, size: number): Traced {
+    const traced = this.#start(activeContext(), `publish ${templateOf(destination)}`, SpanKind.PRODUCER);
+    traced.span?.setAttributes(messagingAttributes("publish", "send", destination, size));
+    return traced;
+  }
+
+  startProcess(source: string, delivery: WireDelivery): Traced {
+    if (delivery.isUnsampled) return unsampled;
+    const ctx = extract(delivery.headers);
+    // The router's span for the attempt already links to the publish.
+    const link = delivery.isTraced ? undefined : parentOf(ctx);
+    const traced = this.#start(ctx, `process ${templateOf(source)}`, SpanKind.CONSUMER, link);
+    traced.span?.setAttributes({
+      ...messagingAttributes("process", "process", source, delivery.data.length),
+      "messaging.message.id": delivery.id,
+      "waybill.message.attempt": delivery.attempt,
+      ...(delivery.generation > 0 && { "waybill.message.generation": delivery.generation }),
+    });
+    return traced;
+  }
+
+  /** Starts the caller's span of a function call or, given the call's headers, the handler's. */
+  startCall(method: string, headers?: Headers): Traced {
+    const traced = headers
+      ? this.#start(extract(headers), method, SpanKind.SERVER)
+      : this.#start(activeContext(), method, SpanKind.CLIENT);
+    traced.span?.setAttributes({ "rpc.system.name": "waybill", "rpc.method": method });
+    return traced;
+  }
+
+  #start(ctx: Context, name: string, kind: SpanKind, link?: SpanContext): Traced {
+    const parent = parentOf(ctx);
+    if (parent && !(parent.traceFlags & TraceFlags.SAMPLED)) return { ctx, span: undefined };
+    const span = this.#tracer.startSpan(name, link ? { kind, links: [{ context: link }] } : { kind }, ctx);
+    if (span.isRecording()) return { ctx: trace.setSpan(ctx, span), span };
+    // Without an SDK, a span has no id of its own. With one, the sampler has decided against a new trace.
+    if (!parent && isSpanContextValid(span.spanContext()))
+      return { ctx: trace.setSpanContext(ctx, placeholder), span: undefined };
+    return ctx === ROOT_CONTEXT ? untraced : { ctx, span: undefined };
+  }
+}
+
+/** Ends the span of a publish or call that has failed. */
+export function endFailed(span: Span | undefined, error: unknown): void {
+  if (!span) return;
+  setError(span, error instanceof WaybillError ? error.code : "INTERNAL", errorText(error));
+  span.end();
+}
+
+export function endProcess(span: Span | undefined, { outcome, text }: Settlement): void {
+  if (!span) return;
+  span.setAttribute("waybill.outcome", outcome);
+  if (outcome !== "acknowledged" && outcome !== "cancelled") setError(span, outcome, text);
+  span.end();
+}
+
+function setError(span: Span, type: string, text: string): void {
+  span.setAttribute("error.type", type).setStatus({ code: SpanStatusCode.ERROR, message: text.slice(0, 256) });
+}
+
+/** Replaces the execution id, so that span names have a low cardinality. */
+function templateOf(name: string): string {
+  return name.startsWith(queuePrefix) ? `${queuePrefix}{execution}${name.slice(name.lastIndexOf("/"))}` : name;
+}
+
+function messagingAttributes(operation: string, type: string, destination: string, size: number): Attributes {
+  return {
+    "messaging.system": "waybill",
+    "messaging.operation.name": operation,
+    "messaging.operation.type": type,
+    "messaging.destination.name": destination,
+    ...(destination.startsWith(queuePrefix) && { "messaging.destination.template": templateOf(destination) }),
+    "messaging.message.body.size": size,
+  };
+}
+
+function parentOf(ctx: Context): SpanContext | undefined {
+  const parent = trace.getSpanContext(ctx);
+  return parent && isSpanContextValid(parent) ? parent : undefined;
+}
+
+/** Reports whether a publish in ctx needs no trace headers, only the mark that keeps the mesh from sampling it. */
+export function isUnsampled(ctx: Context): boolean {
+  return trace.getSpanContext(ctx)?.traceId === placeholder.traceId && !propagation.getBaggage(ctx);
+}
+
+/** Returns the headers that carry the trace and baggage of ctx, or undefined if ctx has no trace. */
+export function inject(ctx: Context): Headers | undefined {
+  const parent = parentOf(ctx);
+  if (!parent) return undefined;
+  const tracestate = parent.traceState?.serialize();
+  const entries = propagation.getBaggage(ctx)?.getAllEntries() ?? [];
+  const members = entries.slice(0, 64).map(([key, { value, metadata }]) => {
+    const properties = metadata ? `;${metadata.toString().replace(/[^!-~]|,/g, "")}` : "";
+    return `${percentEncode(key)}=${percentEncode(value)}${properties}`;
+  });
+  while (members.join(",").length > 8192) members.pop();
+  return {
+    traceparent: `00-${parent.traceId}-${parent.spanId}-0${parent.traceFlags & TraceFlags.SAMPLED}`,
+    ...(tracestate && { tracestate }),
+    ...(members.length > 0 && { baggage: members.join(",") }),
+  };
+}
+
+// The round trip through UTF-8 replaces lone surrogates, for which encodeURIComponent throws.
+function percentEncode(text: string): string {
+  return encodeURIComponent(Buffer.from(text).toString());
+}
+
+/** Returns a context with the trace and baggage in headers, or the root context if they have no valid trace. */
+export function extract({ traceparent, tracestate, baggage }: Headers): Context {
+  if (!traceparent) return ROOT_CONTEXT;
+  const [, traceId = "", spanId = "", flags = ""] =
+    /^[\da-f]{2}-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})/.exec(traceparent) ?? [];
+  const parent: SpanContext = { traceId, spanId, traceFlags: parseInt(flags, 16) & TraceFlags.SAMPLED, isRemote: true };
+  if (!isSpanContextValid(parent)) return ROOT_CONTEXT;
+  if (tracestate) parent.traceState = createTraceState(tracestate);
+  const ctx = trace.setSpanContext(ROOT_CONTEXT, parent);
+  if (!baggage) return ctx;
+  const entries = baggage.split(",").flatMap((member): [string, BaggageEntry][] => {
+    const [, key, value = "", properties] = /^([^=;]+)=([^;]*)(?:;(.+))?$/.exec(member) ?? [];
+    const metadata = properties && { metadata: baggageEntryMetadataFromString(properties) };
+    return key ? [[unescape(key.trim()), { value: unescape(value.trim()), ...metadata }]] : [];
+  });
+  return propagation.setBaggage(ctx, propagation.createBaggage(Object.fromEntries(entries)));
+}

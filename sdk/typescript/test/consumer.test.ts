@@ -1,0 +1,128 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setImmediate, setTimeout } from "node:timers/promises";
+import { deferred, Tasks } from "../src/async.js";
+import { Consumer } from "../src/consumer.js";
+import { acknowledged, type Handler, shuttingDown } from "../src/delivery.js";
+import { RejectError, RetryAfterError } from "../src/errors.js";
+import type { WireDelivery } from "../src/frames.js";
+import { Revalidator } from "../src/revalidator.js";
+import { Tracing } from "../src/tracing.js";
+import { Tracker } from "../src/tracker.js";
+import { FakeConnection } from "./fake.js";
+
+function wire(token: string, timeoutMs = 0): WireDelivery {
+  const flags = { isUnsampled: false, isFifo: false, isTraced: false };
+  const counts = { attempt: 1, generation: 0, maxRetries: 3, priority: 0 };
+  return {
+    subscription: "s",
+    token,
+    id: token,
+    timeoutMs,
+    group: "",
+    headers: {},
+    data: Buffer.from("x"),
+    ...counts,
+    ...flags,
+  };
+}
+
+function setUp(handler: Handler, concurrency = 1) {
+  const fake = new FakeConnection();
+  const lease = { isFresh: true };
+  fake.lease.covers = () => lease.isFresh;
+  const { connection } = fake;
+  const tracker = new Tracker(() => {});
+  const revalidator = new Revalidator(connection, tracker, "w", new Tasks(assert.ifError));
+  const runtime = { connection, tracker, revalidator, tracing: new Tracing(), drainTimeoutMs: 0 };
+  const consumer = new Consumer(runtime, { source: "q", origin: {}, concurrency, isFifo: false }, handler);
+  const deliver = (token: string, timeoutMs = 0) => consumer.receive(tracker.begin("s0", wire(token, timeoutMs))!);
+  const outcomes = () =>
+    Object.fromEntries(tracker.report("s0", 1e6).completed.map(({ token, ...rest }) => [token, rest]));
+  return { fake, lease, tracker, revalidator, consumer, deliver, outcomes };
+}
+
+test("what a handler throws decides the outcome", async () => {
+  const thrown: Record<string, unknown> = {
+    error: new TypeError("bad"),
+    reject: new RejectError("never"),
+    later: new RetryAfterError("busy", 1.5),
+    value: { status: 7 },
+    long: new Error(`x${"ä".repeat(5000)}`),
+  };
+  const { deliver, outcomes } = setUp((delivery) => {
+    if (delivery.id === "json") delivery.json();
+    if (delivery.id in thrown) throw thrown[delivery.id];
+  });
+  for (const token of ["ok", "json", ...Object.keys(thrown)]) deliver(token);
+  await setImmediate();
+  assert.deepEqual(JSON.parse(JSON.stringify(outcomes())), {
+    ok: { outcome: "acknowledged" },
+    json: { outcome: "rejected", error: "the payload is not JSON" },
+    error: { outcome: "failed", error: "TypeError: bad" },
+    reject: { outcome: "rejected", error: "never" },
+    later: { outcome: "failed", error: "busy", retry_after_ms: 2 },
+    value: { outcome: "failed", error: '{"status":7}' },
+    long: { outcome: "failed", error: `x${"ä".repeat(4095)}` },
+  });
+});
+
+test("a shutdown requeues queued deliveries and handlers that throw the abort error", async () => {
+  const { consumer, deliver, outcomes } = setUp(async ({ id, signal }) => {
+    if (id === "aborted") await setTimeout(3600_000, undefined, { signal });
+    await once(signal, "abort");
+    throw new Error("unrelated");
+  }, 2);
+  for (const token of ["aborted", "failing", "queued"]) deliver(token);
+  await consumer.drain(undefined);
+  const { aborted, failing, queued } = outcomes();
+  assert.deepEqual([aborted?.outcome, failing?.outcome, queued?.outcome], ["cancelled", "failed", "cancelled"]);
+});
+
+test("a handler that ignores its timeout frees its slot", async (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const next = deferred();
+  const { tracker, deliver } = setUp(({ id }) => (id === "stuck" ? new Promise(() => {}) : next.resolve()));
+  deliver("stuck", 1);
+  deliver("next");
+  now = 1;
+  await next.promise;
+  assert.equal(tracker.held.get("s0.stuck")?.reason?.kind, "timeout");
+});
+
+test("after a pause, only the deliveries that the router confirms start", async () => {
+  const started: string[] = [];
+  const { fake, lease, tracker, revalidator, deliver } = setUp(({ id }) => started.push(id));
+  lease.isFresh = false;
+  for (const token of ["valid", "revoked", "unknown"]) deliver(token);
+  lease.isFresh = true;
+  revalidator.checkDue();
+  fake.reply((await fake.take())[0]!, { valid: ["valid"], revoked: ["revoked"] });
+  await setImmediate();
+  assert.deepEqual(started, ["valid"]);
+  assert.deepEqual(tracker.report("s0", 1e6).running, ["unknown"]);
+});
+
+test("a duplicate delivery runs again only if it was requeued", () => {
+  const tracker = new Tracker(() => {});
+  const attempt = tracker.begin("s0", wire("a"))!;
+  assert.equal(tracker.begin("s0", wire("a")), undefined);
+  tracker.settle(attempt, shuttingDown);
+  tracker.settle(tracker.begin("s0", wire("a"))!, acknowledged);
+  assert.equal(tracker.begin("s0", wire("a")), undefined);
+  tracker.cancel("s0", "overtaken");
+  assert.equal(tracker.begin("s0", wire("overtaken")), undefined);
+});
+
+test("only unconfirmed outcomes are sent again", () => {
+  const frames: string[] = [];
+  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString()));
+  for (const token of ["a", "b"]) tracker.settle(tracker.begin("s0", wire(token))!, acknowledged);
+  tracker.flush();
+  tracker.confirm(1);
+  tracker.resendUnconfirmed();
+  tracker.flush();
+  assert.deepEqual(frames, ["\x01\x02\x01a\x02\x01b", "\x01\x02\x01b"]);
+});
