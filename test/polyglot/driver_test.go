@@ -37,6 +37,7 @@ var languages = []language{
 	{"go", goDriver},
 	{"python", pythonDriver},
 	{"python-sync", pythonSyncDriver},
+	{"typescript", typescriptDriver},
 }
 
 func forEachLanguage(t *testing.T, test func(t *testing.T, l *language)) {

@@ -1,75 +1,226 @@
-// Test worker whose handler executes the instruction in each message and prints events as JSON lines.
+// The TypeScript driver translates the commands of README.md to calls of sdk/typescript.
 
-import { existsSync } from "node:fs";
-import { connect, Reject, WaybillError, type Delivery } from "./waybill_worker.js";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { context, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import * as waybill from "@waybill-mq/client";
 
-interface Instruction { do: string; name: string; times?: number; until?: string; execution?: string; route?: string }
+// The driver passes on whatever the test sends, so that every error comes from the SDK.
+type Fields = any;
 
-const options = JSON.parse(process.argv[2]!);
-const emit = (event: Record<string, unknown>) => process.stdout.write(JSON.stringify(event) + "\n");
-const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
+let client: waybill.Client;
+const stoppable = new Map<string, { stop(): Promise<void> }>();
+const releases = new Map<string, AbortController>();
 
-async function execute(d: Delivery): Promise<unknown> {
-  const instruction = JSON.parse(d.text) as Instruction;
-  const fields: Record<string, unknown> = { name: instruction.name, attempt: d.attempt, id: d.id };
-  emit({ event: "start", header: d.headers.get("x-test"), ...fields });
+function emit(event: Fields): void {
+  process.stdout.write(`${JSON.stringify(event)}\n`);
+}
+
+function camelCase(fields: Fields = {}): Fields {
+  const rename = (key: string) => key.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+  return Object.fromEntries(Object.entries(fields).map(([key, value]) => [rename(key), value]));
+}
+
+function releaseOf(name: string): AbortController {
+  if (!releases.has(name)) releases.set(name, new AbortController());
+  return releases.get(name) as AbortController;
+}
+
+async function aborted(signal: AbortSignal): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort");
+}
+
+async function obey(
+  ref: string,
+  instruction: Fields,
+  signal: AbortSignal,
+  delivery?: waybill.Delivery,
+): Promise<Fields> {
+  const { name } = instruction;
+  const attempt = delivery?.attempt ?? 0;
+  const fields = {
+    ref,
+    name,
+    attempt,
+    trace_id: trace.getSpanContext(waybill.activeContext())?.traceId,
+    id: delivery?.id,
+    max_retries: delivery?.maxRetries,
+    group: delivery?.group,
+    priority: delivery?.priority,
+    receipt: delivery?.jobReceipt,
+    header: delivery?.headers["x-test"],
+  };
+  emit({ event: "start", ...fields });
+  let result: Fields;
   switch (instruction.do) {
     case "fail":
-      if (d.attempt <= instruction.times!) throw new Error("no luck");
+      if (attempt <= (instruction.times ?? 0)) throw new Error("no luck");
       break;
     case "reject":
-      throw new Reject("never");
-    case "late":
-      if (d.attempt === 1) await sleep(4000); // simulate a handler that ignores its timeout
+      throw new waybill.RejectError("never");
+    case "retry_after":
+      if (attempt === 1) throw new waybill.RetryAfterError("no luck", instruction.delay_ms);
       break;
     case "hold":
-      while (!existsSync(instruction.until!)) {
-        if (d.signal.aborted) emit({ event: "cancelled", ...fields });
-        d.signal.throwIfAborted();
-        await sleep(20);
-      }
+      await Promise.race([aborted(releaseOf(name).signal), aborted(signal)]);
+      if (releaseOf(name).signal.aborted) break;
+      emit({ event: "cancelled", ...fields });
+      throw signal.reason;
+    case "late":
+      if (attempt === 1) await aborted(releaseOf(name).signal);
       break;
-    case "publish":
-      try {
-        const ack = await mesh.publishQueue(instruction.execution!, instruction.route!, "from typescript", { headers: { "x-test": "yes" }, dedupId: "once" });
-        Object.assign(fields, { message_id: ack.message_id, duplicate: ack.duplicate ?? false });
-      } catch (e) {
-        if (!(e instanceof WaybillError)) throw e;
-        fields.code = e.code;
-      }
-      break;
-    case "enqueue": {
-      const changed = await mesh.define(instruction.route!, { max_retries: 2, backoff_ms: 20 });
-      const work = { do: "fail", name: "inner", times: 1 };
-      const ack = await mesh.enqueue(instruction.route!, { id: "driver::obey", namespace: instruction.execution }, work, { receipt: "r-1" });
-      Object.assign(fields, { message_id: ack.message_id, duplicate: !changed });
-      break;
-    }
-    case "call":
-      Object.assign(fields, await mesh.call({ id: "driver::obey", namespace: instruction.execution }, { do: "answer", name: "called" }));
-      break;
-    case "answer":
-      return { header: "answered" };
+    case "command":
+      result = await run(instruction.command);
   }
-  emit({ event: "end", receipt: d.headers.get("Waybill-Receipt"), ...fields });
-  return undefined;
+  emit({ event: "end", ...fields, result });
+  return instruction;
 }
 
-const mesh = await connect(options.nats);
-mesh.work(options.execution, "jobs", execute, { max_retries: 3, backoff_ms: 20, concurrency: 8 });
-mesh.work(options.execution, "hasty", execute, { max_retries: 3, backoff_ms: 20, timeout_ms: 1500 });
-mesh.observe(options.topic, execute, { observer_id: options.observer, max_retries: 2, backoff_ms: 20 });
-mesh.serve({ id: "driver::obey", namespace: options.execution }, execute, 8);
-process.once("SIGTERM", async () => {
-  await mesh.stop(options.window * 1000);
-  emit({ event: "stopped" });
-  process.exit(0);
-});
-try {
-  await mesh.start();
-  emit({ event: "ready" });
-} catch (e) {
-  if (!(e instanceof WaybillError)) throw e;
-  emit({ event: "refused", code: e.code });
-  process.exit(0);
+async function installTracing(): Promise<void> {
+  const { BasicTracerProvider } = await import("@opentelemetry/sdk-trace-base");
+  const provider = new BasicTracerProvider({
+    spanProcessors: [
+      {
+        onStart() {},
+        onEnd: (span) =>
+          emit({
+            event: "span",
+            name: span.name,
+            kind: SpanKind[span.kind].toLowerCase(),
+            trace_id: span.spanContext().traceId,
+            span_id: span.spanContext().spanId,
+            parent_id: span.parentSpanContext?.spanId,
+            failed: span.status.code === SpanStatusCode.ERROR,
+            attributes: span.attributes,
+          }),
+        async forceFlush() {},
+        async shutdown() {},
+      },
+    ],
+  });
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+  trace.setGlobalTracerProvider(provider);
 }
+
+function destination(to: Fields): waybill.Destination {
+  if ("topic" in to) return waybill.topic(to.topic);
+  return "queue" in to ? waybill.job(to.queue, to.namespace, to.function) : waybill.queue(to.execution, to.route);
+}
+
+function messageOptions(m: Fields): waybill.MessageOptions {
+  const deliverAt = m.deliver_at_ms === undefined ? undefined : new Date(m.deliver_at_ms);
+  const { headers, group, priority } = m;
+  return { headers, group, priority, dedupId: m.dedup_id, delayMs: m.delay_ms, deliverAt, jobReceipt: m.receipt };
+}
+
+function receiptReply({ messageId, duplicate, listeners }: waybill.Receipt): Fields {
+  return { message_id: messageId, duplicate, listeners };
+}
+
+function errorReply(error: unknown): Fields {
+  return { code: error instanceof waybill.WaybillError ? error.code : "", error: String(error) };
+}
+
+async function publishMany(messages: Fields[]): Promise<Fields[]> {
+  // An invalid name throws before the batch exists, so its error is put in the message's place.
+  const results: Fields[] = [];
+  const valid = messages.flatMap((m, index) => {
+    try {
+      return [{ index, message: { to: destination(m.to), data: m.data, ...messageOptions(m) } }];
+    } catch (error) {
+      results[index] = errorReply(error);
+      return [];
+    }
+  });
+  const replies = await client.publishMany(valid.map(({ message }) => message)).then(
+    (receipts) => receipts.map(receiptReply),
+    (error: waybill.BatchError) =>
+      error.results.map((result) =>
+        result.status === "fulfilled" ? receiptReply(result.value) : errorReply(result.reason),
+      ),
+  );
+  valid.forEach(({ index }, i) => (results[index] = replies[i]));
+  return results;
+}
+
+function subscribe(c: Fields): Promise<waybill.Worker> {
+  const handler: waybill.Handler = (delivery) => obey(c.ref, delivery.json(), delivery.signal, delivery);
+  const options = camelCase(c.options);
+  if (options.retentionMs === -1) options.retentionMs = Infinity;
+  switch (c.kind) {
+    case "work":
+      return client.work(c.execution, c.route, handler, options);
+    case "observe":
+      return client.observe(c.topic, handler, options);
+    case "listen":
+      return client.listen(c.topic, handler, options);
+    case "observe_function":
+      return client.observeFunction(c.topic, c.function, { ...options, namespace: c.namespace });
+    default:
+      return client.scoped(c.execution).subscribe(c.name, c.subscriber, handler, options);
+  }
+}
+
+async function execute(c: Fields): Promise<Fields> {
+  switch (c.op) {
+    case "connect": {
+      if (c.tracing) await installTracing();
+      const auth = { nkeyFile: c.nkey, caFile: c.ca };
+      client = await waybill.connect(c.url, {
+        name: c.name,
+        namespace: c.namespace,
+        drainTimeoutMs: c.drain_timeout_ms,
+        auth,
+      });
+      return {};
+    }
+    case "publish":
+      if ("name" in c.to)
+        return receiptReply(await client.scoped(c.to.execution).publish(c.to.name, c.data, messageOptions(c)));
+      return receiptReply(await client.publish(destination(c.to), c.data, messageOptions(c)));
+    case "publish_many":
+      return { results: await publishMany(c.messages) };
+    case "subscribe":
+      stoppable.set(c.ref, await subscribe(c));
+      return {};
+    case "handle": {
+      const handler: waybill.FunctionHandler = (input, { signal, job }) => obey(c.ref, input, signal, job);
+      stoppable.set(c.ref, await client.handle(c.namespace, c.function, handler, { concurrency: c.concurrency }));
+      return {};
+    }
+    case "stop":
+      await stoppable.get(c.ref)?.stop();
+      return {};
+    case "define":
+      return { changed: await client.define(c.queue, camelCase(c.options)) };
+    case "call": {
+      const output = await client.call(c.namespace, c.function, JSON.parse(c.input || "null"), {
+        timeoutMs: c.timeout_ms,
+      });
+      return { output: JSON.stringify(output) };
+    }
+    case "release":
+      releaseOf(c.name).abort();
+      return {};
+    default:
+      throw new Error(`unknown op ${c.op}`);
+  }
+}
+
+function run(command: Fields): Promise<Fields> {
+  if (!command.traceparent) return execute(command).catch(errorReply);
+  const [, traceId, spanId, flags] = command.traceparent.split("-");
+  const parent = trace.setSpanContext(context.active(), { traceId, spanId, traceFlags: Number(flags), isRemote: true });
+  return waybill.withContext(parent, () => execute(command)).catch(errorReply);
+}
+
+const lines = createInterface({ input: process.stdin });
+lines.on("line", (line) => {
+  const command = JSON.parse(line);
+  void run(command).then((reply) => emit({ event: "reply", seq: command.seq, ...reply }));
+});
+await Promise.race([once(lines, "close"), once(process, "SIGTERM")]);
+process.stdin.destroy();
+// The driver does not call process.exit, so a timer or socket that the SDK leaks makes the test fail.
+await (client! as waybill.Client | undefined)?.close().catch((error: unknown) => console.error(error));
