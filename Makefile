@@ -12,6 +12,8 @@ BENCH   ?=
 BROKER  ?=
 # The number of dead letters that `make bench-incident` compares with 10,000.
 DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
+# The number of messages in each measurement of `make bench-sdks`.
+SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 # The minimum time for which each soak test repeats its faults.
 SOAK    ?= 1m
 # The time limit of one test package.
@@ -71,7 +73,7 @@ SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 SOAK_ALL    := $(SOAK_PARTS) soak-cluster soak-skew $(SOAK_FAULTS) soak-race soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
-.PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-incident bench-recovery vet fmt fmt-check tidy tidy-check clean \
+.PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-incident bench-recovery bench-sdks vet fmt fmt-check tidy tidy-check clean \
 	$(EXTENDED) $(SOAK_ALL)
 
 help: ## List the targets
@@ -164,6 +166,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
 	@$(if $(BROKER)$(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-incident >&2)
+	@$(if $(BROKER)$(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-sdks >&2)
 	@$(if $(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-recovery >&2)
 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
@@ -172,6 +175,9 @@ bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=10
 bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
 	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
+
+bench-sdks: ## Compare only the Python and TypeScript SDKs with raw JetStream clients (SDK_MESSAGES=100000)
+	@$(GOTEST) -tags integration -bench SDKs -benchtime $(if $(filter --quick,$(BENCH)),1x,5x) ./test/bench/sdks -messages $(SDK_MESSAGES)
 
 baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.1.0, COMMIT=HEAD)
 	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.1.0'; exit 2; }
