@@ -71,6 +71,7 @@ type commands struct {
 	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`
 	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
+	Schedule     scheduleCmd     `cmd:"" group:"manage" help:"Manage cron schedules, which publish messages periodically."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
@@ -122,7 +123,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	defer abort(nil)
 	a := &app{ctx: ctx, abort: abort, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
 	if err = cmp.Or(validateFlags(command), checkLoginFlags(command, cmp.Or(c.Config.Data, c.Restore.Data))); err == nil {
-		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
+		err = a.traced(command.Command(), func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 		err = cmp.Or(a.denial(), err)
 	}
 	if err != nil && !errors.Is(err, errNoMatch) && !errors.Is(err, errUnhealthy) {
