@@ -54,16 +54,18 @@ func (m *queueMove) moveBatch(ctx context.Context, source string) (moved int64, 
 	b := &batch{queueMove: m, source: source}
 	limit := min(m.remaining(), maxBatch)
 	var end func(uncertain bool)
+	var needsTarget bool // a copy, because the shard's goroutine changes b once it has read the messages
 	err = m.exec(ctx, func() error {
 		if b.start(limit); b.done != nil || b.moved > 0 {
 			end = m.BeginAdminOp(m.name)
 		}
+		needsTarget = b.needsTarget
 		return nil
 	})
 	switch {
 	case err != nil:
 		return 0, false, err
-	case b.needsTarget:
+	case needsTarget:
 		return 0, true, m.inspectTarget(ctx)
 	case end == nil:
 		return 0, b.waiting, b.err
@@ -274,7 +276,6 @@ func (b *batch) write() {
 	}
 	tag, ok := b.reserve(b.items[0].entry, b.target)
 	if !ok {
-		b.needsTarget = false
 		b.fail(nil)
 		return
 	}

@@ -3,6 +3,7 @@ package move
 import (
 	"context"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -187,4 +188,35 @@ func TestImportDeadLetters_CountsRepetitionOnce(t *testing.T) {
 	}
 	shardtest.Equal(t, "received", f.Count(name, ledger.HandoversReceived), 1)
 	shardtest.Equal(t, "the repetition is a duplicate", f.imports[0].Dead && f.imports[0].Copy == f.imports[1].Copy, true)
+}
+
+// lateLedger reports loads on another goroutine, as the shard does after the request has returned.
+type lateLedger struct {
+	fakeLedger
+	shard *sync.Mutex
+}
+
+func (l lateLedger) Load(entries ...*ledger.Entry) {
+	go func() {
+		l.shard.Lock()
+		defer l.shard.Unlock()
+		l.fakeLedger.Load(entries...)
+	}()
+}
+
+// The race detector fails this test if a step reads a batch that the shard is still writing.
+func TestStep_DoesNotRaceWithLoads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, shardtest.FIFO(name, ""))
+		f.enqueue("a1", "a2")
+		var shard sync.Mutex
+		exec := f.mover.Exec
+		f.mover.Ledger = lateLedger{fakeLedger{f.Ledger, f}, &shard}
+		f.mover.Exec = func(ctx context.Context, run func()) error {
+			shard.Lock()
+			defer shard.Unlock()
+			return exec(ctx, run)
+		}
+		f.wantStep(t, 100, 2, 0, true)
+	})
 }
