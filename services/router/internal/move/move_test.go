@@ -69,6 +69,7 @@ func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
 	}
 	f.to.Store.OnImport = f.confirm
 	f.Subscribe("w", sub)
+	f.Queues.MarkWorkersLoaded()
 	return f
 }
 
@@ -217,6 +218,19 @@ func TestStep_DoesNotRaceWithLoads(t *testing.T) {
 			defer shard.Unlock()
 			return exec(ctx, run)
 		}
+		f.wantStep(t, 100, 2, 0, true)
+	})
+}
+
+func TestStep_WaitsUntilWorkersAreLoaded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, protocol.Subscription{Queue: "/queue/e/other"})
+		f.enqueue("a", "b")
+		f.to.Store.Declared[name], f.to.Held.Ready, f.Queues.WorkersLoaded = true, 1, false
+		_, err := f.step(t, 100)
+		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnavailable)
+		f.Subscribe("late", protocol.Subscription{Queue: name})
+		f.Queues.MarkWorkersLoaded()
 		f.wantStep(t, 100, 2, 0, true)
 	})
 }

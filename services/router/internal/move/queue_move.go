@@ -80,6 +80,9 @@ func (m *queueMove) begin() (sources []string, err error) {
 	if err := m.checkReachable(m.name); err != nil {
 		return nil, err
 	}
+	if !m.Queues.WorkersLoaded { // the queue would be treated as FIFO, and its backlog kept in the mesh
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router has not loaded the workers from the registry yet")
+	}
 	q := m.Queues.GetOrCreate(m.name)
 	m.queue, m.ordered, m.emptyAt = q, m.Segments.MayBeFIFO(q), -1
 	if r := m.Stores.Active(m.target); r != nil {
