@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -232,5 +233,17 @@ func TestStep_WaitsUntilWorkersAreLoaded(t *testing.T) {
 		f.Subscribe("late", protocol.Subscription{Queue: name})
 		f.Queues.MarkWorkersLoaded()
 		f.wantStep(t, 100, 2, 0, true)
+	})
+}
+
+func TestStep_UsesResultOfSlowTargetQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, shardtest.FIFO(name, ""))
+		f.enqueue("a1")
+		f.mover.HasPendingShortfall = func(string) bool {
+			<-time.After(2 * idleTimeout)
+			return false
+		}
+		f.wantStep(t, 1, 1, 0, false)
 	})
 }

@@ -25,6 +25,9 @@ const (
 	depthInterval = 100 * time.Millisecond
 	// idleTimeout is how long a step waits without moving a message before it reports the reason.
 	idleTimeout = 2 * time.Second
+	// minIdlePolls is the number of checks before idleTimeout applies. A slow broker query can use up that time,
+	// and the next step would have to repeat the query.
+	minIdlePolls = 25
 	// confirmTimeout limits the wait for a broker's confirmation.
 	confirmTimeout = 15 * time.Second
 	// releaseTimeout limits the release of a queue's delayed messages.
@@ -138,6 +141,7 @@ func (mv *Mover) checkTarget(name, target, pattern string) error {
 // moveReady moves the ready and delayed messages of a source, and reports whether it has finished.
 func (m *queueMove) moveReady(ctx context.Context, source string) (finished bool, err error) {
 	var reason string
+	var idlePolls int
 	for idleSince, nextQuery := time.Now(), time.Now(); m.remaining() > 0; {
 		moved, waiting, err := m.moveBatch(ctx, source)
 		if m.addMoved(moved); err != nil {
@@ -157,9 +161,9 @@ func (m *queueMove) moveReady(ctx context.Context, source string) (finished bool
 			}
 			nextQuery = time.Now().Add(depthInterval)
 		}
-		if moved > 0 {
-			idleSince = time.Now()
-		} else if time.Since(idleSince) > idleTimeout || !mesh.Sleep(ctx, pollInterval) {
+		if idlePolls++; moved > 0 {
+			idleSince, idlePolls = time.Now(), 0
+		} else if idlePolls > minIdlePolls && time.Since(idleSince) > idleTimeout || !mesh.Sleep(ctx, pollInterval) {
 			return false, protocol.Errorf(protocol.CodeUnavailable, "%s", reason)
 		}
 	}
