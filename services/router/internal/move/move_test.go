@@ -12,6 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -245,5 +247,38 @@ func TestStep_UsesResultOfSlowTargetQuery(t *testing.T) {
 			return false
 		}
 		f.wantStep(t, 1, 1, 0, false)
+	})
+}
+
+// oneDeadLetter is a broker that has one dead letter and never removes it.
+type oneDeadLetter struct{ broker.Remote }
+
+func (oneDeadLetter) VisitDeadLetters(_ context.Context, _ string, v driver.Visit) (driver.VisitResult, error) {
+	v.Decide(&driver.StoredMessage{Message: &broker.Message{ID: protocol.MessageID{1}}})
+	return driver.VisitResult{More: true}, nil
+}
+
+// failToMoveDeadLetter runs a step from the broker "to" to the builtin broker, in which the dlq service
+// returns an error with the given code.
+func failToMoveDeadLetter(t *testing.T, code protocol.Code) *fixture {
+	t.Helper()
+	f := newFixture(t, protocol.Subscription{Queue: name})
+	f.Stores.Placement = f.Placement(builtin.Name, f.to)
+	f.to.Remote, f.to.Held.Dead, f.to.Store.Declared[name] = oneDeadLetter{}, 1, true
+	f.mover.Admit = func(string, int64, int64) error { return nil }
+	f.mover.StoreDeadLetter = func(context.Context, *driver.StoredMessage) (bool, error) {
+		return false, protocol.Errorf(code, "failed")
+	}
+	r, err := f.mover.Step(t.Context(), shardhost.MoveStep{Pattern: "/queue/**", To: builtin.Name, Task: "t", Limit: 100})
+	if err != nil || r.Done || len(r.Next.Finished) != 1 {
+		t.Fatalf("got %+v and %v, want a step that finishes only the ready messages", r, err)
+	}
+	return f
+}
+
+func TestStep_ReleasesEmptiedSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := failToMoveDeadLetter(t, protocol.CodeUnavailable)
+		shardtest.Equal(t, "the source is reserved for the move", f.Stores.Active("to").IsMoving(name), false)
 	})
 }

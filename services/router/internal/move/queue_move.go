@@ -285,8 +285,17 @@ func (m *queueMove) confirmEmpty(ctx context.Context, source string) (reason str
 	case m.HasPendingShortfall(m.name):
 		return m.shortfallReason(), nil
 	default:
-		return "", nil
+		return "", m.exec(ctx, func() error { m.releaseSource(source); return nil })
 	}
+}
+
+// releaseSource returns an emptied source to normal consumption, so that its redriven dead letters are delivered
+// while the move continues.
+func (m *queueMove) releaseSource(source string) {
+	for _, r := range m.Stores.RemotesByID(source) {
+		delete(r.Moving, m.name)
+	}
+	m.refresh(m.queue)
 }
 
 func (m *queueMove) shortfallReason() string {
