@@ -113,7 +113,7 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 	}
 	stored, err := m.StoreDeadLetter(ctx, &letter)
 	if err != nil {
-		return "", refusal(m.name, letter.Message.ID, err)
+		return "", cmp.Or(m.uncountIfRefused(ctx, ref, err), refusal(m.name, letter.Message.ID, err))
 	}
 	return ref, m.exec(ctx, func() error {
 		if counted && !stored { // the source had a duplicate, which no counter includes
@@ -121,6 +121,22 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 			m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.Moved)
 		}
 		m.RecheckBlocks(m.name)
+		return nil
+	})
+}
+
+// uncountIfRefused cancels the handover that was counted for a dead letter, if storeErr shows that the dlq service
+// has not stored it. Such an error ends the task, so no repetition would complete the handover.
+func (m *queueMove) uncountIfRefused(ctx context.Context, ref string, storeErr error) error {
+	if code := protocol.AsError(storeErr).Code; code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeInternal {
+		return nil
+	}
+	return m.commit(ctx, func() error {
+		if err := m.Ledger.PutMetadata(countedPrefix+ref, nil, nil); err != nil {
+			return err
+		}
+		m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.HandoversReceived)
+		m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.Moved)
 		return nil
 	})
 }

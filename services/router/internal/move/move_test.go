@@ -282,3 +282,14 @@ func TestStep_ReleasesEmptiedSource(t *testing.T) {
 		shardtest.Equal(t, "the source is reserved for the move", f.Stores.Active("to").IsMoving(name), false)
 	})
 }
+
+func TestStep_CancelsHandoverOfRefusedDeadLetter(t *testing.T) {
+	for code, want := range map[protocol.Code]uint64{protocol.CodePayloadTooLarge: 0, protocol.CodeTimeout: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			f := failToMoveDeadLetter(t, code)
+			sent := f.Count(name, ledger.HandoversSent)
+			shardtest.Equal(t, string(code)+": sent minus received", sent-f.Count(name, ledger.HandoversReceived), want)
+			shardtest.Equal(t, string(code)+": sent to the dlq service", sent-f.Count(name, ledger.Moved), want)
+		})
+	}
+}
