@@ -218,6 +218,17 @@ func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
 	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
 }
 
+func TestMover_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
+	f, b := newFixture(t), shardtest.NewBroker("b")
+	b.Config.Capabilities.Delay = driver.DelayExact
+	f.UseBroker(b)
+	e, other := f.NewEntry(b.Store, "q", 0, "m"), f.NewEntry(b.Store, "q", 0, "other")
+	shardtest.Equal(t, "transferred", f.mover.TransferIntact(e, f.Stores.Of(e).Meta(e)), true)
+	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters[ledger.HandoversReceived]++ // as the commit does
+	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
+	shardtest.Equal(t, "another message is recognized", f.mover.SettleIfTransferred(other), false)
+}
+
 func TestMover_SettlesTransferredMessageOnlyAfterCommit(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Config.Capabilities.Delay = driver.DelayMesh

@@ -116,11 +116,18 @@ func transferDedupKey(r *stores.Remote, e *broker.Entry) ledger.DedupKey {
 // once Waybill has added retry metadata to it.
 const largeMessageSize = 256 << 10
 
+// hasReceivedHandovers reports whether a message of e's queue was ever transferred to the ledger, as
+// happens to any message whose copy a full broker refuses. It avoids hashing the messages of most queues.
+func (mv *Mover) hasReceivedHandovers(e *broker.Entry) bool {
+	stored := mv.Queues.Ledger.Queue(e.Queue.Name)
+	return stored != nil && stored.Counters[ledger.HandoversReceived] > 0
+}
+
 // SettleIfTransferred settles e and returns true if the broker has redelivered a message that was
 // already transferred to the ledger.
 func (mv *Mover) SettleIfTransferred(e *broker.Entry) bool {
 	r := mv.meshDelayRemote(e)
-	if r == nil && e.Size >= largeMessageSize {
+	if r == nil && (e.Size >= largeMessageSize || mv.hasReceivedHandovers(e)) {
 		r = mv.Stores.RemoteOf(e)
 	}
 	if r == nil || !mv.Ledger.IsDuplicate(transferDedupKey(r, e)) {
