@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // The policies for a full address that the driver must act on. Artemis does not apply BLOCK to STOMP.
@@ -131,6 +132,9 @@ func (b *Broker) explainRejection(ctx context.Context, cause error, addresses ..
 		if l := b.limits.get(address); l.policy == policyFail && (full == nil || isFull) {
 			full = b.FullError("refuses writes to address %s, which has reached %s (%s is FAIL); drain or purge it, or raise the limit, and retry", address, l.limits, l.setting)
 		}
+	}
+	if full != nil && len(addresses) > 1 { // each divert stores its message separately
+		return driverutil.PartlyStored(full)
 	}
 	return cmp.Or(full, cause)
 }

@@ -197,7 +197,8 @@ var (
 	ErrRejected = errors.New("the broker rejected the message")
 	// ErrFull means that the broker does not have the message because it, or the destination, has
 	// reached a limit. Create it with driverutil.Identity.FullError. Conn.Unavailable returns it too
-	// while a limit applies to the whole broker.
+	// while a limit applies to the whole broker. If other queues of a topic may have stored the message,
+	// wrap the error with driverutil.PartlyStored.
 	ErrFull = errors.New("the broker has reached a limit")
 	// ErrUnroutable means that no queue received the message, usually because the queues were
 	// deleted. The store declares them again and repeats the write once.

@@ -65,6 +65,20 @@ type fullError struct{ error }
 // Unwrap returns the coded error and driver.ErrFull.
 func (e fullError) Unwrap() []error { return []error{e.error, driver.ErrFull} }
 
+// PartlyStored returns the write error for a topic publish that one queue refused with cause, while the
+// topic's other queues may have stored it. The error matches cause and driver.ErrUnconfirmed.
+func PartlyStored(cause error) error { return partlyStoredError{cause} }
+
+// partlyStoredError omits the text of driver.ErrUnconfirmed, which blames a lost connection.
+type partlyStoredError struct{ cause error }
+
+func (e partlyStoredError) Error() string {
+	return "at least one of the topic's queues refused it: " + protocol.AsError(e.cause).Message
+}
+
+// Unwrap returns the cause and driver.ErrUnconfirmed.
+func (e partlyStoredError) Unwrap() []error { return []error{e.cause, driver.ErrUnconfirmed} }
+
 var errTimeout = errors.New("no response from the broker")
 
 // normalizeTimeout replaces any timeout error with errTimeout. Client libraries report timeouts in

@@ -23,6 +23,8 @@ import (
 var (
 	errNacked  = fmt.Errorf("%w: the queue is full or limited by a policy", driver.ErrRejected)
 	errStalled = errors.New("the queue is not confirming messages and may have lost its leader")
+	// errPartlyNacked is a nack for a topic with several queues. The queues that accept the message keep it.
+	errPartlyNacked = driverutil.PartlyStored(errors.New("the queue is full or limited by a policy"))
 )
 
 // target is the exchange and routing key of a message.
@@ -59,6 +61,8 @@ func (o *outgoing) size() int64 { return int64(len(o.message.Body)) + outgoingBy
 
 func (o *outgoing) result(confirmed bool) error {
 	switch {
+	case !confirmed && len(o.queues) > 1:
+		return errPartlyNacked
 	case !confirmed:
 		return errNacked
 	case o.returned:

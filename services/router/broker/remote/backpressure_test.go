@@ -56,6 +56,18 @@ func TestBackpressure_StillDeduplicates(t *testing.T) {
 	})
 }
 
+func TestBackpressure_PartlyStoredPublishKeepsItsID(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.publishOnce(1)
+		f.finish(0, driverutil.PartlyStored(errFull))
+		f.wantEvents(timedOut)
+		want(f, "code of another publish", protocol.CodeOf(f.tryPublish("q")), protocol.CodeUnavailable)
+		f.publishOnce(2)
+		f.wantWritten("12")
+		want(f, "ID of the repeated publish", f.conn.written[1].Message.ID, protocol.MessageID{1})
+	})
+}
+
 func TestBackpressure_LogsStartAndEndOnce(t *testing.T) {
 	for name, last := range map[string]error{"Recovered": nil, "Unused": errFull} {
 		t.Run(name, func(t *testing.T) {

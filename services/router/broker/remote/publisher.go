@@ -190,7 +190,7 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		x.done(nil)
 	case err == nil:
 		s.accept(x)
-	case errors.Is(err, driver.ErrFull):
+	case errors.Is(err, driver.ErrFull) && !errors.Is(err, driver.ErrUnconfirmed):
 		s.invalidateDeclarations(x) // a driver may read the queue's limits when it declares the queue
 		s.reject(x, protocol.AsError(err))
 	case errors.Is(err, driver.ErrUnroutable) && !x.retried:
