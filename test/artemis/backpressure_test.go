@@ -38,9 +38,10 @@ func runBackpressure(t *testing.T, server *live.Artemis, limit brokertest.Limit)
 	brokertest.RunBackpressure(t, startInProcess(t, server.URL(), config.DelayNative).Target(artemis.Name, artemis.Capabilities), limit)
 }
 
+// Each refusal causes an ERROR frame and a new connection, so the test cannot run next to the parallel tests
+// that check these on their shared broker.
 func TestBackpressure_FullAddress(t *testing.T) {
-	t.Parallel()
-	server := shared(t)
+	server := live.SharedArtemis(t)
 	runBackpressure(t, server, brokertest.Limit{Name: "max-size-messages 1", Apply: func(t *testing.T, execution string) func() {
 		return limitRoute(t, server, execution, `{"addressFullMessagePolicy": "FAIL", "maxSizeMessages": 1}`)
 	}})
