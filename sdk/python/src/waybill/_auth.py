@@ -80,7 +80,7 @@ class Login:
         if not isinstance(auth, Auth):
             raise invalid(f"invalid auth of type {type(auth).__name__}: use waybill.Auth")
         self._auth = auth
-        self._requires_tls = bool(auth.ca or auth.cert or auth.tls_first) or any(url.scheme == "tls" for url in urls)
+        self.requires_tls = bool(auth.ca or auth.cert or auth.tls_first) or any(url.scheme == "tls" for url in urls)
         self._fixed: dict[str, Any] = {}
         if url := next((url for url in urls if url.username), None):
             if methods := auth._login_methods():
@@ -115,7 +115,7 @@ class Login:
             options.update(user=auth.user, password=_read("password", auth.password_file))
         if auth.token_file:
             options["token"] = _read("token", auth.token_file)
-        if self._requires_tls:
+        if self.requires_tls:
             try:
                 context = ssl.create_default_context(cafile=auth.ca or None)
                 if auth.cert:

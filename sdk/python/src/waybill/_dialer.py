@@ -39,6 +39,8 @@ class Dialer:
             options["tls_hostname"] = self._host  # nodes announce IP addresses, which a certificate rarely lists
         link = Link(address, on_denied)
         await link.open(options)
+        if link.uses_tls:  # otherwise a forged greeting at a reconnect would obtain the credentials in plain text
+            self._login.requires_tls = True
         return link
 
     async def _accepts(self, address: str, **extra: str) -> bool:

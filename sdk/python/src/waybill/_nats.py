@@ -133,6 +133,10 @@ class Link(nats.aio.client.Client):
         return bool(self._server_info.get("cluster"))
 
     @property
+    def uses_tls(self) -> bool:
+        return bool(self._server_info.get("tls_required"))
+
+    @property
     def requires_login(self) -> bool:
         return bool(self._server_info.get("auth_required"))
 
