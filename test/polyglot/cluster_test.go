@@ -31,9 +31,12 @@ func TestCluster_NodeKillLosesNothing(t *testing.T) {
 		r := &nodeKillRun{driver: l.start(t, victim.URL, nil), execution: l.name, singles: map[string]int{}}
 		r.work(l.name, "singles", nil)
 		r.work(l.name, "ordered", object{"fifo": true})
-		r.singles["held"] = r.send("publish", object{"to": queue(l.name, "singles"), "data": instruction{Do: "hold", Name: "held"}.String()})
-		r.awaitStart("held", 1)
 		runs[i] = r
+	}
+	// Starting a driver can install its tools, which takes longer than a handler may run.
+	for _, r := range runs {
+		r.singles["held"] = r.send("publish", object{"to": queue(r.execution, "singles"), "data": instruction{Do: "hold", Name: "held"}.String()})
+		r.awaitStart("held", 1)
 	}
 
 	for _, r := range runs {
