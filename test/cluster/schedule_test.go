@@ -16,6 +16,8 @@ import (
 
 // tickLog records the ids of the messages that were delivered for each tick of one schedule.
 type tickLog struct {
+	arrived chan<- struct{} // signals a tick's first delivery if the test is waiting for one
+
 	mu          sync.Mutex
 	ids         map[int64]map[string]bool // by Unix time
 	first, last int64
@@ -34,6 +36,10 @@ func (l *tickLog) handle(_ context.Context, d *client.Delivery) error {
 	}
 	if l.ids[tick] == nil {
 		l.ids[tick] = map[string]bool{}
+		select {
+		case l.arrived <- struct{}{}:
+		default:
+		}
 	}
 	l.ids[tick][d.ID] = true
 	l.first, l.last = min(l.first, tick), max(l.last, tick)
@@ -47,14 +53,15 @@ func (l *tickLog) reaches(after time.Time) bool {
 	return l.last > after.Unix() && int64(len(l.ids)) == l.last-l.first+1
 }
 
-// The victim leads the registry's bucket. It is killed just after a tick, while the registries publish
-// and record that tick for schedules in several shards.
+// The victim leads the registry's bucket. It is killed when a tick's first delivery arrives. The tick is
+// then stored, but its registry has usually not recorded that yet, so the tick is published again.
 func TestSchedules_PublishEachTickOnceDespiteNodeKills(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
 	c, logs := harness.Connect(t, nodes.URL), map[string]*tickLog{}
+	arrived := make(chan struct{})
 	for _, name := range []string{"a", "b", "c", "d"} {
-		logs[name] = &tickLog{ids: map[int64]map[string]bool{}}
+		logs[name] = &tickLog{arrived: arrived, ids: map[int64]map[string]bool{}}
 		harness.Work(t, c, "cron", name, logs[name].handle)
 		awaitCommand(t, nodes.Mesh, cli.ExitOK, "next run", "schedule", "add", name, "* * * * * *", "--queue", "cron/"+name)
 	}
@@ -65,7 +72,6 @@ func TestSchedules_PublishEachTickOnceDespiteNodeKills(t *testing.T) {
 		}
 	}
 	awaitTicks(time.Time{})
-	random := harness.Random(t)
 	var victim *harness.Node
 	for range harness.Rounds(t, 1, 10) {
 		if victim != nil {
@@ -73,7 +79,7 @@ func TestSchedules_PublishEachTickOnceDespiteNodeKills(t *testing.T) {
 		}
 		nodes.AwaitReplicated()
 		victim = nodes.ConcentrateLeaders()
-		harness.Wait(t, time.Until(time.Now().Truncate(time.Second).Add(time.Second))+time.Duration(random.IntN(30))*time.Millisecond)
+		harness.Receive(t, "the first delivery of a tick", arrived)
 		victim.Kill()
 		awaitTicks(time.Now())
 	}
