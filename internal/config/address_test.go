@@ -94,3 +94,13 @@ func TestRequireFeatures_GatesAddressListsAndCertificates(t *testing.T) {
 		}
 	}
 }
+
+func TestRequireFeatures_GatesArtemisAdminURL(t *testing.T) {
+	gate := format.NewGate(format.Build{Oldest: 1, Newest: 2, Features: []format.Requirement{{Feature: format.ArtemisAdminURL, Level: 2}}})
+	for options, want := range map[string]protocol.Code{"url: 'stomp://h'": "", "admin_url: 'http://h'": protocol.CodeUnsupported} {
+		result := config.Check(mustParse(t, "adapter: {name: artemis, config: {"+options+"}}"))
+		if err := result.RequireFeatures(gate, config.Check(config.Document{})); protocol.CodeOf(err) != want {
+			t.Errorf("%s: got %v, want the code %q", options, err, want)
+		}
+	}
+}

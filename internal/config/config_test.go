@@ -167,7 +167,7 @@ func TestParse_ReportsInvalidKeys(t *testing.T) {
 		"adapter: {config: {url: 'stomp://a:61613'}}":                     "key adapter.config.url: unknown key; valid keys are file_path, save_interval_ms, store_method; the key belongs to artemis: also set the name, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
 		"adapter: {name: stomp, config: {url: 'stomp://a:1'}}":            "key adapter.name: invalid value \"stomp\": must be artemis, builtin, custom, pulsar, rabbitmq, redis, file_based or in_memory, for example {name: artemis, config: {url: ",
 		"brokers: {b: {config: {url: 'stomp://a:61613'}}}":                "key brokers.b.name: missing value: must be artemis, custom, pulsar, rabbitmq or redis, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
-		"brokers: {b: {config: {admin_url: 'http://a:1'}}}":               "for example {name: pulsar, config: {url: \"pulsar://host:6650\", admin_url: ",
+		"brokers: {b: {config: {admin_url: 'http://a', tenant: t}}}":      "for example {name: pulsar, config: {url: \"pulsar://host:6650\", admin_url: ",
 		"adapter: {name: rabbitmq, config: {amqp_url: 'amqp://a:99999'}}": "key adapter.config.amqp_url: invalid port: must be a number from 1 to 65535",
 		"brokers: {b: {config: {redis_url: 'redis://a:1'}}}":              "for example {name: redis, ",
 		"brokers: {b: {state: draining, config: {prefix: x}}}":            "for example {name: rabbitmq, config: {amqp_url: ",

@@ -28,7 +28,7 @@ func TestParse_ErrorsOmitSecretValues(t *testing.T) {
 	}
 	for _, k := range []struct{ kind, key, scheme string }{
 		{"rabbitmq", "amqp_url", "amqp"}, {"artemis", "url", "stomp"}, {"pulsar", "url", "pulsar"},
-		{"pulsar", "admin_url", "http"}, {"redis", "redis_url", "redis"}, {"redis", "password", "redis"},
+		{"pulsar", "admin_url", "http"}, {"artemis", "admin_url", "http"}, {"redis", "redis_url", "redis"}, {"redis", "password", "redis"},
 	} {
 		for _, layout := range layouts {
 			for _, value := range values {

@@ -48,6 +48,15 @@ func TestEdit_KeepsMaskedSecretOnlyForSameRecipient(t *testing.T) {
 	}
 }
 
+// Pulsar's default admin_url is not a recipient of an Artemis password.
+func TestEdit_RefusesNewArtemisAdminURLForStoredSecret(t *testing.T) {
+	stored := mustParse(t, "adapter: {name: artemis, config: {url: 'stomp://u:S3cret@h'}}")
+	change := mustParse(t, "adapter: {name: artemis, config: {admin_url: '"+config.DefaultPulsarAdminURL+"'}}")
+	if _, err := stored.Edit(change, false); !strings.Contains(fmt.Sprint(err), "would send the stored secret") {
+		t.Errorf("got %v, want a refusal to send the stored secret", err)
+	}
+}
+
 func TestParse_AcceptsMasksOnlyInChanges(t *testing.T) {
 	text := []byte("adapter: {name: rabbitmq, config: {amqp_url: 'amqp://u:xxxxx@h'}}")
 	if _, err := config.Parse("f", text, nil); !strings.Contains(fmt.Sprint(err), "URL contains a mask") {

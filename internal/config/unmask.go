@@ -71,7 +71,7 @@ func (o options) keepSecrets(at string, stored, given options) error {
 		}
 		o[key] = stored[key]
 	}
-	// Pulsar also sends the token of url to admin_url, and a custom driver decides what url means.
+	// Pulsar and Artemis also send the secret of url to admin_url, and a custom driver decides what url means.
 	address := o.text("url")
 	isKept := redact.URL(address) != address && given.text("url") != address
 	if isKept && o.recipients() != stored.recipients() {
@@ -83,5 +83,9 @@ func (o options) keepSecrets(at string, stored, given options) error {
 
 // recipients returns the options other than url that determine who receives the secret of url.
 func (o options) recipients() [2]string {
-	return [2]string{cmp.Or(o.text("admin_url"), DefaultPulsarAdminURL), o.text("driver")}
+	admin := o.text("admin_url")
+	if !strings.HasPrefix(strings.ToLower(o.text("url")), "stomp") { // Artemis has no default
+		admin = cmp.Or(admin, DefaultPulsarAdminURL)
+	}
+	return [2]string{admin, o.text("driver")}
 }

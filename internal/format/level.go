@@ -22,6 +22,7 @@ const (
 
 	DeliveryLimitPolicy Feature = "delivery-limit-policy"
 	BrokerMove          Feature = "broker-move"
+	ArtemisAdminURL     Feature = "artemis-admin-url"
 )
 
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
@@ -36,4 +37,5 @@ var features = []Requirement{
 	{BrokerCertificates, 2, "Log in to a broker with a client certificate"},
 	{DeliveryLimitPolicy, 2, "Use queues that were created on RabbitMQ 3 with RabbitMQ 4"},
 	{BrokerMove, 2, "Move a backlog to another broker"},
+	{ArtemisAdminURL, 2, "Manage queues on Artemis while its disk is full"},
 }

@@ -5,7 +5,10 @@ package artemis_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,9 +17,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -76,12 +82,60 @@ func TestBackpressure_FullDisk(t *testing.T) {
 		return
 	}
 	server := live.StartArtemis(t, "minDiskFree=1000000", "diskScanPeriod=100")
-	runBackpressure(t, server, brokertest.Limit{Name: "max-disk-usage", BrokerWide: true, BlocksQueries: true, Apply: func(t *testing.T, _ string) func() {
+	mesh := conformance.Start(t, conformance.Options{Config: conformance.Adapter(artemis.Name, map[string]any{"url": server.URL(), "admin_url": server.AdminURL()})})
+	brokertest.RunBackpressure(t, mesh.Target(artemis.Name, artemis.Capabilities), brokertest.Limit{Name: "max-disk-usage", BrokerWide: true, Apply: func(t *testing.T, _ string) func() {
 		blocked := func() int { return strings.Count(server.Log(t), "AMQ224128") }
 		before, free := blocked(), server.FillDisk(t)
 		harness.Await(t, "the broker to scan its disk", func() bool { return blocked() > before })
 		return free
 	}})
+
+	// The disk is still full. Each acceptor's prefixes must be detected without sending a message.
+	for address, want := range map[string][2]string{server.URL(): {"@observer/t/o", "t"}, server.PlainURL(): {"/queue/@observer/t/o", "/topic/t"}} {
+		declareObserver(t, server, address)
+		var got []string
+		server.Manage(t, &got, "", "getAddressNames()")
+		if !slices.Contains(got, want[0]) || !slices.Contains(got, want[1]) {
+			t.Errorf("got the addresses %q, want %q among them", got, want)
+		}
+	}
+	if err := newDriver(t, map[string]any{"url": server.URL()}).Open(t.Context()); !errors.Is(err, driver.ErrFull) || !strings.Contains(err.Error(), "set admin_url") {
+		t.Errorf("Open without admin_url: got %v, want a full disk and the remedy", err)
+	}
+}
+
+func newDriver(t *testing.T, options map[string]any) driver.Driver {
+	t.Helper()
+	encoded, err := json.Marshal(options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d, err := artemis.New(driver.Config{ID: "artemis", Options: encoded})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { d.Close(context.WithoutCancel(t.Context())) })
+	return d
+}
+
+// declareObserver opens a driver with admin_url, and declares the queue of observer "o" of topic "t".
+func declareObserver(t *testing.T, server *live.Artemis, address string) {
+	t.Helper()
+	d := newDriver(t, map[string]any{"url": address, "admin_url": server.AdminURL()})
+	if err := d.Open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	name, err := scope.Ledger{}.Format(scope.ObserverName("t", "o"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	q, err := d.Connect(t.Context()).Queue(name)
+	if err == nil {
+		err = q.Declare(t.Context(), driver.QueueSpec{}, "t")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // With the policy DROP, Artemis confirms the messages that exceed the limit and discards them.

@@ -19,6 +19,7 @@ type Broker struct {
 	driverutil.Base
 
 	management      *managementClient
+	jolokia         *jolokiaClient // nil without admin_url
 	closing         closingConsumers
 	binding         driverutil.KeyedMutex // serializes bindings to a topic
 	requeuing       driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
@@ -46,6 +47,10 @@ var urlSpec = driverutil.URLSpec{Key: "url", Default: "stomp://localhost:61613",
 func New(c driver.Config) (driver.Driver, error) {
 	b := &Broker{}
 	if err := b.InitEndpoints(c, urlSpec); err != nil {
+		return nil, err
+	}
+	var err error
+	if b.jolokia, err = newJolokiaClient(&b.Base, c); err != nil {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
@@ -86,8 +91,15 @@ func (b *Broker) Info() driver.Info {
 	return b.NewInfo(Capabilities)
 }
 
-// Health returns the state of the management connection and the current configuration warnings.
-func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
+// Health returns the state of the management connection and the current configuration warnings. With
+// admin_url, a full disk affects only publishes.
+func (b *Broker) Health() driver.Health {
+	h := b.NewHealth(b.Unavailable())
+	if b.usesJolokia(h.QueryErr) {
+		h.QueryErr = nil
+	}
+	return h
+}
 
 // Open connects, validates the broker's version and settings, and keeps the connection open until
 // Close.
@@ -100,6 +112,11 @@ func (b *Broker) Open(ctx context.Context) error {
 		return b.ConnectError(err)
 	}
 	err = b.preflight(ctx, conn)
+	isFull := b.usesJolokia(err)
+	if isFull {
+		conn.running.Wait() // the broker has ended the connection
+		err = b.preflightFullDisk(ctx)
+	}
 	if err == nil {
 		err = b.Endpoints.Verify(ctx, driverutil.Verifier{
 			New: New, Same: b.isInterchangeable, BeforeUse: true,
@@ -111,9 +128,16 @@ func (b *Broker) Open(ctx context.Context) error {
 		conn.running.Wait()
 		return err
 	}
-	b.management.link.Set(conn)
+	if isFull {
+		b.management.link.Fail(conn.ended())
+	} else {
+		b.management.link.Set(conn)
+	}
 	b.management.link.start(b.Ctx)
 	b.Running.Go(func() { b.monitorSettings(b.Ctx) })
+	if b.jolokia != nil {
+		b.Running.Go(func() { b.awaitJolokia(b.Ctx) })
+	}
 	return nil
 }
 

@@ -123,9 +123,14 @@ func (b *Broker) isPrefixStripped(ctx context.Context, conn *connection, prefix,
 	}
 }
 
-// callChecked sends management requests on conn and returns an error if any of them fails.
-func (b *Broker) callChecked(ctx context.Context, conn *connection, all ...request) ([]response, error) {
-	replies, err := b.management.callOn(ctx, conn, all...)
+// callChecked sends management requests on conn and returns an error if any of them fails. A nil conn
+// selects admin_url.
+func (b *Broker) callChecked(ctx context.Context, conn *connection, all ...request) (replies []response, err error) {
+	if conn == nil {
+		replies, err = b.callJolokia(ctx, all...)
+	} else {
+		replies, err = b.management.callOn(ctx, conn, all...)
+	}
 	for _, a := range replies {
 		err = errors.Join(err, a.err)
 	}

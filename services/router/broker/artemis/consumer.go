@@ -34,7 +34,7 @@ func (c *consumer) Err() error {
 // more messages are needed, or ctx ends.
 func (c *consumer) runSession(ctx context.Context) error {
 	spec, topic := c.Config()
-	// A broker with a full disk refuses the declaration, but it delivers, which is what frees the disk.
+	// A broker with a full disk may refuse the declaration, but it delivers, which is what frees the disk.
 	if err := c.handle.Declare(ctx, spec, topic); err != nil && !errors.Is(err, driver.ErrFull) {
 		return err
 	}

@@ -209,6 +209,9 @@ func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) er
 	if err := r.s.restore(ctx); err != nil {
 		return err
 	}
+	if err := r.b.Unavailable(); errors.Is(err, driver.ErrFull) { // a refused SEND would close the reader's connection
+		return err
+	}
 	if _, err := r.b.checkLimits(r.s.address); err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func (b *Broker) explainRejection(ctx context.Context, cause error, addresses ..
 	for _, address := range addresses {
 		requests = append(requests, settingsOf(address), request{resource: "address." + address, attribute: "paging"})
 	}
-	replies, err := b.call(ctx, requests...) // on a full disk, this also makes the driver unavailable
+	replies, err := b.management.call(ctx, requests...) // on a full disk, this also makes the driver unavailable
 	if isDiskFull(cause) {
 		return b.diskFullError()
 	}
@@ -143,6 +143,11 @@ func (b *Broker) explainRejection(ctx context.Context, cause error, addresses ..
 // including management requests, while its disk is full.
 func isDiskFull(err error) bool { return err != nil && strings.Contains(err.Error(), "AMQ229119") }
 
+const diskFullCause = "its disk has reached max-disk-usage or min-disk-free"
+
 func (b *Broker) diskFullError() error {
-	return b.FullError("is blocking publishes and management requests (its disk has reached max-disk-usage or min-disk-free); run workers or free disk space on the broker, and retry")
+	if b.jolokia != nil {
+		return b.FullError("is blocking publishes (%s); run workers, purge queues or free disk space on the broker, and retry", diskFullCause)
+	}
+	return b.FullError("is blocking publishes and management requests (%s); run workers or free disk space on the broker, and retry, or set admin_url to manage queues while the disk is full", diskFullCause)
 }

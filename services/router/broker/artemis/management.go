@@ -158,12 +158,15 @@ func isAlreadyExists(err error) bool {
 	return isManagementError(err) && strings.Contains(err.Error(), "AMQ229204")
 }
 
+// resourceNotFound is part of the broker's error for an operation on a resource that does not exist.
+const resourceNotFound = "Cannot find resource"
+
 // isNotFound reports whether err means that the resource does not exist.
 func isNotFound(err error) bool {
 	if !isManagementError(err) {
 		return false
 	}
-	for _, text := range []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", "Cannot find resource"} {
+	for _, text := range []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", resourceNotFound} {
 		if strings.Contains(err.Error(), text) {
 			return true
 		}
@@ -171,13 +174,23 @@ func isNotFound(err error) bool {
 	return false
 }
 
-// call sends all requests at once and waits for all replies.
+// call sends all requests at once and waits for all replies. While the disk is full, it uses admin_url if
+// that is set. Requests must be idempotent, because all are repeated if the disk fills up during the call.
 func (b *Broker) call(ctx context.Context, all ...request) ([]response, error) {
-	conn, err := b.management.link.live()
+	replies, err := b.management.call(ctx, all...)
+	if b.usesJolokia(err) {
+		return b.callJolokia(ctx, all...)
+	}
+	return replies, err
+}
+
+// call sends requests on the current management connection.
+func (d *managementClient) call(ctx context.Context, all ...request) ([]response, error) {
+	conn, err := d.link.live()
 	if err != nil {
 		return nil, err
 	}
-	return b.management.callOn(ctx, conn, all...)
+	return d.callOn(ctx, conn, all...)
 }
 
 func (d *managementClient) callOn(ctx context.Context, conn *connection, all ...request) ([]response, error) {

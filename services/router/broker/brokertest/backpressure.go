@@ -23,8 +23,6 @@ type Limit struct {
 	Apply func(t *testing.T, execution string) (lift func())
 	// BrokerWide means that the broker refuses writes to all other queues too.
 	BrokerWide bool
-	// BlocksQueries means that the broker also refuses to count its messages.
-	BlocksQueries bool
 }
 
 // BacklogBytes is the size of each message in the queues that Limit.Apply is called for.
@@ -97,9 +95,7 @@ func (s *pressure) drain() {
 	if !s.limit.BrokerWide {
 		s.publishToNeighbor()
 	}
-	if !s.limit.BlocksQueries {
-		s.inspect()
-	}
+	s.inspect()
 
 	// The message "last" stays in flight, so the queue stays full while the others need copies.
 	w := s.worker(s.on("r"))
@@ -114,14 +110,9 @@ func (s *pressure) drain() {
 	equal(s.suite, "message and attempt", unpadded(d)+strconv.Itoa(d.attempt()), "retried2")
 	d.end(protocol.Acknowledged)
 	first["last"].end(protocol.Acknowledged)
-	discard := func() {
-		s.awaitEmpty("r", 2)
-		equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 2)
-		equal(s.suite, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: s.fullQueue()}), 2)
-	}
-	if !s.limit.BlocksQueries {
-		discard()
-	}
+	s.awaitEmpty("r", 2)
+	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 2)
+	equal(s.suite, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: s.fullQueue()}), 2)
 
 	lift()
 	s.eventually("a publish to succeed", func() bool {
@@ -134,9 +125,6 @@ func (s *pressure) drain() {
 	}
 	equal(s.suite, "message after the limit was lifted", unpadded(d), "resumed")
 	d.end(protocol.Acknowledged)
-	if s.limit.BlocksQueries {
-		discard()
-	}
 }
 
 // publishToNeighbor checks that refusals do not affect a queue that shares the full queue's shard, and
@@ -173,9 +161,6 @@ func (s *pressure) inspect() {
 // restart checks that the mesh stops, starts and delivers under the limit.
 func (s *pressure) restart() {
 	s.fill("stored")
-	if s.limit.BlocksQueries {
-		return // a router cannot open a broker that it cannot query
-	}
 	s.Restart(s.T)
 	equal(s.suite, "message", unpadded(s.worker(s.on("r")).next()), "stored")
 }

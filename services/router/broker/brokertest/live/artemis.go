@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -61,3 +62,9 @@ func (a *Artemis) URL() string { return a.addresses[0] }
 
 // PlainURL returns the URL of a STOMP acceptor that uses destination names unchanged.
 func (a *Artemis) PlainURL() string { return a.addresses[1] }
+
+// AdminURL returns the URL of the web server that has the Jolokia endpoint, without credentials.
+func (a *Artemis) AdminURL() string {
+	_, host, _ := strings.Cut(a.addresses[2], "@")
+	return "http://" + host
+}
