@@ -338,6 +338,7 @@ linters:
           - gocognit
           - goconst
           - gosec           # weak randomness and open file modes are fine in a test
+          - musttag         # test inputs rely on case-insensitive field names
           - nilnil
           - noctx
           - prealloc
@@ -345,7 +346,7 @@ linters:
           - unparam
       - path: (^|/)(brokertest|test)/ # test support code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
-      - path: (^|/)examples/|(^|/)pkg/client/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
+      - path: (^|/)examples/|(^|/)pkg/(client|typed)/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer
 

@@ -105,7 +105,7 @@ func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqSha
 		return reply, err
 	}
 	if e := protocol.AsError(refusal); e != nil {
-		return moveReply{Code: e.Code, Error: e.Message}, nil
+		return moveReply{Code: e.Code, Error: e.Message}, nil //nolint:nilerr // a refusal is part of the reply
 	}
 	if stored.Stored {
 		reply.Result.Count, b.request.DeadLetters = int64(len(b.claimed)), nil
@@ -160,7 +160,8 @@ func (d *dlqShard) claim(letters []*deadLetter, respond func(*moveBatch)) {
 			b.request.Refs = append(b.request.Refs, fmt.Sprintf("%s %d %s", d.ledger.Name(), l.key, l.id))
 			b.request.DeadLetters = append(b.request.DeadLetters, shardhost.EncodeDeadLetter(m, &meta))
 		}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			respond(b)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -66,7 +67,7 @@ func (k moveTasks) count(ctx context.Context, step shardhost.MoveStep) (total in
 		if err != nil {
 			return 0, err
 		}
-		results = append(results, dead...)
+		results = slices.Concat(results, dead)
 	}
 	queues := 0
 	for _, r := range results {

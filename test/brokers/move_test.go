@@ -231,17 +231,17 @@ func startMove(t *testing.T, m *harness.Mesh, args ...string) (task protocol.Tas
 func checkMove(t *testing.T, from, to countable) {
 	t.Helper()
 	configure := func(at countable) string {
-		text := "adapter: {name: builtin}\nbrokers:\n"
+		var brokers []string
 		for _, b := range []countable{from, to} {
 			state := "active"
 			if b.name == from.name && at.name != from.name {
 				state = "draining"
 			}
 			if b.config != "" {
-				text += fmt.Sprintf("  %s: {state: %s, %s}\n", b.name, state, b.config)
+				brokers = append(brokers, fmt.Sprintf("  %s: {state: %s, %s}\n", b.name, state, b.config))
 			}
 		}
-		return text + fmt.Sprintf("routes: [{pattern: %q, broker: %s}]\n", movedPattern, at.name)
+		return fmt.Sprintf("adapter: {name: builtin}\nbrokers:\n%sroutes: [{pattern: %q, broker: %s}]\n", strings.Join(brokers, ""), movedPattern, at.name)
 	}
 	m := harness.Start(t, "--config", harness.WriteConfig(t, configure(from)))
 	h := &moveHistory{t: t, c: m.Connect(), published: map[string][]string{}, handled: map[string][]string{}, attempts: map[string]int{}}

@@ -46,6 +46,12 @@ func finishOnRabbitMQ(l *load, amqpURL string) {
 			letters[fmt.Sprint(letter.MessageID, letter.Generation)] = true
 		}
 		for place, want := range map[string]int{name: 0, name + ".dlq": len(letters)} {
+			if want > harness.MaxListedDeadLetters {
+				harness.Await(l.t, "the audit's search to release the dead letters", func() bool {
+					at, err := ch.QueueDeclarePassive(place, true, false, false, false, nil)
+					return err != nil || at.Messages >= want
+				})
+			}
 			if at, err := ch.QueueDeclarePassive(place, true, false, false, false, nil); err != nil || at.Messages != want {
 				l.t.Errorf("%s holds %d messages, want %d (%v)", place, at.Messages, want, err)
 			}

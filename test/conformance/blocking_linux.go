@@ -9,14 +9,14 @@ import (
 )
 
 // RunLargeHeadOfLine runs the head-of-line blocking cases with 50,000 blocked messages, and limits the
-// router's peak memory. It then kills the router while such messages are moving into the mesh. It skips the
-// test unless this is a soak run.
+// router's peak memory. It then kills the router while such messages are moving into the mesh. It runs only
+// in a soak run.
 //
 // configure returns the mesh configuration in YAML. It is nil for the builtin broker.
 func RunLargeHeadOfLine(t *testing.T, brokerName string, capabilities driver.Capabilities, configure func() string) {
 	t.Helper()
 	if harness.Soak(t) == 0 {
-		t.Skip("set WAYBILL_SOAK to run this test")
+		return
 	}
 	// The router peaks at about 300 MiB with a full body cache. Holding the payloads would add at least 195 MiB.
 	const maxMemory = 448 << 20

@@ -205,7 +205,7 @@ func (a *Audit) CheckAtLeastOnce(t testing.TB, m *Mesh, execution string) {
 	dead := make(map[string]bool)
 	for queue, q := range m.Queues(execution) {
 		list := m.DeadLetters
-		if q.Dead > maxListedDeadLetters {
+		if q.Dead > MaxListedDeadLetters {
 			list = m.searchDeadLetters
 		}
 		for _, deadLetter := range list(queue) {

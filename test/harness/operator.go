@@ -202,9 +202,9 @@ func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	}
 }
 
-// maxListedDeadLetters is the largest queue to read with DeadLetters, for which a remote broker reads
+// MaxListedDeadLetters is the largest queue to read with DeadLetters, for which a remote broker reads
 // every page from the head of the queue.
-const maxListedDeadLetters = 4 * pageSize
+const MaxListedDeadLetters = 4 * pageSize
 
 // searchDeadLetters is like DeadLetters but pages with a cursor. A remote broker's own tools show the
 // dead letters as unacknowledged for up to 30 s afterwards.

@@ -100,7 +100,10 @@ func compileTypeScript(t testing.TB, modules, dir string, sources map[string][]b
 // npmDependencies returns the dependencies and development dependencies in a package.json as NAME@VERSION.
 func npmDependencies(t testing.TB, packageJSON []byte) []string {
 	t.Helper()
-	var manifest struct{ Dependencies, DevDependencies map[string]string }
+	var manifest struct {
+		Dependencies    map[string]string `json:"dependencies"`
+		DevDependencies map[string]string `json:"devDependencies"` //nolint:tagliatelle // npm's format
+	}
 	if err := json.Unmarshal(packageJSON, &manifest); err != nil {
 		t.Fatal(err)
 	}

@@ -211,7 +211,8 @@ func TestCancellation_StopsHandler(t *testing.T) {
 		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "next"})
 		d.awaitStart("unwanted", 1)
 		var reply protocol.CancelReply
-		if request(t, m, protocol.SubjectCancel, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply); reply.Running != 1 {
+		request(t, m, protocol.SubjectCancel, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply)
+		if reply.Running != 1 {
 			t.Errorf("cancel: got %+v, want one running message", reply)
 		}
 		d.awaitHandler("cancelled", "unwanted", 1)

@@ -49,7 +49,7 @@ func (s settings) limit() addressLimit {
 // limitsSet formats the limits that are set. names alternates between a limit's key and its name in
 // broker.xml.
 func (s settings) limitsSet(names ...string) (all []string) {
-	for i := 0; i < len(names); i += 2 {
+	for i := 0; i+1 < len(names); i += 2 {
 		if n := s.number(names[i], -1); n >= 0 {
 			all = append(all, fmt.Sprintf("%s %d", names[i+1], n))
 		}

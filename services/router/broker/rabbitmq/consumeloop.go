@@ -102,7 +102,8 @@ func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
 		c.otherConsumers = 0
 		return nil
 	}
-	if c.otherConsumers++; c.otherConsumers == warnAfterAttempts {
+	c.otherConsumers++
+	if c.otherConsumers == warnAfterAttempts {
 		c.b.Log.Warn("FIFO queue has another consumer on the broker; waiting until it is gone", "queue", c.handle.queue)
 	}
 	return errOtherConsumer

@@ -69,6 +69,7 @@ func TestBackpressure_PartlyStoredPublishKeepsItsID(t *testing.T) {
 }
 
 func TestBackpressure_LogsStartAndEndOnce(t *testing.T) {
+	t.Parallel()
 	for name, last := range map[string]error{"Recovered": nil, "Unused": errFull} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -80,7 +81,8 @@ func TestBackpressure_LogsStartAndEndOnce(t *testing.T) {
 					f.advance(2 * maxProbeInterval)
 				}
 				want(f, "ends logged early", strings.Count(log.String(), "has stopped refusing"), 0)
-				if f.advance(recoveryPeriod); last != nil {
+				f.advance(recoveryPeriod)
+				if last != nil {
 					f.advance(refusalTTL)
 				}
 				want(f, "starts logged", strings.Count(log.String(), "is refusing"), 1)

@@ -121,7 +121,8 @@ func (sg *Segments) BeforePublish(queueOrTopic string) {
 func (sg *Segments) trackUnused(q *queue.Queue, unused bool) {
 	key := cmp.Or(q.Topic, q.Name)
 	if !unused {
-		if delete(sg.unused[key], q); len(sg.unused[key]) == 0 {
+		delete(sg.unused[key], q)
+		if len(sg.unused[key]) == 0 {
 			delete(sg.unused, key)
 		}
 		return

@@ -37,7 +37,8 @@ func TestPrecede_InsertsSegmentBeforeSource(t *testing.T) {
 		for _, seg := range s {
 			fmt.Fprintf(&got, "%s%d ", seg.BrokerID, seg.Since)
 		}
-		if fmt.Fprintf(&got, "-> %d", tag); !ok {
+		fmt.Fprintf(&got, "-> %d", tag)
+		if !ok {
 			got.Reset()
 			got.WriteString("refused")
 		}

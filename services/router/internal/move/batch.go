@@ -56,7 +56,8 @@ func (m *queueMove) moveBatch(ctx context.Context, source string) (moved int64, 
 	var end func(uncertain bool)
 	var needsTarget bool // a copy, because the shard's goroutine changes b once it has read the messages
 	err = m.exec(ctx, func() error {
-		if b.start(limit); b.done != nil || b.moved > 0 {
+		b.start(limit)
+		if b.done != nil || b.moved > 0 {
 			end = m.BeginAdminOp(m.name)
 		}
 		needsTarget = b.needsTarget
@@ -260,7 +261,8 @@ func (b *batch) claim(entries []*broker.Entry) {
 			if it.message, it.meta = m, meta; m == nil {
 				b.fail(protocol.Errorf(protocol.CodeInternal, "failed to read message %s of %s: %v", it.entry.ID, b.name, err))
 			}
-			if unread--; unread == 0 && b.open > 0 {
+			unread--
+			if unread == 0 && b.open > 0 {
 				b.write()
 			}
 		})
@@ -346,7 +348,8 @@ func (b *batch) finish(it *item, stored bool, err error) {
 		b.queue.MarkFinished(e)
 		b.moved++
 	}
-	if b.open--; b.open == 0 {
+	b.open--
+	if b.open == 0 {
 		close(b.done)
 	}
 }

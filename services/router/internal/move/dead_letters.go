@@ -78,7 +78,8 @@ func (m *queueMove) moveDead(ctx context.Context, source string) (finished bool,
 		}})
 		return err
 	})
-	if m.addMoved(result.Changed); err == nil && m.target == builtin.Name {
+	m.addMoved(result.Changed)
+	if err == nil && m.target == builtin.Name {
 		err = m.forget(ctx, refs)
 	}
 	if err = cmp.Or(storeErr, err); err == nil && result.Changed == 0 {

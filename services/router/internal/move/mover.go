@@ -292,7 +292,7 @@ func (mv *Mover) Tick() {
 
 // NextDeadline returns when Tick must run next.
 func (mv *Mover) NextDeadline() int64 {
-	next := int64(clock.Never)
+	next := clock.Never
 	for _, s := range mv.sessions {
 		next = min(next, s.expires)
 	}

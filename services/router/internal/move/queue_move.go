@@ -144,7 +144,8 @@ func (m *queueMove) moveReady(ctx context.Context, source string) (finished bool
 	var idlePolls int
 	for idleSince, nextQuery := time.Now(), time.Now(); m.remaining() > 0; {
 		moved, waiting, err := m.moveBatch(ctx, source)
-		if m.addMoved(moved); err != nil {
+		m.addMoved(moved)
+		if err != nil {
 			return false, err
 		}
 		switch {

@@ -1,6 +1,10 @@
 package queue
 
-import "github.com/waybill-mq/waybill/services/router/broker"
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
 
 // transfer is the state of a queue while some of its remote entries are being committed to the ledger.
 type transfer struct {
@@ -13,8 +17,8 @@ type transfer struct {
 func (bl *Backlog) BeginTransfer(q *Queue, entries []*broker.Entry) {
 	t := &transfer{inFlight: make(map[*broker.Entry]bool)}
 	q.Hold, bl.Queues.transfers[q] = HoldTransfer, t
-	for i := len(entries) - 1; i >= 0; i-- { // removal from the end of a list leaves no holes
-		if e := entries[i]; StateOf(e) == StateInFlight {
+	for _, e := range slices.Backward(entries) { // removal from the end of a list leaves no holes
+		if StateOf(e) == StateInFlight {
 			t.inFlight[e] = true
 		} else {
 			bl.Unlink(e)

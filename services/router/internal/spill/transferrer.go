@@ -144,7 +144,8 @@ func (tr *Transferrer) Committed(t *Transfer, c *ledger.Commit) {
 		t.settle()
 		tr.OnAdopted(e)
 	}
-	if t.batch.uncommitted--; t.batch.uncommitted == 0 {
+	t.batch.uncommitted--
+	if t.batch.uncommitted == 0 {
 		t.batch.queue.EndTransfer()
 	}
 }
