@@ -48,10 +48,15 @@ func withBacklog(test func(*suite, Backlog), b Backlog) func(*suite) {
 	return func(s *suite) { test(s, b) }
 }
 
-// publishBacklog publishes b in order and returns the message ids in no particular order.
+// publishBacklog publishes b and returns the message ids in no particular order. Several routers can
+// reorder pipelined publishes, so a backlog with groups has only one publish per group in flight.
 func (s *suite) publishBacklog(b Backlog, subject string, header func(n int) nats.Header) (ids []string) {
 	s.Helper()
-	all := make([]*nats.Msg, 0, 256)
+	inFlight := 256
+	if header(0).Get(protocol.HeaderGroup) != "" {
+		inFlight = blockedGroupCount
+	}
+	all := make([]*nats.Msg, 0, inFlight)
 	padding := strings.Repeat("x", b.Size)
 	for n := range b.Messages {
 		all = append(all, &nats.Msg{Subject: subject, Header: header(n), Data: fmt.Appendf(nil, `{"n":%d,"padding":%q}`, n, padding)})
