@@ -310,7 +310,7 @@ func TestMove_KeepsOrderWithWorkersAndCancel(t *testing.T) {
 		return fmt.Sprintf("adapter: {name: builtin}\nbrokers:\n  rabbit: %s\nroutes: [{pattern: /**, broker: %s}]\n", rabbit, broker)
 	}
 	m := harness.Start(t, "--config", harness.WriteConfig(t, at("rabbit")))
-	c, hurry := m.Connect(), make(chan struct{})
+	c, fullSpeed := m.Connect(), make(chan struct{})
 	idle, flows, seen := &sequence{to: client.Queue("led", "idle")}, &sequence{to: client.Queue("led", "flows")}, &sequence{to: client.Topic("led.seen")}
 	all := []*sequence{idle, flows, seen}
 	publishMore := func(broker string, n int) {
@@ -332,7 +332,7 @@ func TestMove_KeepsOrderWithWorkersAndCancel(t *testing.T) {
 	harness.Work(t, c, "led", "flows", func(ctx context.Context, d *client.Delivery) error {
 		select {
 		case <-time.After(200 * time.Millisecond): // leaves a backlog for the moves
-		case <-hurry:
+		case <-fullSpeed:
 		}
 		return flows.handle(ctx, d)
 	}, client.FIFO())
@@ -347,7 +347,7 @@ func TestMove_KeepsOrderWithWorkersAndCancel(t *testing.T) {
 		t.Fatalf("got %+v, want a completed task", task)
 	}
 
-	close(hurry)
+	close(fullSpeed)
 	harness.Work(t, c, "led", "idle", idle.handle, client.FIFO())
 	observe(t, c, "led.seen", seen.handle, client.ObserverID("eye"), client.FIFO())
 	for _, s := range all {

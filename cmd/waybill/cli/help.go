@@ -164,6 +164,7 @@ var examples = map[string]string{
 	"diagnose":            "waybill diagnose\nwaybill diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
 	"broker drain":        "waybill broker drain orders",
+	"broker move":         "waybill broker move '/queue/orders-*/**' --to orders --dry-run\nwaybill broker move '**' --to builtin --rate 500",
 	"broker retire":       "waybill broker retire orders\nwaybill broker retire orders --force",
 	"broker capabilities": "waybill broker capabilities\nwaybill broker capabilities builtin --json",
 
