@@ -105,6 +105,19 @@ func (r *deadLetterReader) Unread(ctx context.Context) (n int64, err error) {
 	return ready + int64(len(r.buffered)), r.wrap(err)
 }
 
+// replyTimeout is how long a reader waits for the broker's next reply or delivery.
+const replyTimeout = 30 * time.Second
+
+// abortIfHung returns a timer that aborts conn after replyTimeout. AMQP requests have no deadline, and
+// one can block for minutes while a node of the cluster hangs. It would block all other operations on
+// the queue's dead letters.
+func (r *deadLetterReader) abortIfHung(conn *connection) *time.Timer {
+	return time.AfterFunc(replyTimeout, func() {
+		r.b.Log.Warn("dead-letter queue is not responding; closing its connection", "queue", r.n.dead)
+		conn.abort()
+	})
+}
+
 func (r *deadLetterReader) wrap(err error) error {
 	return r.b.Wrap("failed to read dead letters in "+r.n.dead, err)
 }
@@ -176,6 +189,7 @@ func (r *deadLetterReader) connect(ctx context.Context) error {
 // letters, lock succeeds without it. RabbitMQ 4 keeps the exclusive queues of a failed node until the
 // node returns, and the abandoned queue excludes other routers as well as this reader's own would.
 func (r *deadLetterReader) lock(ctx context.Context, conn *connection) (err error) {
+	defer r.abortIfHung(conn).Stop()
 	if r.ch, err = conn.Channel(); err != nil {
 		return err
 	}
@@ -255,6 +269,8 @@ func (r *deadLetterReader) receiveWindow(ctx context.Context) error {
 
 // receive passes the next n dead letters to f, on a new window.
 func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.Delivery)) error {
+	hung := r.abortIfHung(r.conn)
+	defer hung.Stop()
 	ch, err := r.conn.Channel()
 	if err != nil {
 		return err
@@ -275,6 +291,7 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 			break
 		}
 		f(&d)
+		hung.Reset(replyTimeout)
 	}
 	if err := ch.Cancel(browserTag, false); err != nil { // or each acknowledgment would cause a delivery
 		return err
@@ -291,6 +308,11 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 // It uses a transaction, whose acknowledgments the broker passes to the queue as one command. A channel
 // holds back separate ones while 32 commands to a quorum queue are pending, and drops them when it closes.
 func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) error {
+	if len(all) == 0 {
+		return nil
+	}
+	hung := r.abortIfHung(r.conn)
+	defer hung.Stop()
 	var changed []*window
 	var errs []error
 	for _, d := range all {
@@ -304,6 +326,7 @@ func (r *deadLetterReader) Settle(_ context.Context, all []*driver.Delivery) err
 		errs = append(errs, at.window.ch.Ack(at.tag, false))
 	}
 	for _, w := range changed {
+		hung.Reset(replyTimeout)
 		errs = append(errs, w.ch.TxCommit())
 		if w.unsettled == 0 {
 			errs = append(errs, w.ch.Close())
@@ -325,8 +348,11 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 			err = r.receive(ctx, r.ready, func(*amqp.Delivery) {})
 		}
 	}
+	hung := r.abortIfHung(r.conn)
+	defer hung.Stop()
 	requeued := int64(0)
 	for _, w := range r.windows {
+		hung.Reset(replyTimeout)
 		requeued += w.unsettled
 		if err = cmp.Or(err, w.ch.Close()); err == nil {
 			_, err = r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
@@ -335,7 +361,8 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 	if err == nil && r.hasLock {
 		_, err = r.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
 	}
-	if err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout))); err != nil {
+	err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout)))
+	if hung.Stop(); err != nil {
 		r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported
 	}
 	return r.wrap(err)
