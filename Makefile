@@ -72,7 +72,7 @@ SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsa
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 # These parts together kill each durable broker 200 times.
 SOAK_KILLS  := $(addprefix soak-kills-,builtin rabbitmq-1 rabbitmq-2 artemis-1 artemis-2 pulsar-1 pulsar-2 pulsar-3 pulsar-4)
-SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-suites soak-release
+SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-rabbitmq-cluster soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
 .PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-incident bench-recovery bench-sdks vet fmt fmt-check tidy tidy-check clean \
@@ -137,6 +137,9 @@ $(SOAK_PARTS): soak-%:
 
 soak-rabbitmq-3:
 	@WAYBILL_RABBITMQ=3 $(MAKE) --no-print-directory test-rabbitmq
+
+soak-rabbitmq-cluster:
+	$(SOAKTEST) ./test/rabbitmq/cluster
 
 soak-cluster:
 	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'

@@ -20,11 +20,38 @@ settings() {
 ($amqp $management $epmd $distribution). BROKER_CONFIG adds lines to rabbitmq.conf.
 WAYBILL_RABBITMQ selects the major version, 3 or 4 ($major)."
 }
-extra_usage() { echo "  ctl ...   run rabbitmqctl against this server"; }
+extra_usage() {
+	echo "  ctl ...   run rabbitmqctl against this server"
+	echo "  epmd      run only Erlang's port mapper, for the nodes of a cluster, until standard input closes"
+}
 extra_command() {
-	[ "${1:-}" = ctl ] || usage
+	case ${1:-} in
+	ctl)
+		environment
+		exec "$sbin/rabbitmqctl" "${@:2}"
+		;;
+	epmd) hold_epmd ;;
+	*) usage ;;
+	esac
+}
+
+# hold_epmd runs a port mapper that outlives any one node, and prints its port when it is ready.
+hold_epmd() {
+	install
 	environment
-	exec "$sbin/rabbitmqctl" "${@:2}"
+	start_epmd
+	trap 'kill "${children[@]}"' EXIT
+	until listening "$epmd"; do
+		kill -0 "${children[@]}"
+		sleep 0.1
+	done
+	echo "$epmd"
+	while read -r; do :; done
+}
+
+start_epmd() {
+	epmd -port "$epmd" -address 127.0.0.1 >/dev/null 2>&1 &
+	children+=($!)
 }
 
 # system_sbin prints the directory with the scripts of an installed RabbitMQ of the selected major version. It looks in
@@ -61,10 +88,7 @@ serve() {
 	configuration >"$RABBITMQ_CONFIG_FILE"
 	advanced >"$RABBITMQ_ADVANCED_CONFIG_FILE"
 	# Start epmd explicitly. Otherwise the node starts one that keeps running after the node exits.
-	if ! listening "$epmd"; then
-		epmd -port "$epmd" -address 127.0.0.1 >/dev/null 2>&1 &
-		children+=($!)
-	fi
+	listening "$epmd" || start_epmd
 	"$sbin/rabbitmq-server" >>"$dir/log" 2>&1 &
 	children+=($!)
 }

@@ -30,7 +30,8 @@ type Workload struct {
 	clients []sdkclient.Client
 	streams []*publishStream
 
-	histories map[sdkclient.Target]*history // by subscription
+	histories      map[sdkclient.Target]*history // by subscription
+	redriveTimeout time.Duration
 
 	mu        sync.Mutex
 	tolerated []interval // the times during which publishes may fail
@@ -73,10 +74,24 @@ const (
 // every queue.
 func StartWorkload(t testing.TB, m *Mesh, rate int) *Workload {
 	t.Helper()
-	w := &Workload{t: t, mesh: m, histories: make(map[sdkclient.Target]*history)}
+	return startWorkload(t, m, rate, strings.Count(m.URL, ",")+1, time.Second)
+}
+
+// StartBrokerWorkload is like StartWorkload for faults of a remote broker. Each of the clients publishes
+// to its own group in every FIFO queue. The workload waits for each redrive, because abandoned requests
+// would pile up in the router while the broker is slow.
+func StartBrokerWorkload(t testing.TB, m *Mesh, rate, clients int) *Workload {
+	t.Helper()
+	return startWorkload(t, m, rate, clients, time.Minute)
+}
+
+func startWorkload(t testing.TB, m *Mesh, rate, clients int, redriveTimeout time.Duration) *Workload {
+	t.Helper()
+	w := &Workload{t: t, mesh: m, redriveTimeout: redriveTimeout, histories: make(map[sdkclient.Target]*history)}
 	urls := strings.Split(m.URL, ",")
-	for i := range urls {
-		c := sdkclient.Local{SDK: Connect(t, strings.Join(slices.Concat(urls[i:], urls[:i]), ","), client.NATS(nats.DontRandomize()))}
+	for i := range clients {
+		first := i % len(urls)
+		c := sdkclient.Local{SDK: Connect(t, strings.Join(slices.Concat(urls[first:], urls[:first]), ","), client.NATS(nats.DontRandomize()))}
 		w.clients = append(w.clients, c)
 		w.addStreams(c, "client"+strconv.Itoa(i+1), "")
 	}
@@ -92,7 +107,7 @@ func StartWorkload(t testing.TB, m *Mesh, rate int) *Workload {
 // progress requires every pair of producer and worker to work.
 func StartMixedWorkload(t testing.TB, m *Mesh, rate int, builds ...*Build) *Workload {
 	t.Helper()
-	w := &Workload{t: t, mesh: m, histories: make(map[sdkclient.Target]*history)}
+	w := &Workload{t: t, mesh: m, redriveTimeout: time.Second, histories: make(map[sdkclient.Target]*history)}
 	prefix := func(b *Build) string { return "sdk-" + strings.ReplaceAll(b.Version, ".", "-") + "-" }
 	for _, producer := range builds {
 		c := producer.connectSDK(t, m.URL)
@@ -246,7 +261,7 @@ func (w *Workload) acknowledged(stream string, n int64, d *client.Delivery) {
 // redrive redrives all dead letters periodically until ctx ends.
 func (w *Workload) redrive(ctx context.Context) {
 	for pause(ctx, redriveInterval) == nil {
-		_, err := requestWithin(w.mesh, time.Second, w.mesh.admin.Redrive, admin.Selection{All: true})
+		_, err := requestWithin(w.mesh, w.redriveTimeout, w.mesh.admin.Redrive, admin.Selection{All: true})
 		if err != nil && ctx.Err() == nil && !isUnavailable(err) {
 			w.t.Errorf("redrive: %v", err)
 		}

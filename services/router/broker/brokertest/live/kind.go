@@ -62,6 +62,14 @@ func (k *kind) run(parentDir string, environment ...string) (*server, error) {
 // its configuration.
 func (k *kind) start(t testing.TB, config ...string) *server {
 	t.Helper()
+	s := k.newPrivate(t, config...)
+	s.Start(t)
+	return s
+}
+
+// newPrivate is like start, but returns the server unstarted.
+func (k *kind) newPrivate(t testing.TB, config ...string) *server {
+	t.Helper()
 	s, err := k.new(t.TempDir(), "BROKER_CONFIG="+strings.Join(config, "\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +82,6 @@ func (k *kind) start(t testing.TB, config ...string) *server {
 			t.Errorf("ending %s: %v", k.name, err)
 		}
 	})
-	s.Start(t)
 	return s
 }
 
