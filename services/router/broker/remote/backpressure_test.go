@@ -3,6 +3,7 @@ package remote
 import (
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -68,12 +69,30 @@ func TestBackpressure_PartlyStoredPublishKeepsItsID(t *testing.T) {
 	})
 }
 
+// logBuffer is a log that a test can read while timers write to it.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *logBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *logBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
+}
+
 func TestBackpressure_LogsStartAndEndOnce(t *testing.T) {
 	t.Parallel()
 	for name, last := range map[string]error{"Recovered": nil, "Unused": errFull} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				var log strings.Builder
+				var log logBuffer
 				f.broker.log = slog.New(slog.NewTextHandler(&log, nil))
 				for i, result := range []error{errFull, errFull, nil, errFull, nil, errFull, last} {
 					want(f, "publish", f.tryPublish("q"), nil)
