@@ -140,7 +140,6 @@ func declareObserver(t *testing.T, server *live.Artemis, address string) {
 
 // With the policy DROP, Artemis confirms the messages that exceed the limit and discards them.
 func TestBackpressure_AvoidsAddressesThatDrop(t *testing.T) {
-	t.Parallel()
 	server := shared(t)
 	p := newFixture(t, server, server.URL())
 	execution := nuid.Next()

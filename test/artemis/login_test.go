@@ -24,8 +24,8 @@ func TestAddressList_RefusesDifferentAcceptors(t *testing.T) {
 	harness.AwaitConflict(t, artemis.Adapter, fmt.Sprintf(`{"url": "%s,%s"}`, shared(t).URL(), plain), "anycastPrefix")
 }
 
+// The refused logins cause ERROR frames, so this test must not overlap with TestArtemis_Scenarios.
 func TestPasswordFile_IsReadForEachLogin(t *testing.T) {
-	t.Parallel()
 	at, err := url.Parse(shared(t).URL())
 	if err != nil {
 		t.Fatal(err)

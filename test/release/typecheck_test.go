@@ -44,7 +44,7 @@ func typeCheck(t *testing.T, dir string, env []string, patterns ...string) map[s
 			ImportMap       map[string]string
 			DepOnly         bool
 		}
-		must(t, list.Decode(&p)) //nolint:musttag // go list prints Go field names
+		must(t, list.Decode(&p))
 		if all[p.ImportPath] != nil {
 			continue
 		}

@@ -78,8 +78,8 @@ func (b *Broker) findPrefixes(ctx context.Context, conn *connection) error {
 
 func (b *Broker) findPrefix(ctx context.Context, conn *connection, prefix, name, routing string) (string, error) {
 	if _, err := b.callChecked(ctx, conn,
-		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(name, routing)}},
-		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(prefix+name, routing)}},
+		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(name, routing)}},
+		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(prefix+name, routing)}},
 	); err != nil {
 		return "", err
 	}
@@ -91,8 +91,8 @@ func (b *Broker) findPrefix(ctx context.Context, conn *connection, prefix, name,
 		return "", err
 	}
 	_, err = b.callChecked(ctx, conn,
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{name, true, true}},
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{prefix + name, true, true}},
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{name, true, true}},
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{prefix + name, true, true}},
 	)
 	if !stripped {
 		prefix = ""

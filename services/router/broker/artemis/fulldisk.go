@@ -91,8 +91,8 @@ func (b *Broker) preflightFullDisk(ctx context.Context) error {
 // address has the subscriber. That also proves that url and admin_url lead to the same broker.
 func (b *Broker) findPrefixBySubscribing(ctx context.Context, conn *connection, prefix, name, routing string) (string, error) {
 	if _, err := b.callChecked(ctx, nil,
-		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(name, routing)}},
-		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(prefix+name, routing)}},
+		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(name, routing)}},
+		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(prefix+name, routing)}},
 	); err != nil {
 		return "", err
 	}
@@ -110,8 +110,8 @@ func (b *Broker) findPrefixBySubscribing(ctx context.Context, conn *connection, 
 		return "", err
 	}
 	_, err = b.callJolokia(ctx, // the broker may already have deleted the queue that had the subscriber
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{name, true, true}},
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{prefix + name, true, true}})
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{name, true, true}},
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{prefix + name, true, true}})
 	switch {
 	case hasSubscriber(replies[0], replies[1]):
 		return prefix, err

@@ -29,6 +29,12 @@ const manageTimeout = 10 * time.Second
 // onBroker is the management resource name of the broker itself.
 const onBroker = "broker"
 
+// Management operations of the broker.
+const (
+	opCreateQueue  = "createQueue"
+	opDestroyQueue = "destroyQueue"
+)
+
 // Management attributes of a queue.
 const (
 	messageCount     = "messageCount"
@@ -74,7 +80,7 @@ func newManagementClient(b *Broker) *managementClient {
 // open creates and subscribes to the connection's temporary reply queue.
 func (d *managementClient) open(ctx context.Context, conn *connection) error {
 	reply := temporaryPrefix + "reply." + nuid.Next()
-	create, err := requestFrame(request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(reply, anycast)}})
+	create, err := requestFrame(request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(reply, anycast)}})
 	if err != nil {
 		return err
 	}

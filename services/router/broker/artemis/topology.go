@@ -146,7 +146,7 @@ func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 // another address, because that queue would silently receive nothing.
 func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) error {
 	replies, err := s.b.call(ctx,
-		request{resource: onBroker, operation: "createQueue", arguments: []any{durableQueue(name, exclusive), true}},
+		request{resource: onBroker, operation: opCreateQueue, arguments: []any{durableQueue(name, exclusive), true}},
 		request{resource: onQueue(name), attribute: addressAttribute},
 		request{resource: onQueue(name), attribute: "exclusive"},
 		settingsOf(name),
@@ -261,8 +261,8 @@ func (s *queueHandle) remove(ctx context.Context) error {
 	s.b.settledStranded.deleteQueue(s.address)
 	return s.destroy(ctx,
 		request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}},
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{s.address, true, true}},
-		request{resource: onBroker, operation: "destroyQueue", arguments: []any{s.deadletter, true, true}},
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{s.address, true, true}},
+		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{s.deadletter, true, true}},
 	)
 }
 

@@ -162,7 +162,8 @@ func (m *queueMove) moveReady(ctx context.Context, source string) (finished bool
 			}
 			nextQuery = time.Now().Add(depthInterval)
 		}
-		if idlePolls++; moved > 0 {
+		idlePolls++
+		if moved > 0 {
 			idleSince, idlePolls = time.Now(), 0
 		} else if idlePolls > minIdlePolls && time.Since(idleSince) > idleTimeout || !mesh.Sleep(ctx, pollInterval) {
 			return false, protocol.Errorf(protocol.CodeUnavailable, "%s", reason)
