@@ -362,7 +362,8 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 		_, err = r.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
 	}
 	err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout)))
-	if hung.Stop(); err != nil {
+	hung.Stop()
+	if err != nil {
 		r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported
 	}
 	return r.wrap(err)
