@@ -227,11 +227,13 @@ func (s *suite) jobIsJSON() {
 func (s *suite) jobWaits() {
 	s.define(`{"concurrency": 4}`)
 	const n = 100
+	// Without a worker of its own, a remote queue is consumed only while other cases have job workers.
+	// Each interruption would requeue the jobs and cause another lookup.
+	w := s.jobWorker("there")
 	for i := range n {
 		s.enqueue("missing", strconv.Itoa(i))
 		s.enqueue("there", strconv.Itoa(i))
 	}
-	w := s.jobWorker("there")
 	for range n {
 		w.next().end(protocol.Acknowledged)
 	}
