@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
@@ -64,8 +65,7 @@ func (c *Cursor) position() (applied uint64, advanced <-chan struct{}) {
 
 // CatchUp waits until the watch has applied every record that was stored before the call. It returns
 // early, and the cache may then be stale, after one second, if JetStream is unavailable, or if Watch
-// has not been called. It does not wait for deletions. On a replicated bucket, a lagging replica may
-// report the newest revision, so the most recent writes can still be missing.
+// has not been called. It does not wait for deletions.
 func (c *Cursor) CatchUp(ctx context.Context) {
 	if _, advanced := c.position(); advanced == nil {
 		return
@@ -73,12 +73,13 @@ func (c *Cursor) CatchUp(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for target := uint64(math.MaxUint64); ; {
-		last, err := c.bucket.stream.GetLastMsgForSubject(ctx, subjectPrefix+c.pattern)
-		if err != nil { // includes the case that no key matches
+		// Only the stream's leader is sure to have applied every confirmed write.
+		last, err := jslog.NewestOf(ctx, c.bucket.js.Conn(), "KV_"+BucketName, subjectPrefix+c.pattern)
+		if err != nil {
 			return
 		}
 		// A purged record never reaches the watch, so a purge lowers the target.
-		target = min(target, last.Sequence)
+		target = min(target, last.Seq)
 		if c.await(ctx, target) {
 			return
 		}
