@@ -129,7 +129,7 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	add(1, 3, 0.5)
 	out := r.String()
 	for _, want := range []string{
-		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00", "0.50",
+		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 of raw", "0.50",
 		"4,096 in flight: ratio to raw", "2.00 (1.10–2.25) | missed", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
 	} {
 		if !strings.Contains(out, want) {

@@ -54,7 +54,8 @@ func (r *report) String() string {
 	var s strings.Builder
 	fmt.Fprintf(&s, "> %s\n\n", strings.ReplaceAll(r.Machine.String(), "\n", "\n> "))
 	r.figures().writeTo(&s)
-	fmt.Fprintf(&s, "\nRounds: %d. Values are median (min–max); ratios are the median of the per-round ratios.\n\n", r.Settings.Rounds)
+	fmt.Fprintf(&s, "\nRounds: %d, and %d for tracing. Values are median (min–max); ratios are the median of the per-round ratios.\n\n",
+		r.Settings.Rounds, tracingRoundFactor*r.Settings.Rounds)
 	r.durabilities().writeTo(&s)
 	for _, t := range []table{r.costs(), r.leaderTable(), r.targetTable()} {
 		if len(t) > 1 {
@@ -76,62 +77,52 @@ func (r *report) durabilities() table {
 	return t
 }
 
-// ratios returns the comparison columns as numerator and denominator.
-func (r *report) ratios() [][2]string {
-	all := [][2]string{
-		{mesh2m, raw}, {meshAlways, raw}, {meshAlways, rawAlways}, {meshSecured, meshAlways}, {meshAlways, rawEach}, {meshAlways, fileLog}, {meshAlways, inProcess},
-		{meshCluster, rawCluster}, {meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar},
-	}
+// baselines maps a mesh system to the systems that the report compares it with.
+var baselines = map[string][]string{
+	mesh2m: {raw, fileLog}, meshAlways: {raw, rawAlways, rawEach, fileLog, inProcess}, meshSecured: {meshAlways},
+	meshCluster: {rawCluster}, meshRabbit: {rawRabbit}, meshArtemis: {rawArtemis}, meshPulsar: {rawPulsar},
+}
+
+// baselinesOf returns the baselines of a system. Those of the default mesh include the peers.
+func (r *report) baselinesOf(name string) []string {
+	all := slices.Clone(baselines[name])
 	for _, sys := range r.systems {
-		if sys.peerProgram != "" {
-			all = append(all, [2]string{meshAlways, sys.name})
+		if sys.peerProgram != "" && name == meshAlways {
+			all = append(all, sys.name)
 		}
 	}
 	return all
 }
 
+// figures returns the table of measurements, with one line per value and system.
 func (r *report) figures() table {
-	ratios := r.ratios()
-	head := append(make([]string, 0, 2+len(r.systems)+len(ratios)), "", "")
-	for _, sys := range r.systems {
-		head = append(head, sys.title)
-	}
-	for _, ratio := range ratios {
-		head = append(head, ratio[0]+" / "+ratio[1])
-	}
-	t := table{head}
+	t := table{{"scenario", "unit", "system", "measured", "ratio to other systems"}}
 	for i := range r.scenarios {
-		for _, row := range r.scenarios[i].rows {
-			t = append(t, r.figuresOf(&r.scenarios[i], row, ratios))
+		sc := &r.scenarios[i]
+		for _, row := range sc.rows {
+			for _, sys := range r.systems {
+				if res := r.find(sc.name, row.title, sys.name); res != nil {
+					t = append(t, []string{strings.TrimSpace(sc.title + " " + row.title), row.unit, sys.name, summarize(res.Values), r.compare(res)})
+				}
+			}
 		}
 	}
-	return t.withoutEmpty()
+	return t
 }
 
-func (r *report) figuresOf(sc *scenario, row row, ratios [][2]string) []string {
-	cells := append(make([]string, 0, 2+len(r.systems)+len(ratios)), strings.TrimSpace(sc.title+" "+row.title), row.unit)
-	for _, sys := range r.systems {
-		cells = append(cells, r.find(sc.name, row.title, sys.name).String())
-	}
-	for _, ratio := range ratios {
-		cell := noValue
-		if q := quotients(r.find(sc.name, row.title, ratio[0]), r.find(sc.name, row.title, ratio[1])); len(q) > 0 {
-			cell = figure(median(q))
+// compare formats the ratios of res to the results of its baselines.
+func (r *report) compare(res *result) string {
+	var all []string
+	for _, baseline := range r.baselinesOf(res.System) {
+		if q := quotients(res, r.find(res.Scenario, res.Row, baseline)); len(q) > 0 {
+			all = append(all, figure(median(q))+" of "+baseline)
 		}
-		cells = append(cells, cell)
 	}
-	return cells
+	return strings.Join(all, ", ")
 }
 
-// noValue marks a cell that was not measured.
+// noValue marks a cell that does not apply.
 const noValue = "–"
-
-func (r *result) String() string {
-	if r == nil {
-		return noValue
-	}
-	return summarize(r.Values)
-}
 
 // summarize formats the median and the range of values.
 func summarize(values []float64) string {

@@ -156,12 +156,12 @@ func (c *runCommand) warmUpJIT(ctx context.Context, r *report) error {
 	return nil
 }
 
-// measureAll runs every scenario on every system, once per round.
+// measureAll runs every scenario on every system, once in each of its rounds.
 func (c *runCommand) measureAll(ctx context.Context, r *report) error {
-	for round := range r.Settings.Rounds {
+	for round := range tracingRoundFactor * r.Settings.Rounds {
 		for i := range r.scenarios {
 			for _, sys := range r.systems {
-				if !r.scenarios[i].runsOn(sys) || round > 0 && r.scenarios[i].once {
+				if !r.scenarios[i].runsOn(sys) || round >= r.scenarios[i].rounds(r.Settings.Rounds) {
 					continue
 				}
 				if err := c.measureOne(ctx, r, &r.scenarios[i], sys, round); err != nil {

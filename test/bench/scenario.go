@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -81,7 +82,7 @@ const (
 // scenarios returns all scenarios in report order.
 func scenarios(s settings) []scenario {
 	withVariants := slices.Concat(defaultSystems, []string{meshSecured}, clusterSystems)
-	withFile, meshOnly := []string{raw, meshAlways, fileLog}, []string{meshAlways}
+	withFile, meshOnly := []string{raw, mesh2m, meshAlways, fileLog}, []string{meshAlways}
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
@@ -95,7 +96,7 @@ func scenarios(s settings) []scenario {
 			name: "queues-each", title: fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.Queues)), rows: perSecond,
 			systems: []string{raw, meshAlways, rawEach}, once: true, run: jobs(s.Queues, 128, 1),
 		},
-		{name: "queues-2k", title: "jobs of 128 B, 2,000 queues", rows: perSecond, systems: meshOnly, run: jobs(2_000, 128, 1)},
+		{name: "queues-2k", title: "jobs of 128 B, 2,000 queues", rows: perSecond, systems: meshSystems, run: jobs(2_000, 128, 1)},
 		{name: "queues-many", title: many, rows: perSecond, run: jobs(s.ManyQueues, 128, 1)},
 		{name: "topic-1", title: "a topic of 128 B, one observer", rows: topicRates, once: true, run: topic(1, "")},
 		{name: "topic-10", title: "a topic of 128 B, 10 observers", rows: topicRates, once: true, run: topic(10, "")},
@@ -124,6 +125,22 @@ func scenarios(s settings) []scenario {
 		{name: "backlog-10m", title: fmt.Sprintf("backlog of %s", thousands(5*s.Backlog)), rows: backlogRows, systems: meshOnly, run: backlog(5 * s.Backlog)},
 		{name: "restart", title: fmt.Sprintf("backlog of %s MiB", thousands(s.RestartMiB)), rows: restartRows, systems: meshOnly, run: restart},
 		{name: "idle", title: "idle disk writes", rows: []row{{"", "kB/s"}}, systems: meshOnly, run: idle},
+	}
+}
+
+// tracingRoundFactor multiplies the rounds of the tracing scenarios, whose differences are smaller than
+// the variation between rounds.
+const tracingRoundFactor = 3
+
+// rounds returns how often the scenario runs in a run of n rounds.
+func (s *scenario) rounds(n int) int {
+	switch {
+	case s.once:
+		return 1
+	case strings.HasPrefix(s.name, "traced-"):
+		return tracingRoundFactor * n
+	default:
+		return n
 	}
 }
 
@@ -156,7 +173,7 @@ var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, raw
 // brokerScenarios lists the scenarios that run on remote brokers.
 var brokerScenarios = []string{"jobs", "jobs-1k", "queues-10", "latency"}
 
-// meshSystems lists the systems that support filters.
+// meshSystems lists the single-node mesh with and without an fsync per commit.
 var meshSystems = []string{mesh2m, meshAlways}
 
 // jobs measures messages per second from the first publish to the last settlement. Each message is

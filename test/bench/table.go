@@ -1,7 +1,6 @@
 package main
 
 import (
-	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -35,18 +34,4 @@ func writeRow(s *strings.Builder, row []string, widths []int) {
 		s.WriteString("| " + cell + strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)+1))
 	}
 	s.WriteString("|\n")
-}
-
-// withoutEmpty returns the table without the columns that have no values.
-func (t table) withoutEmpty() table {
-	kept := make(table, len(t))
-	for column := range t[0] {
-		if !slices.ContainsFunc(t[1:], func(row []string) bool { return row[column] != noValue }) {
-			continue
-		}
-		for i := range t {
-			kept[i] = append(kept[i], t[i][column])
-		}
-	}
-	return kept
 }

@@ -23,17 +23,28 @@ type cell struct{ scenario, system, row string }
 // on returns the cell of a scenario that has one row.
 func on(scenario, system string) cell { return cell{scenario, system, ""} }
 
+// withoutFsync is the title of a line that repeats the target above it with a mesh that does not wait for
+// the disk. No change to the scheduling of fsyncs can gain more.
+const withoutFsync = "bound: the same without fsync"
+
 // The tracing targets fsync only every two minutes, so that disk waits do not hide the CPU cost of
 // tracing. The other targets apply to a mesh that fsyncs every publish before confirming it.
 var targets = []target{
 	{workload: "publish-64", title: "64 goroutines calling Publish: ratio to raw JetStream with 64 in flight", of: on("publish-64", meshAlways), per: on("publish-64", raw), atLeast: 1},
+	{workload: "publish-64", title: withoutFsync, of: on("publish-64", mesh2m), per: on("publish-64", raw)},
 	{workload: "publish-64", title: "64 goroutines calling Publish: ratio to the file", of: on("publish-64", meshAlways), per: on("publish-64", fileLog)},
 	{workload: "window-512", title: "512 in flight: ratio to raw JetStream", of: on("window-512", meshAlways), per: on("window-512", raw), atLeast: 2},
+	{workload: "window-512", title: withoutFsync, of: on("window-512", mesh2m), per: on("window-512", raw)},
 	{workload: "window-4096", title: "4,096 in flight: ratio to raw JetStream", of: on("jobs", meshAlways), per: on("jobs", raw), atLeast: 3},
+	{workload: "window-4096", title: withoutFsync, of: on("jobs", mesh2m), per: on("jobs", raw)},
 	{workload: "jobs-64k", title: "64 KiB, 64 in flight: ratio to the file", of: on("jobs-64k", meshAlways), per: on("jobs-64k", fileLog), atLeast: 0.8},
+	{workload: "jobs-64k", title: withoutFsync, of: on("jobs-64k", mesh2m), per: on("jobs-64k", fileLog)},
 	{workload: "queues-2k", title: "2,000 queues: ratio to one queue", of: on("queues-2k", meshAlways), per: on("jobs", meshAlways), atLeast: 0.85},
+	{workload: "queues-2k", title: withoutFsync, of: on("queues-2k", mesh2m), per: on("jobs", meshAlways)},
 	{workload: "queues-many", title: "many queues: ratio to one queue", of: on("queues-many", meshAlways), per: on("jobs", meshAlways), atLeast: 0.85},
+	{workload: "queues-many", title: withoutFsync, of: on("queues-many", mesh2m), per: on("jobs", meshAlways)},
 	{workload: "fail-once", title: "failing once: ratio to no failures", of: on("fail-once", meshAlways), per: on("jobs", meshAlways), atLeast: 0.5},
+	{workload: "fail-once", title: withoutFsync, of: on("fail-once", mesh2m), per: on("jobs", meshAlways)},
 	{workload: "traced-10", title: "10% traced: ratio to untraced", of: on("traced-10", mesh2m), per: on("traced-off", mesh2m), atLeast: 0.78},
 	{workload: "traced-1", title: "1% traced: ratio to untraced", of: on("traced-1", mesh2m), per: on("traced-off", mesh2m), atLeast: 0.95},
 	{workload: "flood", title: "latency p50 on a flooded shard: ratio to another shard", of: cell{"flood", meshAlways, sameShardRow}, per: cell{"flood", meshAlways, otherShardRow}, below: 2},
