@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -28,39 +27,12 @@ type frameBatcher struct {
 	token      []byte
 }
 
-// oversizedFrames recycles the frames of deliveries that exceed maxFrameBytes. Unlike a shard's free list,
-// it releases their buffers when they are no longer used.
-var oversizedFrames sync.Pool
-
-// newFrame returns a recycled or new frame whose first delivery has size bytes.
-func (b *frameBatcher) newFrame(size int) *openFrame {
-	if size <= maxFrameBytes {
-		return b.free.Get()
-	}
-	if fr, ok := oversizedFrames.Get().(*openFrame); ok {
-		return fr
-	}
-	return &openFrame{isOversized: true}
-}
-
-// recycle keeps a frame that was sent for reuse.
-func (b *frameBatcher) recycle(fr *openFrame) {
-	clear(fr.deliveries)
-	fr.deliveries = fr.deliveries[:0]
-	if fr.isOversized {
-		oversizedFrames.Put(fr)
-	} else {
-		b.free = append(b.free, fr)
-	}
-}
-
 // openFrame is a frame that has not been sent yet.
 type openFrame struct {
-	subject     string
-	number      uint64
-	buf         []byte
-	deliveries  []*Delivery
-	isOversized bool // belongs to oversizedFrames
+	subject    string
+	number     uint64
+	buf        []byte
+	deliveries []*Delivery
 }
 
 // addToFrame appends d to its worker's frame.
@@ -92,7 +64,7 @@ func (sn *Sender) frameFor(subject string, size int) *openFrame {
 	if sn.frames.open == nil {
 		sn.frames.open = make(map[string]*openFrame)
 	}
-	fr = sn.frames.newFrame(size)
+	fr = sn.frames.free.Get()
 	sn.frames.lastNumber++
 	fr.subject, fr.number = subject, sn.frames.lastNumber
 	fr.buf = frame.BeginDeliveries(fr.buf[:0], sn.Ledger.Epoch())
@@ -106,7 +78,11 @@ func (sn *Sender) Flush() {
 	sn.unflushed = 0
 	for _, fr := range sn.frames.pending {
 		sn.sendFrame(fr)
-		sn.frames.recycle(fr)
+		clear(fr.deliveries)
+		*fr = openFrame{buf: fr.buf, deliveries: fr.deliveries[:0]}
+		if cap(fr.buf) <= 2*maxFrameBytes {
+			sn.frames.free = append(sn.frames.free, fr)
+		}
 	}
 	clear(sn.frames.pending)
 	sn.frames.pending = sn.frames.pending[:0]
