@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,8 +13,8 @@ import (
 )
 
 // amqpBroker uses RabbitMQ as its documentation recommends: quorum queues, a window of publisher
-// confirms, a channel and prefetch per consumer, and cumulative acknowledgments. Like the router, it
-// also batches socket writes. It does not support scenarios with failures.
+// confirms, a channel and prefetch per consumer, and cumulative acknowledgments. It does not
+// support scenarios with failures.
 type amqpBroker struct {
 	producer, worker *amqp.Connection
 	publishing       *amqp.Channel
@@ -36,23 +35,11 @@ func connectAMQP(ctx context.Context, url string) (broker, error) {
 	return b, nil
 }
 
-// dialAMQP is like amqp.Dial, with batched socket writes.
-func dialAMQP(url string) (*amqp.Connection, error) {
-	const timeout = 30 * time.Second // the library's default
-	return amqp.DialConfig(url, amqp.Config{Locale: "en_US", Dial: func(network, address string) (net.Conn, error) {
-		conn, err := amqp.DefaultDial(timeout)(network, address)
-		if err != nil {
-			return nil, err
-		}
-		return newCoalescingConn(conn), nil
-	}})
-}
-
 func (b *amqpBroker) start(url string) (err error) {
-	if b.producer, err = dialAMQP(url); err != nil {
+	if b.producer, err = amqp.Dial(url); err != nil {
 		return err
 	}
-	if b.worker, err = dialAMQP(url); err != nil {
+	if b.worker, err = amqp.Dial(url); err != nil {
 		return err
 	}
 	if b.publishing, err = b.producer.Channel(); err != nil {

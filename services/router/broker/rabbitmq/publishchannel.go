@@ -85,11 +85,9 @@ func (p *publishChannel) write() {
 	if len(batch) == 0 {
 		return
 	}
-	p.w.link.batchWrites(func() {
-		for _, o := range batch {
-			p.send(o)
-		}
-	})
+	for _, o := range batch {
+		p.send(o)
+	}
 	p.w.notify()
 }
 

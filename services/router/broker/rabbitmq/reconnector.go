@@ -41,7 +41,7 @@ type reconnector struct {
 // connection is an AMQP connection and its underlying socket.
 type connection struct {
 	*amqp.Connection
-	socket  *bufferedConn
+	socket  net.Conn
 	address string // host and port
 }
 
@@ -74,7 +74,7 @@ func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*co
 	if err != nil {
 		return nil, err
 	}
-	result := connection{socket: newBufferedConn(socket), address: at.Host}
+	result := connection{socket: socket, address: at.Host}
 	// Closing the socket keeps a dead peer from blocking the handshake.
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -84,7 +84,7 @@ func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*co
 		SASL:            b.mechanisms(at),
 		Heartbeat:       heartbeat,
 		Properties:      amqp.Table{"connection_name": "waybill " + role, "product": "waybill"},
-		Dial:            func(string, string) (net.Conn, error) { return result.socket, nil },
+		Dial:            func(string, string) (net.Conn, error) { return socket, nil },
 	})
 	if !stop() {
 		return nil, ctx.Err()
@@ -215,16 +215,6 @@ func (l *reconnector) channel(ctx context.Context) (ch *amqp.Channel, err error)
 		return nil, ended
 	}
 	return ch, err
-}
-
-// batchWrites combines the frames that f writes into one socket write.
-func (l *reconnector) batchWrites(f func()) {
-	conn, err := l.Current()
-	if err != nil {
-		f()
-		return
-	}
-	conn.socket.batchWrites(f)
 }
 
 // managementClient is a channel for one synchronous request at a time. A broker error closes the

@@ -386,9 +386,7 @@ func (x *session) flush() {
 	if len(all) == 0 {
 		return
 	}
-	now := x.bufferRequeues(all)
-	var err error
-	x.link.batchWrites(func() { err = x.settleAll(now) })
+	err := x.settleAll(x.bufferRequeues(all))
 	report(all, err == nil)
 }
 
