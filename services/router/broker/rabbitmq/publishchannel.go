@@ -4,7 +4,9 @@ package rabbitmq
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"time"
 
@@ -149,10 +151,14 @@ func (p *publishChannel) send(o *outgoing) {
 	p.pending = append(p.pending, o)
 	p.mu.Unlock()
 	confirm, err := p.ch.PublishWithDeferredConfirm(o.exchange, o.key, true, false, o.message)
+	var socketErr net.Error
 	switch {
 	case err == nil:
 		p.sent <- confirm
-	case !p.ch.IsClosed():
+	case p.ch.IsClosed(), errors.Is(err, amqp.ErrClosed), errors.As(err, &socketErr):
+		// The library closes the channel only some time after its connection has failed. The message stays
+		// pending until then, and fails in order with the other unconfirmed messages.
+	default:
 		p.withdraw(o)
 		p.w.finish([]*outgoing{o}, fmt.Errorf("failed to write the message: %w", err))
 	}
