@@ -87,13 +87,19 @@ func TestCursor_CatchUpOnClusterIncludesConfirmedWrite(t *testing.T) {
 			mesh.Sleep(ctx, 3*time.Millisecond) // so that an early return is visible
 			applied.Store(revision)
 		})
+		timeouts := 0
 		for j := range 50 {
 			want := put(t, writer, fmt.Sprintf("k.%d.%d", i, j), "value", 0)
 			start := time.Now()
 			cursor.CatchUp(t.Context())
-			if got, waited := applied.Load(), time.Since(start); got < want && waited < time.Second {
+			if got, waited := applied.Load(), time.Since(start); waited >= time.Second {
+				timeouts++
+			} else if got < want {
 				t.Fatalf("server %d: CatchUp returned after %v at revision %d, want %d", i, waited, got, want)
 			}
+		}
+		if timeouts > 5 {
+			t.Errorf("server %d: got %d timeouts in 50 calls, want at most 5", i, timeouts)
 		}
 	}
 }
