@@ -62,7 +62,10 @@ func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
 	workload := harness.StartWorkload(t, nodes.Mesh, lightRate/3)
 	workload.Progress()
 	victim := nodes.All[0]
+	batcher := harness.Connect(t, victim.URL)
+	want := publishFrames(t, batcher)
 	victim.Freeze()
+	want += publishFrames(t, batcher)
 	workload.Progress()
 	resent := time.Now()
 	t.Parallel()
@@ -70,7 +73,36 @@ func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
 	victim.Thaw()
 	nodes.AwaitReplicated()
 	workload.Progress()
+	var got int64
+	for _, q := range nodes.Queues(framesExecution) {
+		got += q.Ready
+	}
+	if got != want {
+		t.Errorf("got %d stored messages from publish frames, want %d", got, want)
+	}
+	if _, err := nodes.Close(framesExecution, true); err != nil {
+		t.Fatal(err)
+	}
 	workload.Finish()
+}
+
+const framesExecution = "frames"
+
+// publishFrames publishes a batch that is large enough for the SDK to use publish frames, and returns its
+// size. harness.Workload sends one publish at a time to each queue, so it fills no frames.
+func publishFrames(t *testing.T, c *client.Client) int64 {
+	t.Helper()
+	const queues, perQueue = 16, 16
+	batch := make([]client.Message, queues*perQueue)
+	for i := range batch {
+		batch[i].To = client.Queue(framesExecution, "r"+strconv.Itoa(i/perQueue))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	if _, err := c.PublishMany(ctx, batch); err != nil {
+		t.Fatalf("PublishMany: %v", err)
+	}
+	return int64(len(batch))
 }
 
 // An ordinary run applies each fault once. The seed determines the order of the faults, their victims

@@ -3,6 +3,7 @@ package fault_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -66,6 +69,10 @@ func TestReplySubject_ReservedIsNeverUsed(t *testing.T) {
 	c := m.Connect()
 	_, err := c.Handle(ctx, "app", "echo", func(_ context.Context, input []byte) ([]byte, error) { return input, nil })
 	requireNoError(t, err)
+	info, err := mesh.Request[protocol.ShardInfo](ctx, nc, protocol.SubjectShardInfo, nil)
+	requireNoError(t, err)
+	shardSubject := protocol.ShardSubject(protocol.ShardOf(scope.ScopedName("mine", "t"), info.Shards), "wb.v1.pub.queue.mine.t")
+	publishes := frame.AppendPublish(nil, fmt.Sprintf("0-0-%d.a", info.TimeMs+protocol.PublishTTL.Milliseconds()), nil, nil)
 	replies := make(chan *nats.Msg, 4096)
 	for _, prefix := range []string{"wb.trap.", "$KV.trap."} {
 		_, err = nc.ChanSubscribe(prefix+">", replies)
@@ -73,6 +80,7 @@ func TestReplySubject_ReservedIsNeverUsed(t *testing.T) {
 		for _, subject := range requestSubjects(ctx, t, nc) {
 			requireNoError(t, nc.PublishRequest(subject, prefix+subject, []byte("{}")))
 		}
+		requireNoError(t, nc.PublishRequest(shardSubject, prefix+frame.PublishesToken+"1", publishes))
 	}
 	requireNoError(t, nc.PublishRequest("wb.v1.pub.queue.mine.t", "wb.log.router.router-00", nil))
 	_, err = mesh.Request[protocol.PublishAck](ctx, nc, "wb.v1.pub.queue.mine.t", "valid")

@@ -17,8 +17,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -103,6 +107,30 @@ func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
 	run(t, b, url, "upgrade", "finalize")
 	harness.Await(t, "the dlq service has the new level", func() bool { return strings.Contains(b.Run(t, url, "dlq", "causes").Stdout, "exit status 65") })
 	expect(t, b, url, `"payload":"ZGVhZA=="`, "dlq", "export", "saved/dead")
+}
+
+// Until the upgrade is finalized, an old router that cannot read publish frames may own any shard.
+func TestSavedData_AnnouncesPublishFramesAfterFinalize(t *testing.T) {
+	dir, _ := unpack(t)
+	url, _ := startSecured(t, harness.Current, dir)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	auth := natsauth.Options{NKey: filepath.Join(dir, "admin.nk")}
+	user, err := auth.MeshUser()
+	must(t, err)
+	nc, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: url, Auth: auth, Options: []nats.Option{nats.CustomInboxPrefix(protocol.InboxPrefix + user)}})
+	must(t, err)
+	defer nc.Close()
+	announcesFrames := func() bool {
+		info, err := mesh.Request[protocol.ShardInfo](ctx, nc, protocol.SubjectShardInfo, nil)
+		must(t, err)
+		return info.Frames
+	}
+	if announcesFrames() {
+		t.Error("got publish frames announced before finalizing, want none")
+	}
+	run(t, harness.Current, url, "upgrade", "finalize")
+	harness.Await(t, "the router announces publish frames", announcesFrames)
 }
 
 // consumeSavedData receives the saved messages as the saved user "worker".
