@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -57,10 +58,15 @@ func (s *suite) pipelinedOrder() {
 
 // publishStamps checks how a shard validates the stamp (the producer's sequence numbers and an
 // expiry time) of a publish sent directly to it. It must reject publishes that are out of order,
-// expired, malformed or meant for another shard.
+// expired, malformed or meant for another shard, whether they arrive alone or in a publish frame.
 func (s *suite) publishStamps() {
+	s.checkStamps("alone", false)
+	s.checkStamps("framed", true)
+}
+
+func (s *suite) checkStamps(route string, inFrame bool) {
 	info := mustRequest[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
-	queue := scope.ScopedName(s.execution, "r")
+	queue := scope.ScopedName(s.execution, route)
 	producer := s.producer.nc.NewInbox()
 	replies, err := s.producer.nc.SubscribeSync(producer + ".>")
 	if err != nil {
@@ -89,19 +95,24 @@ func (s *suite) publishStamps() {
 			Producer: producer, Sequence: step.sequence, Previous: step.previous, ExpiresMs: time.Now().Add(protocol.PublishTTL + step.skew).UnixMilli(),
 		}
 		shard := (protocol.ShardOf(queue, info.Shards) + step.shardOffset) % info.Shards
-		subject := s.producer.subject(protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, "r")))
-		if err := s.producer.nc.PublishMsg(&nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}); err != nil {
+		subject := s.producer.subject(protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, route)))
+		msg := &nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}
+		if inFrame {
+			data := frame.AppendPublish(nil, msg.Reply[len(producer)+1:], msg.Header, nil)
+			msg = &nats.Msg{Subject: subject, Reply: producer + "." + frame.PublishesToken + "1", Data: data}
+		}
+		if err := s.producer.nc.PublishMsg(msg); err != nil {
 			s.Fatal(err)
 		}
 		reply, err := replies.NextMsgWithContext(s.callContext())
 		if err != nil {
-			s.Fatalf("%s: %v", step.name, err)
+			s.Fatalf("%s, %s: %v", step.name, route, err)
 		}
 		var got protocol.Code
-		if rejection := protocol.ParseErrorBody(reply.Data); rejection != nil {
+		if rejection := protocol.ParseErrorBody(reply.Data); rejection != nil { // a receipt frame holds no rejections
 			got = rejection.Code
 		}
-		equal(s, step.name, got, step.want)
+		equal(s, step.name+", "+route, got, step.want)
 	}
 	s.wantReady(queue, 2)
 }
