@@ -77,7 +77,7 @@ SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsa
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 # These parts together kill each durable broker 200 times.
-SOAK_KILLS  := $(addprefix soak-kills-,builtin rabbitmq-1 rabbitmq-2 artemis-1 artemis-2 pulsar-1 pulsar-2 pulsar-3 pulsar-4)
+SOAK_KILLS  := soak-kills-builtin $(foreach broker,rabbitmq artemis pulsar,$(addprefix soak-kills-$(broker)-,1 2 3 4))
 SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-rabbitmq-cluster soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-programs soak-race-suites soak-release
 
 .DEFAULT_GOAL := help
@@ -163,10 +163,10 @@ soak-kills-builtin:
 	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
 
 $(filter soak-kills-rabbitmq-%,$(SOAK_KILLS)):
-	WAYBILL_KILLS=100 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
 
 $(filter soak-kills-artemis-%,$(SOAK_KILLS)):
-	WAYBILL_KILLS=100 $(SOAKTEST) ./test/artemis -run TestBrokerKill
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/artemis -run TestBrokerKill
 
 $(filter soak-kills-pulsar-%,$(SOAK_KILLS)):
 	WAYBILL_KILLS=50 $(SOAKTEST) ./test/pulsar -run TestBrokerKill
