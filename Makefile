@@ -76,7 +76,7 @@ INTEGRATION := $(filter-out lint test-race,$(EXTENDED))
 SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsar contracts scale)
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
-# These parts together kill each durable broker 200 times.
+# These parts together kill each durable broker at least 200 times.
 SOAK_KILLS  := soak-kills-builtin $(foreach broker,rabbitmq artemis pulsar,$(addprefix soak-kills-$(broker)-,1 2 3 4))
 SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-rabbitmq-cluster soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-programs soak-race-suites soak-release
 
@@ -166,7 +166,7 @@ $(filter soak-kills-rabbitmq-%,$(SOAK_KILLS)):
 	WAYBILL_KILLS=50 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
 
 $(filter soak-kills-artemis-%,$(SOAK_KILLS)):
-	WAYBILL_KILLS=50 $(SOAKTEST) ./test/artemis -run TestBrokerKill
+	WAYBILL_KILLS=60 $(SOAKTEST) ./test/artemis -run TestBrokerKill
 
 $(filter soak-kills-pulsar-%,$(SOAK_KILLS)):
 	WAYBILL_KILLS=50 $(SOAKTEST) ./test/pulsar -run TestBrokerKill
