@@ -108,8 +108,9 @@ func (s *suite) checkStamps(route string, inFrame bool) {
 		if err != nil {
 			s.Fatalf("%s, %s: %v", step.name, route, err)
 		}
+		// The router sends each rejection as its own reply, even for a publish that arrived in a frame.
 		var got protocol.Code
-		if rejection := protocol.ParseErrorBody(reply.Data); rejection != nil { // a receipt frame holds no rejections
+		if rejection := protocol.ParseErrorBody(reply.Data); rejection != nil {
 			got = rejection.Code
 		}
 		equal(s, step.name+", "+route, got, step.want)
