@@ -81,6 +81,7 @@ type restorer struct {
 
 	js       jetstream.JetStream
 	secured  bool // the target requires authentication
+	repeated bool // the target holds the streams of an interrupted restore
 	manifest *Manifest
 	record   *layout.Record
 	users    map[string][]byte // the entries of the users bucket, by key
@@ -107,7 +108,7 @@ func (r *restorer) claimTarget(ctx context.Context) (err error) {
 				"restore into an empty data directory, or into NATS servers on which no Waybill service has run")
 		}
 	}
-	r.record.Restoring = true
+	r.repeated, r.record.Restoring = r.record.Restoring, true
 	return layout.Write(ctx, r.js, r.record)
 }
 
@@ -171,7 +172,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 		if !isReplaced(&store) {
 			continue
 		}
-		if err := r.js.DeleteStream(ctx, store.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+		if err := r.deleteStore(ctx, &store); err != nil {
 			return fmt.Errorf("failed to delete stream %s: %w", store.Name, err)
 		}
 	}
@@ -182,6 +183,33 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 	}
 	return layout.Write(ctx, r.js, r.record)
 }
+
+// deleteStore deletes a store's stream, if it exists.
+//
+// Before 2.15.4, nats-server keeps the files of a deleted stream if it is still removing those of an earlier
+// stream with the same name. The next stream with that name then starts with the old messages. A repeated
+// restore therefore recreates and deletes the stream until it is empty.
+func (r *restorer) deleteStore(ctx context.Context, s *layout.Store) error {
+	for mayHaveMessages := r.repeated; ; {
+		if err := r.js.DeleteStream(ctx, s.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+			return err
+		}
+		if !mayHaveMessages {
+			return nil
+		}
+		stream, err := jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (jetstream.Stream, error) { return s.Create(ctx, r.js) })
+		if err != nil {
+			return err
+		}
+		mayHaveMessages = stream.CachedInfo().State.LastSeq > 0
+		if mayHaveMessages && !mesh.Sleep(ctx, deleteInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// deleteInterval is the time that deleteStore waits before it deletes a stream again.
+const deleteInterval = 100 * time.Millisecond
 
 // describe returns the target's store with the given name, and its last sequence in the backup.
 func (r *restorer) describe(name string) (store layout.Store, last uint64) {

@@ -47,10 +47,16 @@ func wantCode(t *testing.T, err error, want protocol.Code) {
 
 func startJetStream(t *testing.T) jetstream.JetStream {
 	t.Helper()
+	_, js := startServer(t)
+	return js
+}
+
+func startServer(t *testing.T) (*server.Server, jetstream.JetStream) {
+	t.Helper()
 	s := jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
 	js, err := jetstream.New(jslogtest.Connect(t, s.ClientURL()))
 	must(t, err)
-	return js
+	return s, js
 }
 
 func publish(t *testing.T, js jetstream.JetStream, subject string, data []byte) {
@@ -165,6 +171,54 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 		wantCode(t, err, protocol.CodeConflict)
 	}
 	wantSameContent(t, target, source)
+}
+
+func TestRestore_CanBeRepeatedOnCluster(t *testing.T) {
+	t.Parallel()
+	source := startSource(t)
+	servers := jslogtest.RunCluster(t, func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
+	target, err := jetstream.New(jslogtest.Connect(t, servers[0].ClientURL()))
+	must(t, err)
+	f := createFile(t, source.Conn(), ignoreProgress)
+
+	ctx, interrupt := context.WithCancel(meshtest.Context(t))
+	defer interrupt()
+	_, err = target.Conn().Subscribe(server.JSAdvisoryStreamRestoreCompletePre+"."+registryStream, func(*nats.Msg) { interrupt() })
+	must(t, err)
+	if err := restore(ctx, f, target, ignoreProgress); !errors.Is(err, context.Canceled) {
+		t.Fatalf("interrupted restore: got %v, want %v", err, context.Canceled)
+	}
+	must(t, restore(meshtest.Context(t), f, target, ignoreProgress))
+	wantSameContent(t, target, source)
+}
+
+// The backup has messages for the registry's stream, and none for the second shard's.
+func TestRestore_RepeatedDropsMessagesThatSurviveStreamDeletion(t *testing.T) {
+	t.Parallel()
+	for stream, subject := range map[string]string{
+		registryStream:     "$KV." + layout.RegistryBucket + ".stale",
+		"WAYBILL_ROUTER_1": "wb.log.router.router-01",
+	} {
+		t.Run(stream, func(t *testing.T) {
+			t.Parallel()
+			ctx, source := meshtest.Context(t), startSource(t)
+			s, target := startServer(t)
+			record, err := layout.Open(ctx, target, layout.Options{Service: "router", Shards: 2})
+			must(t, err)
+			record.Restoring = true
+			must(t, layout.Write(ctx, target, record))
+			publish(t, target, subject, []byte("from the interrupted restore"))
+
+			// NATS appears to be removing the files of an earlier deletion until the stream is next created.
+			deleted := filepath.Join(s.StoreDir(), server.DEFAULT_GLOBAL_ACCOUNT, "streams", "."+stream)
+			must(t, os.MkdirAll(filepath.Join(deleted, "msgs"), 0o700))
+			_, err = target.Conn().Subscribe(server.JSAdvisoryStreamCreatedPre+"."+stream, func(*nats.Msg) { os.RemoveAll(deleted) })
+			must(t, err)
+
+			must(t, restore(ctx, createFile(t, source.Conn(), ignoreProgress), target, ignoreProgress))
+			wantSameContent(t, target, source)
+		})
+	}
 }
 
 func TestRestore_KeepsSecuredMeshOffOpenServer(t *testing.T) {
