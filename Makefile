@@ -46,7 +46,7 @@ LINT         := bin/golangci-lint-$(LINT_VERSION)
 
 # Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
 suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
-suite-cluster   = $(1) ./test/cluster -skip CPUSaturation && $(1) ./test/bench -run ClusterSystems
+suite-cluster   = $(1) ./test/cluster && $(1) ./test/bench -run ClusterSystems
 suite-saturation = $(1) ./test/cluster -run CPUSaturation
 suite-scale     = $(1) ./test/scale
 suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
@@ -64,7 +64,7 @@ suite-deploy    = $(1) ./test/deploy
 # These tests mostly compile and type-check code, which is faster with fewer garbage collections.
 suite-release   = GOGC=400 nice env $(1) -race=false ./test/release -skip TestMakeRelease
 # The code under test runs in other processes, so the race detector would find nothing.
-suite-skew      = $(1) -race=false ./test/skew -skip TestSoak
+suite-skew      = $(1) -race=false ./test/skew
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
 # test-extended runs two stages. The cluster suite needs both cores, so it shares the first stage only with
@@ -133,8 +133,9 @@ SOAK_RACE_PACKAGES := cmd/waybill/cli $(addprefix test/,bench chaos diagnosis ex
 test-race:
 	$(GOTEST) -tags uncached -race -p 1 -skip $(SLOW_UNDER_RACE) $$($(GO) list $(PATTERNS) | grep -v $(patsubst %,-e '/%$$',$(SOAK_RACE_PACKAGES)))
 
+# Only soak runs the tests whose names start with TestSoak. A suite's own -skip replaces this one.
 $(INTEGRATION): test-%:
-	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration$(comma)uncached $(RACE))
+	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration$(comma)uncached $(RACE) -skip ^TestSoak)
 
 soak: ## Run the long fault tests, in parts of at most 30 minutes
 	@$(call run-parts,SOAK_ALL,1)

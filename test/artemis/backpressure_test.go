@@ -55,11 +55,8 @@ func TestBackpressure_FullAddress(t *testing.T) {
 
 // With the policy FAIL as the default, global-max-size also applies to management replies. The neighbor
 // queue of the scenario must keep accepting publishes, so it pages. The test needs its own broker.
-func TestBackpressure_GlobalMaxSize(t *testing.T) {
+func TestSoakBackpressure_GlobalMaxSize(t *testing.T) {
 	t.Parallel()
-	if harness.Soak(t) == 0 {
-		return
-	}
 	server := live.StartArtemis(t, "globalMaxSize=500000")
 	runBackpressure(t, server, brokertest.Limit{Name: "global-max-size", Apply: func(t *testing.T, execution string) func() {
 		for _, match := range []string{"waybill.#", "activemq.#"} {
@@ -76,11 +73,8 @@ func TestBackpressure_GlobalMaxSize(t *testing.T) {
 }
 
 // The test needs its own broker.
-func TestBackpressure_FullDisk(t *testing.T) {
+func TestSoakBackpressure_FullDisk(t *testing.T) {
 	t.Parallel()
-	if harness.Soak(t) == 0 {
-		return
-	}
 	server := live.StartArtemis(t, "minDiskFree=1000000", "diskScanPeriod=100")
 	mesh := conformance.Start(t, conformance.Options{Config: conformance.Adapter(artemis.Name, map[string]any{"url": server.URL(), "admin_url": server.AdminURL()})})
 	brokertest.RunBackpressure(t, mesh.Target(artemis.Name, artemis.Capabilities), brokertest.Limit{Name: "max-disk-usage", BrokerWide: true, Apply: func(t *testing.T, _ string) func() {

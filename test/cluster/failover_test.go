@@ -141,10 +141,7 @@ func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *h
 }
 
 // This test keeps all cores busy for ten minutes, so only `make soak-saturation` runs it.
-func TestFailover_NoneUnderCPUSaturation(t *testing.T) {
-	if harness.Soak(t) == 0 {
-		return
-	}
+func TestSoakFailover_NoneUnderCPUSaturation(t *testing.T) {
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
 	meter := harness.StartStallMeter(t, nodes.URL, harness.Timeout)
 	var before []int

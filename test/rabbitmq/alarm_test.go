@@ -15,11 +15,8 @@ import (
 
 // During a resource alarm, RabbitMQ stops reading from every connection that publishes. The test needs
 // its own broker and takes over 30 s, so only `make soak-rabbitmq` runs it.
-func TestAlarm_RefusesOnlyPublishes(t *testing.T) {
+func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	t.Parallel()
-	if harness.Soak(t) == 0 {
-		return
-	}
 	p := startOn(t, live.StartRabbitMQ(t))
 	failing := p.work("alarm", "failing", client.Backoff(time.Hour))
 	ready := p.publish("alarm", "ready", "x")

@@ -19,11 +19,8 @@ import (
 )
 
 // The test needs its own broker, so only `make soak-rabbitmq` runs it.
-func TestBackpressure_DiskAlarm(t *testing.T) {
+func TestSoakBackpressure_DiskAlarm(t *testing.T) {
 	t.Parallel()
-	if harness.Soak(t) == 0 {
-		return
-	}
 	server := live.StartRabbitMQ(t)
 	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(rabbitmq.Name, map[string]any{"amqp_url": server.VirtualHost(t)})})
 	brokertest.RunBackpressure(t, m.Target(rabbitmq.Name, rabbitmq.Capabilities), brokertest.Limit{Name: "low on disk", BrokerWide: true, Apply: func(t *testing.T, _ string) func() {

@@ -3,9 +3,12 @@
 package rabbitmq_test
 
 import (
+	"context"
 	"regexp"
 	"strconv"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -51,4 +54,28 @@ func (p *fixture) workWithConsumerTimeout(execution, route string, opts ...clien
 		return err == nil && q.Consumers > 0
 	})
 	return deliveries
+}
+
+// The backlog takes 30 s to handle, so prefetched messages reach the timeout although every handler is short.
+func TestSoakConsumerTimeout_ShortJobsRunOnce(t *testing.T) {
+	t.Parallel()
+	const jobs = 60
+	p := startOn(t, live.StartRabbitMQ(t))
+	p.server.Control(t, "eval", "application:set_env(rabbit, consumer_timeout, 8000), application:set_env(rabbit, channel_tick_interval, 2000).")
+	for range jobs {
+		p.publish("short", "r", "x")
+	}
+	var runs atomic.Int64
+	harness.Work(t, p.client, "short", "r", func(context.Context, *client.Delivery) error {
+		runs.Add(1)
+		harness.Wait(t, time.Second)
+		return nil
+	}, client.Concurrency(2))
+	harness.Await(t, "every job to be acknowledged", func() bool {
+		q := p.mesh.Queue("short", "r")
+		return q.Counters[protocol.CountAcknowledged] >= jobs && q.Ready+q.InFlight == 0
+	})
+	if got := runs.Load(); got != jobs {
+		t.Errorf("got %d runs, want %d", got, jobs)
+	}
 }
