@@ -31,6 +31,8 @@ type RestoreOptions struct {
 	Insecure bool
 	Progress Progress     // required
 	Logger   *slog.Logger // required
+
+	deleteTimeout time.Duration // replaces defaultDeleteTimeout in tests
 }
 
 // Restore restores the backup into the JetStream account of nc, which needs full access, and returns
@@ -190,6 +192,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 // stream with the same name. The next stream with that name then starts with the old messages. A repeated
 // restore therefore recreates and deletes the stream until it is empty.
 func (r *restorer) deleteStore(ctx context.Context, s *layout.Store) error {
+	deadline := time.Now().Add(cmp.Or(r.deleteTimeout, defaultDeleteTimeout))
 	for mayHaveMessages := r.repeated; ; {
 		if err := r.js.DeleteStream(ctx, s.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return err
@@ -202,14 +205,20 @@ func (r *restorer) deleteStore(ctx context.Context, s *layout.Store) error {
 			return err
 		}
 		mayHaveMessages = stream.CachedInfo().State.LastSeq > 0
+		if mayHaveMessages && time.Now().After(deadline) {
+			return protocol.Errorf(protocol.CodeUnavailable, "NATS keeps the messages of the deleted stream: restart NATS, or restore into an empty data directory")
+		}
 		if mayHaveMessages && !mesh.Sleep(ctx, deleteInterval) {
 			return ctx.Err()
 		}
 	}
 }
 
-// deleteInterval is the time that deleteStore waits before it deletes a stream again.
-const deleteInterval = 100 * time.Millisecond
+// deleteStore repeats a deletion at this interval, until the timeout has passed.
+const (
+	deleteInterval       = 100 * time.Millisecond
+	defaultDeleteTimeout = 30 * time.Second
+)
 
 // describe returns the target's store with the given name, and its last sequence in the backup.
 func (r *restorer) describe(name string) (store layout.Store, last uint64) {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
@@ -47,13 +48,13 @@ func wantCode(t *testing.T, err error, want protocol.Code) {
 
 func startJetStream(t *testing.T) jetstream.JetStream {
 	t.Helper()
-	_, js := startServer(t)
+	_, js := startServer(t, t.TempDir())
 	return js
 }
 
-func startServer(t *testing.T) (*server.Server, jetstream.JetStream) {
+func startServer(t *testing.T, dir string) (*server.Server, jetstream.JetStream) {
 	t.Helper()
-	s := jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
+	s := jslogtest.RunServer(t, dir, func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
 	js, err := jetstream.New(jslogtest.Connect(t, s.ClientURL()))
 	must(t, err)
 	return s, js
@@ -201,24 +202,44 @@ func TestRestore_RepeatedDropsMessagesThatSurviveStreamDeletion(t *testing.T) {
 	} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()
-			ctx, source := meshtest.Context(t), startSource(t)
-			s, target := startServer(t)
-			record, err := layout.Open(ctx, target, layout.Options{Service: "router", Shards: 2})
+			source := startSource(t)
+			_, target, leftover := startInterruptedTarget(t, t.TempDir(), stream, subject)
+			// NATS appears to finish the earlier deletion when the stream is next created.
+			_, err := target.Conn().Subscribe(server.JSAdvisoryStreamCreatedPre+"."+stream, func(*nats.Msg) { os.RemoveAll(leftover) })
 			must(t, err)
-			record.Restoring = true
-			must(t, layout.Write(ctx, target, record))
-			publish(t, target, subject, []byte("from the interrupted restore"))
-
-			// NATS appears to be removing the files of an earlier deletion until the stream is next created.
-			deleted := filepath.Join(s.StoreDir(), server.DEFAULT_GLOBAL_ACCOUNT, "streams", "."+stream)
-			must(t, os.MkdirAll(filepath.Join(deleted, "msgs"), 0o700))
-			_, err = target.Conn().Subscribe(server.JSAdvisoryStreamCreatedPre+"."+stream, func(*nats.Msg) { os.RemoveAll(deleted) })
-			must(t, err)
-
-			must(t, restore(ctx, createFile(t, source.Conn(), ignoreProgress), target, ignoreProgress))
+			must(t, restore(meshtest.Context(t), createFile(t, source.Conn(), ignoreProgress), target, ignoreProgress))
 			wantSameContent(t, target, source)
 		})
 	}
+}
+
+func TestRestore_FailsUntilRestartIfStreamCannotBeDeleted(t *testing.T) {
+	t.Parallel()
+	ctx, source, dir := meshtest.Context(t), startSource(t), t.TempDir()
+	s, target, _ := startInterruptedTarget(t, dir, ledgerStream, ledgerSubject)
+	f := createFile(t, source.Conn(), ignoreProgress)
+	_, err := f.Restore(ctx, target.Conn(), RestoreOptions{Progress: ignoreProgress, Logger: slog.New(slog.DiscardHandler), deleteTimeout: time.Millisecond})
+	wantCode(t, err, protocol.CodeUnavailable)
+
+	jslogtest.StopServer(s)
+	_, target = startServer(t, dir)
+	must(t, restore(ctx, f, target, ignoreProgress))
+	wantSameContent(t, target, source)
+}
+
+// startInterruptedTarget starts a server on which an interrupted restore has left a message in the stream.
+// The directory leftover, which stands for an unfinished earlier deletion, keeps NATS from deleting that message.
+func startInterruptedTarget(t *testing.T, dir, stream, subject string) (s *server.Server, js jetstream.JetStream, leftover string) {
+	t.Helper()
+	s, js = startServer(t, dir)
+	record, err := layout.Open(meshtest.Context(t), js, layout.Options{Service: "router", Shards: 2})
+	must(t, err)
+	record.Restoring = true
+	must(t, layout.Write(meshtest.Context(t), js, record))
+	publish(t, js, subject, []byte("from the interrupted restore"))
+	leftover = filepath.Join(s.StoreDir(), server.DEFAULT_GLOBAL_ACCOUNT, "streams", "."+stream)
+	must(t, os.MkdirAll(filepath.Join(leftover, "msgs"), 0o700))
+	return s, js, leftover
 }
 
 func TestRestore_KeepsSecuredMeshOffOpenServer(t *testing.T) {
