@@ -78,7 +78,7 @@ SOAK_PARTS  := $(addprefix soak-,builtin chaos saturation rabbitmq artemis pulsa
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
 # These parts together kill each durable broker at least 200 times.
 SOAK_KILLS  := soak-kills-builtin $(foreach broker,rabbitmq artemis pulsar,$(addprefix soak-kills-$(broker)-,1 2 3 4))
-SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-rabbitmq-cluster soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-programs soak-race-suites soak-release
+SOAK_ALL    := $(SOAK_PARTS) soak-rabbitmq-3 soak-rabbitmq-cluster soak-cluster soak-skew $(SOAK_FAULTS) $(SOAK_KILLS) soak-race soak-race-programs soak-race-suites-1 soak-race-suites-2 soak-release
 
 .DEFAULT_GOAL := help
 .PHONY: help build install release run run-cluster test test-all test-extended soak baseline bench bench-peers bench-incident bench-recovery bench-sdks vet fmt fmt-check tidy tidy-check clean \
@@ -124,9 +124,10 @@ test-extended: ## Run lint, the race detector and the integration suites
 # The race detector makes a conformance run several times slower, so test-all race-checks only those on
 # builtin, Artemis and Redis. It runs the following tests and suites without the detector, and soak runs
 # them with it.
-SLOW_UNDER_RACE  := '^(TestBuiltin_TwoInstances|TestSimulation)$$'
-SOAK_RACE_SUITES := $(addprefix test-,rabbitmq brokers pulsar security)
-$(SOAK_RACE_SUITES): RACE =
+SLOW_UNDER_RACE    := '^(TestBuiltin_TwoInstances|TestSimulation)$$'
+SOAK_RACE_SUITES_1 := test-rabbitmq test-brokers
+SOAK_RACE_SUITES_2 := test-pulsar test-security
+$(SOAK_RACE_SUITES_1) $(SOAK_RACE_SUITES_2): RACE =
 # The tests of these packages start hundreds of programs. test-race leaves them to soak.
 SOAK_RACE_PACKAGES := cmd/waybill/cli $(addprefix test/,bench chaos diagnosis examples fault)
 
@@ -182,8 +183,8 @@ soak-race:
 soak-race-programs:
 	$(GOTEST) -race -p 1 $(addprefix ./,$(SOAK_RACE_PACKAGES))
 
-soak-race-suites:
-	@$(MAKE) --no-print-directory -k $(SOAK_RACE_SUITES) RACE=-race
+soak-race-suites-1 soak-race-suites-2: soak-race-suites-%:
+	@$(MAKE) --no-print-directory -k $(SOAK_RACE_SUITES_$*) RACE=-race
 
 # run-parts runs the targets that each of the variables $(1) lists, $(2) at a time and one variable after the
 # other. It then prints the result and duration of each target, and repeats the first lines of each test failure.
