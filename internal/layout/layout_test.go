@@ -1,6 +1,7 @@
 package layout_test
 
 import (
+	"context"
 	"encoding/base64"
 	"slices"
 	"strings"
@@ -177,6 +178,22 @@ func TestOpen_LostStoreRequiresAcceptLoss(t *testing.T) {
 			t.Errorf("after losing %s: got %d shards and streams %v, want 2 and the store", s.Name, got, f.streams())
 		}
 	}
+}
+
+// laggingList lists no streams, like a JetStream leader that has not yet applied their creation.
+type laggingList struct{ jetstream.JetStream }
+
+func (l laggingList) StreamNames(ctx context.Context, _ ...jetstream.StreamListOpt) jetstream.StreamNameLister {
+	return l.JetStream.StreamNames(ctx, jetstream.WithStreamListSubject("unused"))
+}
+
+func TestOpen_UnlistedNewStreamIsNotLost(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	o := layout.Options{Service: "dlq", Shards: 2}
+	f.open(o)
+	_, err := layout.Open(meshtest.Context(t), laggingList{f.js}, o)
+	f.must(err)
 }
 
 func TestOpen_RecreatesMemoryStreams(t *testing.T) {

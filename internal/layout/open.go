@@ -101,8 +101,7 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 		return nil, protocol.Errorf(protocol.CodeConflict, "the restore of this mesh has not finished: wait for `waybill restore`, or run it again if it has failed "+
 			"(`waybill up --await-restore` keeps NATS running for it)")
 	}
-	// The streams are listed after the record is read, so a created stream that is not listed is lost.
-	existing, err := StreamNames(ctx, o.js)
+	existing, err := r.ExistingStreams(ctx, o.js)
 	if err != nil {
 		return nil, err
 	}
@@ -271,6 +270,28 @@ func (o *opener) openStore(ctx context.Context, s *Store, exists bool) (*jetstre
 		}
 	}
 	return jswait.LeaderInfo(ctx, o.js, s.Name)
+}
+
+// ExistingStreams lists the account's streams. A stream in r.Created that it omits is lost.
+//
+// The JetStream leader lists a stream only after it has applied the stream's creation. Other servers can
+// apply it sooner, and a service can record it by then. A request for that stream does find it.
+func (r *Record) ExistingStreams(ctx context.Context, js jetstream.JetStream) ([]string, error) {
+	names, err := StreamNames(ctx, js)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range r.Created {
+		if slices.Contains(names, name) {
+			continue
+		}
+		if _, err := jswait.LeaderInfo(ctx, js, name); err == nil {
+			names = append(names, name)
+		} else if !errors.Is(err, jetstream.ErrStreamNotFound) {
+			return nil, err
+		}
+	}
+	return names, nil
 }
 
 // StreamNames lists the account's streams. Unlike a request for one stream, which a replica that is

@@ -57,7 +57,7 @@ func compareLedgers(ctx context.Context, o Options) error {
 	var existing []string
 	record, err := jswait.Ensure(ctx, o.Logger, func(ctx context.Context) (r *layout.Record, err error) {
 		if r, err = layout.Read(ctx, js); err == nil {
-			existing, err = layout.StreamNames(ctx, js)
+			existing, err = r.ExistingStreams(ctx, js)
 		}
 		return r, err
 	})
