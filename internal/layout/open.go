@@ -272,10 +272,11 @@ func (o *opener) openStore(ctx context.Context, s *Store, exists bool) (*jetstre
 	return jswait.LeaderInfo(ctx, o.js, s.Name)
 }
 
-// ExistingStreams lists the account's streams. A stream in r.Created that it omits is lost.
+// ExistingStreams returns the names of the account's streams. A stream that is in r.Created but not in
+// the result is lost.
 //
-// The JetStream leader lists a stream only after it has applied the stream's creation. Other servers can
-// apply it sooner, and a service can record it by then. A request for that stream does find it.
+// The JetStream leader's list can omit a stream that another server has just created, so ExistingStreams
+// requests each unlisted stream of r.Created by name.
 func (r *Record) ExistingStreams(ctx context.Context, js jetstream.JetStream) ([]string, error) {
 	names, err := StreamNames(ctx, js)
 	if err != nil {
