@@ -454,6 +454,9 @@ func (p *session) reregister(ctx context.Context) error {
 // items, it includes item and up to others more. The caller must hold the registration lock.
 func (p *session) register(ctx context.Context, item any, others int) error {
 	d := p.buildRegistration(item, others)
+	if d == nil {
+		return errClosed()
+	}
 	body, err := json.Marshal(d.request)
 	if err != nil {
 		return protocol.AsError(err)
@@ -478,9 +481,14 @@ type registration struct {
 	all       []any
 }
 
+// buildRegistration returns the next registration, or nil once deregistration has started. The
+// registry would accept its higher revision and restore the worker.
 func (p *session) buildRegistration(item any, others int) *registration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.deregistered.Load() {
+		return nil
+	}
 	p.revision++
 	d := &registration{workers: make(map[string]*Worker, len(p.workers)), functions: make(map[protocol.FunctionSpec]*Function), request: protocol.RegisterRequest{
 		WorkerID: p.id, Name: p.c.name, Namespace: p.c.namespace, SDK: sdk, Revision: p.revision, Frames: true, Jobs: !p.closed,

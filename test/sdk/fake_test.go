@@ -46,6 +46,8 @@ type fakeMesh struct {
 
 	revoked sync.Map // The keys are the delivery tokens that the fake reports as no longer valid.
 	workers sync.Map // worker ids by subscription id
+
+	deregistering sync.WaitGroup // delays the replies to deregistrations
 }
 
 func startFakeMesh(t testing.TB) *fakeMesh {
@@ -84,6 +86,7 @@ func (s *fakeMesh) listen() {
 		var b protocol.DeregisterRequest
 		s.decode(m, &b)
 		s.deregistrations <- b
+		s.deregistering.Wait()
 		s.respond(m, protocol.Empty{})
 	})
 	s.on(protocol.SubjectKeepalive+"*", func(m *nats.Msg) { s.keepalives <- m })
