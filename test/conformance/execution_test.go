@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -31,8 +32,8 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	m := Start(t, Options{Tombstone: 3 * time.Second})
 	before := m.recordsAfter(t, "first", 1)
 	after := m.recordsAfter(t, "run", executions)
-	if after > before { // the count may drop, because the first client's record may have expired
-		t.Errorf("got %d registry records, want at most the %d from before the %d executions", after, before, executions)
+	if len(before)+len(after) > 0 {
+		t.Errorf("got the registry records %v after 1 execution and %v after %d more, want none", before, after, executions)
 	}
 	m.restart(t) // makes every ledger check for expired tombstones
 	m.stopServices(t)
@@ -46,8 +47,8 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 }
 
 // recordsAfter uses and purges n executions, waits until they are deleted and returns the number of
-// registry records.
-func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) uint64 {
+// registry records by subject.
+func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) map[string]uint64 {
 	t.Helper()
 	const atOnce = 32
 	nc := m.connect(t)
@@ -74,7 +75,16 @@ func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) uint64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s.CachedInfo().State.Msgs
+	records := func(pattern string) map[string]uint64 {
+		info, err := s.Info(t.Context(), jetstream.WithSubjectFilter("$KV."+registry.Bucket+"."+pattern))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return info.State.Subjects
+	}
+	// An execution leaves the list when its delete marker is stored, which precedes the purge.
+	meshtest.Eventually(t, "the executions' records are purged", func() bool { return len(records("execution.>")) == 0 })
+	return records(">")
 }
 
 func (m *Mesh) connect(t *testing.T) *nats.Conn {

@@ -50,13 +50,6 @@ func (x *closedExecutions) unlock(id string, own chan struct{}) {
 	close(own)
 }
 
-// isCurrent reports whether doc is the cached record of its execution.
-func (x *closedExecutions) isCurrent(doc *executionDoc) bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.docs[doc.Execution.Execution] == doc
-}
-
 // update stores doc, or deletes the record if doc is nil, unless the cached record is newer.
 func (x *closedExecutions) update(id string, revision uint64, doc *executionDoc) {
 	x.mu.Lock()
@@ -84,7 +77,8 @@ func (x *closedExecutions) all() []*executionDoc {
 	return all
 }
 
-// Watch keeps the cache of closed executions in sync with the bucket.
+// Watch keeps the cache of closed executions in sync with the bucket. Each full read also purges
+// the delete markers that interrupted deletions have left.
 func (m *Manager) Watch(ctx context.Context) {
 	var missing map[string]uint64
 	m.cursor.Watch(ctx, mesh.Watcher{
@@ -94,9 +88,12 @@ func (m *Manager) Watch(ctx context.Context) {
 				missing[doc.Execution.Execution] = doc.revision
 			}
 		},
-		OnEntry: func(_ context.Context, entry jetstream.KeyValueEntry, _ bool) {
+		OnEntry: func(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
 			delete(missing, strings.TrimPrefix(entry.Key(), executionKey))
 			m.applyEntry(entry)
+			if initial && entry.Operation() != jetstream.KeyValuePut {
+				_ = m.bucket.PurgeThrough(ctx, entry.Key(), entry.Revision()) // if this fails, the next full read repeats it
+			}
 		},
 		OnSynced: func() {
 			for id, revision := range missing {

@@ -92,24 +92,43 @@ func (m *Manager) RunFinalizer(ctx context.Context) {
 	}
 }
 
+// checkClosed performs the next step that is due for a cached record. It reads the record again
+// first, because the cache can miss that another registry has reopened the execution.
 func (m *Manager) checkClosed(ctx context.Context, doc *executionDoc, subscribed map[string]bool) error {
+	id := doc.Execution.Execution
+	if doc.Finalized && !subscribed[id] && time.Now().Before(doc.Until) {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	done, err := m.closed.lock(ctx, doc.Execution.Execution)
+	done, err := m.closed.lock(ctx, id)
 	if err != nil {
 		return err
 	}
 	defer done()
-	switch {
-	case !m.closed.isCurrent(doc):
-		return nil // the record changed; the next check uses the new one
+	switch stored, err := m.read(ctx, id); {
+	case err != nil:
+		return err
+	case stored == nil:
+		m.closed.update(id, doc.revision, nil)
+		return nil
+	case stored.revision != doc.revision:
+		return nil // the next check uses the new record
 	case doc.State != protocol.ExecutionDeleted:
 		_, err := m.finalize(ctx, doc)
 		return err
-	case time.Now().After(doc.Until):
-		return m.reopenRecord(ctx, doc) // delete the expired record; shards stop refusing publishes by themselves
-	case !doc.Finalized || subscribed[doc.Execution.Execution]:
+	case time.Now().Before(doc.Until):
 		return m.deleteExecution(ctx, doc)
+	default:
+		return m.expire(ctx, doc)
 	}
-	return nil
+}
+
+// expire removes the record of a deleted execution whose period of refusing publishes has ended,
+// and the queue options that workers stored during that period.
+func (m *Manager) expire(ctx context.Context, doc *executionDoc) error {
+	if err := m.subscriptions.DeleteQueueOptions(ctx, doc.Execution.Execution); err != nil {
+		return err
+	}
+	return m.reopenRecord(ctx, doc)
 }

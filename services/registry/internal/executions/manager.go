@@ -32,6 +32,8 @@ type Subscriptions interface {
 	SuspendExecution(ctx context.Context, execution string) error
 	// ResumeExecution restores an execution's suspended subscriptions.
 	ResumeExecution(ctx context.Context, execution string) error
+	// DeleteQueueOptions deletes the stored options of an execution's queues.
+	DeleteQueueOptions(ctx context.Context, execution string) error
 	// SubscribedExecutions returns the set of executions that have active subscriptions.
 	SubscribedExecutions() map[string]bool
 }
@@ -169,21 +171,25 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		return protocol.Empty{}, err
 	}
 	defer done()
-	doc, err := m.read(ctx, q.Execution)
-	if err != nil {
-		return protocol.Empty{}, err
+	for {
+		doc, err := m.read(ctx, q.Execution)
+		if err != nil {
+			return protocol.Empty{}, err
+		}
+		if doc == nil {
+			return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
+		}
+		if err := m.reopenRecord(ctx, doc); !errors.Is(err, kv.ErrConflict) {
+			return protocol.Empty{}, err
+		}
 	}
-	if doc == nil {
-		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
-	}
-	return protocol.Empty{}, m.reopenRecord(ctx, doc)
 }
 
 // reopenRecord reopens an execution on all shards. It deletes the record first, so that a concurrent
-// RunFinalizer does not close the execution again.
+// RunFinalizer does not close the execution again. It returns kv.ErrConflict if the record changed.
 func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
 	id := doc.Execution.Execution
-	if err := m.bucket.Delete(ctx, executionKey+id); err != nil {
+	if err := m.bucket.Delete(ctx, executionKey+id, doc.revision); err != nil {
 		return err
 	}
 	m.closed.update(id, doc.revision, nil)

@@ -3,13 +3,16 @@ package executions
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
@@ -46,6 +49,11 @@ func (f *fakeMesh) SuspendExecution(context.Context, string) error {
 
 func (f *fakeMesh) ResumeExecution(context.Context, string) error {
 	f.calls = append(f.calls, "resume")
+	return nil
+}
+
+func (f *fakeMesh) DeleteQueueOptions(context.Context, string) error {
+	f.calls = append(f.calls, "delete options")
 	return nil
 }
 
@@ -105,7 +113,7 @@ func TestClose_PurgeWaitsUnlessBrokerIsUnavailable(t *testing.T) {
 
 func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 	m, fake := newManager(t)
-	fake.during = func() { registrytest.NoError(t, m.bucket.Delete(t.Context(), executionKey+"e")) } // as another registry does
+	fake.during = func() { registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e")) } // as another registry does
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed, open})
@@ -124,6 +132,70 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 	registrytest.NoError(t, reopen())
 	registrytest.Equal(t, "calls", fake.calls, []string{open, open, "resume"})
 	registrytest.WantError(t, reopen(), protocol.CodeNotFound, "not closed")
+}
+
+// A registry's watch can miss a reopening, because the delete marker is purged at once. Acting on
+// the cached record would drop the messages and subscriptions of an open execution.
+func TestFinalizer_IgnoresStaleRecord(t *testing.T) {
+	for name, replies := range map[string][]protocol.CloseReply{
+		"purged":  {{Live: 1, PartialReason: "broker is down"}},
+		"deleted": nil,
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, fake := newManager(t)
+			fake.replies = replies
+			mustClose(t, m, "e", true)
+			registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e"))
+			fake.calls = nil
+			registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], map[string]bool{"e": true}))
+			registrytest.Equal(t, "calls", fake.calls, nil)
+			registrytest.Equal(t, "cached records", len(m.closed.all()), 0)
+		})
+	}
+}
+
+func TestFinalizer_KeepsNewerRecordOfExpiredExecution(t *testing.T) {
+	m, fake := newManager(t)
+	m.tombstone = 0
+	mustClose(t, m, "e", false)
+	expired := m.closed.all()[0]
+	again := &executionDoc{Execution: protocol.Execution{Execution: "e", State: protocol.ExecutionClosed}}
+	revision, err := m.bucket.Put(t.Context(), executionKey+"e", again, expired.revision) // as another registry does
+	registrytest.NoError(t, err)
+	fake.calls = nil
+	registrytest.NoError(t, m.checkClosed(t.Context(), expired, nil))
+	registrytest.Equal(t, "calls", fake.calls, nil)
+	stored, err := m.bucket.Get(t.Context(), executionKey+"e", &executionDoc{})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "stored revision", stored, revision)
+}
+
+// A worker can store queue options for a deleted execution and leave before the next check.
+func TestFinalizer_DeletesQueueOptionsOfExpiredExecution(t *testing.T) {
+	m, fake := newManager(t)
+	m.tombstone = 0
+	mustClose(t, m, "e", false)
+	fake.calls = nil
+	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
+	registrytest.Equal(t, "calls", fake.calls, []string{"delete options", open, "resume"})
+}
+
+// A registry that stops in the middle of a deletion leaves the record and its delete marker.
+func TestWatch_PurgesLeftoverDeleteMarker(t *testing.T) {
+	env, fake := registrytest.New(t), &fakeMesh{}
+	m := New(Options{Bucket: env.Bucket, Shards: fake, Subscriptions: fake, Tombstone: time.Hour, Logger: env.Logger})
+	mustClose(t, m, "kept", false)
+	mustClose(t, m, "reopened", false)
+	bucket, err := env.JetStream.KeyValue(t.Context(), kv.BucketName)
+	registrytest.NoError(t, err)
+	registrytest.NoError(t, bucket.Delete(t.Context(), executionKey+"reopened"))
+	var watch sync.WaitGroup
+	t.Cleanup(watch.Wait)
+	watch.Go(func() { m.Watch(t.Context()) })
+	meshtest.Eventually(t, "only the closed execution has a key", func() bool {
+		keys, err := env.Bucket.Keys(t.Context(), executionKey+">")
+		return err == nil && slices.Equal(keys, []string{executionKey + "kept"})
+	})
 }
 
 func TestList_PagesByID(t *testing.T) {
@@ -151,7 +223,7 @@ func TestCache_IgnoresStaleUpdates(t *testing.T) {
 	cache.update("e", 5, doc)
 	cache.update("e", 4, &executionDoc{})
 	cache.update("e", 4, nil)
-	registrytest.Equal(t, "current after stale updates", cache.isCurrent(doc), true)
+	registrytest.Equal(t, "current after stale updates", slices.Equal(cache.all(), []*executionDoc{doc}), true)
 	cache.update("e", 5, nil)
 	registrytest.Equal(t, "records after the deletion", len(cache.all()), 0)
 }

@@ -129,12 +129,27 @@ func (b *Bucket) History(ctx context.Context, key string) ([]jetstream.KeyValueE
 	return slices.DeleteFunc(entries, func(e jetstream.KeyValueEntry) bool { return e.Operation() != jetstream.KeyValuePut }), unavailable(err)
 }
 
-// Delete deletes a key. The delete marker notifies the watchers and is then purged.
-func (b *Bucket) Delete(ctx context.Context, key string) error {
-	if err := b.kv.Delete(ctx, key); err != nil {
+// Delete deletes a key, or returns ErrConflict unless it is at the expected revision. The delete
+// marker is purged at once, so a watcher can miss it. A record that is stored after the marker is kept.
+func (b *Bucket) Delete(ctx context.Context, key string, expected uint64) error {
+	// KeyValue.Delete does not return the marker's revision, which limits the purge.
+	marker := &nats.Msg{Subject: subjectPrefix + key, Header: nats.Header{"KV-Operation": {"DEL"}}}
+	ack, err := b.js.PublishMsg(ctx, marker, jetstream.WithExpectLastSequencePerSubject(expected))
+	if isWrongRevision(err) {
+		return ErrConflict
+	}
+	if err != nil {
 		return unavailable(err)
 	}
-	return b.Purge(ctx, key)
+	_ = b.PurgeThrough(ctx, key, ack.Sequence) // if this fails, a watcher's next full read finds the marker
+	return nil
+}
+
+// isWrongRevision reports whether JetStream refused a write because of its expected revision.
+func isWrongRevision(err error) bool {
+	refusal, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && (refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
+		refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
 }
 
 // Purge removes all revisions of the keys that match a subject pattern. Watchers are not notified.

@@ -56,6 +56,20 @@ func TestPut_RequiresExpectedRevision(t *testing.T) {
 	registrytest.Equal(t, "retained revisions", history(t, b, "k"), []uint64{second})
 }
 
+func TestDelete_RequiresExpectedRevision(t *testing.T) {
+	b := registrytest.New(t).Bucket
+	first := put(t, b, "k", "one", 0)
+	second := put(t, b, "k", "two", first)
+	if err := b.Delete(t.Context(), "k", first); !errors.Is(err, kv.ErrConflict) {
+		t.Errorf("Delete at a stale revision: got %v, want ErrConflict", err)
+	}
+	registrytest.Equal(t, "retained revisions", history(t, b, "k"), []uint64{second})
+	registrytest.NoError(t, b.Delete(t.Context(), "k", second))
+	if err := b.Delete(t.Context(), "k", second); !errors.Is(err, kv.ErrConflict) {
+		t.Errorf("Delete of a missing key: got %v, want ErrConflict", err)
+	}
+}
+
 func TestAppend_KeepsHistoryUntilPurged(t *testing.T) {
 	b := registrytest.New(t).Bucket
 	var revisions []uint64
@@ -73,11 +87,11 @@ func TestAppend_KeepsHistoryUntilPurged(t *testing.T) {
 
 func TestPurge_RemovesOnlyMatchingKeys(t *testing.T) {
 	env := registrytest.New(t)
-	for _, key := range []string{"a.x", "a.y.z", "ab.x", "c"} {
+	for _, key := range []string{"a.x", "a.y.z", "ab.x"} {
 		put(t, env.Bucket, key, "", 0)
 	}
 	registrytest.NoError(t, env.Bucket.Purge(t.Context(), "a.>"))
-	registrytest.NoError(t, env.Bucket.Delete(t.Context(), "c"))
+	registrytest.NoError(t, env.Bucket.Delete(t.Context(), "c", put(t, env.Bucket, "c", "", 0)))
 	stream, err := env.JetStream.Stream(t.Context(), "KV_"+kv.BucketName)
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "messages, including delete markers", stream.CachedInfo().State.Msgs, 1)

@@ -19,6 +19,12 @@ func (d *Directory) SuspendExecution(ctx context.Context, execution string) erro
 	if err != nil {
 		return err
 	}
+	return d.DeleteQueueOptions(ctx, execution)
+}
+
+// DeleteQueueOptions deletes the stored options of an execution's queues. Registered subscriptions
+// keep their own copy.
+func (d *Directory) DeleteQueueOptions(ctx context.Context, execution string) error {
 	return d.store.dropPolicies(ctx, execution)
 }
 
