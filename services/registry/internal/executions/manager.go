@@ -32,8 +32,8 @@ type Subscriptions interface {
 	SuspendExecution(ctx context.Context, execution string) error
 	// ResumeExecution restores an execution's suspended subscriptions.
 	ResumeExecution(ctx context.Context, execution string) error
-	// DeleteQueueOptions deletes the stored options of an execution's queues.
-	DeleteQueueOptions(ctx context.Context, execution string) error
+	// DeleteQueueOptions deletes an execution's queue options that were last changed before a time.
+	DeleteQueueOptions(ctx context.Context, execution string, before time.Time) error
 	// SubscribedExecutions returns the set of executions that have active subscriptions.
 	SubscribedExecutions() map[string]bool
 }
@@ -100,7 +100,11 @@ func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (
 		return protocol.Execution{}, err
 	}
 	defer done()
-	doc, err := m.recordClose(ctx, q)
+	var doc *executionDoc
+	err = retryOnConflict(ctx, q.Execution, func() (err error) {
+		doc, err = m.recordClose(ctx, q)
+		return err
+	})
 	if err != nil {
 		return protocol.Execution{}, err
 	}
@@ -128,28 +132,25 @@ func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (
 	return reply, nil
 }
 
-// recordClose stores an execution's closed or purged state.
+// recordClose stores an execution's closed or purged state. It returns kv.ErrConflict if the record
+// changed concurrently.
 func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequest) (*executionDoc, error) {
-	for {
-		doc, err := m.read(ctx, q.Execution)
-		if err != nil {
-			return nil, err
-		}
-		switch {
-		case doc == nil:
-			doc = &executionDoc{Execution: protocol.Execution{
-				Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC(),
-			}}
-		case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
-			return doc, nil
-		}
-		if q.Purge {
-			doc.State = protocol.ExecutionPurged
-		}
-		if err := m.put(ctx, doc); !errors.Is(err, kv.ErrConflict) {
-			return doc, err
-		}
+	doc, err := m.read(ctx, q.Execution)
+	if err != nil {
+		return nil, err
 	}
+	switch {
+	case doc == nil:
+		doc = &executionDoc{Execution: protocol.Execution{
+			Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC(),
+		}}
+	case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
+		return doc, nil
+	}
+	if q.Purge {
+		doc.State = protocol.ExecutionPurged
+	}
+	return doc, m.put(ctx, doc)
 }
 
 // CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
@@ -171,18 +172,16 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		return protocol.Empty{}, err
 	}
 	defer done()
-	for {
+	return protocol.Empty{}, retryOnConflict(ctx, q.Execution, func() error {
 		doc, err := m.read(ctx, q.Execution)
 		if err != nil {
-			return protocol.Empty{}, err
+			return err
 		}
 		if doc == nil {
-			return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
+			return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
 		}
-		if err := m.reopenRecord(ctx, doc); !errors.Is(err, kv.ErrConflict) {
-			return protocol.Empty{}, err
-		}
-	}
+		return m.reopenRecord(ctx, doc)
+	})
 }
 
 // reopenRecord reopens an execution on all shards. It deletes the record first, so that a concurrent
@@ -196,13 +195,17 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
-		return errors.Join(err, m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution}))
+		restoreErr := m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution})
+		if errors.Is(restoreErr, kv.ErrConflict) {
+			return err // another registry has closed the execution again
+		}
+		return errors.Join(err, restoreErr)
 	}
 	return m.subscriptions.ResumeExecution(ctx, id)
 }
 
 // broadcastClosed notifies every shard that an execution is closed. If the execution was reopened
-// concurrently, it reopens the shards again and returns CONFLICT.
+// concurrently, it reopens the shards, restores the subscriptions and returns CONFLICT.
 func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum protocol.CloseReply, err error) {
 	id := doc.Execution.Execution
 	if sum, err = m.shards.Broadcast(ctx, closeRequest(doc)); err != nil {
@@ -213,6 +216,9 @@ func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum p
 		return sum, err
 	}
 	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+		return sum, err
+	}
+	if err := m.subscriptions.ResumeExecution(ctx, id); err != nil {
 		return sum, err
 	}
 	return sum, protocol.Errorf(protocol.CodeConflict, "execution %s was reopened concurrently: close it again", id)

@@ -52,7 +52,7 @@ func (f *fakeMesh) ResumeExecution(context.Context, string) error {
 	return nil
 }
 
-func (f *fakeMesh) DeleteQueueOptions(context.Context, string) error {
+func (f *fakeMesh) DeleteQueueOptions(context.Context, string, time.Time) error {
 	f.calls = append(f.calls, "delete options")
 	return nil
 }
@@ -116,7 +116,7 @@ func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 	fake.during = func() { registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e")) } // as another registry does
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
-	registrytest.Equal(t, "calls", fake.calls, []string{closed, open})
+	registrytest.Equal(t, "calls", fake.calls, []string{closed, open, "resume"})
 }
 
 func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
@@ -132,6 +132,40 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 	registrytest.NoError(t, reopen())
 	registrytest.Equal(t, "calls", fake.calls, []string{open, open, "resume"})
 	registrytest.WantError(t, reopen(), protocol.CodeNotFound, "not closed")
+}
+
+func TestReopen_KeepsConcurrentCloseIfShardsFail(t *testing.T) {
+	m, fake := newManager(t)
+	mustClose(t, m, "e", false)
+	fake.calls, fake.err = nil, protocol.Errorf(protocol.CodeUnavailable, "no owner")
+	fake.during = func() { // as another registry does
+		_, err := m.recordClose(t.Context(), protocol.ExecutionCloseRequest{Execution: "e", Purge: true})
+		registrytest.NoError(t, err)
+	}
+	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
+	registrytest.Equal(t, "calls", fake.calls, []string{open})
+	stored, err := m.read(t.Context(), "e")
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "stored state", stored.State, protocol.ExecutionPurged)
+}
+
+func TestRetryOnConflict_PausesAndGivesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start, calls := time.Now(), 0
+		registrytest.NoError(t, retryOnConflict(t.Context(), "e", func() error {
+			calls++
+			if calls < 3 {
+				return kv.ErrConflict
+			}
+			return nil
+		}))
+		registrytest.Equal(t, "time for two conflicts", time.Since(start), 2*pollInterval)
+		start = time.Now()
+		err := retryOnConflict(t.Context(), "e", func() error { return kv.ErrConflict })
+		registrytest.WantError(t, err, protocol.CodeUnavailable, "quorum")
+		registrytest.Equal(t, "time until the error", time.Since(start), closeTimeout)
+	})
 }
 
 // A registry's watch can miss a reopening, because the delete marker is purged at once. Acting on

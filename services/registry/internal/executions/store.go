@@ -2,9 +2,12 @@ package executions
 
 import (
 	"context"
+	"errors"
 
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // executionKey is the key prefix for closed executions.
@@ -29,6 +32,21 @@ func (m *Manager) read(ctx context.Context, id string) (*executionDoc, error) {
 	}
 	doc.revision = revision
 	return doc, nil
+}
+
+// retryOnConflict calls write until it returns an error other than kv.ErrConflict. It returns
+// UNAVAILABLE after closeTimeout, because a cluster without a quorum also reports conflicts.
+func retryOnConflict(ctx context.Context, id string, write func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	for {
+		if err := write(); !errors.Is(err, kv.ErrConflict) {
+			return err
+		}
+		if !mesh.Sleep(ctx, pollInterval) {
+			return protocol.Errorf(protocol.CodeUnavailable, "failed to update execution %s because of other pending writes: check that the NATS cluster has a quorum, and try again", id)
+		}
+	}
 }
 
 // put stores and caches doc, and updates doc.revision. It returns kv.ErrConflict if the record

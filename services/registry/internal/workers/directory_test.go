@@ -75,6 +75,19 @@ func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 	registrytest.Equal(t, "subscribed executions after resuming", d.SubscribedExecutions(), map[string]bool{"e": true, "e2": true})
 }
 
+func TestDeleteQueueOptions_KeepsLaterOptions(t *testing.T) {
+	d := newDirectory(registrytest.New(t))
+	register(t, d, "w1", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", MaxRetries: 7})
+	limit := time.Now()
+	register(t, d, "w2", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", MaxRetries: 7})
+	registrytest.NoError(t, d.DeleteQueueOptions(t.Context(), "e", limit))
+	for route, want := range map[string]int{"earlier": 0, "later": 7} {
+		policy, err := d.Policy(t.Context(), protocol.PolicyRequest{Queue: scope.ScopedName("e", route)})
+		registrytest.NoError(t, err)
+		registrytest.Equal(t, "max_retries of "+route, policy.MaxRetries, want)
+	}
+}
+
 func TestRemoveObserver_DiscardsMessagesAndFreesID(t *testing.T) {
 	env := registrytest.New(t)
 	env.AddShards(t, "router", 1)

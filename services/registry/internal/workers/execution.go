@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -19,13 +20,13 @@ func (d *Directory) SuspendExecution(ctx context.Context, execution string) erro
 	if err != nil {
 		return err
 	}
-	return d.DeleteQueueOptions(ctx, execution)
+	return d.store.dropPolicies(ctx, execution)
 }
 
-// DeleteQueueOptions deletes the stored options of an execution's queues. Registered subscriptions
-// keep their own copy.
-func (d *Directory) DeleteQueueOptions(ctx context.Context, execution string) error {
-	return d.store.dropPolicies(ctx, execution)
+// DeleteQueueOptions deletes the stored options of an execution's queues, except those that were
+// changed at or after the given time. Registered subscriptions keep their own copy.
+func (d *Directory) DeleteQueueOptions(ctx context.Context, execution string, before time.Time) error {
+	return d.store.dropPoliciesBefore(ctx, execution, before)
 }
 
 // ResumeExecution restores the suspended subscriptions of an execution.

@@ -132,6 +132,25 @@ func (s *store) dropPolicies(ctx context.Context, execution string) error {
 	return s.bucket.Purge(ctx, policyKey+execution+".>")
 }
 
+// dropPoliciesBefore is like dropPolicies, but keeps the options that were changed at or after t.
+func (s *store) dropPoliciesBefore(ctx context.Context, execution string, t time.Time) error {
+	keys, err := s.bucket.Keys(ctx, policyKey+execution+".>")
+	if err != nil {
+		return err
+	}
+	for _, key := range keys {
+		var d policyDoc
+		revision, err := s.bucket.Get(ctx, key, &d)
+		if err == nil && revision > 0 && d.Options.UpdatedAt.Before(t) {
+			err = s.bucket.PurgeThrough(ctx, key, revision)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // reservation reads the id reservation of an observer's queue. The revision is 0 if there is none.
 func (s *store) reservation(ctx context.Context, queue string) (d idReservation, revision uint64, err error) {
 	revision, err = s.bucket.Get(ctx, reservationKey+encodeQueue(queue), &d)
