@@ -57,15 +57,24 @@ java_arguments() {
 	done
 }
 
-# Pulsar creates the default namespace last. A server that requires a token returns 401, which also counts as ready.
+# Pulsar creates the default namespace last. Its health check then writes and reads a message. That loads the storage
+# code, which can otherwise delay the first publish by many seconds on a busy machine.
 ready() {
-	listening "$binary" && case "$(http_status /admin/v2/namespaces/public/default)" in 200 | 401) ;; *) false ;; esac 2>/dev/null
+	listening "$binary" && responds /admin/v2/namespaces/public/default && responds /admin/v2/brokers/health
 }
 
-# http_status prints the HTTP status code of a GET request for the given path.
+# responds reports whether a GET request succeeds. A server that refuses the script's credentials also counts.
+responds() {
+	case "$(http_status "$1")" in 200 | 401) ;; *) false ;; esac
+} 2>/dev/null
+
+# http_status prints the HTTP status code of a GET request for the given path. It sends the broker's own token if
+# BROKER_CONFIG sets one.
 http_status() {
+	local token
+	token=$(sed -n 's/^brokerClientAuthenticationParameters=token://p' <<<"${BROKER_CONFIG:-}")
 	exec 4<>"/dev/tcp/127.0.0.1/$http" || return 0
-	printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&4
+	printf 'GET %s HTTP/1.0\r\n%s\r\n' "$1" "${token:+Authorization: Bearer $token$'\r\n'}" >&4
 	local line
 	read -r line <&4 || true
 	exec 4>&-
