@@ -126,7 +126,7 @@ func (m *Manager) checkClosed(ctx context.Context, doc *executionDoc, subscribed
 
 // expire removes the record of a deleted execution whose period of refusing publishes has ended,
 // and the queue options that workers stored during that period. Shards stop refusing publishes by
-// themselves, so the id may already be in use again. Options that changed since then are kept.
+// themselves, so the id may already be in use again. Options changed after the period are kept.
 func (m *Manager) expire(ctx context.Context, doc *executionDoc) error {
 	if err := m.subscriptions.DeleteQueueOptions(ctx, doc.Execution.Execution, doc.Until); err != nil {
 		return err

@@ -34,7 +34,7 @@ func (m *Manager) read(ctx context.Context, id string) (*executionDoc, error) {
 	return doc, nil
 }
 
-// retryOnConflict calls write until it returns an error other than kv.ErrConflict. It returns
+// retryOnConflict calls write again for as long as it returns kv.ErrConflict. It returns
 // UNAVAILABLE after closeTimeout, because a cluster without a quorum also reports conflicts.
 func retryOnConflict(ctx context.Context, id string, write func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
