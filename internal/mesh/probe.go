@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -19,6 +21,9 @@ const (
 	minPayload         = 256 << 10 // a lower limit would make log commits too small to be efficient
 	recommendedPayload = 8 << 20   // comfortably fits a log commit and the largest payloads
 )
+
+// probeResendInterval is how long Probe waits for JetStream's reply before it sends another request.
+const probeResendInterval = time.Second
 
 // ServerInfo describes the NATS server that Probe checked.
 type ServerInfo struct {
@@ -73,7 +78,7 @@ func (f *ServerInfo) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return err
 	}
-	account, err := js.AccountInfo(ctx)
+	account, err := accountInfo(ctx, js)
 	advertised, _ := nc.ConnectedServerJetStream()
 	switch {
 	case f.Cluster != "" && errors.Is(err, jetstream.ErrJetStreamNotEnabled): // the servers with JetStream may not have joined yet
@@ -92,6 +97,37 @@ func (f *ServerInfo) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 		return f.missingFeature("file storage", "allow this account to use file storage")
 	}
 	return nil
+}
+
+// accountInfo requests the account's JetStream limits once per probeResendInterval and returns the
+// first result, which may be a slow reply to an earlier request.
+//
+// One request is not enough when services start together. NATS 2.15 subscribes to JetStream's replies
+// while it routes its first API request, and drops a reply to another client that is sent meanwhile.
+func accountInfo(ctx context.Context, js jetstream.JetStream) (*jetstream.AccountInfo, error) {
+	type result struct {
+		account *jetstream.AccountInfo
+		err     error
+	}
+	first := make(chan result, 1)
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for {
+		requests.Go(func() {
+			account, err := js.AccountInfo(ctx)
+			select {
+			case first <- result{account, err}:
+			default:
+			}
+		})
+		select {
+		case r := <-first:
+			return r.account, r.err
+		case <-time.After(probeResendInterval):
+		}
+	}
 }
 
 func (f *ServerInfo) missingFeature(what, remedy string) error {

@@ -1,6 +1,7 @@
 package mesh_test
 
 import (
+	"context"
 	"strings"
 	"testing"
 
@@ -65,6 +66,53 @@ func TestProbe_JetStreamWithoutRespondersIsUnavailable(t *testing.T) {
 	s.GlobalAccount().RemoveMapping("$JS.API.INFO")
 	if _, err := mesh.Probe(meshtest.Context(t), nc); err != nil {
 		t.Errorf("with responders: got %v, want no error", err)
+	}
+}
+
+// interceptAccountInfo passes the requests for account information to handle instead of JetStream.
+func interceptAccountInfo(t *testing.T, s *server.Server, nc *nats.Conn, handle nats.MsgHandler) {
+	t.Helper()
+	if _, err := nc.Subscribe("intercepted", handle); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.GlobalAccount().AddMapping("$JS.API.INFO", "intercepted"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestProbe_SurvivesLostReply(t *testing.T) {
+	t.Parallel()
+	s, nc := stockNATS(t, &server.Options{JetStream: true})
+	interceptAccountInfo(t, s, nc, func(*nats.Msg) { s.GlobalAccount().RemoveMapping("$JS.API.INFO") })
+	if _, err := mesh.Probe(meshtest.Context(t), nc); err != nil {
+		t.Errorf("got %v, want no error", err)
+	}
+}
+
+// The test answers only the first request, and only after the second has arrived.
+func TestProbe_AcceptsSlowReply(t *testing.T) {
+	t.Parallel()
+	s, nc := stockNATS(t, &server.Options{JetStream: true})
+	var first *nats.Msg
+	interceptAccountInfo(t, s, nc, func(m *nats.Msg) {
+		if first == nil {
+			first = m
+			return
+		}
+		_ = first.Respond([]byte(`{"limits":{"max_storage":-1},"api":{"level":1}}`))
+	})
+	if _, err := mesh.Probe(meshtest.Context(t), nc); err != nil {
+		t.Errorf("got %v, want no error", err)
+	}
+}
+
+func TestProbe_SilentJetStreamIsUnavailable(t *testing.T) {
+	s, nc := stockNATS(t, &server.Options{JetStream: true})
+	ctx, cancel := context.WithCancel(meshtest.Context(t))
+	defer cancel()
+	interceptAccountInfo(t, s, nc, func(*nats.Msg) { cancel() })
+	if _, err := mesh.Probe(ctx, nc); protocol.CodeOf(err) != protocol.CodeUnavailable {
+		t.Errorf("got %v, want UNAVAILABLE", err)
 	}
 }
 
