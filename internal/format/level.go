@@ -32,6 +32,7 @@ const (
 
 	ExecutionWait Feature = "execution-wait"
 	PublishFrames Feature = "publish-frames"
+	ReopenFences  Feature = "reopen-fences"
 )
 
 // features lists every feature that needs a level above First. Declare a Feature constant for each row.
@@ -46,6 +47,7 @@ var features = []Requirement{
 	{BackoffOptions, 2, "Set the type, cap and jitter of any queue's backoff"},
 	{UniqueKeys, 2, "Publish messages with unique keys"},
 	{ExecutionWait, 2, "Wait for an execution to finish"},
+	{ReopenFences, 2, "Protect a reopened execution from earlier purge requests"},
 	{MessageExpiry, 2, "Expire messages that have not started in time"},
 	{AllExecutions, 2, "Serve a route in all executions with one subscription"},
 	{PublishFrames, 2, "Batch concurrent publishes and their receipts"},

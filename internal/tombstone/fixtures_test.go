@@ -9,5 +9,6 @@ import (
 func TestFixtures_StayCompatible(t *testing.T) {
 	wiretest.Check(t, "internal/tombstone", map[string]any{
 		"stored_state": storedState{},
+		"fence":        fence{},
 	})
 }

@@ -44,7 +44,8 @@ type Set struct {
 	ledger     Ledger
 	owner      Owner
 	tombstones map[string]*tombstone
-	nextExpiry time.Time // earliest possible tombstone expiry; zero if none expires
+	fences     map[string]fence // by execution
+	nextExpiry time.Time        // earliest possible expiry of a tombstone or fence; zero if none expires
 }
 
 // tombstone marks a closed execution.
@@ -67,6 +68,7 @@ type storedState struct {
 // ledger.Owner.Opened.
 func (c *Set) Open(l Ledger, owner Owner) {
 	c.ledger, c.owner, c.tombstones = l, owner, map[string]*tombstone{}
+	c.loadFences()
 	for key, value := range l.AllMetadata() {
 		execution, ok := strings.CutPrefix(key, keyPrefix)
 		var n storedState
@@ -74,7 +76,7 @@ func (c *Set) Open(l Ledger, owner Owner) {
 			continue
 		}
 		c.tombstones[execution] = &tombstone{execution: execution, state: n, queues: map[string]struct{}{}}
-		c.scheduleExpiry(n)
+		c.scheduleExpiry(n.Until)
 	}
 	if len(c.tombstones) == 0 {
 		return
@@ -150,14 +152,17 @@ func (c *Set) RecordArrival(queue string) (drop bool) {
 
 // Apply applies an execution state sent by the registry and calls respond once it is committed. It
 // validates q first, because a tombstone for the execution "" would match every queue that belongs
-// to no execution.
+// to no execution. It returns CONFLICT if the execution was reopened after the registry sent q.
 func (c *Set) Apply(q protocol.CloseRequest, respond func(protocol.CloseReply)) error {
 	if err := check(q); err != nil {
 		return err
 	}
 	t := c.tombstones[q.Execution]
 	if q.State == protocol.ExecutionOpen {
-		return c.reopen(t, respond)
+		return c.reopen(t, q, respond)
+	}
+	if err := c.checkFence(q); err != nil {
+		return err
 	}
 	known := t != nil
 	if !known {
@@ -171,7 +176,7 @@ func (c *Set) Apply(q protocol.CloseRequest, respond func(protocol.CloseReply)) 
 			return err
 		}
 		t.state = next
-		c.scheduleExpiry(next)
+		c.scheduleExpiry(next.Until)
 	}
 	if next.Purged && c.live(t) > 0 {
 		c.owner.Purge(t.execution)
@@ -200,15 +205,22 @@ func (t *tombstone) replyWhenCommitted(respond func(protocol.CloseReply), c *Set
 	respond(c.reply(t))
 }
 
-func (c *Set) reopen(t *tombstone, respond func(protocol.CloseReply)) error {
-	if t == nil {
-		respond(protocol.CloseReply{Epoch: c.ledger.Epoch()})
-		return nil
+// reopen stores the fence of q and deletes t. If t is nil, the close request may still be on its way,
+// so the fence is needed too.
+func (c *Set) reopen(t *tombstone, q protocol.CloseRequest, respond func(protocol.CloseReply)) error {
+	known := t != nil
+	if !known {
+		t = &tombstone{execution: q.Execution} // only tracks the commit
 	}
-	if err := c.put(t, nil); err != nil {
+	if err := c.putFence(t, q); err != nil {
 		return err
 	}
-	delete(c.tombstones, t.execution)
+	if known {
+		if err := c.put(t, nil); err != nil {
+			return err
+		}
+		delete(c.tombstones, t.execution)
+	}
 	t.replyWhenCommitted(respond, c)
 	return nil
 }
@@ -222,7 +234,12 @@ func (c *Set) put(t *tombstone, n *storedState) (err error) {
 			return err
 		}
 	}
-	if err := c.ledger.PutMetadata(keyPrefix+t.execution, value, t); err != nil {
+	return c.stage(t, keyPrefix, value)
+}
+
+// stage adds a metadata write for t's execution to the ledger's next commit. The replies of t wait for it.
+func (c *Set) stage(t *tombstone, prefix string, value []byte) error {
+	if err := c.ledger.PutMetadata(prefix+t.execution, value, t); err != nil {
 		return err
 	}
 	t.staged++
@@ -276,14 +293,14 @@ func (c *Set) deleteEmptyQueues(t *tombstone) {
 	}
 }
 
-// scheduleExpiry moves nextExpiry up to the expiry of n if that is earlier.
-func (c *Set) scheduleExpiry(n storedState) {
-	if end := time.Unix(0, n.Until); n.Until != 0 && (c.nextExpiry.IsZero() || end.Before(c.nextExpiry)) {
+// scheduleExpiry moves nextExpiry up to until, in Unix nanoseconds, if that is earlier and not 0.
+func (c *Set) scheduleExpiry(until int64) {
+	if end := time.Unix(0, until); until != 0 && (c.nextExpiry.IsZero() || end.Before(c.nextExpiry)) {
 		c.nextExpiry = end
 	}
 }
 
-// Tick deletes expired tombstones and returns the next expiry, or zero if there is none.
+// Tick deletes expired tombstones and fences. It returns the next expiry, or zero if there is none.
 func (c *Set) Tick(now time.Time) time.Time {
 	if c.nextExpiry.IsZero() || c.nextExpiry.After(now) {
 		return c.nextExpiry
@@ -295,7 +312,8 @@ func (c *Set) Tick(now time.Time) time.Time {
 			delete(c.tombstones, execution)
 			continue
 		}
-		c.scheduleExpiry(t.state)
+		c.scheduleExpiry(t.state.Until)
 	}
+	c.expireFences(now)
 	return c.nextExpiry
 }

@@ -203,7 +203,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	})
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
 	s.executions = executions.New(executions.Options{
-		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
+		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Gate: s.gate, Logger: s.log,
 	})
 	s.status = &executions.StatusChecker{Manager: s.executions, Gate: s.gate, Progress: shards.Progress}
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)

@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"testing"
@@ -22,6 +23,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
+// shardCounts has the default number of shards of each service.
+var shardCounts = map[string]int{"router": 16, "retry": 4, "dlq": 4}
+
 // A purged execution leaves a tombstone, a record that keeps it closed for a while. After the
 // tombstones expire, the registry has no record of the executions. The ledgers (the shards' storage
 // logs) have no messages, no metadata entries and no queues except the one that sums the counters
@@ -39,11 +43,68 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	m.stopServices(t)
 	nc := m.connect(t)
 	defer nc.Close()
-	for service, ledgers := range map[string]int{"router": 16, "retry": 4, "dlq": 4} {
+	for service, ledgers := range shardCounts {
 		for i := range ledgers {
 			inspect(t, nc, shardmap.StreamOf(shardmap.Name(service, i), ledgers), shardmap.Name(service, i))
 		}
 	}
+}
+
+// The purge request of one registry can arrive after another registry has reopened the execution. The
+// test delays such a request by recording it and sending it again.
+func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
+	t.Parallel()
+	m, ctx := Start(t, Options{}), meshtest.Context(t)
+	nc := m.connect(t)
+	defer nc.Close()
+	purge := recordPurge(t, nc, "run")
+	if _, err := mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "run"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := nc.RequestWithContext(ctx, protocol.PublishQueueSubject("run", "parse"), []byte("kept")); err != nil {
+		t.Fatal(err)
+	}
+	check := func(nc *nats.Conn, when string) {
+		t.Helper()
+		for service, shards := range shardCounts {
+			for i := range shards {
+				subject := protocol.Prefix + service + ".shard." + shardmap.Name(service, i) + "." + protocol.VerbClose
+				if _, err := mesh.Request[protocol.CloseReply](ctx, nc, subject, purge); protocol.CodeOf(err) != protocol.CodeConflict {
+					t.Errorf("%s, %s: got %v, want CONFLICT", when, subject, err)
+				}
+			}
+		}
+		page, err := mesh.Request[protocol.QueuesPage](ctx, nc, protocol.SubjectQueues, protocol.QueuesRequest{Execution: "run"})
+		if err != nil || len(page.Queues) != 1 || page.Queues[0].Ready != 1 {
+			t.Fatalf("%s: got queues %+v and error %v, want one ready message", when, page.Queues, err)
+		}
+	}
+	check(nc, "before the restart")
+	m.restart(t)
+	restarted := m.connect(t)
+	defer restarted.Close()
+	check(restarted, "after the restart")
+	recordPurge(t, restarted, "run") // a new purge is not refused
+}
+
+// recordPurge purges an execution and returns the request that the registry sent to the shards.
+func recordPurge(t *testing.T, nc *nats.Conn, id string) json.RawMessage {
+	t.Helper()
+	ctx := meshtest.Context(t)
+	sub, err := nc.SubscribeSync(protocol.SubjectRouterShard + shardmap.Name("router", 0) + "." + protocol.VerbClose)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer sub.Unsubscribe()
+	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+	if err != nil || closed.Remaining != 0 {
+		t.Fatalf("purge: got %+v, %v; want no remaining messages", closed, err)
+	}
+	request, err := sub.NextMsgWithContext(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return request.Data
 }
 
 // recordsAfter uses and purges n executions, waits until they are deleted and returns the number of

@@ -131,5 +131,5 @@ func (m *Manager) expire(ctx context.Context, doc *executionDoc) error {
 	if err := m.subscriptions.DeleteQueueOptions(ctx, doc.Execution.Execution, doc.Until); err != nil {
 		return err
 	}
-	return m.reopenRecord(ctx, doc)
+	return m.reopenRecord(ctx, doc, openRequest(doc.Execution.Execution))
 }

@@ -3,11 +3,13 @@
 package executions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -18,6 +20,9 @@ import (
 const (
 	closeTimeout = 20 * time.Second      // limits a close request; RunFinalizer completes any remaining work
 	pollInterval = 50 * time.Millisecond // pause between requests to shards that have not finished
+	// fenceDuration is how long shards refuse the close requests that predate a reopening. It is much
+	// longer than closeTimeout, after which a registry stops sending them.
+	fenceDuration = 10 * time.Minute
 )
 
 // Shards sends an execution's state to the shards of all services.
@@ -45,6 +50,7 @@ type Options struct {
 	Subscriptions Subscriptions
 	// Tombstone is how long a deleted execution keeps refusing publishes.
 	Tombstone time.Duration
+	Gate      *format.Gate
 	Logger    *slog.Logger
 }
 
@@ -54,6 +60,7 @@ type Manager struct {
 	shards        Shards
 	subscriptions Subscriptions
 	tombstone     time.Duration
+	gate          *format.Gate
 	log           *slog.Logger
 	closed        closedExecutions
 	cursor        *kv.Cursor // position of the watch that fills closed
@@ -62,7 +69,7 @@ type Manager struct {
 // New returns a manager. The caller must run Watch and RunFinalizer.
 func New(o Options) *Manager {
 	return &Manager{
-		bucket: o.Bucket, shards: o.Shards, subscriptions: o.Subscriptions, tombstone: o.Tombstone, log: o.Logger,
+		bucket: o.Bucket, shards: o.Shards, subscriptions: o.Subscriptions, tombstone: o.Tombstone, gate: o.Gate, log: o.Logger,
 		cursor: o.Bucket.NewCursor(executionKey + ">"),
 		closed: closedExecutions{docs: map[string]*executionDoc{}, locks: map[string]chan struct{}{}},
 	}
@@ -180,13 +187,17 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		if doc == nil {
 			return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
 		}
-		return m.reopenRecord(ctx, doc)
+		open := openRequest(q.Execution)
+		if m.gate.Require(format.ReopenFences) == nil {
+			open.Revision, open.Until = doc.revision, time.Now().Add(fenceDuration).UnixNano()
+		}
+		return m.reopenRecord(ctx, doc, open)
 	})
 }
 
-// reopenRecord reopens an execution on all shards. It deletes the record first, so that a concurrent
+// reopenRecord sends open to all shards. It deletes the record first, so that a concurrent
 // RunFinalizer does not close the execution again. It returns kv.ErrConflict if the record changed.
-func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
+func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, open protocol.CloseRequest) error {
 	id := doc.Execution.Execution
 	if err := m.bucket.Delete(ctx, executionKey+id, doc.revision); err != nil {
 		return err
@@ -194,7 +205,7 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
 	m.closed.update(id, doc.revision, nil)
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+	if _, err := m.shards.Broadcast(ctx, open); err != nil {
 		restoreErr := m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution})
 		if errors.Is(restoreErr, kv.ErrConflict) {
 			return err // another registry has closed the execution again
@@ -208,14 +219,14 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
 // concurrently, it reopens the shards, restores the subscriptions and returns CONFLICT.
 func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum protocol.CloseReply, err error) {
 	id := doc.Execution.Execution
-	if sum, err = m.shards.Broadcast(ctx, closeRequest(doc)); err != nil {
+	sum, err = m.shards.Broadcast(ctx, closeRequest(doc))
+	if err != nil && protocol.CodeOf(err) != protocol.CodeConflict { // a shard's fence returns CONFLICT
 		return sum, err
 	}
-	now, err := m.read(ctx, id)
-	if err != nil || now != nil {
-		return sum, err
+	if now, readErr := m.read(ctx, id); readErr != nil || now != nil {
+		return sum, cmp.Or(err, readErr)
 	}
-	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+	if _, err := m.shards.Broadcast(ctx, openRequest(id)); err != nil {
 		return sum, err
 	}
 	if err := m.subscriptions.ResumeExecution(ctx, id); err != nil {
@@ -224,9 +235,13 @@ func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum p
 	return sum, protocol.Errorf(protocol.CodeConflict, "execution %s was reopened concurrently: close it again", id)
 }
 
+func openRequest(id string) protocol.CloseRequest {
+	return protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}
+}
+
 // closeRequest returns the request that sends an execution's state to a shard.
 func closeRequest(doc *executionDoc) protocol.CloseRequest {
-	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State}
+	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, Revision: doc.revision}
 	if doc.State == protocol.ExecutionDeleted {
 		q.State, q.Until, q.Delete = protocol.ExecutionClosed, doc.Until.UnixNano(), true
 	}

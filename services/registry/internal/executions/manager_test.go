@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -21,8 +22,10 @@ func TestMain(m *testing.M) { meshtest.Main(m) }
 // fakeMesh is a fake of both the Shards and Subscriptions interfaces that records the calls.
 type fakeMesh struct {
 	calls   []string
+	last    protocol.CloseRequest
 	replies []protocol.CloseReply // consumed in order; an empty reply follows the last
 	err     error
+	fence   uint64 // close requests up to this revision are refused
 	during  func() // runs once, during the next broadcast
 }
 
@@ -31,10 +34,13 @@ func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r prot
 	if q.Delete {
 		call = "delete"
 	}
-	f.calls = append(f.calls, call)
+	f.calls, f.last = append(f.calls, call), q
 	if during := f.during; during != nil {
 		f.during = nil
 		during()
+	}
+	if q.State != protocol.ExecutionOpen && q.Revision <= f.fence {
+		return r, protocol.Errorf(protocol.CodeConflict, "fenced")
 	}
 	if len(f.replies) > 0 {
 		r, f.replies = f.replies[0], f.replies[1:]
@@ -117,6 +123,42 @@ func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed, open, "resume"})
+}
+
+// Shards of an earlier version have no fences, and may have applied the request that others refused.
+func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
+	m, fake := newManager(t)
+	fake.during = func() {
+		fake.fence = fake.last.Revision
+		registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e"))
+	}
+	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
+	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
+	registrytest.Equal(t, "calls", fake.calls, []string{closed, open, "resume"})
+	registrytest.Equal(t, "state after closing again", mustClose(t, m, "e", false).State, protocol.ExecutionDeleted)
+}
+
+func TestClose_ReportsFenceIfClosedAgain(t *testing.T) {
+	m, fake := newManager(t)
+	fake.during = func() { fake.fence = fake.last.Revision }
+	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
+	registrytest.WantError(t, err, protocol.CodeConflict, "fenced")
+	registrytest.Equal(t, "calls", fake.calls, []string{closed})
+}
+
+func TestReopen_SendsFenceFromFormatLevel2(t *testing.T) {
+	m, fake := newManager(t)
+	m.gate = format.NewGate(format.Current())
+	for level, fenced := range map[format.Level]bool{1: false, 2: true} {
+		m.gate.Set(level)
+		mustClose(t, m, "e", true)
+		closed := fake.last
+		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+		registrytest.NoError(t, err)
+		if got := fake.last; (got.Revision >= closed.Revision) != fenced || (got.Until > time.Now().UnixNano()) != fenced {
+			t.Errorf("level %d: got %+v after %+v, want fenced: %t", level, got, closed, fenced)
+		}
+	}
 }
 
 func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
