@@ -49,6 +49,15 @@ func TestAccounts_KeepEmptyQueueWhileMessagesAreExpected(t *testing.T) {
 	shardtest.Equal(t, "queue exists once all are settled", b.Store.HasQueue("q"), false)
 }
 
+func TestAccounts_KeepEmptyQueueWhilePublishIsUnconfirmed(t *testing.T) {
+	as, f, b := newAccounts(t)
+	f.Ledger.Count("q", ledger.Acknowledged, 5)
+	as.CleanUpRemoteQueue("q")
+	f.Queues.GetOrCreate("q").Staged = 1 // the publish starts while the broker reports the depth
+	f.RunPosted()
+	shardtest.Equal(t, "queue exists", b.Store.HasQueue("q"), true)
+}
+
 func TestAccounts_DeletionWritesOffMissingAndDiscardsTheRest(t *testing.T) {
 	as, f, _ := newAccounts(t)
 	as.accountFor("q").Missing = 2
