@@ -44,7 +44,7 @@ type Set struct {
 	ledger     Ledger
 	owner      Owner
 	tombstones map[string]*tombstone
-	fences     map[string]fence // by execution
+	fences     map[string]fence // by metadata key
 	nextExpiry time.Time        // earliest possible expiry of a tombstone or fence; zero if none expires
 }
 
@@ -234,12 +234,12 @@ func (c *Set) put(t *tombstone, n *storedState) (err error) {
 			return err
 		}
 	}
-	return c.stage(t, keyPrefix, value)
+	return c.stage(t, keyPrefix+t.execution, value)
 }
 
-// stage adds a metadata write for t's execution to the ledger's next commit. The replies of t wait for it.
-func (c *Set) stage(t *tombstone, prefix string, value []byte) error {
-	if err := c.ledger.PutMetadata(prefix+t.execution, value, t); err != nil {
+// stage adds a metadata write to the ledger's next commit. The replies of t wait for it.
+func (c *Set) stage(t *tombstone, key string, value []byte) error {
+	if err := c.ledger.PutMetadata(key, value, t); err != nil {
 		return err
 	}
 	t.staged++

@@ -212,21 +212,21 @@ func TestApply_RefusesRequestsFromBeforeReopening(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			if closedFirst {
-				f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, Revision: 4})
+				f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, ClosedAt: 5})
 			}
 			f.replies = nil
-			f.stage(protocol.CloseRequest{State: protocol.ExecutionOpen, Revision: 5, Until: 100})
-			f.stage(protocol.CloseRequest{State: protocol.ExecutionOpen, Revision: 5, Until: 100})
+			f.stage(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, Until: 100})
+			f.stage(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, Until: 100})
 			if len(f.replies) != 0 {
 				t.Errorf("got %d replies before the commit, want 0", len(f.replies))
 			}
 			f.commit()
-			f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, Revision: 2, Until: 100}) // must not lower the fence
+			f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 8, Until: 100}) // a second closing has its own fence
 			for range 2 {
-				for _, revision := range []uint64{4, 5} {
-					q := protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionPurged, Revision: revision}
+				for _, closedAt := range []int64{5, 8} {
+					q := protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionPurged, ClosedAt: closedAt}
 					if err := f.set.Apply(q, func(protocol.CloseReply) {}); protocol.CodeOf(err) != protocol.CodeConflict || f.purged != nil {
-						t.Errorf("revision %d: got %v and purges %v, want CONFLICT and no purge", revision, err, f.purged)
+						t.Errorf("closed at %d: got %v and purges %v, want CONFLICT and no purge", closedAt, err, f.purged)
 					}
 				}
 				f.wantClosed(queueA, false)
@@ -237,9 +237,14 @@ func TestApply_RefusesRequestsFromBeforeReopening(t *testing.T) {
 }
 
 func TestApply_AcceptsRequestsThatNoFenceCovers(t *testing.T) {
-	for _, q := range []protocol.CloseRequest{{Execution: "e1", Revision: 6}, {Execution: "e1"}, {Execution: "e10", Revision: 5}} {
+	for _, q := range []protocol.CloseRequest{
+		{Execution: "e1", ClosedAt: 6},
+		{Execution: "e1", ClosedAt: 4}, // from a registry whose clock is behind
+		{Execution: "e1"},              // from a registry of an earlier version
+		{Execution: "e10", ClosedAt: 5},
+	} {
 		f := newFixture(t)
-		f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, Revision: 5, Until: 100})
+		f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, Until: 100})
 		q.State = protocol.ExecutionClosed
 		f.apply(q)
 		f.wantClosed("/queue/"+q.Execution+"/a", true)
@@ -249,8 +254,8 @@ func TestApply_AcceptsRequestsThatNoFenceCovers(t *testing.T) {
 func TestTick_ExpiresFences(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		f := newFixture(t)
-		f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, Revision: 5, Until: 100})
-		f.apply(protocol.CloseRequest{Execution: "e10", State: protocol.ExecutionOpen, Revision: 6, Until: 200})
+		f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, Until: 100})
+		f.apply(protocol.CloseRequest{Execution: "e10", State: protocol.ExecutionOpen, ClosedAt: 6, Until: 200})
 		if restart {
 			f.restart()
 		}
@@ -259,6 +264,6 @@ func TestTick_ExpiresFences(t *testing.T) {
 		if !next.Equal(time.Unix(0, 200)) || len(f.ledger.metadata) != 1 {
 			t.Errorf("restart %t: got next expiry %v and %d fences, want 200 ns and 1", restart, next.UnixNano(), len(f.ledger.metadata))
 		}
-		f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, Revision: 5})
+		f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, ClosedAt: 5})
 	}
 }

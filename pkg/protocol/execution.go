@@ -91,12 +91,12 @@ type ExecutionCounts struct {
 type CloseRequest struct {
 	Execution string         `json:"execution"`
 	State     ExecutionState `json:"state"`           // open, closed or purged
-	Until     int64          `json:"until,omitempty"` // expiry of the tombstone or fence in Unix nanoseconds; 0 if not yet known
+	Until     int64          `json:"until,omitempty"` // tombstone expiry in Unix nanoseconds; 0 if not yet known
 	Delete    bool           `json:"delete,omitempty"`
-	// Revision is the revision of the execution's record in the registry, or 0 if the request is not
-	// fenced. After a request with the state open, the shard returns CONFLICT for the other states
-	// with the same or a lower revision, until the time in that request's Until.
-	Revision uint64 `json:"revision,omitempty"`
+	// ClosedAt is Execution.ClosedAt in Unix nanoseconds, and identifies one closing of the execution.
+	// If a request with the state open sets ClosedAt and Until, the shard returns CONFLICT for the close
+	// and purge requests of that closing until then.
+	ClosedAt int64 `json:"closed_at,omitempty"`
 }
 
 // CloseReply describes an execution's remaining contents in one shard.

@@ -148,9 +148,7 @@ func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequ
 	}
 	switch {
 	case doc == nil:
-		doc = &executionDoc{Execution: protocol.Execution{
-			Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC(),
-		}}
+		doc = &executionDoc{Execution: closedNow(q.Execution)}
 	case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
 		return doc, nil
 	}
@@ -158,6 +156,10 @@ func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequ
 		doc.State = protocol.ExecutionPurged
 	}
 	return doc, m.put(ctx, doc)
+}
+
+func closedNow(id string) protocol.Execution {
+	return protocol.Execution{Execution: id, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC()}
 }
 
 // CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
@@ -189,15 +191,15 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		}
 		open := openRequest(q.Execution)
 		if m.gate.Require(format.ReopenFences) == nil {
-			open.Revision, open.Until = doc.revision, time.Now().Add(fenceDuration).UnixNano()
+			open.ClosedAt, open.Until = doc.ClosedAt.UnixNano(), time.Now().Add(fenceDuration).UnixNano()
 		}
 		return m.reopenRecord(ctx, doc, open)
 	})
 }
 
-// reopenRecord sends open to all shards. It deletes the record first, so that a concurrent
+// reopenRecord broadcasts the reopen request q. It deletes the record first, so that a concurrent
 // RunFinalizer does not close the execution again. It returns kv.ErrConflict if the record changed.
-func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, open protocol.CloseRequest) error {
+func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protocol.CloseRequest) error {
 	id := doc.Execution.Execution
 	if err := m.bucket.Delete(ctx, executionKey+id, doc.revision); err != nil {
 		return err
@@ -205,14 +207,24 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, open prot
 	m.closed.update(id, doc.revision, nil)
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	if _, err := m.shards.Broadcast(ctx, open); err != nil {
-		restoreErr := m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution})
+	if _, err := m.shards.Broadcast(ctx, q); err != nil {
+		restoreErr := m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: afterFailedReopen(doc.Execution)})
 		if errors.Is(restoreErr, kv.ErrConflict) {
 			return err // another registry has closed the execution again
 		}
 		return errors.Join(err, restoreErr)
 	}
 	return m.subscriptions.ResumeExecution(ctx, id)
+}
+
+// afterFailedReopen returns the state to store if only some shards have reopened e. It is a new closing,
+// which their fences allow, and never a purge, because they may have confirmed new messages. An expired
+// execution is not closed again, because its id may be in use.
+func afterFailedReopen(e protocol.Execution) protocol.Execution {
+	if e.State == protocol.ExecutionDeleted && !time.Now().Before(e.Until) {
+		return e
+	}
+	return closedNow(e.Execution)
 }
 
 // broadcastClosed notifies every shard that an execution is closed. If the execution was reopened
@@ -241,7 +253,7 @@ func openRequest(id string) protocol.CloseRequest {
 
 // closeRequest returns the request that sends an execution's state to a shard.
 func closeRequest(doc *executionDoc) protocol.CloseRequest {
-	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, Revision: doc.revision}
+	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, ClosedAt: doc.ClosedAt.UnixNano()}
 	if doc.State == protocol.ExecutionDeleted {
 		q.State, q.Until, q.Delete = protocol.ExecutionClosed, doc.Until.UnixNano(), true
 	}

@@ -25,7 +25,7 @@ type fakeMesh struct {
 	last    protocol.CloseRequest
 	replies []protocol.CloseReply // consumed in order; an empty reply follows the last
 	err     error
-	fence   uint64 // close requests up to this revision are refused
+	fence   int64  // close requests with this ClosedAt are refused
 	during  func() // runs once, during the next broadcast
 }
 
@@ -39,7 +39,7 @@ func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r prot
 		f.during = nil
 		during()
 	}
-	if q.State != protocol.ExecutionOpen && q.Revision <= f.fence {
+	if q.State != protocol.ExecutionOpen && q.ClosedAt == f.fence {
 		return r, protocol.Errorf(protocol.CodeConflict, "fenced")
 	}
 	if len(f.replies) > 0 {
@@ -129,7 +129,7 @@ func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
 	m, fake := newManager(t)
 	fake.during = func() {
-		fake.fence = fake.last.Revision
+		fake.fence = fake.last.ClosedAt
 		registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e"))
 	}
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
@@ -140,7 +140,7 @@ func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
 
 func TestClose_ReportsFenceIfClosedAgain(t *testing.T) {
 	m, fake := newManager(t)
-	fake.during = func() { fake.fence = fake.last.Revision }
+	fake.during = func() { fake.fence = fake.last.ClosedAt }
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "fenced")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
@@ -155,7 +155,7 @@ func TestReopen_SendsFenceFromFormatLevel2(t *testing.T) {
 		closed := fake.last
 		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
 		registrytest.NoError(t, err)
-		if got := fake.last; (got.Revision >= closed.Revision) != fenced || (got.Until > time.Now().UnixNano()) != fenced {
+		if got := fake.last; (got.ClosedAt == closed.ClosedAt) != fenced || (got.Until > time.Now().UnixNano()) != fenced {
 			t.Errorf("level %d: got %+v after %+v, want fenced: %t", level, got, closed, fenced)
 		}
 	}
@@ -174,6 +174,19 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 	registrytest.NoError(t, reopen())
 	registrytest.Equal(t, "calls", fake.calls, []string{open, open, "resume"})
 	registrytest.WantError(t, reopen(), protocol.CodeNotFound, "not closed")
+}
+
+// The shards that did reopen have a fence, and may have confirmed new messages.
+func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
+	m, fake := newManager(t)
+	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
+	mustClose(t, m, "e", true)
+	fake.fence, fake.err = fake.last.ClosedAt, protocol.Errorf(protocol.CodeUnavailable, "no owner")
+	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
+	fake.calls, fake.err, fake.replies = nil, nil, []protocol.CloseReply{{Live: 1}}
+	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
+	registrytest.Equal(t, "calls", fake.calls, []string{closed})
 }
 
 func TestReopen_KeepsConcurrentCloseIfShardsFail(t *testing.T) {
@@ -252,6 +265,17 @@ func TestFinalizer_DeletesQueueOptionsOfExpiredExecution(t *testing.T) {
 	m.tombstone = 0
 	mustClose(t, m, "e", false)
 	fake.calls = nil
+	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
+	registrytest.Equal(t, "calls", fake.calls, []string{"delete options", open, "resume"})
+}
+
+func TestFinalizer_RepeatsExpiryIfShardsFail(t *testing.T) {
+	m, fake := newManager(t)
+	m.tombstone = 0
+	mustClose(t, m, "e", false)
+	fake.err = protocol.Errorf(protocol.CodeUnavailable, "no owner")
+	registrytest.WantError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil), protocol.CodeUnavailable, "no owner")
+	fake.calls, fake.err = nil, nil
 	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
 	registrytest.Equal(t, "calls", fake.calls, []string{"delete options", open, "resume"})
 }
