@@ -54,6 +54,26 @@ func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 104, Queues: 8, Arrived: 12, Epoch: 16, PartialReason: "broker is down"})
 }
 
+// A retry or DLQ shard replies with TIMEOUT if it changes its owner before it has committed the request.
+func TestBroadcast_ResendsAfterFailover(t *testing.T) {
+	c, env := newClient(t)
+	env.AddShards(t, "retry", 1)
+	registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+		return protocol.CloseReply{}, nil
+	})
+	attempts := 0
+	registrytest.Respond(t, env, protocol.SubjectRetryShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+		attempts++
+		if attempts == 1 {
+			return protocol.CloseReply{}, protocol.Errorf(protocol.CodeTimeout, "shard closed before replying")
+		}
+		return protocol.CloseReply{Live: 1}, nil
+	})
+	got, err := c.Broadcast(t.Context(), protocol.CloseRequest{Execution: "e"})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 1})
+}
+
 func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	c, env := newClient(t)
 	var got registrytest.Recorder[string]
