@@ -202,12 +202,16 @@ func TestBrokerPolicy_IsBypassedOrRejected(t *testing.T) { //nolint:tparallel //
 func testRedeliveryLimit(t *testing.T, server *live.Artemis) {
 	const defaultMaxDeliveries = 10
 	const rounds = defaultMaxDeliveries + 2
-	p := newFixture(t, server, server.URL())
+	tap := newTap(t, server)
+	p := newFixture(t, server, tap.url())
 	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2*rounds)) // interrupted handlers keep running
 	p.publish(client.Queue("bound", "tasks"), "x")
 	for range rounds {
 		harness.Receive(t, "the message", deliveries)
-		server.CloseConnections(t)
+		tap.forceClose(t)
+	}
+	if n := len(tap.frames(frame.ERROR)); n < rounds {
+		t.Errorf("got %d ERROR frames from the broker, want at least %d", n, rounds)
 	}
 	server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", "narrow/tasks", `{"maxDeliveryAttempts":1}`)
 	harness.Await(t, "a warning about the queue's delivery limit", func() bool {

@@ -31,12 +31,16 @@ type wiretap struct {
 	matched       chan struct{}
 }
 
+// proxiedConn is one connection through the wiretap.
+type proxiedConn = harness.TappedConn[*frame.Frame, *tappedConn]
+
 // tappedConn is the state of one connection through the wiretap.
 type tappedConn struct {
 	tap          *wiretap
 	frames       []*frame.Frame    // both directions, in arrival order
 	open         map[string]string // subscription of each unacknowledged delivery, by ack id
 	stale        []string          // frames that the broker would reject with an ERROR
+	connected    bool              // the broker has sent CONNECTED
 	disconnected bool              // the client has sent DISCONNECT
 }
 
@@ -57,6 +61,8 @@ func (c *tappedConn) OnFrame(f *frame.Frame) {
 		c.stale = append(c.stale, f.Command+" after DISCONNECT")
 	}
 	switch f.Command {
+	case frame.CONNECTED:
+		c.connected = true
 	case frame.MESSAGE:
 		c.open[f.Header.Get(frame.Ack)] = f.Header.Get(frame.Subscription)
 	case frame.ACK:
@@ -93,7 +99,7 @@ func (p *wiretap) url() string {
 
 // locked runs f while no frame is forwarded.
 func (p *wiretap) locked(f func()) {
-	p.WithConns(func([]*harness.TappedConn[*frame.Frame, *tappedConn]) { f() })
+	p.WithConns(func([]*proxiedConn) { f() })
 }
 
 // forceRedelivery makes the broker redeliver a queue's unacknowledged messages to the same
@@ -113,8 +119,8 @@ func (p *wiretap) forceRedelivery(t *testing.T, destination string) {
 
 // subscription returns the newest subscription to a queue. It marks the subscription's
 // unacknowledged deliveries as stale, so that acknowledging one counts as a violation.
-func (p *wiretap) subscription(destination string) (at *harness.TappedConn[*frame.Frame, *tappedConn], subscribe *frame.Frame) {
-	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
+func (p *wiretap) subscription(destination string) (at *proxiedConn, subscribe *frame.Frame) {
+	p.WithConns(func(all []*proxiedConn) {
 		for _, c := range all {
 			for _, f := range c.Hook.frames {
 				if f.Command == frame.SUBSCRIBE && f.Header.Get(frame.Destination) == destination {
@@ -130,13 +136,42 @@ func (p *wiretap) subscription(destination string) (at *harness.TappedConn[*fram
 	return at, subscribe
 }
 
+// forceClose makes the broker end every established connection with an ERROR frame, by acknowledging
+// an unknown message on each. It returns when those connections have ended.
+//
+// The management operations that close connections are not an alternative. Artemis 2.44 holds a
+// connection's lock while it waits 10 s for the connection's I/O thread, which needs that lock to send a
+// receipt. All connections of that thread stall meanwhile (AMQ212041).
+func (p *wiretap) forceClose(t *testing.T) {
+	t.Helper()
+	var established []*proxiedConn
+	p.WithConns(func(all []*proxiedConn) {
+		for _, c := range all {
+			if !c.Ended && c.Hook.connected {
+				established = append(established, c)
+			}
+		}
+	})
+	for _, c := range established {
+		if err := c.Send(frame.New(frame.ACK, frame.Id, "unknown")); err != nil {
+			t.Logf("the connection has already ended: %v", err)
+		}
+	}
+	harness.Await(t, "the broker to close the connections", func() (ended bool) {
+		p.locked(func() {
+			ended = !slices.ContainsFunc(established, func(c *proxiedConn) bool { return !c.Ended })
+		})
+		return ended
+	})
+}
+
 // holdNext withholds the next SEND frame that matches the predicate or, if command is RECEIPT, the
 // receipt for that SEND. The returned channel is closed when the frame is withheld.
 func (p *wiretap) holdNext(command string, which func(*frame.Frame) bool) <-chan struct{} {
 	stopped := make(chan struct{})
-	var sender *harness.TappedConn[*frame.Frame, *tappedConn]
+	var sender *proxiedConn
 	receipt, done := "", false
-	p.Drop(func(c *harness.TappedConn[*frame.Frame, *tappedConn], f *frame.Frame) bool {
+	p.Drop(func(c *proxiedConn, f *frame.Frame) bool {
 		if f == nil || done {
 			return false
 		}
@@ -164,7 +199,7 @@ func (p *wiretap) notifyOn(which func(*frame.Frame) bool) <-chan struct{} {
 
 // frames returns the recorded frames of all connections that have one of the given commands.
 func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
-	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
+	p.WithConns(func(all []*proxiedConn) {
 		for _, c := range all {
 			for _, f := range c.Hook.frames {
 				if slices.Contains(commands, f.Command) {
@@ -178,7 +213,7 @@ func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
 
 // abortedConns returns the number of connections that ended without a DISCONNECT.
 func (p *wiretap) abortedConns() (n int) {
-	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
+	p.WithConns(func(all []*proxiedConn) {
 		for _, c := range all {
 			if c.Ended && !c.Hook.disconnected {
 				n++

@@ -207,13 +207,6 @@ func (a *Artemis) Connections(t testing.TB) (now, ever int64) {
 	return now, ever
 }
 
-// CloseConnections makes the broker close every client connection.
-func (a *Artemis) CloseConnections(t testing.TB) {
-	t.Helper()
-	user, _ := a.credentials(t)
-	a.Manage(t, nil, "", "closeConnectionsForUser(java.lang.String)", user)
-}
-
 // Clear removes all non-internal queues and addresses, with their messages.
 func (a *Artemis) Clear(t testing.TB) {
 	t.Helper()
