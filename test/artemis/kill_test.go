@@ -198,7 +198,8 @@ func TestBrokerPolicy_IsBypassedOrRejected(t *testing.T) { //nolint:tparallel //
 }
 
 // testRedeliveryLimit has the broker close the mesh's connections more often than Artemis's default
-// max-delivery-attempts. The redeliveries must not consume an attempt or drop the message.
+// max-delivery-attempts, which broker.xml must raise. The redeliveries must not consume an attempt or
+// drop the message.
 func testRedeliveryLimit(t *testing.T, server *live.Artemis) {
 	const defaultMaxDeliveries = 10
 	const rounds = defaultMaxDeliveries + 2
@@ -210,8 +211,8 @@ func testRedeliveryLimit(t *testing.T, server *live.Artemis) {
 		harness.Receive(t, "the message", deliveries)
 		tap.forceClose(t)
 	}
-	if n := len(tap.frames(frame.ERROR)); n < rounds {
-		t.Errorf("got %d ERROR frames from the broker, want at least %d", n, rounds)
+	if n := tap.interruptedConns(); n <= defaultMaxDeliveries {
+		t.Errorf("the broker interrupted %d deliveries, want more than %d", n, defaultMaxDeliveries)
 	}
 	server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", "narrow/tasks", `{"maxDeliveryAttempts":1}`)
 	harness.Await(t, "a warning about the queue's delivery limit", func() bool {

@@ -41,6 +41,7 @@ type tappedConn struct {
 	open         map[string]string // subscription of each unacknowledged delivery, by ack id
 	stale        []string          // frames that the broker would reject with an ERROR
 	connected    bool              // the broker has sent CONNECTED
+	rejected     bool              // the broker has sent ERROR
 	disconnected bool              // the client has sent DISCONNECT
 }
 
@@ -63,6 +64,8 @@ func (c *tappedConn) OnFrame(f *frame.Frame) {
 	switch f.Command {
 	case frame.CONNECTED:
 		c.connected = true
+	case frame.ERROR:
+		c.rejected = true
 	case frame.MESSAGE:
 		c.open[f.Header.Get(frame.Ack)] = f.Header.Get(frame.Subscription)
 	case frame.ACK:
@@ -209,6 +212,19 @@ func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
 		}
 	})
 	return found
+}
+
+// interruptedConns returns the number of connections that the broker ended with an ERROR frame while
+// they had an unacknowledged delivery.
+func (p *wiretap) interruptedConns() (n int) {
+	p.WithConns(func(all []*proxiedConn) {
+		for _, c := range all {
+			if c.Hook.rejected && len(c.Hook.open) > 0 {
+				n++
+			}
+		}
+	})
+	return n
 }
 
 // abortedConns returns the number of connections that ended without a DISCONNECT.
