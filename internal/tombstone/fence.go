@@ -20,6 +20,8 @@ const fencePrefix = "reopened/"
 // of the registry's record, because a restored mesh can reuse them.
 type fence struct {
 	Until int64 `json:"until"` // expiry in Unix nanoseconds
+	// FailedReopens is the highest CloseRequest.FailedReopens that the fence refuses.
+	FailedReopens int `json:"failed_reopens,omitempty"`
 }
 
 func fenceKey(q protocol.CloseRequest) string {
@@ -39,7 +41,7 @@ func (c *Set) loadFences() {
 
 // checkFence returns CONFLICT if a close or purge request predates a reopening.
 func (c *Set) checkFence(q protocol.CloseRequest) error {
-	if _, fenced := c.fences[fenceKey(q)]; fenced {
+	if f, ok := c.fences[fenceKey(q)]; ok && q.FailedReopens <= f.FailedReopens {
 		return protocol.Errorf(protocol.CodeConflict, "execution %s was reopened concurrently: close it again", q.Execution)
 	}
 	return nil
@@ -51,7 +53,8 @@ func (c *Set) putFence(t *tombstone, q protocol.CloseRequest) error {
 	if q.ClosedAt == 0 || q.Until == 0 {
 		return nil
 	}
-	key, f := fenceKey(q), fence{Until: q.Until}
+	key := fenceKey(q)
+	f := fence{Until: max(q.Until, c.fences[key].Until), FailedReopens: max(q.FailedReopens, c.fences[key].FailedReopens)}
 	value, err := json.Marshal(f)
 	if err != nil {
 		return err

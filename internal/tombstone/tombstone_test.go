@@ -251,6 +251,22 @@ func TestApply_AcceptsRequestsThatNoFenceCovers(t *testing.T) {
 	}
 }
 
+// The shard may have missed the failed reopenings, or receive their requests late.
+func TestApply_FenceCoversRequestsBeforeFailedReopenings(t *testing.T) {
+	f := newFixture(t)
+	f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, FailedReopens: 2, Until: 100})
+	f.apply(protocol.CloseRequest{State: protocol.ExecutionOpen, ClosedAt: 5, Until: 100})
+	f.restart()
+	for n := range 3 {
+		q := protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionPurged, ClosedAt: 5, FailedReopens: n}
+		if err := f.set.Apply(q, func(protocol.CloseReply) {}); protocol.CodeOf(err) != protocol.CodeConflict {
+			t.Errorf("after %d failed reopenings: got %v, want CONFLICT", n, err)
+		}
+	}
+	f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, ClosedAt: 5, FailedReopens: 3})
+	f.wantClosed(queueA, true)
+}
+
 func TestTick_ExpiresFences(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		f := newFixture(t)

@@ -97,6 +97,9 @@ type CloseRequest struct {
 	// If a request with the state open sets ClosedAt and Until, the shard returns CONFLICT for the close
 	// and purge requests of that closing until then.
 	ClosedAt int64 `json:"closed_at,omitempty"`
+	// FailedReopens is the number of failed reopenings of that closing. The shard does not return CONFLICT
+	// for a request with a higher number than the reopen request, so the registry can close the shard again.
+	FailedReopens int `json:"failed_reopens,omitempty"`
 }
 
 // CloseReply describes an execution's remaining contents in one shard.

@@ -28,7 +28,7 @@ func (m *Manager) finalize(ctx context.Context, doc *executionDoc) (*executionDo
 	if err != nil || again.Live > 0 || again.Arrived != first.Arrived || again.Epoch != first.Epoch {
 		return nil, err
 	}
-	end := &executionDoc{Header: doc.Header, Execution: doc.Execution, revision: doc.revision}
+	end := &executionDoc{Header: doc.Header, Execution: doc.Execution, FailedReopens: doc.FailedReopens, revision: doc.revision}
 	end.State, end.Until = protocol.ExecutionDeleted, time.Now().UTC().Add(m.tombstone)
 	if err := m.put(ctx, end); err != nil {
 		return nil, err

@@ -148,7 +148,7 @@ func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequ
 	}
 	switch {
 	case doc == nil:
-		doc = &executionDoc{Execution: closedNow(q.Execution)}
+		doc = &executionDoc{Execution: protocol.Execution{Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC()}}
 	case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
 		return doc, nil
 	}
@@ -156,10 +156,6 @@ func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequ
 		doc.State = protocol.ExecutionPurged
 	}
 	return doc, m.put(ctx, doc)
-}
-
-func closedNow(id string) protocol.Execution {
-	return protocol.Execution{Execution: id, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC()}
 }
 
 // CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
@@ -191,7 +187,8 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		}
 		open := openRequest(q.Execution)
 		if m.gate.Require(format.ReopenFences) == nil {
-			open.ClosedAt, open.Until = doc.ClosedAt.UnixNano(), time.Now().Add(fenceDuration).UnixNano()
+			open.ClosedAt, open.FailedReopens = doc.ClosedAt.UnixNano(), doc.FailedReopens
+			open.Until = time.Now().Add(fenceDuration).UnixNano()
 		}
 		return m.reopenRecord(ctx, doc, open)
 	})
@@ -208,7 +205,7 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protoco
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	if _, err := m.shards.Broadcast(ctx, q); err != nil {
-		restoreErr := m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: afterFailedReopen(doc.Execution)})
+		restoreErr := m.put(context.WithoutCancel(ctx), afterFailedReopen(doc, q))
 		if errors.Is(restoreErr, kv.ErrConflict) {
 			return err // another registry has closed the execution again
 		}
@@ -217,14 +214,19 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protoco
 	return m.subscriptions.ResumeExecution(ctx, id)
 }
 
-// afterFailedReopen returns the state to store if only some shards have reopened e. It is a new closing,
-// which their fences allow, and never a purge, because they may have confirmed new messages. An expired
-// execution is not closed again, because its id may be in use.
-func afterFailedReopen(e protocol.Execution) protocol.Execution {
-	if e.State == protocol.ExecutionDeleted && !time.Now().Before(e.Until) {
-		return e
+// afterFailedReopen returns the record to store if only some shards have applied the reopen request q.
+// Its state is never purged, because those shards may have confirmed new messages. It keeps the closing
+// time, so that the next reopening also fences the original purge. An expired execution is not closed
+// again, because its id may be in use.
+func afterFailedReopen(doc *executionDoc, q protocol.CloseRequest) *executionDoc {
+	next := &executionDoc{Header: doc.Header, Execution: doc.Execution, FailedReopens: doc.FailedReopens}
+	if q.Until != 0 { // q has a fence, which the next close requests must pass
+		next.FailedReopens++
 	}
-	return closedNow(e.Execution)
+	if doc.State != protocol.ExecutionDeleted || time.Now().Before(doc.Until) {
+		next.State, next.Until = protocol.ExecutionClosed, time.Time{}
+	}
+	return next
 }
 
 // broadcastClosed notifies every shard that an execution is closed. If the execution was reopened
@@ -253,7 +255,7 @@ func openRequest(id string) protocol.CloseRequest {
 
 // closeRequest returns the request that sends an execution's state to a shard.
 func closeRequest(doc *executionDoc) protocol.CloseRequest {
-	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, ClosedAt: doc.ClosedAt.UnixNano()}
+	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, ClosedAt: doc.ClosedAt.UnixNano(), FailedReopens: doc.FailedReopens}
 	if doc.State == protocol.ExecutionDeleted {
 		q.State, q.Until, q.Delete = protocol.ExecutionClosed, doc.Until.UnixNano(), true
 	}

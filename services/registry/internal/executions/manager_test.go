@@ -25,8 +25,8 @@ type fakeMesh struct {
 	last    protocol.CloseRequest
 	replies []protocol.CloseReply // consumed in order; an empty reply follows the last
 	err     error
-	fence   int64  // close requests with this ClosedAt are refused
-	during  func() // runs once, during the next broadcast
+	fence   protocol.CloseRequest // close requests of this closing are refused
+	during  func()                // runs once, during the next broadcast
 }
 
 func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r protocol.CloseReply, err error) {
@@ -39,7 +39,7 @@ func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r prot
 		f.during = nil
 		during()
 	}
-	if q.State != protocol.ExecutionOpen && q.ClosedAt == f.fence {
+	if q.State != protocol.ExecutionOpen && q.ClosedAt == f.fence.ClosedAt && q.FailedReopens <= f.fence.FailedReopens {
 		return r, protocol.Errorf(protocol.CodeConflict, "fenced")
 	}
 	if len(f.replies) > 0 {
@@ -129,7 +129,7 @@ func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
 	m, fake := newManager(t)
 	fake.during = func() {
-		fake.fence = fake.last.ClosedAt
+		fake.fence = fake.last
 		registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e"))
 	}
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
@@ -140,7 +140,7 @@ func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
 
 func TestClose_ReportsFenceIfClosedAgain(t *testing.T) {
 	m, fake := newManager(t)
-	fake.during = func() { fake.fence = fake.last.ClosedAt }
+	fake.during = func() { fake.fence = fake.last }
 	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "fenced")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
@@ -179,14 +179,38 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 // The shards that did reopen have a fence, and may have confirmed new messages.
 func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
 	m, fake := newManager(t)
+	m.gate = format.NewGate(format.Current())
+	m.gate.Set(2)
 	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
 	mustClose(t, m, "e", true)
-	fake.fence, fake.err = fake.last.ClosedAt, protocol.Errorf(protocol.CodeUnavailable, "no owner")
+	fake.fence, fake.err = fake.last, protocol.Errorf(protocol.CodeUnavailable, "no owner")
 	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
 	fake.calls, fake.err, fake.replies = nil, nil, []protocol.CloseReply{{Live: 1}}
 	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
+}
+
+// A shard that missed the failed reopenings has no fence against the original purge yet.
+func TestReopen_FencesOriginalPurgeAfterFailedReopenings(t *testing.T) {
+	m, fake := newManager(t)
+	m.gate = format.NewGate(format.Current())
+	m.gate.Set(2)
+	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
+	mustClose(t, m, "e", true)
+	purge := fake.last
+	for range 2 {
+		fake.err = protocol.Errorf(protocol.CodeUnavailable, "no owner")
+		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+		registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
+		fake.fence, fake.err = fake.last, nil
+		registrytest.Equal(t, "state", mustClose(t, m, "e", false).State, protocol.ExecutionDeleted)
+	}
+	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	registrytest.NoError(t, err)
+	if got := fake.last; got.ClosedAt != purge.ClosedAt || got.FailedReopens != 2 || got.Until == 0 {
+		t.Errorf("got %+v, want a fence for %+v and two failed reopenings", got, purge)
+	}
 }
 
 func TestReopen_KeepsConcurrentCloseIfShardsFail(t *testing.T) {

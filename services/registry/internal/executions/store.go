@@ -19,6 +19,8 @@ type executionDoc struct {
 	protocol.Execution
 	// Finalized is true once no shard has any queue of the deleted execution.
 	Finalized bool `json:"finalized,omitempty"`
+	// FailedReopens counts the failed reopenings that may have left a fence on some shards.
+	FailedReopens int `json:"failed_reopens,omitempty"`
 
 	revision uint64 // KV revision; 0 if not stored yet
 }

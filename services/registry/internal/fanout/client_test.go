@@ -74,6 +74,33 @@ func TestBroadcast_ResendsAfterFailover(t *testing.T) {
 	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 1})
 }
 
+// A retry or DLQ shard that still has the purge would drop the failed messages of a reopened router.
+func TestBroadcast_ReopensRoutersLast(t *testing.T) {
+	for service, prefix := range map[string]string{"retry": protocol.SubjectRetryShard, "dlq": protocol.SubjectDLQShard} {
+		t.Run(service, func(t *testing.T) {
+			c, env := newClient(t)
+			env.AddShards(t, service, 1)
+			var got registrytest.Recorder[string]
+			registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+				got.Add("router")
+				return protocol.CloseReply{}, nil
+			})
+			replies := []error{protocol.Errorf(protocol.CodeInternal, "failed"), protocol.Errorf(protocol.CodeUnavailable, "failover"), nil}
+			registrytest.Respond(t, env, prefix+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (_ protocol.CloseReply, err error) {
+				got.Add(service)
+				err, replies = replies[0], replies[1:]
+				return protocol.CloseReply{}, err
+			})
+			open := protocol.CloseRequest{Execution: "e", State: protocol.ExecutionOpen}
+			_, err := c.Broadcast(t.Context(), open)
+			registrytest.WantError(t, err, protocol.CodeInternal, "failed")
+			_, err = c.Broadcast(t.Context(), open)
+			registrytest.NoError(t, err)
+			registrytest.Equal(t, "requests", got.Take(), slices.Concat(slices.Repeat([]string{service}, 3), slices.Repeat([]string{"router"}, shards)))
+		})
+	}
+}
+
 func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	c, env := newClient(t)
 	var got registrytest.Recorder[string]

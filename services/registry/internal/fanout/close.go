@@ -14,15 +14,30 @@ import (
 
 // Broadcast sends an execution's close or reopen request to every router, retry and DLQ shard and
 // sums the replies. It returns UNAVAILABLE or TIMEOUT if a shard has not confirmed it when ctx ends.
-func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (sum protocol.CloseReply, err error) {
+//
+// A reopen request goes to the routers only after all other shards have confirmed it, and only the
+// routers' replies are returned. Otherwise a router could confirm a message and hand it over to a shard
+// that still drops the execution's messages.
+func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
+	if q.State != protocol.ExecutionOpen {
+		return c.broadcastTo(ctx, q, "router", "retry", "dlq")
+	}
+	if _, err := c.broadcastTo(ctx, q, "retry", "dlq"); err != nil {
+		return protocol.CloseReply{}, err
+	}
+	return c.broadcastTo(ctx, q, "router")
+}
+
+// broadcastTo sends q to all shards of the given services concurrently and sums the replies.
+func (c *Client) broadcastTo(ctx context.Context, q protocol.CloseRequest, services ...string) (sum protocol.CloseReply, err error) {
 	var subjects []string
-	for service, prefix := range shardSubjects {
+	for _, service := range services {
 		n, err := c.shardCount(ctx, service)
 		if err != nil {
 			return protocol.CloseReply{}, err
 		}
 		for i := range n {
-			subjects = append(subjects, prefix+shardmap.Name(service, i)+"."+protocol.VerbClose)
+			subjects = append(subjects, shardSubjects[service]+shardmap.Name(service, i)+"."+protocol.VerbClose)
 		}
 	}
 	var mu sync.Mutex
