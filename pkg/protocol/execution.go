@@ -97,8 +97,9 @@ type CloseRequest struct {
 	// If a request with the state open sets ClosedAt and Until, the shard returns CONFLICT for the close
 	// and purge requests of that closing until then.
 	ClosedAt int64 `json:"closed_at,omitempty"`
-	// FailedReopens is the number of failed reopenings of that closing. The shard does not return CONFLICT
-	// for a request with a higher number than the reopen request, so the registry can close the shard again.
+	// FailedReopens counts the execution's failed reopenings since ClosedAt. A reopened shard returns
+	// CONFLICT only if the count is at most that of the reopen request, so that the registry can close
+	// the shard again after a failed reopening.
 	FailedReopens int `json:"failed_reopens,omitempty"`
 }
 

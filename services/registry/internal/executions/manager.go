@@ -186,7 +186,7 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 			return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
 		}
 		open := openRequest(q.Execution)
-		if m.gate.Require(format.ReopenFences) == nil {
+		if doc.Require(m.gate, format.ReopenFences) == nil {
 			open.ClosedAt, open.FailedReopens = doc.ClosedAt.UnixNano(), doc.FailedReopens
 			open.Until = time.Now().Add(fenceDuration).UnixNano()
 		}

@@ -15,9 +15,9 @@ import (
 // Broadcast sends an execution's close or reopen request to every router, retry and DLQ shard and
 // sums the replies. It returns UNAVAILABLE or TIMEOUT if a shard has not confirmed it when ctx ends.
 //
-// A reopen request goes to the routers only after all other shards have confirmed it, and only the
-// routers' replies are returned. Otherwise a router could confirm a message and hand it over to a shard
-// that still drops the execution's messages.
+// A reopen request goes to the routers only after all other shards have confirmed it. Otherwise a router
+// could confirm a message and hand it over to a shard that still drops the execution's messages. The sum
+// for a reopen request covers only the routers.
 func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
 	if q.State != protocol.ExecutionOpen {
 		return c.broadcastTo(ctx, q, "router", "retry", "dlq")
