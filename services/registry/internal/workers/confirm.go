@@ -6,14 +6,15 @@ import (
 	"sync"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// confirm waits until the router shards of the worker's old and new topic subscriptions have
-// applied its record. Afterwards, new publishes are stored for added subscriptions, and removed
+// confirm waits until the router shards of the worker's old and new topic and priority subscriptions
+// have applied its record. Afterwards, new publishes are stored for added subscriptions, and removed
 // subscriptions receive no more deliveries. If the previous record was confirmed, only the shards
 // with changes are contacted.
 func (d *Directory) confirm(ctx context.Context, before, now *workerDoc) error {
-	queues := topicQueues(before, now)
+	queues := queuesToConfirm(before, now)
 	if before != nil && d.confirmed.has(before) {
 		queues = changedQueues(before, now)
 	}
@@ -53,7 +54,7 @@ func (c *confirmedRevisions) remove(id string) {
 	delete(c.revisions, id)
 }
 
-// changedQueues returns the queues of the topic subscriptions that were added, changed or removed.
+// changedQueues is like queuesToConfirm for the subscriptions that were added, changed or removed.
 func changedQueues(before, now *workerDoc) []string {
 	earlier := make(map[string]*protocol.Subscription, len(before.Subscriptions))
 	for i := range before.Subscriptions {
@@ -67,33 +68,37 @@ func changedQueues(before, now *workerDoc) []string {
 		if old != nil && reflect.DeepEqual(old, sub) {
 			continue
 		}
-		queues = appendTopic(queues, sub)
+		queues = appendConfirmed(queues, sub)
 		if old != nil {
-			queues = appendTopic(queues, old)
+			queues = appendConfirmed(queues, old)
 		}
 	}
 	for _, old := range earlier {
-		queues = appendTopic(queues, old)
+		queues = appendConfirmed(queues, old)
 	}
 	return queues
 }
 
-// appendTopic appends the subscription's queue if it is a topic subscription.
-func appendTopic(queues []string, sub *protocol.Subscription) []string {
-	if sub.Topic == "" {
+// appendConfirmed appends the subscription's queue if its shard must know the subscription before the
+// next publish. That applies to a topic subscription, and to a queue with priorities, because the first
+// publish declares a queue and RabbitMQ cannot add priorities afterwards. A subscription to all
+// executions has no single shard.
+func appendConfirmed(queues []string, sub *protocol.Subscription) []string {
+	if sub.Topic == "" && (sub.MaxPriority == 0 || sub.Execution == scope.AllExecutions) {
 		return queues
 	}
 	return append(queues, sub.Queue)
 }
 
-func topicQueues(docs ...*workerDoc) []string {
+// queuesToConfirm returns the queues of the topic and priority subscriptions in docs.
+func queuesToConfirm(docs ...*workerDoc) []string {
 	var queues []string
 	for _, doc := range docs {
 		if doc == nil {
 			continue
 		}
 		for i := range doc.Subscriptions {
-			queues = appendTopic(queues, &doc.Subscriptions[i])
+			queues = appendConfirmed(queues, &doc.Subscriptions[i])
 		}
 	}
 	return queues
