@@ -9,7 +9,6 @@ import (
 	"errors"
 	"net/url"
 	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -113,22 +112,10 @@ func (p *fixture) awaitSettled(execution, route string, dead int64) {
 	p.mesh.AwaitDead(execution, route, dead)
 }
 
-// awaitDrained waits until the broker's queue is empty after a connection cut. Artemis sometimes
-// leaves a message assigned to a closed consumer until the broker restarts, and no client can
-// acknowledge that message. Such messages may remain only if the router logged a warning about
-// them.
+// awaitDrained waits until the broker's queue is empty. A stranded message would remain.
 func (p *fixture) awaitDrained(queue string) {
 	p.Helper()
-	warning := regexp.MustCompile(`delivering them from memory".* queue=` + regexp.QuoteMeta(queue) + ` messages=(\d+)`)
-	harness.Await(p, queue+" to be empty", func() bool {
-		var stranded int64
-		for _, match := range warning.FindAllStringSubmatch(p.mesh.Process().Output(), -1) {
-			n, _ := strconv.ParseInt(match[1], 10, 64)
-			stranded += n
-		}
-		q, exists := p.server.Queues(p)[queue]
-		return exists && q.Messages == q.Delivering && q.Messages <= stranded
-	})
+	harness.Await(p, queue+" to be empty", func() bool { return p.server.Depth(p, queue) == 0 })
 }
 
 // errorFrame matches the broker's log line for an ERROR frame that has a message. It skips ERROR

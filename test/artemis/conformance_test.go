@@ -39,8 +39,6 @@ func TestConformance_MeshDelay(t *testing.T) {
 func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedArtemis(t)
-	// A proxy cuts the connections, because closing them through the management API can stall Artemis
-	// (see wiretap.forceClose). kill_test.go covers connections that the broker closes.
 	proxy := harness.NewProxy(t, server.Address())
 	target := startInProcess(t, strings.Replace(server.URL(), server.Address(), proxy.Address(), 1), delay).Target(artemis.Name, capabilities)
 	target.Disconnect = func(*testing.T) { proxy.Cut() }

@@ -13,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Frequent cuts occasionally make Artemis leave a message assigned to a closed consumer. Every
-// message must be redelivered (in order on FIFO queues), and none may reappear after it was
-// handled, even when a broker restart releases the stranded ones.
+// Every message must be redelivered after each cut (in order on FIFO queues), and none may reappear after it
+// was handled, even after a broker restart. With STOMP 1.2, some cuts leave a message assigned to a closed
+// consumer.
 func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
 	t.Parallel()
 	const queues, messages = 24, 3
@@ -48,6 +48,7 @@ func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
 			}
 		}
 		p.awaitSettled(q.name, "tasks", 0)
+		p.awaitDrained(q.name + "/tasks")
 	}
 	server.Kill(t)
 	server.Start(t)
@@ -60,7 +61,30 @@ func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
 		}
 	}
 	p.checkNoErrorFrames()
-	t.Logf("stranded messages were delivered from memory %d times", strings.Count(p.mesh.Process().Output(), "delivering them from memory"))
+}
+
+// After a cut, a FIFO queue waits for the messages that were in flight. It must continue if they no longer exist.
+func TestConnectionCut_FIFOContinuesAfterRemovedMessage(t *testing.T) {
+	t.Parallel()
+	const queue = "removed/tasks"
+	server := shared(t)
+	link := harness.NewLink(t, server.Address())
+	p := newFixture(t, server, strings.Replace(server.URL(), server.Address(), link.Address(), 1))
+	deliveries, _ := p.work("removed", "tasks", client.FIFO(), client.Concurrency(2))
+	p.publish(client.Queue("removed", "tasks"), "first")
+	first := harness.Receive(t, "the first message", deliveries)
+	link.Cut()
+	harness.Await(t, "the broker to requeue the message", func() bool { return server.Queues(t)[queue].Delivering == 0 })
+	server.Purge(t, queue)
+	p.put(p.externalConn(), "/queue/"+queue, "second")
+	link.Restore()
+	first.End <- nil
+	second := harness.Receive(t, "the second message", deliveries)
+	if string(second.Data) != "second" {
+		t.Errorf("got the message %q, want the second", second.Data)
+	}
+	second.End <- nil
+	p.awaitDrained(queue)
 }
 
 // cutQueue is a queue that delivers batchSize messages concurrently.

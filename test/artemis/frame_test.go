@@ -58,6 +58,11 @@ func (p *fixture) outcomeFrames(tap *wiretap) {
 			p.Errorf("SEND to %s is not persistent or requests no receipt: %v", to, f.Header)
 		}
 	}
+	for _, f := range tap.frames(frame.CONNECTED) {
+		if got := f.Header.Get(frame.Version); got != "1.1" {
+			p.Errorf("got STOMP version %s, want 1.1, with which a lost connection strands no message", got)
+		}
+	}
 	subscribed := 0
 	for _, f := range tap.frames(frame.SUBSCRIBE) {
 		if strings.Contains(f.Header.Get(frame.Destination), "frames") {

@@ -197,7 +197,7 @@ func TestBrokerPolicy_IsBypassedOrRejected(t *testing.T) { //nolint:tparallel //
 	t.Run("Settings", func(t *testing.T) { testUnsafeSettings(t, server) })
 }
 
-// testRedeliveryLimit has the broker close the mesh's connections more often than Artemis's default
+// testRedeliveryLimit has the broker fail the mesh's connections more often than Artemis's default
 // max-delivery-attempts, which broker.xml must raise. The redeliveries must not consume an attempt or
 // drop the message.
 func testRedeliveryLimit(t *testing.T, server *live.Artemis) {

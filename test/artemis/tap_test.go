@@ -38,7 +38,7 @@ type proxiedConn = harness.TappedConn[*frame.Frame, *tappedConn]
 type tappedConn struct {
 	tap          *wiretap
 	frames       []*frame.Frame    // both directions, in arrival order
-	open         map[string]string // subscription of each unacknowledged delivery, by ack id
+	open         map[string]string // subscription of each unacknowledged delivery, by message-id
 	stale        []string          // frames that the broker would reject with an ERROR
 	connected    bool              // the broker has sent CONNECTED
 	rejected     bool              // the broker has sent ERROR
@@ -67,10 +67,10 @@ func (c *tappedConn) OnFrame(f *frame.Frame) {
 	case frame.ERROR:
 		c.rejected = true
 	case frame.MESSAGE:
-		c.open[f.Header.Get(frame.Ack)] = f.Header.Get(frame.Subscription)
+		c.open[f.Header.Get(frame.MessageId)] = f.Header.Get(frame.Subscription)
 	case frame.ACK:
-		id := f.Header.Get(frame.Id)
-		if c.open[id] == "" {
+		id := f.Header.Get(frame.MessageId)
+		if c.open[id] != f.Header.Get(frame.Subscription) {
 			c.stale = append(c.stale, "ACK of "+id)
 		}
 		delete(c.open, id)
@@ -139,12 +139,8 @@ func (p *wiretap) subscription(destination string) (at *proxiedConn, subscribe *
 	return at, subscribe
 }
 
-// forceClose makes the broker end every established connection with an ERROR frame, by acknowledging
-// an unknown message on each. It returns when those connections have ended.
-//
-// The management operations that close connections are not an alternative. Artemis 2.44 holds a
-// connection's lock while it waits 10 s for the connection's I/O thread, which needs that lock to send a
-// receipt. All connections of that thread stall meanwhile (AMQ212041).
+// forceClose makes the broker send an ERROR frame on every established connection, by acknowledging an
+// unknown message on each. It returns when the mesh has closed those connections.
 func (p *wiretap) forceClose(t *testing.T) {
 	t.Helper()
 	var established []*proxiedConn
@@ -156,11 +152,11 @@ func (p *wiretap) forceClose(t *testing.T) {
 		}
 	})
 	for _, c := range established {
-		if err := c.Send(frame.New(frame.ACK, frame.Id, "unknown")); err != nil {
+		if err := c.Send(frame.New(frame.ACK, frame.Subscription, "0", frame.MessageId, "0,0")); err != nil {
 			t.Logf("the connection has already ended: %v", err)
 		}
 	}
-	harness.Await(t, "the broker to close the connections", func() (ended bool) {
+	harness.Await(t, "the connections to end", func() (ended bool) {
 		p.locked(func() {
 			ended = !slices.ContainsFunc(established, func(c *proxiedConn) bool { return !c.Ended })
 		})

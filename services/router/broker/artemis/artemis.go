@@ -18,17 +18,16 @@ import (
 type Broker struct {
 	driverutil.Base
 
-	management      *managementClient
-	jolokia         *jolokiaClient // nil without admin_url
-	closing         closingConsumers
-	binding         driverutil.KeyedMutex // serializes bindings to a topic
-	requeuing       driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
-	uncounted       uncounted
-	settledStranded settledStranded
-	limits          addressLimits
-	sessions        driverutil.Sessions[*session]
-	used            sync.Map     // set of declared queues
-	lastLoss        atomic.Int64 // time of the last lost connection, in Unix nanoseconds
+	management *managementClient
+	jolokia    *jolokiaClient // nil without admin_url
+	closing    closingConsumers
+	binding    driverutil.KeyedMutex // serializes bindings to a topic
+	requeuing  driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
+	uncounted  uncounted
+	limits     addressLimits
+	sessions   driverutil.Sessions[*session]
+	used       sync.Map     // set of declared queues
+	lastLoss   atomic.Int64 // time of the last lost connection, in Unix nanoseconds
 
 	node string // the broker's node ID
 

@@ -130,7 +130,7 @@ func (s *shardConn) Write(w *driver.Outgoing) {
 }
 
 // enqueueTimeout bounds the time between the broker registering a duplicate id and enqueuing
-// the message. Artemis 2.44 can take 10 s if the sender's connection drops (AMQ212041).
+// the message. Artemis 2.44 can take 10 s if a STOMP 1.2 connection drops meanwhile (AMQ212041).
 const enqueueTimeout = 30 * time.Second
 
 // awaitDeadLetter waits until a dead letter that was sent more than once is visible in the

@@ -6,9 +6,9 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/url"
 	"strconv"
@@ -55,7 +55,7 @@ type connection struct {
 	mu           sync.Mutex
 	err          error // the reason the connection ended
 	disconnected bool  // DISCONNECT was sent, so no more frames may follow
-	rejected     bool  // the broker ended the connection to refuse a SEND frame
+	rejected     bool  // the connection ended because the broker refused a SEND frame
 	waiting      []*outgoing
 	pending      map[string]*outgoing // written frames, by receipt ID
 	handlers     map[string]func(f *frame.Frame)
@@ -107,11 +107,15 @@ func (b *Broker) connect(ctx context.Context, address string) (net.Conn, error) 
 	return d.DialContext(ctx, "tcp", address)
 }
 
+// stompVersion is not 1.2, because Artemis cleans up a lost STOMP 1.2 connection on two threads at once. That can
+// strand a delivery until the broker restarts, or stall other connections for 10 s. See decision 10.
+const stompVersion = "1.1"
+
 // connectFrame returns the CONNECT frame for a URL. Without credentials, the broker can take the
 // login from the client certificate.
 func connectFrame(at *url.URL, role string) *frame.Frame {
 	f := frame.New(frame.CONNECT,
-		frame.AcceptVersion, "1.2", frame.Host, at.Hostname(), "client", "waybill "+role,
+		frame.AcceptVersion, stompVersion, frame.Host, at.Hostname(), "client", "waybill "+role,
 		frame.HeartBeat, fmt.Sprintf("%d,%d", promisedHeartbeat.Milliseconds(), requestedHeartbeat.Milliseconds()),
 	)
 	if password, has := at.User.Password(); has || at.User.Username() != "" {
@@ -125,7 +129,8 @@ func connectFrame(at *url.URL, role string) *frame.Frame {
 func (c *connection) handshake(ctx context.Context, connect *frame.Frame) error {
 	stop := context.AfterFunc(ctx, func() { c.nc.SetDeadline(time.Now()) }) //nolint:errcheck // best effort: it only interrupts the handshake
 	defer stop()
-	if err := frame.NewWriter(c.nc).Write(connect); err != nil {
+	out := bufio.NewWriter(c.nc)
+	if err := cmp.Or(writeFrame(out, connect), out.Flush()); err != nil {
 		return err
 	}
 	reply, err := c.in.Read()
@@ -160,12 +165,13 @@ func frameError(f *frame.Frame) error {
 	return errors.New(strings.ToValidUTF8(result, "?"))
 }
 
-// nextID returns an ID that is unique on this connection.
+// nextID returns a subscription ID that is unique on this connection. The ID is unpredictable, so
+// that the text of a misread message (see bodyLength) cannot pose as a delivery from another queue.
 func (c *connection) nextID() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last++
-	return strconv.FormatUint(c.last, 10)
+	return strconv.FormatUint(c.last, 10) + rand.Text()[:10]
 }
 
 // send queues a frame. If done is nil, no receipt is requested; otherwise done is called as
@@ -213,8 +219,7 @@ func (c *connection) setHandler(subscription string, f func(f *frame.Frame)) {
 }
 
 func (c *connection) write() {
-	socket := bufio.NewWriterSize(c.nc, 64<<10)
-	out := frame.NewWriter(struct{ io.Writer }{socket}) // hide the buffer, or the frame writer would flush after every frame
+	out := bufio.NewWriterSize(c.nc, 64<<10)
 	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
@@ -224,21 +229,21 @@ func (c *connection) write() {
 			err = c.writeAll(out)
 		case <-beat.C:
 			c.checkReceipts(time.Now())
-			err = out.Write(nil)
+			err = out.WriteByte('\n')
 		case <-c.done:
 			return
 		}
-		if err = errors.Join(err, socket.Flush()); err != nil {
+		if err = cmp.Or(err, out.Flush()); err != nil {
 			c.abort(err, "")
 			return
 		}
 	}
 }
 
-func (c *connection) writeAll(out *frame.Writer) error {
+func (c *connection) writeAll(out *bufio.Writer) error {
 	for all := c.next(); len(all) > 0; all = c.next() {
 		for _, o := range all {
-			if err := out.Write(o.frame); err != nil {
+			if err := writeFrame(out, o.frame); err != nil {
 				return err
 			}
 		}
@@ -383,7 +388,7 @@ func (c *connection) ended() error {
 	return c.endedLocked()
 }
 
-// wasRejected reports whether the broker ended the connection to refuse a message.
+// wasRejected reports whether the connection ended because the broker refused a message.
 func (c *connection) wasRejected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

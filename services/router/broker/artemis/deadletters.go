@@ -240,7 +240,7 @@ func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) (
 	for i, d := range all {
 		r.size -= r.sizes[d.Tag]
 		delete(r.sizes, d.Tag)
-		if ack := frame.New(frame.ACK, frame.Id, d.Tag); i < len(all)-1 {
+		if ack := ackFrame(d.Tag); i < len(all)-1 {
 			r.conn.send(ack, nil)
 		} else {
 			err = r.conn.do(ctx, ack)

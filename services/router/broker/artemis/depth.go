@@ -114,9 +114,7 @@ func (b *Broker) counts(ctx context.Context, s *queueHandle, first ...request) (
 		return n, err
 	}
 	copy(n[:], values)
-	handled := b.settledStranded.count(s.address)
-	n[0], n[2] = max(0, n[0]-handled), max(0, n[2]-handled)
-	return n, err
+	return n, nil
 }
 
 // numbers sends the requests in first, ignoring their replies, and then the requests in all. It

@@ -12,10 +12,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// sendGate keeps the refusal of one message from affecting others. Artemis refuses a message by closing
-// the connection, which leaves all other frames in flight unconfirmed. The gate therefore lets only the
-// frames of one group be in flight at a time. It keeps the order within each stream, and the streams
-// take turns.
+// sendGate keeps the refusal of one message from affecting others. Artemis refuses a message with an ERROR
+// frame, which ends the connection and leaves all other frames in flight unconfirmed. The gate
+// therefore lets only the frames of one group be in flight at a time. It keeps the order within each
+// stream, and the streams take turns.
 type sendGate struct {
 	send     func(f *frame.Frame, done func(err error))
 	inFlight atomic.Int64  // not guarded by mu, because send may call done before it returns

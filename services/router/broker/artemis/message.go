@@ -136,10 +136,10 @@ func isSafeHeader(name, value string) bool {
 // decode converts a MESSAGE frame to a delivery. If a program other than Waybill wrote the message
 // (an external message), its invalid headers are dropped.
 //
-// The delivery's tag is the message-id header. The broker repeats that value in the ack header, but
-// puts ack last, so a header of the same name from an external producer would hide it.
+// The delivery's tag is the subscription header, a space and the message-id header.
 func decode(f *frame.Frame) driver.Delivery {
-	d := driver.Delivery{Message: &message.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
+	tag := f.Header.Get(frame.Subscription) + " " + f.Header.Get(frame.MessageId)
+	d := driver.Delivery{Message: &message.Message{Body: f.Body}, Tag: tag, BrokerID: brokerID(f)}
 	d.Redelivered = f.Header.Get("redelivered") == "true"
 	if all := headersOf(f); !driverutil.DecodeHeaders(&d, all) {
 		decodeExternal(f, all, &d)
@@ -147,10 +147,16 @@ func decode(f *frame.Frame) driver.Delivery {
 	return d
 }
 
+// ackFrame returns the ACK frame for the delivery with the given tag.
+func ackFrame(tag string) *frame.Frame {
+	subscription, id, _ := strings.Cut(tag, " ")
+	return frame.New(frame.ACK, frame.Subscription, subscription, frame.MessageId, id)
+}
+
 // brokerID returns the broker's number for a message, without the subscription prefix.
 func brokerID(f *frame.Frame) string { return messageNumber(f.Header.Get(frame.MessageId)) }
 
-// messageNumber strips the subscription prefix from a message-id.
+// messageNumber strips the subscription prefix from a message-id or tag.
 func messageNumber(id string) string {
 	if _, own, found := strings.Cut(id, ","); found {
 		return own

@@ -38,10 +38,18 @@ func TestCodec_RoundTripProtectsFrameHeaders(t *testing.T) {
 	w := sample(driver.KindRetry)
 	w.Message.Headers["Timestamp"] = []string{"the publisher's"}
 	f := mustEncode(t, w)
-	f.Header.Add(frame.MessageId, "subscription,42")
+	f.Header.Add(frame.MessageId, "7,42")
 	d := decode(f)
-	if diff := drivertest.Diff(&d, w); diff != "" || d.Tag != "subscription,42" || d.BrokerID != "42" {
-		t.Errorf("got tag %q and broker ID %q, want the message-id and its number\n%s", d.Tag, d.BrokerID, diff)
+	if diff := drivertest.Diff(&d, w); diff != "" || messageNumber(d.Tag) != "42" || d.BrokerID != "42" {
+		t.Errorf("got tag %q and broker ID %q, want the number 42 in both\n%s", d.Tag, d.BrokerID, diff)
+	}
+}
+
+func TestAckFrame_IdentifiesSubscriptionAndMessage(t *testing.T) {
+	t.Parallel()
+	d := decode(frame.New(frame.MESSAGE, frame.Subscription, "3", frame.MessageId, "7,42", frame.Subscription, "the producer's"))
+	if got, want := ackFrame(d.Tag), frame.New(frame.ACK, frame.Subscription, "3", frame.MessageId, "7,42"); !reflect.DeepEqual(got, want) {
+		t.Errorf("got the headers %v, want %v", got.Header, want.Header)
 	}
 }
 

@@ -68,9 +68,20 @@ func (r *reader) line() (string, error) {
 	return strings.TrimSuffix(line[:len(line)-1], "\r"), nil
 }
 
+// endOfFrame is what Artemis writes after every body.
+const endOfFrame = "\x00\n"
+
 // body reads a frame's body and its terminating NUL.
 func (r *reader) body(length *bodyLength) ([]byte, error) {
-	if !length.isKnown() {
+	known := length.beforeID
+	if !known && length.last {
+		next, err := r.in.Peek(len(endOfFrame))
+		if err != nil {
+			return nil, err
+		}
+		known = string(next) != endOfFrame
+	}
+	if !known {
 		body, err := r.in.ReadBytes(0)
 		if err != nil {
 			return nil, err
@@ -93,7 +104,9 @@ func (r *reader) body(length *bodyLength) ([]byte, error) {
 
 // bodyLength determines a frame's real content-length. The broker adds none to a message without a
 // body, so a content-length header may be one that the message's producer set. The broker writes
-// its own either before message-id or as the last header.
+// its own either before message-id or, for a text message, as the last header. A last header is
+// taken to be the producer's if the frame appears to end right after it. That misreads only a text
+// message that starts with endOfFrame.
 type bodyLength struct {
 	text     string
 	last     bool // content-length was the last header so far
@@ -113,8 +126,6 @@ func (l *bodyLength) observe(name, value string) {
 		}
 	}
 }
-
-func (l *bodyLength) isKnown() bool { return l.beforeID || l.last }
 
 var escapes = strings.NewReplacer(`\r`, "\r", `\n`, "\n", `\c`, ":", `\\`, `\`)
 

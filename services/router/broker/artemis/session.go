@@ -58,7 +58,6 @@ type heldDelivery struct {
 	delivery driver.Delivery
 	size     int64
 	seq      uint64 // arrival order
-	stranded bool   // the broker never redelivered it, so it was dispatched from memory
 }
 
 var (
@@ -231,12 +230,7 @@ func (x *session) close() {
 func (x *session) deliver(f *frame.Frame) {
 	d := decode(f)
 	x.mu.Lock()
-	switch {
-	case x.closed:
-		x.mu.Unlock()
-		return
-	case d.Own && x.c.shard.b.settledStranded.take(x.c.handle.address, d.BrokerID, d.Message.ID):
-		x.conn.send(frame.New(frame.ACK, frame.Id, d.Tag), nil)
+	if x.closed {
 		x.mu.Unlock()
 		return
 	}
@@ -299,11 +293,7 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	if taken {
 		delete(x.deliveries, messageNumber(tag))
 		x.size -= h.size
-		if h.stranded {
-			x.c.shard.b.settledStranded.add(x.c.handle.address, messageNumber(tag), h.delivery.Message.ID)
-		} else {
-			x.conn.send(frame.New(frame.ACK, frame.Id, tag), nil)
-		}
+		x.conn.send(ackFrame(tag), nil)
 		x.adjust()
 	}
 	x.mu.Unlock()

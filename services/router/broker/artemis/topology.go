@@ -258,7 +258,6 @@ func (s *queueHandle) remove(ctx context.Context) error {
 	}
 	s.b.uncounted.deleteQueue(s.address)
 	s.b.uncounted.deleteQueue(s.deadletter)
-	s.b.settledStranded.deleteQueue(s.address)
 	return s.destroy(ctx,
 		request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}},
 		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{s.address, true, true}},

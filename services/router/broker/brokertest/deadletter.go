@@ -40,7 +40,7 @@ func (s *suite) deadLetter() {
 		w := s.worker(spec)
 		ack := s.publish(route, payload, trickyHeaders...)
 		before := time.Now()
-		for _, text := range []string{"first", "second\nline"} {
+		for _, text := range []string{"first", "second\r\nline"} {
 			d := w.next()
 			s.checkUnchanged(route, d.Data, d.Header, payload)
 			d.endWith(protocol.Failed, text)
@@ -51,7 +51,7 @@ func (s *suite) deadLetter() {
 		equal(s, "queue", deadLetter.Queue, scope.ScopedName(s.execution, route))
 		equal(s, "source", deadLetter.Source, w.ids[route])
 		equal(s, "reason", deadLetter.Reason, protocol.ReasonFailed)
-		equal(s, "error", deadLetter.Error, "second\nline")
+		equal(s, "error", deadLetter.Error, "second\r\nline")
 		equal(s, "attempts", deadLetter.Attempts, 2)
 		equal(s, "generation", deadLetter.Generation, 0)
 		if deadLetter.FirstFailure.Before(before) || !deadLetter.LastFailure.After(deadLetter.FirstFailure) || deadLetter.LastFailure.After(time.Now()) {
