@@ -43,6 +43,7 @@ func OnDeadLetter(what protocol.OnDeadLetter) WorkOption {
 
 // MaxPriority enables priorities: messages with a higher Priority are delivered first, and
 // priorities above n are treated as n. n must be 1 to 255. A FIFO queue ignores this option.
+// If the mesh has a remote broker, Work then returns UNAVAILABLE while no router owns the queue's shard.
 func MaxPriority(n int) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		if n < 1 || n > 255 {

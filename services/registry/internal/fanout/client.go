@@ -89,7 +89,7 @@ func (c *Client) awaitShardCount(ctx context.Context) (int, error) {
 	total, err := c.shardCount(ctx, "router")
 	for total == 0 && err == nil {
 		if !mesh.Sleep(ctx, retryInterval) {
-			return 0, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics and named queues require a router")
+			return 0, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics, named queues and priorities require a router")
 		}
 		total, err = c.shardCount(ctx, "router")
 	}

@@ -69,7 +69,7 @@ func TestCache_TombstoneRejectsLateRegistrationUntilPruned(t *testing.T) {
 func TestChangedQueues_ListsOnlyChangedTopicSubscriptions(t *testing.T) {
 	before, now := record("w", 1, "same", "changed", "removed", "moved"), record("w", 2, "same", "changed", "added", "moved", "route")
 	now.Subscriptions[1].MaxRetries, now.Subscriptions[3].Queue, now.Subscriptions[4].Topic = 7, "target", ""
-	got := slices.Compact(slices.Sorted(slices.Values(changedQueues(before, now))))
+	got := slices.Compact(slices.Sorted(slices.Values(changedQueues(false, before, now))))
 	registrytest.Equal(t, "queues", got, []string{"added", "changed", "moved", "removed", "target"})
 }
 

@@ -14,9 +14,10 @@ import (
 // subscriptions receive no more deliveries. If the previous record was confirmed, only the shards
 // with changes are contacted.
 func (d *Directory) confirm(ctx context.Context, before, now *workerDoc) error {
-	queues := queuesToConfirm(before, now)
+	remote := d.config.Current().HasRemoteBrokers()
+	queues := queuesToConfirm(remote, before, now)
 	if before != nil && d.confirmed.has(before) {
-		queues = changedQueues(before, now)
+		queues = changedQueues(remote, before, now)
 	}
 	if err := d.shards.SyncWorker(ctx, func() protocol.WorkerChanged { return d.changeEvent(now) }, queues); err != nil {
 		return err
@@ -55,7 +56,7 @@ func (c *confirmedRevisions) remove(id string) {
 }
 
 // changedQueues is like queuesToConfirm for the subscriptions that were added, changed or removed.
-func changedQueues(before, now *workerDoc) []string {
+func changedQueues(remote bool, before, now *workerDoc) []string {
 	earlier := make(map[string]*protocol.Subscription, len(before.Subscriptions))
 	for i := range before.Subscriptions {
 		earlier[before.Subscriptions[i].ID] = &before.Subscriptions[i]
@@ -68,37 +69,37 @@ func changedQueues(before, now *workerDoc) []string {
 		if old != nil && reflect.DeepEqual(old, sub) {
 			continue
 		}
-		queues = appendConfirmed(queues, sub)
+		queues = appendConfirmed(queues, sub, remote)
 		if old != nil {
-			queues = appendConfirmed(queues, old)
+			queues = appendConfirmed(queues, old, remote)
 		}
 	}
 	for _, old := range earlier {
-		queues = appendConfirmed(queues, old)
+		queues = appendConfirmed(queues, old, remote)
 	}
 	return queues
 }
 
 // appendConfirmed appends the subscription's queue if its shard must know the subscription before the
-// next publish. That applies to a topic subscription, and to a queue with priorities, because the first
-// publish declares a queue and RabbitMQ cannot add priorities afterwards. A subscription to all
-// executions has no single shard.
-func appendConfirmed(queues []string, sub *protocol.Subscription) []string {
-	if sub.Topic == "" && (sub.MaxPriority == 0 || sub.Execution == scope.AllExecutions) {
+// next publish. That applies to a topic subscription. If the mesh has remote brokers, it also applies to
+// a queue with priorities, because the first publish declares a queue and RabbitMQ cannot add priorities
+// afterwards. A subscription to all executions has no single shard.
+func appendConfirmed(queues []string, sub *protocol.Subscription, remote bool) []string {
+	if sub.Topic == "" && (!remote || sub.MaxPriority == 0 || sub.Execution == scope.AllExecutions) {
 		return queues
 	}
 	return append(queues, sub.Queue)
 }
 
-// queuesToConfirm returns the queues of the topic and priority subscriptions in docs.
-func queuesToConfirm(docs ...*workerDoc) []string {
+// queuesToConfirm returns the queues of the subscriptions in docs that appendConfirmed selects.
+func queuesToConfirm(remote bool, docs ...*workerDoc) []string {
 	var queues []string
 	for _, doc := range docs {
 		if doc == nil {
 			continue
 		}
 		for i := range doc.Subscriptions {
-			queues = appendConfirmed(queues, &doc.Subscriptions[i])
+			queues = appendConfirmed(queues, &doc.Subscriptions[i], remote)
 		}
 	}
 	return queues

@@ -16,6 +16,7 @@ func TestQueuesToConfirm_IncludesPriorityQueues(t *testing.T) {
 		{ID: "3", Execution: scope.AllExecutions, Queue: "/queue/*/urgent", MaxPriority: 9},
 	}}}
 	want := []string{"/queue/e/urgent"}
-	registrytest.Equal(t, "queues of a new worker", queuesToConfirm(nil, now), want)
-	registrytest.Equal(t, "queues of a known worker", changedQueues(&workerDoc{}, now), want)
+	registrytest.Equal(t, "queues of a new worker", queuesToConfirm(true, nil, now), want)
+	registrytest.Equal(t, "queues of a known worker", changedQueues(true, &workerDoc{}, now), want)
+	registrytest.Equal(t, "queues without a remote broker", len(queuesToConfirm(false, nil, now)), 0)
 }
