@@ -12,6 +12,8 @@ import (
 
 func TestLargeHeadOfLine(t *testing.T) {
 	conformance.RunLargeHeadOfLine(t, artemis.Name, artemis.Capabilities, func() string {
-		return "adapter: {name: artemis, config: {url: '" + live.SharedArtemis(t).URL() + "'}}"
+		// Artemis underestimates the memory of these messages. At the default limit, half the heap, they fill the heap.
+		server := live.StartArtemis(t, "globalMaxSize=64000000")
+		return "adapter: {name: artemis, config: {url: '" + server.URL() + "'}}"
 	})
 }
