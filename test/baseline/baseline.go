@@ -11,6 +11,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+
+	"github.com/waybill-mq/waybill/test/toolcache"
 )
 
 const fileName = "BASELINE"
@@ -47,37 +49,22 @@ func Read() (Release, error) {
 	return Release{}, fmt.Errorf("no %s file in the working directory or its parents: run this inside a Waybill checkout", fileName)
 }
 
-// Export returns the directory bin/baseline/COMMIT, which holds the files of the baseline's commit.
-// The first call creates it, and fails if the checkout lacks the commit. Several processes may call
-// Export at the same time. Callers must not change the files.
+// Export returns a directory that holds the files of the baseline's commit. The directory is in the
+// user's cache, so that Go's build cache serves every checkout. The first call creates it, and fails
+// if the checkout lacks the commit. Several processes may call Export at the same time. Callers must
+// not change the files.
 func Export(ctx context.Context) (dir string, err error) {
 	r, err := Read()
 	if err != nil {
 		return "", err
 	}
-	dir = filepath.Join(r.Root, "bin", "baseline", r.Commit)
-	if exists(dir) {
-		return dir, nil
-	}
-	files, err := r.archive(ctx)
-	if err != nil {
-		return "", err
-	}
-	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
-		return "", err
-	}
-	partial, err := os.MkdirTemp(filepath.Dir(dir), "partial-")
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(partial)
-	if err := os.CopyFS(partial, files); err != nil {
-		return "", err
-	}
-	if err := os.Rename(partial, dir); err != nil && !exists(dir) { // another process may have been faster
-		return "", err
-	}
-	return dir, nil
+	return toolcache.Install("baseline", []string{r.Commit}, func(dir string) error {
+		files, err := r.archive(ctx)
+		if err != nil {
+			return err
+		}
+		return os.CopyFS(dir, files)
+	})
 }
 
 func (r Release) archive(ctx context.Context) (*zip.Reader, error) {
@@ -91,9 +78,4 @@ func (r Release) archive(ctx context.Context) (*zip.Reader, error) {
 			r.Version, r.Commit, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return zip.NewReader(bytes.NewReader(archive), int64(len(archive)))
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }

@@ -28,8 +28,11 @@ func write(t *testing.T, name, text string) {
 }
 
 // enterRepository changes to a new repository with two commits, of which the first is the baseline.
+// It also selects an empty cache directory.
 func enterRepository(t *testing.T) (dir string) {
 	t.Helper()
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	t.Setenv("HOME", t.TempDir()) // macOS ignores XDG_CACHE_HOME
 	dir = t.TempDir()
 	t.Chdir(dir)
 	git(t, "init")
