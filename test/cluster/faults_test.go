@@ -53,6 +53,21 @@ var faults = []fault{
 	{"planned restart", (*faultRun).restart},
 }
 
+// This test is the cluster's smoke test in CI, so it makes no random choices.
+func TestLeaderKill_KeepsGuarantees(t *testing.T) {
+	nodes := harness.StartNodes(t, harness.NodeOptions{})
+	leader := nodes.ConcentrateLeaders()
+	workload := harness.StartWorkload(t, nodes.Mesh, lightRate)
+	workload.Progress()
+	nodes.AwaitReplicated()
+	leader.Kill()
+	workload.Exercise()
+	leader.Start()
+	nodes.AwaitReplicated()
+	workload.Progress()
+	workload.Finish()
+}
+
 // A frozen node's sockets hold publishes that the clients have since sent to other nodes. When it
 // resumes, the mesh has forgotten their deduplication IDs.
 //

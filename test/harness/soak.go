@@ -26,12 +26,14 @@ func Soak(t testing.TB) time.Duration {
 
 // Rounds yields round numbers, starting at 0. In an ordinary run, the parameter few is the number
 // of rounds. In a soak run, the parameter many is the minimum, and rounds continue until the soak
-// duration has passed.
+// duration has passed. `go test -short` limits an ordinary run to one round.
 func Rounds(t testing.TB, few, many int) iter.Seq[int] {
 	t.Helper()
 	soak, began := Soak(t), time.Now()
 	if soak > 0 {
 		few = many
+	} else if testing.Short() {
+		few = min(few, 1)
 	}
 	return func(yield func(int) bool) {
 		for n := 0; n < few || time.Since(began) < soak; n++ {

@@ -1,0 +1,43 @@
+package brokertest
+
+import (
+	"slices"
+	"testing"
+)
+
+// coreCases names the cases that Run selects under `go test -short`. CI runs them on every real broker. They cover
+// the features that depend on the driver, and omit large backlogs and logic that is the same on every broker.
+var coreCases = []string{
+	// Publishing and encoding.
+	"PublishAck", "PipelinedOrder", "Dedup", "Headers", "Names", "TopicNames", "LongNames", "Largest", "ExternalMessages",
+	// Delivery and outcomes.
+	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "Isolation", "JobRuns",
+	// Retries and delays.
+	"Failed", "RetryLimit", "Backoff", "ShortDelayOvertakesLong", "Scheduled", "DelayedAdmin",
+	// Dead letters.
+	"DeadLetter", "DeadLettersByExecution", "Redrive", "Discard", "Edit",
+	// Ordering.
+	"Order", "FIFOHolds", "FIFOGroups", "FIFOKeepsPlace", "Blocked", "Priority",
+	// Topics.
+	"Topic", "ObserverRetries", "ObserverReturns", "ObserverRemoved", "Group", "TopicDeadLetters",
+	// Inspection and purging.
+	"Capabilities", "Counters", "RouteDepths", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
+	"ExecutionClosed", "ExecutionPurged", "ExecutionSimilarIDs",
+	// Disconnects and restarts.
+	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",
+}
+
+// runCore runs the core cases. It fails if coreCases names a case that does not exist.
+func runCore(t *testing.T, target Target) {
+	all := slices.Concat(parallelCases, serialCases)
+	for _, name := range coreCases {
+		if !slices.ContainsFunc(all, func(c testCase) bool { return c.name == name }) {
+			t.Fatalf("the core case %q does not exist; update coreCases", name)
+		}
+	}
+	run(t, target, filterCoreCases(parallelCases), filterCoreCases(serialCases))
+}
+
+func filterCoreCases(all []testCase) []testCase {
+	return slices.DeleteFunc(slices.Clone(all), func(c testCase) bool { return !slices.Contains(coreCases, c.name) })
+}
