@@ -3,7 +3,7 @@ version: "2"
 
 run:
   timeout: 30m
-  build-tags: [integration]
+  build-tags: [integration, sim]
   modules-download-mode: readonly
 
 linters:

@@ -1,0 +1,36 @@
+# The benchmarks. docs/reference/benchmarks.md describes them.
+
+# Flags for `make bench`, such as --quick, --workloads=all or --help.
+BENCH   ?=
+# The broker that `make bench` measures: rabbitmq, artemis or pulsar. The default is builtin.
+BROKER  ?=
+# The number of dead letters that `make bench-incident` compares with 10,000.
+DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
+# The number of messages in each measurement of `make bench-sdks`.
+SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
+
+.PHONY: bench bench-peers bench-incident bench-recovery bench-sdks
+
+# With these flags, `make bench` runs only bin/bench.
+BENCH_ALONE = $(filter --help -h --workloads% --only% --peers%,$(BENCH))
+
+bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|pulsar, BENCH=--quick|--workloads=all|--help)
+	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
+	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
+	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
+
+bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both servers)
+	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/bin/bench-peers' .
+	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=publish-64 $(if $(filter --quick,$(BENCH)),,--for=5s) $(BENCH)'
+
+bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
+	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
+
+bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
+	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
+	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
+
+bench-sdks: ## Compare only the Python and TypeScript SDKs with raw JetStream clients (SDK_MESSAGES=100000)
+	@$(GOTEST) -tags integration -bench SDKs -benchtime $(if $(filter --quick,$(BENCH)),1x,5x) ./test/bench/sdks -messages $(SDK_MESSAGES)

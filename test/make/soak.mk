@@ -1,0 +1,104 @@
+# The parts of `make soak`: the fault suites at full size, with a fresh seed. A part must take less than 30 minutes on
+# two cores, so the longest runs are split into numbered parts.
+
+# The minimum time for which each soak test repeats its faults.
+SOAK ?= 1m
+
+# Each of these parts applies at least 50 random faults to a new cluster.
+SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
+# The parts of each broker together kill it at least 200 times.
+SOAK_KILLS_RABBITMQ := $(addprefix soak-kills-rabbitmq-,1 2 3 4)
+SOAK_KILLS_ARTEMIS  := $(addprefix soak-kills-artemis-,1 2 3 4)
+SOAK_KILLS_PULSAR   := $(addprefix soak-kills-pulsar-,1 2 3 4)
+# soak-race-NAME repeats test-NAME under the race detector.
+SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-race-security
+
+SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
+	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-artemis soak-pulsar $(SOAK_FAULTS) \
+	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
+	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release
+
+SOAKTEST = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
+
+.PHONY: soak list-soak $(SOAK_PARTS)
+
+soak: ## Run the long fault tests with fresh seeds, in parts of at most 30 minutes
+	@test/make/run-parts.sh $(SOAK_PARTS)
+
+# The scheduled workflow starts one job for each name that this target prints.
+list-soak:
+	@echo $(SOAK_PARTS)
+
+soak-sim:
+	@$(MAKE) sim-search SEARCH=25m
+
+soak-builtin:
+	$(SOAKTEST) ./internal/ledger ./test/fault
+
+soak-chaos:
+	$(SOAKTEST) ./test/chaos -skip RabbitMQ
+
+soak-cluster:
+	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
+
+soak-saturation:
+	$(SOAKTEST) ./test/cluster -run CPUSaturation
+
+$(SOAK_FAULTS):
+	$(SOAKTEST) ./test/cluster -run TestRandomFaults
+
+soak-skew:
+	$(SOAKTEST) ./test/skew
+
+soak-scale:
+	$(SOAKTEST) ./test/scale
+
+soak-contracts:
+	$(SOAKTEST) ./test/alerts ./test/protocol ./test/http
+
+soak-rabbitmq:
+	$(SOAKTEST) ./test/rabbitmq ./services/router/broker/brokertest/live
+	$(SOAKTEST) ./test/chaos -run RabbitMQ
+
+soak-rabbitmq-3:
+	@WAYBILL_RABBITMQ=3 $(MAKE) test-rabbitmq
+
+soak-rabbitmq-cluster:
+	$(SOAKTEST) ./test/rabbitmq/cluster
+
+soak-artemis:
+	$(SOAKTEST) ./test/artemis
+
+soak-pulsar:
+	$(SOAKTEST) ./test/pulsar
+
+soak-kills-builtin:
+	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
+
+$(SOAK_KILLS_RABBITMQ):
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
+
+$(SOAK_KILLS_ARTEMIS):
+	WAYBILL_KILLS=60 $(SOAKTEST) ./test/artemis -run TestBrokerKill
+
+$(SOAK_KILLS_PULSAR):
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/pulsar -run TestBrokerKill
+
+soak-race:
+	$(SUITETEST) ./test/conformance -run TestBuiltin_TwoInstances
+	$(SUITETEST) ./internal/ledger -run '^TestSimulation$$'
+	$(SUITETEST) ./test/bench -run TestClusterSystems
+
+soak-race-chaos:
+	@$(MAKE) test-chaos RACE_PROGRAMS=on
+
+# soak-race runs the skipped test, without race-checking its three nodes.
+soak-race-programs: RACE_PROGRAMS = on
+soak-race-programs:
+	$(SUITETEST) $(PROGRAM_PACKAGES) -skip TestClusterSystems
+
+$(SOAK_RACE_SUITES): soak-race-%:
+	@$(MAKE) test-$* RACE=-race
+
+soak-release:
+	$(SOAKTEST) ./test/release -run TestMakeRelease
