@@ -10,9 +10,9 @@ permissions:
   contents: read
 
 jobs:
-  test-all:
+  gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60 # the gate takes less than 25 minutes once the caches are warm
     # The suites install brokers from Debian's packages, which requires root.
     container:
       image: golang:1.26-bookworm
@@ -22,18 +22,5 @@ jobs:
         with:
           fetch-depth: 0 # the compatibility tests build the commit that BASELINE names
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - uses: actions/cache@v4
-        with:
-          path: |
-            /go/pkg/mod
-            ~/.cache/go-build
-          key: go-${{ hashFiles('**/go.sum') }}
-          restore-keys: go-
+      - uses: ./.github/actions/setup
       - run: .ci/run

@@ -22,8 +22,13 @@ permissions:
 concurrency: release
 
 jobs:
-  test:
+  gate:
     uses: ./.github/workflows/ci.yml
+
+  test-all:
+    uses: ./.github/workflows/scheduled.yml
+    with:
+      tier: test-all
 
   build:
     runs-on: ubuntu-24.04
@@ -51,7 +56,7 @@ jobs:
 
   publish:
     if: inputs.publish
-    needs: [test, build]
+    needs: [gate, test-all, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -1,0 +1,64 @@
+# Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed. The parts are listed in
+# test/make.
+name: Scheduled tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *" # test-all, every night
+    - cron: "17 5 * * 6" # soak, on Saturdays; TIER repeats this expression
+  workflow_dispatch:
+    inputs:
+      tier:
+        description: Tests to run
+        type: choice
+        options: [test-all, soak]
+      seed:
+        description: Seed of an earlier run. Leave empty to give each part a fresh seed.
+        type: string
+  workflow_call:
+    inputs:
+      tier:
+        type: string
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash # enables pipefail
+        run: make "list-$TIER" | jq -Rr '"parts=\(split(" "))"' >>"$GITHUB_OUTPUT"
+        env:
+          TIER: ${{ inputs.tier || (github.event.schedule == '17 5 * * 6' && 'soak') || 'test-all' }}
+
+  part:
+    name: ${{ matrix.part }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60 # 30 minutes for the part, plus installation and compilation
+    # The suites install brokers from Debian's packages, which requires root.
+    container:
+      image: golang:1.26-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the compatibility tests build the commit that BASELINE names
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: test/make/run-parts.sh "$PART"
+        env:
+          PART: ${{ matrix.part }}
+          WAYBILL_SEED: ${{ inputs.seed }}
