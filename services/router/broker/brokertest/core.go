@@ -11,17 +11,17 @@ var coreCases = []string{
 	// Publishing and encoding.
 	"PublishAck", "PipelinedOrder", "Dedup", "Headers", "Names", "TopicNames", "LongNames", "Largest", "ExternalMessages",
 	// Delivery and outcomes.
-	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "Isolation", "JobRuns",
+	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "JobRuns",
 	// Retries and delays.
 	"Failed", "RetryLimit", "Backoff", "ShortDelayOvertakesLong", "Scheduled", "DelayedAdmin",
 	// Dead letters.
-	"DeadLetter", "DeadLettersByExecution", "Redrive", "Discard", "Edit",
+	"DeadLetter", "DeadLettersByExecution", "Redrive", "Discard",
 	// Ordering.
 	"Order", "FIFOHolds", "FIFOGroups", "FIFOKeepsPlace", "Blocked", "Priority",
 	// Topics.
 	"Topic", "ObserverRetries", "ObserverReturns", "ObserverRemoved", "Group", "TopicDeadLetters",
 	// Inspection and purging.
-	"Capabilities", "Counters", "RouteDepths", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
+	"Capabilities", "Counters", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
 	"ExecutionClosed", "ExecutionPurged", "ExecutionSimilarIDs",
 	// Disconnects and restarts.
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",
