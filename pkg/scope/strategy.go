@@ -72,7 +72,7 @@ func (n Name) Delayed(milliseconds int64) Name {
 }
 
 // Check returns INVALID_NAME if a field of n is invalid or does not apply to its kind. Dead and
-// DelayMs are mutually exclusive and do not apply to topics.
+// DelayMs are mutually exclusive and do not apply to topics. DelayMs must not be negative.
 func (n Name) Check() error {
 	var err error
 	only := Name{Kind: n.Kind}
@@ -101,7 +101,7 @@ func (n Name) Check() error {
 	if err != nil {
 		return err
 	}
-	if auxiliary := n.Dead != (n.DelayMs > 0); auxiliary && n.Kind != KindTopic {
+	if auxiliary := n.Dead != (n.DelayMs > 0); auxiliary && n.DelayMs >= 0 && n.Kind != KindTopic {
 		only.Dead, only.DelayMs = n.Dead, n.DelayMs
 	}
 	if n != only {

@@ -206,6 +206,8 @@ func TestStrategy_RejectsInvalidNames(t *testing.T) {
 		"mark in a topic":                  scope.TopicName("a@b"),
 		"parts of two kinds":               mixed,
 		"dead and delayed":                 queue.DeadLetters().Delayed(1),
+		"dead with a negative delay":       queue.DeadLetters().Delayed(-1),
+		"dead jobs with a negative delay":  scope.JobsName("q").DeadLetters().Delayed(-1),
 		"negative delay":                   queue.Delayed(-1),
 		"dead letters of a topic":          scope.TopicName("t").DeadLetters(),
 		"observer in the topic":            scope.ObserverName("t.observer:x", "y"),
