@@ -9,6 +9,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"go.uber.org/goleak"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 // EnvServer names an environment variable that, if set to "<port> <directory>", makes the test
@@ -16,6 +18,7 @@ import (
 const EnvServer = "LEDGER_TEST_SERVER"
 
 func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
 	if port, dir, ok := strings.Cut(os.Getenv(EnvServer), " "); ok {
 		serve(port, dir)
 		return

@@ -17,6 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 var (
@@ -37,10 +38,7 @@ func TestSimulation(t *testing.T) {
 	if err != nil {
 		t.Fatalf("WAYBILL_SOAK: %v", err)
 	}
-	base, end := uint64(1), time.Now().Add(soak)
-	if soak > 0 {
-		base = uint64(time.Now().UnixNano())
-	}
+	base, end := testseed.Seed(t), time.Now().Add(soak)
 	n := 0
 	for ; n < *simCount || time.Now().Before(end); n++ {
 		simulate(t, base+uint64(n))

@@ -2,7 +2,6 @@ package triage
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 func TestNormalize_ReplacesVariableParts(t *testing.T) {
@@ -56,11 +56,12 @@ func TestNormalize_KeepsStatusCodes(t *testing.T) {
 }
 
 func TestNormalize_GivesRandomValuesOnePattern(t *testing.T) {
-	patterns := map[string]bool{}
+	patterns, random := map[string]bool{}, testseed.Random(t)
 	for i := range 5000 {
+		id := uuid.NewSHA1(uuid.Nil, fmt.Append(nil, random.Uint64()))
 		patterns[Normalize(fmt.Sprintf("order %d (%s, trace %08x): HTTP 503 from 10.0.%d.%d:%d at %s after %s",
-			i, uuid.New(), rand.Uint32(), rand.N(256), rand.N(256), rand.N(65536),
-			time.Unix(0, rand.Int64()).UTC().Format(time.RFC3339Nano), rand.N(time.Hour)>>rand.N(40)))] = true
+			i, id, random.Uint32(), random.IntN(256), random.IntN(256), random.IntN(65536),
+			time.Unix(0, random.Int64()).UTC().Format(time.RFC3339Nano), time.Duration(random.Int64N(int64(time.Hour)))>>random.IntN(40)))] = true
 	}
 	if len(patterns) != 1 {
 		t.Errorf("got the patterns %v, want one", patterns)

@@ -8,11 +8,14 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 var meshURL = flag.String("mesh", "", "NATS URL of a disposable mesh for the examples; without it they are only compiled")
 
 func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
 	flag.Parse()
 	if err := setUpExamples(); err != nil {
 		fmt.Fprintln(os.Stderr, err)

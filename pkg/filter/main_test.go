@@ -4,6 +4,11 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
+	goleak.VerifyTestMain(m)
+}

@@ -20,10 +20,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/testseed"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
+	goleak.VerifyTestMain(m)
+}
 
 func start(t *testing.T, m *shardhosttest.Mesh, instance string) *dlq.Service {
 	t.Helper()

@@ -21,10 +21,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/testseed"
 	"github.com/waybill-mq/waybill/services/retry"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
+	goleak.VerifyTestMain(m)
+}
 
 func newService(t *testing.T, m *shardhosttest.Mesh, instance string) *retry.Service {
 	t.Helper()

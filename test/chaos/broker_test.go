@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"strconv"
 	"strings"
@@ -105,7 +104,7 @@ func TestRabbitMQ_BrokerKillLosesNothing(t *testing.T) {
 	d := startDelayProbe(l)
 	l.progress(300)
 	for kill := range harness.Rounds(t, 3, harness.Kills(t)) {
-		l.progress(1 + rand.Int64N(1000))
+		l.progress(1 + harness.Random(t).Int64N(1000))
 		d.publish()
 		harness.Receive(t, "a publish, a settlement and a retry at once", through.whenBusy())
 		l.fault(func() {

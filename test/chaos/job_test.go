@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -43,8 +42,8 @@ func (c *orderChecker) run(_ context.Context, input []byte) ([]byte, error) {
 		return nil, err
 	}
 	c.begin(job)
-	harness.Wait(c.t, time.Duration(rand.IntN(3))*time.Millisecond)
-	failed := rand.IntN(10) == 0
+	harness.Wait(c.t, time.Duration(harness.Random(c.t).IntN(3))*time.Millisecond)
+	failed := harness.Random(c.t).IntN(10) == 0
 	c.end(job, failed)
 	if failed {
 		return nil, fmt.Errorf("job %d of group %s fails this time", job.N, job.Group)

@@ -75,7 +75,7 @@ func TestFIFO_KeepsOrderAcrossMeshAndWorkerKills(t *testing.T) {
 	o := &fifoRun{t: t, mesh: harness.Start(t), perGroup: orderPerGroup * max(kills/6, 1)}
 	o.run(func() {
 		for i := range kills {
-			o.progress(1 + rand.IntN(30))
+			o.progress(1 + harness.Random(t).IntN(30))
 			if i%2 == 1 {
 				o.mesh.Kill()
 			}
@@ -100,14 +100,14 @@ func TestFIFO_KeepsOrderAcrossRouterFailovers(t *testing.T) {
 	o := &fifoRun{t: t, mesh: m.Mesh, perGroup: orderPerGroup * max(kills/6, 1)}
 	o.run(func() {
 		for i := range kills {
-			o.progress(1 + rand.IntN(30))
-			router := m.Instance("router-" + strconv.Itoa(1+rand.IntN(3)))
+			o.progress(1 + harness.Random(t).IntN(30))
+			router := m.Instance("router-" + strconv.Itoa(1+harness.Random(t).IntN(3)))
 			if i%3 == 2 {
 				router.Pause()
 				for shard := range shards { // includes the paused router's shards
 					publishUntilStored(t, o.client, client.Queue("probe", routeIn(shard)), nil)
 				}
-				o.progress(1 + rand.IntN(30))
+				o.progress(1 + harness.Random(t).IntN(30))
 				router.Resume()
 				continue
 			}
@@ -159,7 +159,7 @@ func (o *fifoRun) run(disturb func()) {
 // killOne kills a random worker and returns its index.
 func (o *fifoRun) killOne() int {
 	o.t.Helper()
-	victim := rand.IntN(len(o.workers))
+	victim := harness.Random(o.t).IntN(len(o.workers))
 	o.kill(o.workers[victim])
 	return victim
 }
@@ -205,7 +205,7 @@ func (o *fifoRun) publish(ctx context.Context, group string) {
 			}
 			pause(ctx, retryInterval)
 		}
-		pause(ctx, time.Duration(rand.IntN(20))*time.Millisecond)
+		pause(ctx, time.Duration(harness.Random(o.t).IntN(20))*time.Millisecond)
 	}
 }
 

@@ -5,7 +5,6 @@ package chaos_test
 import (
 	"context"
 	"log/slog"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -35,7 +34,7 @@ func TestMesh_StartsAndStopsAtAnyMoment(t *testing.T) {
 		stopAll(t, m)
 		interrupt(t, o)
 		m = mustStart(t, o)
-		target := handled.Load() + rand.Int64N(50)
+		target := handled.Load() + harness.Random(t).Int64N(50)
 		harness.Await(t, "more messages to be handled", func() bool { return handled.Load() > target })
 	}
 	stop()
@@ -57,7 +56,7 @@ func mustStart(t *testing.T, o up.Options) *up.Mesh {
 // interrupt starts a mesh and cancels the startup at a random point.
 func interrupt(t *testing.T, o up.Options) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.IntN(200))*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(harness.Random(t).IntN(200))*time.Millisecond)
 	defer cancel()
 	m, err := up.Start(ctx, o)
 	if err == nil {

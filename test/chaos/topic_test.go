@@ -5,7 +5,6 @@ package chaos_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -170,14 +169,14 @@ func TestObservers_ChurnDeliversEachMessageOnce(t *testing.T) {
 	for churner := range churners {
 		churning.Go(func() {
 			for range rounds { // the first two members of each group never leave
-				i := rand.IntN(len(workers)/churners)*churners + churner
+				i := harness.Random(t).IntN(len(workers)/churners)*churners + churner
 				if i < groups*size && i%size < 2 {
 					continue
 				}
 				if err := workers[i].Dispose(t.Context()); err != nil {
 					t.Errorf("disposing: %v", err)
 				}
-				pause(t.Context(), time.Duration(rand.IntN(50))*time.Millisecond)
+				pause(t.Context(), time.Duration(harness.Random(t).IntN(50))*time.Millisecond)
 				workers[i] = join(i, fmt.Sprint("o", i))()
 			}
 		})
@@ -215,7 +214,7 @@ func TestFanOut_DeliversOnceAcrossMeshKills(t *testing.T) {
 	}
 	stop, _ := startPublishing(t, m, c.topic, 8)
 	for range kills {
-		target := c.total() + 1 + rand.IntN(3000)
+		target := c.total() + 1 + harness.Random(t).IntN(3000)
 		harness.Await(t, "more deliveries", func() bool { return c.total() >= target })
 		m.Kill()
 		m.Restart()
@@ -247,7 +246,7 @@ func TestListeners_StayBoundAcrossMeshKills(t *testing.T) {
 			dying[i] = harness.StartWorker(t, harness.WorkerSpec{URL: m.URL, Topic: c.topic, Listen: true})
 			dying[i].Delivery() // proves that the listener is bound
 		}
-		target := c.total() + 1 + rand.IntN(1000)
+		target := c.total() + 1 + harness.Random(t).IntN(1000)
 		harness.Await(t, "more deliveries", func() bool { return c.total() >= target })
 		m.Kill()
 		for _, w := range dying {

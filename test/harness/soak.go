@@ -6,8 +6,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 // Soak returns the duration of soak tests from WAYBILL_SOAK, or 0 in an ordinary run.
@@ -54,17 +57,13 @@ func Kills(t testing.TB) int {
 	return n
 }
 
-// Random returns a source of random choices and logs its seed. The seed is WAYBILL_SEED, or random
-// if that is not set.
+// generators maps each test to a function that returns its generator.
+var generators sync.Map
+
+// Random returns the test's source of random choices, seeded by package testseed. All calls with the
+// same t return the same generator, which is safe for concurrent use.
 func Random(t testing.TB) *rand.Rand {
 	t.Helper()
-	seed := rand.Uint64()
-	if text := os.Getenv("WAYBILL_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("WAYBILL_SEED: %v", err)
-		}
-	}
-	t.Logf("to repeat the random choices, set WAYBILL_SEED=%d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
+	get, _ := generators.LoadOrStore(t, sync.OnceValue(func() *rand.Rand { return testseed.Random(t) }))
+	return get.(func() *rand.Rand)()
 }

@@ -4,7 +4,6 @@ package pulsar_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -31,7 +30,7 @@ routes:
 	for range harness.Rounds(t, 3, 20) {
 		for _, name := range []string{"router-1", "retry-1"} {
 			for _, l := range loads {
-				l.Progress(rand.Int64N(50))
+				l.Progress(harness.Random(t).Int64N(50))
 			}
 			service := m.Instance(name)
 			restart := func() {

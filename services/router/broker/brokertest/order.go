@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/testseed"
 )
 
 // fifo returns a FIFO subscription to a route.
@@ -221,8 +222,7 @@ func (s *suite) fifoWorkerLost() {
 // observer shares the topic.
 func (s *suite) fifoObserved() {
 	const groups, each = 3, 15
-	seed := uint64(time.Now().UnixNano())
-	s.Logf("seed %d", seed)
+	seed := testseed.Seed(s.T)
 	topic := s.topic()
 	var handlers sync.WaitGroup
 	checkers := map[string]*orderChecker{}
@@ -404,8 +404,7 @@ func (s *suite) blockedOverRestart() {
 // concurrently.
 func (s *suite) fifoRandom() {
 	const groups, each = 7, 30
-	seed := uint64(time.Now().UnixNano())
-	s.Logf("seed %d", seed)
+	seed := testseed.Seed(s.T)
 	c := newOrderChecker(s)
 	var handlers sync.WaitGroup
 	for i := range 3 {

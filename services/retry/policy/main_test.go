@@ -1,0 +1,12 @@
+package policy_test
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
+)
+
+func TestMain(m *testing.M) {
+	testseed.ConfigureRapid()
+	m.Run()
+}
