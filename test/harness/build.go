@@ -84,7 +84,7 @@ func (b *Build) compile(t testing.TB, flags []string, programs ...string) string
 	return b.dirs[programs[0]]
 }
 
-// build builds programs in a directory under bin that all test packages share. It hard-links them
+// build builds programs in a cache directory that all test packages share. It hard-links them
 // into a private directory, so that a rebuild by another package does not affect running tests.
 // removeBuilt deletes the private directory.
 func (b *Build) build(flags, programs []string) (dir string, err error) {
@@ -92,11 +92,12 @@ func (b *Build) build(flags, programs []string) (dir string, err error) {
 	if b == Current && racePrograms {
 		name, flags = name+"-race", append(flags, "-race")
 	}
-	root, err := repositoryRoot()
+	cache, err := toolcache.Dir()
 	if err != nil {
 		return "", err
 	}
-	shared := filepath.Join(root, "bin", "tests", name)
+	// Checkouts can share the directory, because go build replaces a program whose inputs differ.
+	shared := filepath.Join(cache, "programs", name)
 	if err := os.MkdirAll(shared, 0o755); err != nil {
 		return "", err
 	}

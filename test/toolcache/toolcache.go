@@ -44,15 +44,25 @@ func (p Program) Path(ctx context.Context) (string, error) {
 	return filepath.Join(dir, "bin", p.Command), nil
 }
 
+// Dir creates and returns the directory that holds the cached tools and programs. If the user has no
+// writable cache directory, as is common in a container, Dir uses a directory inside GOCACHE.
+func Dir() (string, error) {
+	const name = "waybill-tests"
+	cache, err := os.UserCacheDir()
+	if err == nil {
+		err = os.MkdirAll(filepath.Join(cache, name), 0o755)
+	}
+	if fallback := os.Getenv("GOCACHE"); err != nil && filepath.IsAbs(fallback) {
+		cache, err = fallback, os.MkdirAll(filepath.Join(fallback, name), 0o755)
+	}
+	return filepath.Join(cache, name), err
+}
+
 // Install returns a cache directory that fill has populated. Only the first process on the machine
 // that needs this kind and list of packages calls fill, with a directory that does not exist yet.
 func Install(kind string, packages []string, fill func(dir string) error) (dir string, err error) {
-	cache, err := os.UserCacheDir()
+	root, err := Dir()
 	if err != nil {
-		return "", err
-	}
-	root := filepath.Join(cache, "waybill-tests")
-	if err := os.MkdirAll(root, 0o755); err != nil {
 		return "", err
 	}
 	lock, err := Lock(filepath.Join(root, "lock"))
