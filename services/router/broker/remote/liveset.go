@@ -124,10 +124,7 @@ func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 	}
 	s.untrack(v)
 	s.retryStates.deleteRetryState(v)
-	s.ledger.Count(v.queue.queue, counter, 1)
-	if !v.own { // an external message was never counted as published
-		s.ledger.Count(v.queue.queue, ledger.Surplus, 1)
-	}
+	s.countSettled(v, counter)
 	if v.own && then == nil {
 		s.acknowledge(v, nil)
 		return
@@ -145,6 +142,18 @@ func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 			}
 		})
 	})
+}
+
+// countSettled counts the end of a message. A message that was never counted as published, or whose end was
+// already counted when its queue was deleted, is also counted as surplus to keep the counters balanced.
+func (s *liveSet) countSettled(v *liveMessage, counter broker.Counter) {
+	if v.queue.deleted && counter == ledger.Discarded {
+		return
+	}
+	s.ledger.Count(v.queue.queue, counter, 1)
+	if !v.own || v.queue.deleted {
+		s.ledger.Count(v.queue.queue, ledger.Surplus, 1)
+	}
 }
 
 // acknowledge settles the delivery in its session and remembers it for a while, in case the

@@ -26,6 +26,7 @@ func (s *topology) DeleteQueue(queue string) {
 	if p == nil {
 		return
 	}
+	p.deleted = true
 	s.owner.inTransit.deleteQueue(queue)
 	if p.consumer != nil {
 		p.consumer.Stop()

@@ -50,6 +50,8 @@ type queueState struct {
 	arrivals int // deliveries received by this shard owner
 	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
 	followsRemoval bool
+	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
+	deleted bool
 
 	pendingCopies int   // unsettled messages whose retry or dead letter is being written
 	copyErr       error // the result of the latest such write
