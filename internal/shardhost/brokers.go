@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
@@ -14,6 +15,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
+
+// brokerRequestTimeout frees the handler of a request whose reply was lost. It is long because one request can
+// redrive a whole queue.
+const brokerRequestTimeout = time.Hour
 
 // QueryRouterShards sends a request about external brokers, such as RabbitMQ, to the router shard
 // of queue, or to all router shards if queue is "". If a shard has no owner and external brokers
@@ -30,6 +35,8 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 	if queue != "" {
 		shards = []string{in.ForQueue(queue)}
 	}
+	ctx, cancel := context.WithTimeout(ctx, brokerRequestTimeout)
+	defer cancel()
 	replies := make([]*R, len(shards))
 	group, groupCtx := errgroup.WithContext(ctx)
 	for i, shard := range shards {

@@ -27,6 +27,8 @@ func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger
 	if topic == "" {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	message := found[0].Message
 	var document filter.Document
 	payload := document.Input(message.Body)

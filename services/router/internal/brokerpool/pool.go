@@ -22,6 +22,7 @@ import (
 
 const (
 	configRetryInterval       = 250 * time.Millisecond
+	configTimeout             = 10 * time.Second
 	brokerConnectTimeout      = 6 * time.Second
 	unusedBrokerTTL           = 30 * time.Second // how long an unused connection stays open
 	brokerMaintenanceInterval = 500 * time.Millisecond
@@ -72,7 +73,7 @@ func (pl *Pool) HasBrokers() bool { return len(pl.Current().Connected) > 0 }
 // message stored on the wrong broker would never be delivered.
 func AwaitConfig(ctx context.Context, conn *nats.Conn) (protocol.StoredConfig, error) {
 	for {
-		stored, err := mesh.Query[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+		stored, err := readConfig(ctx, conn)
 		if err == nil {
 			return stored, nil
 		}
@@ -80,6 +81,15 @@ func AwaitConfig(ctx context.Context, conn *nats.Conn) (protocol.StoredConfig, e
 			return stored, protocol.Errorf(protocol.CodeUnavailable, "failed to read the mesh configuration from the registry (%v): start the registry", err)
 		}
 	}
+}
+
+// readConfig requests the configuration once. It has its own timeout, because the reply can be lost and the
+// context of a request handler has no deadline.
+func readConfig(ctx context.Context, conn *nats.Conn) (protocol.StoredConfig, error) {
+	ctx, cancel := context.WithTimeout(ctx, configTimeout)
+	defer cancel()
+	// ctx may name the user who changed the configuration, and users receive masked passwords.
+	return mesh.Query[protocol.StoredConfig](mesh.WithUser(ctx, ""), conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 }
 
 // Close closes all connections.
@@ -167,8 +177,7 @@ func (pl *Pool) Sync(ctx context.Context, revision uint64) error {
 	if pl.Current().Revision >= revision {
 		return nil
 	}
-	// ctx may name the user who changed the configuration, and users receive masked passwords.
-	stored, err := mesh.Query[protocol.StoredConfig](mesh.WithUser(ctx, ""), pl.opts.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := readConfig(ctx, pl.opts.Conn)
 	if err != nil {
 		return err
 	}
