@@ -69,8 +69,8 @@ type Options struct {
 	// Listen is the HTTP address as host:port. Port 0 selects a free port. The host must be a
 	// loopback address, unless Auth and TLS or else Insecure are set. The default is DefaultListen.
 	Listen string
-	// BeforeListen, if not nil, is called immediately before the gateway binds Listen.
-	BeforeListen func()
+	// Bind opens the listener for the address Listen. The default is net.ListenConfig.Listen.
+	Bind func(ctx context.Context, network, address string) (net.Listener, error)
 	// OwnServices limits /readyz to the service instances named Instance. A cluster node sets it, so
 	// that it stays ready while another node is not.
 	OwnServices bool
@@ -315,10 +315,11 @@ func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
 func (s *Service) listen(ctx context.Context, server *http.Server) error {
-	if s.o.BeforeListen != nil {
-		s.o.BeforeListen()
+	bind := s.o.Bind
+	if bind == nil {
+		bind = new(net.ListenConfig).Listen
 	}
-	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", s.o.Listen)
+	l, err := bind(ctx, "tcp", s.o.Listen)
 	if err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}

@@ -93,9 +93,9 @@ type Options struct {
 	// BrokerSecrets is the directory of the files that broker URLs refer to as {file:NAME}. If it is
 	// empty, they cannot refer to files.
 	BrokerSecrets string
-
-	// newBroker creates the client of a remote broker. Tests replace it with a fake.
-	newBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
+	// NewBroker creates the client of a remote broker. The default selects one of drivers.All and
+	// resolves the secrets in its options.
+	NewBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
 }
 
 // DefaultStallThreshold is the default of Options.StallThreshold.
@@ -142,8 +142,8 @@ func New(o Options) (*Service, error) {
 	if err := cmp.Or(layout.CheckShards(o.Shards), scope.CheckToken(o.Instance)); err != nil {
 		return nil, err
 	}
-	if o.newBroker == nil {
-		o.newBroker = drivers.WithSecrets(o.BrokerSecrets)
+	if o.NewBroker == nil {
+		o.NewBroker = drivers.WithSecrets(o.BrokerSecrets)
 	}
 	return &Service{opts: o, gate: format.NewGate(format.Current()), log: o.Logger.With("service", serviceName), done: make(chan struct{})}, nil
 }

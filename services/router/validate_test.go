@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"log/slog"
 	"maps"
 	"strings"
 	"testing"
@@ -102,7 +103,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	})
 	f.startRouter("a", func(o *router.Options) {
 		o.Shards = 1
-		o.UseBroker(minimalBroker{})
+		o.NewBroker = func(protocol.PlacedBroker, *slog.Logger) (broker.Remote, error) { return minimalBroker{}, nil }
 	})
 	refused := func(what string, err error) {
 		t.Helper()

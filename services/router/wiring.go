@@ -59,7 +59,7 @@ func (s *Service) wire(context.Context) error {
 		Logger: o.Logger, // the manager adds the service attribute itself
 	})
 	env.Brokers = brokerpool.New(brokerpool.Options{
-		Conn: s.conn, Log: s.log, NewBroker: o.newBroker, OnChange: h.applyPlacement,
+		Conn: s.conn, Log: s.log, NewBroker: o.NewBroker, OnChange: h.applyPlacement,
 		WantedRevision: func() uint64 { return env.Settings.Current().PlacementRevision },
 	})
 	h.view = workers.NewView(workers.Options{

@@ -351,7 +351,11 @@ func (m *Mesh) http() (service, error) {
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts, TraceURL: m.o.TraceURL,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
-		OwnServices: m.nats.IsClustered(), BeforeListen: m.probes.close, MetricsRoutes: m.o.MetricsRoutes,
+		OwnServices: m.nats.IsClustered(), MetricsRoutes: m.o.MetricsRoutes,
+		Bind: func(ctx context.Context, network, address string) (net.Listener, error) {
+			m.probes.close() // the startup probes have served this address until now
+			return new(net.ListenConfig).Listen(ctx, network, address)
+		},
 	}
 	if m.tls != nil {
 		o.TLS = m.tls.ServerConfig()
