@@ -1,0 +1,155 @@
+// Package memory is a message broker in memory, with its driver. The driver is the example in
+// docs/development/write-a-driver.md. The simulation uses the broker to reproduce the timing of real ones:
+// counts that lag, late requeues, and requests that complete after their timeout.
+package memory
+
+import (
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// Broker stores queues for any number of drivers, each of which uses a Link. It is safe for concurrent use.
+type Broker struct {
+	latency time.Duration
+	closed  chan struct{}
+	running sync.WaitGroup
+
+	mu       sync.Mutex // also guards the broker's links and subscriptions
+	queues   map[string]*queue
+	lastID   int
+	countLag time.Duration
+}
+
+// NewBroker returns an empty broker that executes each request after the given latency.
+func NewBroker(latency time.Duration) *Broker {
+	return &Broker{latency: latency, queues: map[string]*queue{}, closed: make(chan struct{})}
+}
+
+// Close stops the broker's links. Close their drivers first.
+func (b *Broker) Close() {
+	close(b.closed)
+	b.running.Wait()
+}
+
+// SetCountLag makes the broker omit each message that it stores from now on from its ready and delayed
+// counts for the time d.
+func (b *Broker) SetCountLag(d time.Duration) { b.locked(func() { b.countLag = d }) }
+
+func (b *Broker) locked(f func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	f()
+}
+
+// queue returns the named queue, which need not have been declared. The caller must hold b.mu, as for all
+// methods of queue.
+func (b *Broker) queue(name string) *queue {
+	if b.queues[name] == nil {
+		b.queues[name] = &queue{broker: b}
+	}
+	return b.queues[name]
+}
+
+// record is a message on the broker.
+type record struct {
+	id           string
+	headers      map[string]string
+	body         []byte
+	due, countAt time.Time
+	dead         bool
+	owner        *subscription // holds the message unsettled, or nil
+	redelivered  bool
+}
+
+func (m *record) isDead() bool    { return m.dead }
+func (m *record) isDelayed() bool { return m.due.After(time.Now()) }
+func (m *record) isReady() bool   { return !m.dead && m.owner == nil && !m.isDelayed() }
+
+// subscription is the broker's side of a consumer. It outlives a lost connection until the broker detects
+// the loss.
+type subscription struct {
+	connection *connection
+	changed    signal
+}
+
+type queue struct {
+	broker        *Broker
+	topic         string
+	exists, fifo  bool
+	records       []*record
+	subscriptions []*subscription // oldest first
+}
+
+func (q *queue) add(m record) {
+	q.broker.lastID++
+	m.id, m.countAt = strconv.Itoa(q.broker.lastID), time.Now().Add(q.broker.countLag)
+	q.records = append(q.records, &m)
+	q.notify()
+}
+
+func (q *queue) remove(id string) {
+	q.records = slices.DeleteFunc(q.records, func(m *record) bool { return m.id == id })
+	q.notify()
+}
+
+func (q *queue) count(match func(*record) bool) (n int64) {
+	for _, m := range q.records {
+		if match(m) {
+			n++
+		}
+	}
+	return n
+}
+
+// take assigns ready messages to s until it holds window of them, and returns the time until the next
+// delayed message is due. A FIFO queue serves only its oldest subscription.
+func (q *queue) take(s *subscription, window int) (batch []record, wait time.Duration) {
+	wait = time.Hour
+	if i := slices.Index(q.subscriptions, s); i < 0 || q.fifo && i > 0 {
+		return nil, wait
+	}
+	window -= int(q.count(func(m *record) bool { return m.owner == s }))
+	for _, m := range q.records {
+		if m.isDelayed() {
+			wait = min(wait, time.Until(m.due))
+		} else if m.isReady() && len(batch) < window {
+			batch = append(batch, *m)
+			m.owner, m.redelivered = s, true
+		}
+	}
+	return batch, wait
+}
+
+// requeue returns the matching unsettled messages to their positions.
+func (q *queue) requeue(match func(*record) bool) {
+	for _, m := range q.records {
+		if m.owner != nil && match(m) {
+			m.owner = nil
+		}
+	}
+	q.notify()
+}
+
+// unsubscribe ends the matching subscriptions and requeues their messages.
+func (q *queue) unsubscribe(match func(*subscription) bool) {
+	q.subscriptions = slices.DeleteFunc(q.subscriptions, match)
+	q.requeue(func(m *record) bool { return match(m.owner) })
+}
+
+func (q *queue) notify() {
+	for _, s := range q.subscriptions {
+		s.changed.notify()
+	}
+}
+
+// signal wakes one goroutine. It must have a capacity of 1.
+type signal chan struct{}
+
+func (s signal) notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
