@@ -346,6 +346,9 @@ linters:
           - unparam
       - path: (^|/)(brokertest|test)/ # test support code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
+      - path: (^|/)test/sim/ # sleeping is exact under fake time
+        linters: [forbidigo]
+        text: time\.Sleep
       - path: (^|/)examples/|(^|/)pkg/(client|typed)/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer

@@ -19,7 +19,7 @@ import (
 // the routers agree on each destination's shard.
 func (s *suite) pipelinedOrder() {
 	const messages = 50
-	c, err := client.Connect(s.callContext(), s.URL, client.Auth(s.producer.auth))
+	c, err := client.Connect(s.callContext(), s.URL, client.Auth(s.producer.auth), client.NATS(s.NATS...))
 	if err != nil {
 		s.Fatal(err)
 	}

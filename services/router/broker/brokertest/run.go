@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -17,6 +19,8 @@ import (
 type Target struct {
 	// URL is the mesh's NATS URL.
 	URL string
+	// NATS holds additional options for every connection that the suite opens.
+	NATS []nats.Option
 	// Broker is the broker name expected in publish acknowledgments.
 	Broker       string
 	Capabilities driver.Capabilities
@@ -244,12 +248,30 @@ var serialCases = []testCase{
 }
 
 // Run runs the suite. Most cases run in parallel, each with its own queues. The cases that disrupt
-// the mesh run afterwards, one at a time.
+// the mesh run afterwards, one at a time. With `go test -short`, only the core cases run.
 func Run(t *testing.T, target Target) {
 	if target.Restart == nil || target.Disconnect == nil || target.SuspendRetry == nil || target.Capabilities.ExternalProducers != (target.Put != nil) {
 		t.Fatal("the target must set Restart, Disconnect and SuspendRetry, and must set Put exactly if the broker supports external producers")
 	}
+	if testing.Short() {
+		runCore(t, target)
+		return
+	}
 	run(t, target, parallelCases, serialCases)
+}
+
+// Cases yields the name and function of every case, for callers that run each case on its own mesh. Under
+// `go test -short`, it yields only the core cases.
+func Cases(yield func(name string, run func(*testing.T, Target)) bool) {
+	all := slices.Concat(parallelCases, serialCases)
+	if testing.Short() {
+		all = filterCoreCases(all)
+	}
+	for _, c := range all {
+		if !yield(c.name, func(t *testing.T, target Target) { c.test(newSuite(t, target, c.name)) }) {
+			return
+		}
+	}
 }
 
 func run(t *testing.T, target Target, together, alone []testCase) {

@@ -112,7 +112,7 @@ func (s *suite) connect(u user) *nats.Conn {
 	if u.name != "" {
 		options = append(options, nats.CustomInboxPrefix(protocol.InboxPrefix+u.name), nats.ErrorHandler(s.onAsyncError))
 	}
-	nc, err := nats.Connect(s.URL, options...)
+	nc, err := nats.Connect(s.URL, append(options, s.NATS...)...)
 	if err != nil {
 		s.Fatalf("connecting: %v", err)
 	}

@@ -124,7 +124,7 @@ func (s *suite) waitExplainsBlocked() {
 func (s *suite) waitCoversScheduled() {
 	s.publish("r", nil, protocol.HeaderDelayMs, "3600000")
 	want := int64(1)
-	if !s.Capabilities.ExternalProducers {
+	if s.Capabilities.UniqueKeys {
 		s.publish("r", nil, protocol.HeaderDelayMs, "3600000", protocol.HeaderUniqueKey, "k")
 		want++
 	}

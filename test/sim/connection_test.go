@@ -1,0 +1,124 @@
+//go:build sim
+
+package sim
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestConnectionCut_HandlerOutcomeStillCounts(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work()
+		result := k.next(f.publish(), 1)
+		k.cut(0)
+		result <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
+}
+
+// Another worker receives the same attempt. The first worker's late outcome is counted as superseded.
+func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		first, id := f.work(), f.publish()
+		late := first.next(id, 1)
+		first.cut(forever)
+		result := f.work().next(id, 1)
+		late <- nil
+		first.heal()
+		result <- nil
+		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
+		harness.Await(f, "a superseded outcome", func() bool { return f.counter(protocol.CountSuperseded) > 0 })
+		if n := f.counter(protocol.CountLost); n != 0 {
+			f.Errorf("got %d lost outcomes, want 0", n)
+		}
+	})
+}
+
+// counter returns the sum of a counter over all instances.
+func (f *fixture) counter(name string) (sum uint64) {
+	all, _, err := f.admin.Stats(f.Context())
+	f.must(err)
+	for _, stats := range all {
+		sum += stats.Counters[name]
+	}
+	return sum
+}
+
+func TestStalledConnection_WorkerExpires(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		first, id := f.work(), f.publish()
+		late := first.next(id, 1)
+		first.stall(both, forever)
+		stalled := time.Now()
+		f.work().next(id, 1) <- nil
+		if took := time.Since(stalled); (took - protocol.KeepaliveTimeout).Abs() > 5*time.Second {
+			f.Errorf("got a redelivery after %v, want about %v", took, protocol.KeepaliveTimeout)
+		}
+		late <- nil
+		first.heal()
+		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
+	})
+}
+
+func TestLostOutcome_IsResent(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work()
+		result := k.next(f.publish(), 1)
+		k.stall(outbound, time.Second)
+		result <- nil
+		second := f.publish()
+		time.Sleep(time.Second - 100*time.Millisecond)
+		k.cut(0)
+		k.next(second, 1) <- nil
+		f.wantTotals(totals{acknowledged: 2})
+	})
+}
+
+func TestLostDelivery_IsRedelivered(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work()
+		k.stall(inbound, forever)
+		id := f.publish()
+		f.awaitQueue("the delivery", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+		k.cut(0)
+		k.heal()
+		k.next(id, 1) <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
+}
+
+// The connection drops before the confirmations arrive.
+func TestPublish_RetryAfterCutIsDeduplicated(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		const n = 100
+		h := f.newHost("publisher")
+		c := f.connect(h)
+		harness.Publish(f, c, client.Queue("warmup", "r"), "") // fetches the shard count while replies still arrive
+		messages := make([]client.Message, n)
+		for i := range messages {
+			messages[i] = client.Message{To: client.Queue("e", "r"), DedupID: strconv.Itoa(i)}
+		}
+		h.stall(inbound, forever)
+		time.AfterFunc(time.Second, func() {
+			h.cut(0)
+			h.heal()
+		})
+		unconfirmed, _ := c.PublishMany(f.Context(), messages)
+		repeated, err := c.PublishMany(f.Context(), messages)
+		f.must(err)
+		for i := range messages {
+			if !isTransient(unconfirmed[i].Err) || !repeated[i].Receipt.Duplicate {
+				f.Fatalf("publish %d: got %v and then %+v, want an error and then a duplicate", i, unconfirmed[i].Err, repeated[i].Receipt)
+			}
+		}
+		f.awaitQueue("one copy of each message", func(q protocol.QueueInfo) bool {
+			return q.Ready == n && q.Counters[protocol.CountDeduplicated] == n
+		})
+	})
+}

@@ -1,0 +1,93 @@
+package model
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func seconds(start, end int64) Interval { return Interval{time.Unix(start, 0), time.Unix(end, 0)} }
+
+// fixture is a valid history of one FIFO group: first fails once and succeeds, and second is rejected.
+type fixture struct {
+	History
+
+	first, second *Message
+}
+
+func newFixture() *fixture {
+	f := &fixture{
+		first:  &Message{ID: "1", Execution: "e", Queue: "q", Group: "g", Publish: seconds(10, 11)},
+		second: &Message{ID: "2", Execution: "e", Queue: "q", Group: "g", Publish: seconds(12, 13), DeadLetters: make([]protocol.DeadLetter, 1)},
+	}
+	f.History = History{MaxAttempts: 2, Backoff: 5 * time.Second, Messages: []*Message{f.first, f.second}}
+	addRun(f.first, 20, 1, protocol.Failed)
+	addRun(f.first, 30, 2, protocol.Acknowledged)
+	addRun(f.second, 40, 1, protocol.Rejected)
+	return f
+}
+
+func addRun(m *Message, start int64, attempt int, outcome protocol.Outcome) *Run {
+	r := &Run{Interval: seconds(start, start+5), Worker: "w", MessageID: m.ID, Attempt: attempt, Outcome: outcome}
+	m.Runs = append(m.Runs, r)
+	return r
+}
+
+func event(kind Kind, target string, at int64) *Event {
+	return &Event{Interval: seconds(at, at), Kind: kind, Target: target, Confirmed: true}
+}
+
+func (f *fixture) add(e *Event) { f.Events = append(f.Events, e) }
+
+func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
+	repeat := func(f *fixture) { addRun(f.second, 50, 1, protocol.Rejected) }
+	redrive := func(f *fixture) { addRun(f.second, 50, 1, protocol.Rejected).Generation = 1 }
+	for _, c := range []struct {
+		want      Rule
+		change    func(*fixture)
+		permitted *Event // makes the changed history valid, unless it is nil
+	}{
+		{Lost, func(f *fixture) { f.second.DeadLetters = nil }, event(Discard, "2", 50)},
+		{Lost, func(f *fixture) { f.second.DeadLetters, f.second.Runs = nil, nil }, event(Purge, "q", 15)},
+		{Lost, func(f *fixture) { f.second.DeadLetters = nil; f.add(event(Purge, "q", 5)) }, nil},
+		{RefusedButStored, func(f *fixture) { f.first.ID, f.first.Code = "", protocol.CodeUnavailable }, nil},
+		{StoredTwice, func(f *fixture) { f.second.Runs[0].MessageID = "3" }, nil},
+		{StoredTwice, func(f *fixture) { f.second.DeadLetters = make([]protocol.DeadLetter, 2) }, nil},
+		{Duplicate, func(f *fixture) { repeat(f); f.add(event(WorkerFault, "w", 48)) }, event(MeshFault, "", 44)},
+		{Duplicate, repeat, event(WorkerFault, "w", 44)},
+		{Duplicate, func(f *fixture) { repeat(f); f.add(event(MeshFault, "", 44)) }, event(WorkerStop, "w", 44)},
+		{Duplicate, func(f *fixture) { repeat(f); f.Remote = true }, event(MeshFault, "", 44)},
+		{WrongAttempt, func(f *fixture) { f.first.Runs[0].Outcome = protocol.Cancelled }, nil},
+		{WrongAttempt, func(f *fixture) { f.MaxAttempts = 1 }, nil},
+		{WrongAttempt, redrive, event(Redrive, "q", 47)},
+		{Early, func(f *fixture) { f.Backoff++ }, event(Release, "q", 27)},
+		{Early, func(f *fixture) { f.second.Due = time.Unix(41, 0) }, event(Release, "q", 27)},
+		{HealthyDeadLetter, func(f *fixture) { f.second.Runs[0].Outcome = protocol.Failed }, nil},
+		{Reordered, func(f *fixture) { f.second.Runs[0].Interval = seconds(26, 27) }, event(Purge, "q", 25)},
+		{Overlap, func(f *fixture) { f.second.Publish, f.second.Runs[0].Interval = f.first.Publish, seconds(31, 32) }, event(WorkerFault, "w", 30)},
+		{IgnoredPause, func(f *fixture) { f.add(event(Pause, "q", 11)) }, event(Resume, "q", 15)},
+		{IgnoredCancel, func(f *fixture) { f.add(event(Cancel, "2", 15)) }, event(WorkerFault, "w", 40)},
+		{IgnoredClose, func(f *fixture) { f.add(event(Close, "e", 11)) }, event(Reopen, "e", 12)},
+		{FalseFinish, func(f *fixture) { f.add(event(Finished, "e", 37)) }, event(PurgeExecution, "e", 36)},
+	} {
+		t.Run(string(c.want), func(t *testing.T) {
+			f := newFixture()
+			f.wantRules(t)
+			c.change(f)
+			f.wantRules(t, c.want)
+			if c.permitted != nil {
+				f.add(c.permitted)
+				f.wantRules(t)
+			}
+		})
+	}
+}
+
+func (f *fixture) wantRules(t *testing.T, want ...Rule) {
+	t.Helper()
+	if got := f.Check(); !slices.EqualFunc(got, want, func(v Violation, r Rule) bool { return v.Rule == r }) {
+		t.Errorf("got the violations %v, want %q", got, want)
+	}
+}

@@ -1,0 +1,154 @@
+//go:build sim
+
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// checkLongHandler checks that a handler runs once although it spans the disruption, the keepalive timeout and
+// the time for which a shard's new owner waits for in-flight reports.
+func checkLongHandler(t *testing.T, disrupt func(*fixture)) {
+	withQueue(t, func(f *fixture) {
+		result := f.work().next(f.publish(), 1)
+		f.work()
+		disrupt(f)
+		time.Sleep(longestFault)
+		result <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
+}
+
+func TestLongHandler_SurvivesMeshRestart(t *testing.T) {
+	checkLongHandler(t, func(f *fixture) {
+		for _, end := range []func(){f.crash, f.crash, f.stop, f.stop, f.crash} {
+			end()
+			f.start()
+		}
+	})
+}
+
+func TestLongHandler_SurvivesRouterRestarts(t *testing.T) {
+	checkLongHandler(t, func(f *fixture) {
+		for n := range protocol.MaxRedeliveries + 5 {
+			f.each("router", pick(f.random, (*instance).crash, (*instance).stop))
+			f.each("router", (*instance).start)
+			if n%5 == 0 {
+				f.awaitReady()
+			}
+		}
+	})
+}
+
+func TestConcurrencyLimit_SurvivesMeshKill(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		const limit, messages = 3, 10
+		k := f.work(client.Concurrency(limit))
+		var running []chan<- error
+		for range limit {
+			running = append(running, k.next(f.publish(), 1))
+		}
+		var waiting []string
+		for range messages - limit {
+			waiting = append(waiting, f.publish())
+		}
+		f.crashAndRestart()
+		for _, id := range waiting { // each completion admits one delivery
+			time.Sleep(time.Second)
+			k.wantNone()
+			running[0] <- nil
+			running = append(running[1:], k.next(id, 1))
+		}
+		for _, result := range running {
+			result <- nil
+		}
+		f.wantTotals(totals{acknowledged: messages})
+	})
+}
+
+func TestAttemptCount_SurvivesMeshKill(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k, id := f.work(client.MaxRetries(3)), f.publish()
+		for attempt := 1; attempt <= 3; attempt++ {
+			result := k.next(id, attempt)
+			f.crash()
+			result <- errScripted
+			f.start()
+		}
+		f.wantTotals(totals{failed: 3, dead: 1})
+		f.crashAndRestart()
+		page, err := f.admin.DeadLetters(f.Context(), admin.DeadLetterQuery{})
+		f.must(err)
+		if d := page.DeadLetters; len(d) != 1 || d[0].Attempts != 3 || d[0].Reason != protocol.ReasonFailed {
+			f.Errorf("got the dead letters %+v, want one with 3 failed attempts", d)
+		}
+	})
+}
+
+func TestBackoff_DoublesUntilDeadLettered(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k, id := f.work(client.MaxRetries(4), client.Backoff(time.Second)), f.publish()
+		k.next(id, 1) <- errScripted
+		for i, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second} {
+			failed := time.Now()
+			k.next(id, i+2) <- errScripted
+			if got := time.Since(failed); got < want || got > want+50*latency {
+				f.Errorf("got a delay of %v before attempt %d, want %v", got, i+2, want)
+			}
+		}
+		f.wantTotals(totals{failed: 4, dead: 1})
+	})
+}
+
+func TestFIFOBackoff_ReleaseSurvivesCrash(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		first, second, k := f.publish(), f.publish(), f.work(client.FIFO(), client.Backoff(time.Hour))
+		k.next(first, 1) <- errScripted
+		f.awaitQueue("the backoff", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountRetried] == 1 })
+		f.must(k.client.Close(f.Context()))
+		f.crashAndRestart()
+		page, err := f.admin.DelayedMessages(f.Context(), nil, 10)
+		if m := page.Messages; len(m) != 1 || m[0].MessageID != first || m[0].Error != errScripted.Error() {
+			f.Fatalf("got the delayed messages %+v (error %v), want %s with its error", m, err, first)
+		}
+		if reply, err := f.admin.ReleaseDelayed(f.Context(), selectQueue(fixtureQueue)); reply.Count != 1 {
+			f.Fatalf("released %d messages (error %v), want 1", reply.Count, err)
+		}
+		f.crashAndRestart()
+		k = f.work(client.FIFO())
+		k.next(first, 2) <- nil
+		k.next(second, 1) <- nil
+	})
+}
+
+// The mesh is killed while the first stage runs, and again between the two stages.
+func TestExecutionWait_SurvivesMeshKill(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		result := f.work().next(f.publish(), 1)
+		finished := make(chan error, 1)
+		f.background.Go(func() {
+			_, err := f.producer.WaitExecution(f.Context(), "e")
+			finished <- err
+		})
+		crash := func(when string) {
+			time.Sleep(time.Second)
+			f.crashAndRestart()
+			if time.Sleep(longestFault); len(finished) > 0 {
+				f.Fatalf("the wait returned %s: %v", when, <-finished)
+			}
+		}
+		crash("during the first stage")
+		harness.Publish(f, f.producer, client.Queue("e", "next"), "")
+		result <- nil
+		crash("between the stages")
+		next, _ := harness.WorkManually(f, f.producer, "e", "next")
+		harness.Receive(f, "the second stage", next).End <- nil
+		f.must(harness.Receive(f, "the end of the wait", finished))
+	})
+}

@@ -1,0 +1,67 @@
+//go:build sim
+
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/testseed"
+)
+
+var searchTime = flag.Duration("search", 0, "real time for which TestSearch tries consecutive seeds; the default is one seed")
+
+const stepsPerRun = 25
+
+// TestSearch runs random operations and faults until the search time is over. It fails for every violation
+// that is not a known finding.
+func TestSearch(t *testing.T) {
+	var runs, faults int
+	found := map[string]int{} // runs by known finding
+	for seed, start := testseed.Seed(t), time.Now(); runs == 0 || time.Since(start) < *searchTime; seed++ {
+		b := backends[seed%uint64(len(backends))]
+		runs++
+		t.Run(fmt.Sprint(b, "/", seed), func(t *testing.T) {
+			simulate(t, seed, b, func(w *world) {
+				l := startWorkload(w, 3)
+				l.withTraffic(func() { faults += l.runRandomSteps() })
+				for name := range l.classify(l.finish()) {
+					found[name]++
+				}
+			})
+		})
+	}
+	t.Logf("%d runs with %d faults", runs, faults)
+	for _, name := range slices.Sorted(maps.Keys(found)) {
+		t.Logf("known finding %s: %d runs", name, found[name])
+	}
+}
+
+// runRandomSteps aims random faults at random operations and returns the number of faults. Each run uses only
+// a few kinds of both, because a race usually needs the same kinds several times in a row.
+func (l *workload) runRandomSteps() (injected int) {
+	faults := slices.Concat(hostFaults, []fault{crashFault}, meshFaults)
+	if l.history.Remote {
+		faults = append(faults, brokerFaults...)
+	}
+	ops, faults := subset(l.world, operations, 4), subset(l.world, faults, 3)
+	for range stepsPerRun {
+		d := pick(l.random, 300*time.Millisecond, 2*time.Second, 4*time.Second, 7*time.Second, longestFault)
+		if l.interrupt(pick(l.random, ops...), pick(l.random, faults...), d) {
+			injected++
+		}
+		time.Sleep(upTo(l.random, d+3*time.Second))
+	}
+	return injected
+}
+
+func subset[T any](w *world, all []T, n int) (some []T) {
+	for _, i := range w.random.Perm(len(all))[:n] {
+		some = append(some, all[i])
+	}
+	return some
+}

@@ -1,0 +1,339 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/test/sim/model"
+)
+
+const (
+	maxAttempts    = 3
+	backoff        = 500 * time.Millisecond
+	handlerTimeout = 30 * time.Minute
+	requestTimeout = 30 * time.Second
+	// aftermath is how long a failed request or an ended fault may still take effect.
+	aftermath = 30 * time.Second
+
+	mainExecution = "main" // is never closed
+	topic         = "events"
+	jobQueue      = "jobs"
+)
+
+// The rules that need a running mesh, in addition to those of package model.
+const (
+	splitState model.Rule = "the registry and the shards disagree on whether an execution is closed"
+	notDrained model.Rule = "a queue did not drain"
+	unbalanced model.Rule = "the mesh's counters do not match its messages"
+)
+
+var (
+	consumerGroups = []string{"audit", "billing"}
+	// stages are the routes of the executions other than mainExecution.
+	stages = []string{"parse", "index"}
+
+	standardQueue = route(mainExecution, "standard")
+	fifoQueue     = destination{to: client.Queue(mainExecution, "fifo"), execution: mainExecution, queues: []string{scope.ScopedName(mainExecution, "fifo")}, fifo: true}
+	// scratchQueue takes the operations that delete whole queues, which would hide losses in the others.
+	scratchQueue = route(mainExecution, "scratch")
+	namedQueue   = destination{to: client.Job(jobQueue, protocol.DefaultNamespace, jobQueue), queues: []string{scope.JobsQueue(jobQueue)}, fifo: true}
+	sharedTopic  = destination{to: client.Topic(topic), queues: []string{groupQueue(consumerGroups[0]), groupQueue(consumerGroups[1])}}
+	destinations = []destination{standardQueue, fifoQueue, scratchQueue, namedQueue, sharedTopic}
+)
+
+// destination is the target of a publish.
+type destination struct {
+	to        client.Destination
+	execution string
+	queues    []string // the full names of the queues that receive the message
+	fifo      bool
+}
+
+func route(execution, name string) destination {
+	return destination{to: client.Queue(execution, name), execution: execution, queues: []string{scope.ScopedName(execution, name)}}
+}
+
+func groupQueue(group string) string {
+	name, _ := scope.Ledger{}.Format(scope.GroupName(topic, group)) // the names are valid constants
+	return name
+}
+
+// script is a payload. It determines how handlers treat the message until it is redriven.
+type script struct {
+	Serial   int           `json:"n"`
+	Group    string        `json:"group,omitempty"`
+	Delay    time.Duration `json:"delay,omitempty"`
+	Duration time.Duration `json:"duration,omitempty"` // of each run
+	Failures int           `json:"failures,omitempty"`
+	Reject   bool          `json:"reject,omitempty"` // after the failures
+}
+
+func (s script) outcome(d *client.Delivery) (protocol.Outcome, error) {
+	switch {
+	case d.Generation == 0 && d.Attempt <= s.Failures:
+		return protocol.Failed, errScripted
+	case d.Generation == 0 && s.Reject:
+		return protocol.Rejected, client.Reject(errScripted)
+	}
+	return protocol.Acknowledged, nil
+}
+
+var errScripted = errors.New("scripted failure")
+
+func randomScript(r *rand.Rand, d destination) script {
+	s := script{Failures: pick(r, 0, 0, 0, 0, 1, 1, 2, maxAttempts), Reject: r.IntN(10) == 0, Duration: upTo(r, 20*time.Millisecond)}
+	if r.IntN(12) == 0 {
+		s.Duration, s.Failures = upTo(r, 30*time.Second), min(s.Failures, 1)
+	}
+	if d.fifo {
+		s.Group = pick(r, "a", "b", "c")
+	} else if d.execution != "" && r.IntN(6) == 0 {
+		s.Delay = upTo(r, 10*time.Second)
+	}
+	return s
+}
+
+func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
+
+func upTo(r *rand.Rand, limit time.Duration) time.Duration {
+	return time.Duration(r.Int64N(int64(limit)))
+}
+
+// workload is an application on a world: a producer, an operator and workers. It records their history.
+type workload struct {
+	*world
+
+	clientHost *host // of the producer and the operator
+	producer   *client.Client
+	operator   *admin.Client
+	workers    []*worker      // in order of deployment
+	executions []string       // those that operations may close
+	pending    sync.WaitGroup // the requests and faults in progress
+
+	mu       sync.Mutex
+	history  model.History
+	messages map[[2]string]*model.Message // by queue and payload
+}
+
+func startWorkload(w *world, workers int) *workload {
+	l := &workload{
+		world: w, clientHost: w.newHost("client"), messages: map[[2]string]*model.Message{},
+		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, Remote: w.config != nil},
+	}
+	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
+	w.Cleanup(l.pending.Wait)
+	_, err := l.producer.Define(w.Context(), jobQueue, client.QueueConfig{GroupField: "group", MaxRetries: maxAttempts, Backoff: backoff, Timeout: handlerTimeout})
+	w.must(err)
+	for range workers {
+		l.deploy()
+	}
+	l.pending.Wait()
+	return l
+}
+
+func (l *workload) locked(f func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f()
+}
+
+// publish publishes a message and records the result.
+func (l *workload) publish(d destination, s script) (id string) {
+	var opts []client.PublishOption
+	var due time.Time
+	if s.Delay > 0 {
+		due = time.Now().Add(s.Delay).Truncate(time.Millisecond)
+		opts = append(opts, client.DeliverAt(due))
+	}
+	if s.Group != "" && d.execution != "" {
+		opts = append(opts, client.MessageGroup(s.Group))
+	}
+	var payload []byte
+	var copies []*model.Message
+	l.locked(func() {
+		s.Serial = len(l.messages)
+		payload, _ = json.Marshal(s)
+		for _, queue := range d.queues {
+			m := &model.Message{Payload: string(payload), Execution: d.execution, Queue: queue, Group: s.Group, Due: due, Publish: model.Since(time.Now())}
+			l.messages[[2]string{queue, m.Payload}], copies = m, append(copies, m)
+		}
+		l.history.Messages = append(l.history.Messages, copies...)
+	})
+	receipt, err := l.producer.Publish(l.Context(), d.to, payload, opts...)
+	if err == nil {
+		id = receipt.MessageID
+	} else if !isTransient(err) && (protocol.CodeOf(err) != protocol.CodeExecutionClosed || d.execution == mainExecution) {
+		l.Errorf("publishing to %s: %v", d.queues, err)
+	}
+	l.locked(func() {
+		for _, m := range copies {
+			m.Publish.End, m.ID, m.Code = time.Now(), id, protocol.CodeOf(err)
+		}
+	})
+	return id
+}
+
+func isTransient(err error) bool {
+	return slices.Contains([]protocol.Code{protocol.CodeUnavailable, protocol.CodeTimeout}, protocol.CodeOf(err))
+}
+
+// publishRandom starts a publish with a random script.
+func (l *workload) publishRandom(r *rand.Rand, d destination) {
+	s := randomScript(r, d)
+	l.pending.Go(func() { l.publish(d, s) })
+}
+
+// withTraffic publishes about four messages per second while f runs.
+func (l *workload) withTraffic(f func()) {
+	ctx, stop := context.WithCancel(l.Context())
+	defer stop()
+	r := rand.New(rand.NewPCG(l.random.Uint64(), 0))
+	l.pending.Go(func() {
+		for sleep(ctx, upTo(r, 500*time.Millisecond)) {
+			l.publishRandom(r, pick(r, destinations...))
+		}
+	})
+	f()
+}
+
+// record adds an event that may have taken effect from start until the time linger from now.
+func (l *workload) record(kind model.Kind, target string, start time.Time, linger time.Duration) {
+	e := &model.Event{Kind: kind, Target: target, Interval: model.Interval{Start: start, End: time.Now().Add(linger)}, Confirmed: linger == 0}
+	l.locked(func() { l.history.Events = append(l.history.Events, e) })
+}
+
+// request sends an administrative request and records it. As the documentation advises, it repeats the
+// request after UNAVAILABLE or TIMEOUT.
+func request[Q, R any](l *workload, kind model.Kind, target string, send func(context.Context, Q) (R, error), q Q) (err error) {
+	for range 10 {
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
+		_, err = send(ctx, q)
+		cancel()
+		l.trace.add("%s %s returned after %v: %v", kind, target, time.Since(start).Round(time.Millisecond), err)
+		if err == nil {
+			l.record(kind, target, start, 0)
+		} else {
+			l.record(kind, target, start, aftermath)
+		}
+		if !isTransient(err) || !sleep(l.Context(), time.Second) {
+			break
+		}
+	}
+	refusals := []protocol.Code{protocol.CodeNotFound, protocol.CodeConflict}
+	if kind == model.Cancel && l.history.Remote {
+		refusals = append(refusals, protocol.CodeUnsupported)
+	}
+	if err != nil && !isTransient(err) && !slices.Contains(refusals, protocol.CodeOf(err)) {
+		l.Errorf("%s %s: %v", kind, target, err)
+	}
+	return err
+}
+
+// finish waits for the mesh to recover and drain, and returns the violations of the whole run.
+func (l *workload) finish() (violations []model.Violation) {
+	l.pending.Wait()
+	l.start()
+	paused, err := l.admin.PausedQueues(meshtest.Context(l))
+	l.must(err)
+	for _, queue := range paused { // a pause that timed out can take effect after the resume
+		l.must(l.resume(queue))
+	}
+	if err := poll(l.checkDrained); err != nil {
+		violations = append(violations, model.Violation{Rule: notDrained, Detail: err.Error()})
+	}
+	if err := poll(l.checkBalanced); err != nil {
+		violations = append(violations, model.Violation{Rule: unbalanced, Detail: err.Error()})
+	}
+	l.collectDeadLetters()
+	l.locked(func() { violations = append(violations, l.history.Check()...) })
+	deadline := time.Now().Add(time.Minute)
+	for _, execution := range l.executions {
+		err := l.checkAgreement(execution)
+		if err != nil && sleep(l.Context(), time.Until(deadline)) { // the registry may still be resending a close
+			err = l.checkAgreement(execution)
+		}
+		if err != nil {
+			violations = append(violations, model.Violation{Rule: splitState, Execution: execution, Detail: err.Error()})
+		}
+	}
+	return violations
+}
+
+// checkDrained returns an error unless the queues are empty for longer than the remote broker can hide messages.
+func (l *workload) checkDrained() error {
+	quiet := time.Second
+	if l.history.Remote {
+		quiet = longestFault
+	}
+	for end := time.Now().Add(quiet); !time.Now().After(end); time.Sleep(quiet / 4) {
+		queues, err := l.queues()
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(queues, isBusy); i >= 0 {
+			return fmt.Errorf("%+v", queues[i])
+		}
+	}
+	return nil
+}
+
+func isBusy(q protocol.QueueInfo) bool {
+	return q.Ready+q.InFlight+q.Delayed+q.InHandover > 0 || q.PartialReason != ""
+}
+
+// checkBalanced accepts an inconclusive result, which a router crash causes on a remote broker.
+func (l *workload) checkBalanced() error {
+	r, err := l.admin.Reconcile(meshtest.Context(l))
+	if err == nil && (len(r.Gaps) > 0 || len(r.Unchecked) > 0 || r.Missing > 0) {
+		r.Brokers = slices.DeleteFunc(r.Brokers, func(b admin.BrokerBalance) bool { return b.Missing == 0 })
+		err = fmt.Errorf("gaps %+v, unchecked shards %v, %d missing from %+v", r.Gaps, r.Unchecked, r.Missing, r.Brokers)
+	}
+	return err
+}
+
+func (l *workload) collectDeadLetters() {
+	page, err := l.admin.DeadLetters(meshtest.Context(l), admin.DeadLetterQuery{Payloads: 1 << 30})
+	l.must(err)
+	for _, d := range page.DeadLetters {
+		l.update(d.Queue, d.Payload, func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
+	}
+}
+
+// update changes the history of a message. It fails the test if the message was misrouted or corrupted.
+func (l *workload) update(queue string, payload []byte, change func(*model.Message)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if m := l.messages[[2]string{queue, string(payload)}]; m != nil {
+		change(m)
+	} else {
+		l.Errorf("%s has the message %q, which was never published to it", queue, payload)
+	}
+}
+
+// checkAgreement returns an error unless the shards refuse publishes exactly if the execution is listed as closed.
+func (l *workload) checkAgreement(execution string) error {
+	page, err := l.admin.ClosedExecutions(meshtest.Context(l), protocol.ExecutionsRequest{Limit: 500})
+	l.must(err)
+	closed := slices.ContainsFunc(page.Executions, func(e protocol.Execution) bool { return e.Execution == execution })
+	for i := range 3 * routerShards {
+		_, err := l.producer.Publish(l.Context(), client.Queue(execution, fmt.Sprint("probe-", i)), nil)
+		if refused := protocol.CodeOf(err) == protocol.CodeExecutionClosed; refused != closed {
+			return fmt.Errorf("%s: listed as closed is %t, but a publish returned the code %q", execution, closed, protocol.CodeOf(err))
+		}
+	}
+	return nil
+}
