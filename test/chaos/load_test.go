@@ -27,14 +27,13 @@ const (
 
 // load simulates publishers, workers and an operator, and records their actions in an audit.
 type load struct {
-	t               *testing.T
-	mesh            *harness.Mesh
-	client          *client.Client
-	audit           *harness.Audit
-	execution       string
-	decide          func(job, generation, attempt int) protocol.Outcome
-	duration        func(job int) time.Duration
-	externalWorkers bool // the test starts the workers as separate processes
+	t         *testing.T
+	mesh      *harness.Mesh
+	client    *client.Client
+	audit     *harness.Audit
+	execution string
+	decide    func(job, generation, attempt int) protocol.Outcome
+	duration  func(job int) time.Duration
 
 	jobs    atomic.Int64
 	handled atomic.Int64
@@ -52,9 +51,7 @@ func (l *load) start() {
 	l.t.Helper()
 	l.client, l.audit = l.mesh.Connect(), harness.NewAudit()
 	for i := range queues {
-		if !l.externalWorkers {
-			l.work(route(i))
-		}
+		l.work(route(i))
 	}
 	ctx, stop := context.WithCancel(l.t.Context())
 	operating, rest := context.WithCancel(ctx)

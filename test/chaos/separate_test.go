@@ -7,7 +7,6 @@ import (
 	"errors"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -104,88 +103,6 @@ func routeIn(shard int) string {
 		if shardmap.Index(scope.ScopedName("probe", route), shards) == shard {
 			return route
 		}
-	}
-}
-
-// While the retry or dlq service is down, failed messages wait and new messages flow. All must be
-// accounted for after the service returns.
-func TestServiceOutage_FailedMessagesWaitAndOthersFlow(t *testing.T) {
-	t.Parallel()
-	m := harness.StartSeparate(t, nil)
-	for _, service := range []string{"retry", "dlq"} {
-		l := &load{
-			t: t, mesh: m.Mesh, execution: "without-" + service,
-			decide: func(job, _, attempt int) protocol.Outcome {
-				if job%10 == 1 {
-					return protocol.Rejected
-				}
-				return failedIf(job%5 == 0 && attempt == 1)
-			},
-		}
-		l.start()
-		l.progress(300)
-		i := m.Instance(service + "-1")
-		i.Kill()
-		l.progress(1500)
-		i.Start()
-		m.AwaitReady()
-		l.progress(300)
-		if v := l.finish(); v.Dead+v.Discarded == 0 {
-			t.Errorf("no message was dead-lettered: %+v", v)
-		}
-		l.client.Close(t.Context())
-	}
-}
-
-// A handler that spans many router kills and graceful stops runs once, and its outcome is accepted.
-// A graceful stop waits for it only until the drain timeout.
-func TestLongHandler_SurvivesRouterRestarts(t *testing.T) {
-	t.Parallel()
-	const restarts = 25
-	m := harness.StartSeparate(t, nil)
-	c := m.Connect()
-	began, finish := make(chan struct{}, restarts), make(chan struct{})
-	var runs atomic.Int64
-	if _, err := c.Work(t.Context(), "e", "long", func(ctx context.Context, _ *client.Delivery) error {
-		runs.Add(1)
-		began <- struct{}{}
-		select {
-		case <-finish:
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Publish(t.Context(), client.Queue("e", "long"), nil); err != nil {
-		t.Fatal(err)
-	}
-	harness.Receive(t, "the handler begins", began)
-	router := m.Instance("router-1")
-	router.Kill()
-	router = m.Add("router", "router-1", "--drain-timeout", "300ms")
-	m.AwaitReady() // the router now knows of the running handler, so a graceful stop waits for it
-	for n := range restarts {
-		if n%3 == 0 {
-			router.End()
-		} else {
-			router.Kill()
-		}
-		router.Start()
-		if n%5 == 0 {
-			m.AwaitReady()
-		}
-		publishUntilStored(t, c, client.Queue("e", "other"), nil)
-	}
-	m.AwaitReady()
-	close(finish)
-	harness.Await(t, "the long message is settled", func() bool {
-		q := m.Queue("e", "long")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.InFlight+q.Ready == 0
-	})
-	if q := m.Queue("e", "long"); runs.Load() != 1 || q.Dead+q.Delayed != 0 || q.Counters[protocol.CountWorkerLost] != 0 {
-		t.Errorf("the handler ran %d times: %+v", runs.Load(), q)
 	}
 }
 

@@ -86,20 +86,11 @@ func (a *Audit) Fault(inject func()) {
 
 // RecordOutcome records the outcome of a delivery. Call it just before the handler returns.
 func (a *Audit) RecordOutcome(d *client.Delivery, o protocol.Outcome) {
-	a.RecordEvent(Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Outcome: o})
-}
-
-// RecordEvent is like RecordOutcome but takes an event reported by a worker process. An outcome
-// reported just before the worker is killed still counts, because the mesh may have received it.
-func (a *Audit) RecordEvent(e Event) {
-	if e.Outcome == "" {
-		return
-	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	m := a.of(e.ID)
-	last := e.Outcome == protocol.Rejected || e.Outcome == protocol.Failed && e.Attempt >= e.MaxRetries
-	m.runs = append(m.runs, run{e.Generation, e.Attempt, e.Outcome, last})
+	m := a.of(d.ID)
+	last := o == protocol.Rejected || o == protocol.Failed && d.Attempt >= d.MaxRetries
+	m.runs = append(m.runs, run{d.Generation, d.Attempt, o, last})
 	m.lastRun = time.Now()
 }
 
