@@ -22,6 +22,8 @@ const (
 	// reconnectMargin replaces auditMargin for the deliveries that precede a reconnect. Most of them were
 	// sent on the previous connection and can no longer arrive.
 	reconnectMargin = 500 * time.Millisecond
+	// recheckMargin is the time that a worker has to read the deliveries that arrived with a report request.
+	recheckMargin = 100 * time.Millisecond
 )
 
 const (
@@ -52,7 +54,7 @@ type Auditor struct {
 	nextAudit int64
 	// audited holds, for each worker with an old delivery, when its latest report was requested.
 	audited map[*workers.Worker]int64
-	// reconnects holds the workers that have reconnected and not sent a report since.
+	// reconnects holds the workers that have reconnected or omitted a delivery, and not sent a report since.
 	reconnects map[*workers.Worker]reconnect
 }
 
@@ -61,13 +63,16 @@ type reconnect struct{ at, requestAt int64 }
 
 // AuditAfterReconnect schedules a report from w, whose connection to this router was interrupted.
 func (au *Auditor) AuditAfterReconnect(w *workers.Worker) {
-	if au.Tracker.InFlightCount() == 0 {
-		return
+	if au.Tracker.InFlightCount() > 0 {
+		au.scheduleReport(w, reconnectMargin)
 	}
+}
+
+func (au *Auditor) scheduleReport(w *workers.Worker, after time.Duration) {
 	if au.reconnects == nil {
 		au.reconnects = make(map[*workers.Worker]reconnect)
 	}
-	au.reconnects[w] = reconnect{at: au.Clock.Now, requestAt: au.Clock.Now + int64(reconnectMargin)}
+	au.reconnects[w] = reconnect{at: au.Clock.Now, requestAt: au.Clock.Now + int64(after)}
 }
 
 // pollReconnected requests the reports that are due after a reconnect. After auditMargin,
@@ -224,7 +229,7 @@ func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reporte
 		delete(au.reconnects, w)
 	}
 	for _, d := range au.Tracker.byWorker(w) {
-		if d.Started < arrived && !reported[au.Tracker.tokenOf(d.Entry)] {
+		if d.Started < arrived && !reported[au.Tracker.tokenOf(d.Entry)] && au.confirmOmission(d, requested) {
 			au.Queues.EntryLogger(d.Entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
 			d.dropSpan()
 			au.Tracker.requeue(d)
@@ -233,10 +238,20 @@ func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reporte
 	au.finishUnreported(w, requested, reported)
 }
 
+// confirmOmission records that a report omits d, and reports whether that is conclusive. One omission is not:
+// after an outage, a buffered delivery and request arrive together, and the worker may read the request first.
+func (au *Auditor) confirmOmission(d *Delivery, requested int64) bool {
+	if d.omittedAt == 0 {
+		d.omittedAt = au.Clock.Now
+		au.scheduleReport(d.Consumer.Worker, recheckMargin)
+	}
+	return requested >= d.omittedAt+int64(recheckMargin)
+}
+
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
 func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
 	for _, d := range au.Tracker.overdueByWorker(w) {
-		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.overdueToken(d)] {
+		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.overdueToken(d)] && au.confirmOmission(d, requested) {
 			au.Tracker.finishOverdue(d)
 		}
 	}

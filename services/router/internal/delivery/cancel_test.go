@@ -14,7 +14,7 @@ func TestCancel_FIFOGroupWaitsForHandler(t *testing.T) {
 	for name, stop := range map[string]func(t *testing.T, f *fixture, sent *nats.Msg){
 		"outcome":     func(_ *testing.T, f *fixture, sent *nats.Msg) { f.reply(sent, protocol.Failed) },
 		"worker lost": func(_ *testing.T, f *fixture, _ *nats.Msg) { f.tracker.HandleWorkerLost(f.worker) },
-		"unreported":  func(t *testing.T, f *fixture, _ *nats.Msg) { f.auditor.applyReport("w", f.Clock.Now, reportOf(t)) },
+		"unreported":  func(t *testing.T, f *fixture, _ *nats.Msg) { f.reportTwice("w", reportOf(t)) },
 	} {
 		for state, age := range map[string]time.Duration{"running": 30 * time.Second, "timed out": 2 * time.Minute} {
 			t.Run(name+"/"+state, func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestCancel_FIFOGroupWaitsForHandler(t *testing.T) {
 				worker, token, canceled := f.tracker.Cancel(e)
 				shardtest.Equal(t, "cancelled at the worker", canceled && worker == f.worker && token == sent.Reply, true)
 				f.Queues.Of(e).MarkFinished(e) // the settlement is committed
-				f.auditor.applyReport("w", f.Clock.Now, reportOf(t, token))
+				f.reportTwice("w", reportOf(t, token))
 				shardtest.Equal(t, "deliveries while the handler runs", len(f.dispatch()), 0)
 
 				stop(t, f, &sent)

@@ -29,6 +29,7 @@ type Delivery struct {
 
 	stage     Stage
 	Started   int64
+	omittedAt int64  // when an in-flight report first omitted it, or 0
 	frame     uint64 // number of the batch it was sent in; 0 if it was sent alone
 	deadlines *deadlineList
 	prev      *Delivery // links in deadlines

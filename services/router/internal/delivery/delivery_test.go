@@ -155,7 +155,7 @@ func TestTracker_TimedOutFIFODeliveryWaitsForItsHandler(t *testing.T) {
 	f.Advance(time.Minute)
 	f.tracker.Expire()
 	f.auditor.Tick()
-	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, sent.Reply))
+	f.reportTwice("w", reportOf(t, sent.Reply))
 	shardtest.Equal(t, "report requests", f.requests, 1)
 	shardtest.Equal(t, "failures while it runs", len(f.failed), 0)
 	f.reply(&sent, protocol.Acknowledged)
@@ -198,6 +198,30 @@ func TestSender_FrameWithoutRespondersIsRequeued(t *testing.T) {
 	shardtest.Equal(t, "unsettled after no responders", f.tracker.UnsettledCount(), 0)
 }
 
+// reportTwice applies a report and its recheck.
+func (f *fixture) reportTwice(worker string, report *nats.Msg) {
+	f.auditor.applyReport(worker, f.Clock.Now, report)
+	f.Advance(recheckMargin)
+	f.auditor.applyReport(worker, f.Clock.Now, report)
+}
+
+// The delivery and two requests were buffered during an outage, and the worker reads the requests first.
+func TestAuditor_RechecksOmissionBeforeRequeueing(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	e := f.Enqueue("q", 0, "m")
+	f.dispatch()
+	f.Advance(2 * auditMargin)
+	f.auditor.Tick()
+	f.auditor.applyReport("w", f.Clock.Now-int64(time.Second), reportOf(t))
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t))
+	f.requests = 0
+	f.Advance(recheckMargin)
+	f.auditor.Tick()
+	shardtest.Equal(t, "rechecks", f.requests, 1)
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(e)))
+	shardtest.Equal(t, "state", queue.StateOf(e), queue.StateInFlight)
+}
+
 func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
 	f := newFixture(t, protocol.Subscription{Concurrency: 3})
 	running, lost := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "lost")
@@ -205,7 +229,7 @@ func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
 	f.Advance(auditMargin + 1)
 	young := f.Enqueue("q", 0, "young")
 	f.dispatch()
-	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	f.reportTwice("w", reportOf(t, f.tokenOf(running)))
 	got := [...]queue.State{queue.StateOf(running), queue.StateOf(lost), queue.StateOf(young)}
 	shardtest.Equal(t, "states", got, [...]queue.State{queue.StateInFlight, queue.StateReady, queue.StateInFlight})
 }
@@ -239,7 +263,7 @@ func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
 	f.Advance(reconnectMargin)
 	f.auditor.Tick()
 	shardtest.Equal(t, "report requests", f.requests, 1)
-	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	f.reportTwice("w", reportOf(t, f.tokenOf(running)))
 	got := [...]queue.State{queue.StateOf(running), queue.StateOf(lost), queue.StateOf(later)}
 	shardtest.Equal(t, "states", got, [...]queue.State{queue.StateInFlight, queue.StateReady, queue.StateInFlight})
 }
@@ -401,7 +425,7 @@ func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
 	f.dispatch()
 	f.auditor.WorkerByID = func(id string) *workers.Worker { return &workers.Worker{ID: id} }
 	f.Advance(2 * auditMargin)
-	f.auditor.applyReport("mallory/w", f.Clock.Now, reportOf(t))
+	f.reportTwice("mallory/w", reportOf(t))
 	shardtest.Equal(t, "in flight at the other worker", f.worker.InFlight.Load(), 1)
 }
 
