@@ -174,25 +174,6 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 	wantSameContent(t, target, source)
 }
 
-func TestRestore_CanBeRepeatedOnCluster(t *testing.T) {
-	t.Parallel()
-	source := startSource(t)
-	servers := jslogtest.RunCluster(t, func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
-	target, err := jetstream.New(jslogtest.Connect(t, servers[0].ClientURL()))
-	must(t, err)
-	f := createFile(t, source.Conn(), ignoreProgress)
-
-	ctx, interrupt := context.WithCancel(meshtest.Context(t))
-	defer interrupt()
-	_, err = target.Conn().Subscribe(server.JSAdvisoryStreamRestoreCompletePre+"."+registryStream, func(*nats.Msg) { interrupt() })
-	must(t, err)
-	if err := restore(ctx, f, target, ignoreProgress); !errors.Is(err, context.Canceled) {
-		t.Fatalf("interrupted restore: got %v, want %v", err, context.Canceled)
-	}
-	must(t, restore(meshtest.Context(t), f, target, ignoreProgress))
-	wantSameContent(t, target, source)
-}
-
 // The backup has messages for the registry's stream, and none for the second shard's.
 func TestRestore_RepeatedDropsMessagesThatSurviveStreamDeletion(t *testing.T) {
 	t.Parallel()

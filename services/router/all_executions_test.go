@@ -1,3 +1,5 @@
+//go:build integration
+
 package router_test
 
 import (

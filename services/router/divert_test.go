@@ -1,3 +1,5 @@
+//go:build integration
+
 package router_test
 
 import (
@@ -11,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router"
 )
 
 const (
@@ -45,9 +46,6 @@ func (f *fixture) jetStream() jetstream.JetStream {
 	f.must(err)
 	return js
 }
-
-// withOneShard makes the router store all queues in one stream.
-func withOneShard(o *router.Options) { o.Shards = 1 }
 
 // readLog returns the frames (one stream message per commit) of a router that has one shard.
 func (f *fixture) readLog() (frames []*jetstream.RawStreamMsg) {

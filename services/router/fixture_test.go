@@ -506,3 +506,6 @@ func (f *fixture) awaitEmpty(route string) protocol.QueueInfo {
 	})
 	return q
 }
+
+// withOneShard makes the router store all queues in one stream.
+func withOneShard(o *router.Options) { o.Shards = 1 }

@@ -1,7 +1,6 @@
 package chaos_test
 
 import (
-	"math/rand/v2"
 	"strconv"
 	"testing"
 	"time"
@@ -10,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-const killsPerRound = 5
+var killsPerRound = harness.Size(2, 5)
 
 // scriptedOutcome derives an outcome from the job number, generation (redrive count) and attempt,
 // so that every job's deliveries are predictable.
@@ -80,10 +79,10 @@ func TestMeshKill_NoLossOrDuplicates(t *testing.T) {
 // Sometimes it also kills the mesh during startup.
 func killAndRestart(l *load) {
 	l.t.Helper()
-	l.progress(1 + rand.Int64N(20)*rand.Int64N(100))
+	l.progress(1 + harness.Random(l.t).Int64N(20)*harness.Random(l.t).Int64N(100))
 	l.mesh.Kill()
-	for rand.IntN(3) == 0 {
-		l.mesh.StartAndKill(time.Duration(rand.IntN(500)) * time.Millisecond)
+	for harness.Random(l.t).IntN(3) == 0 {
+		l.mesh.StartAndKill(time.Duration(harness.Random(l.t).IntN(500)) * time.Millisecond)
 	}
 	l.mesh.Restart()
 }

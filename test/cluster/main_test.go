@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package cluster_test runs clusters of several processes and checks how they form, fail over, are
 // operated and are backed up.
 package cluster_test

@@ -14,5 +14,6 @@ func TestMain(m *testing.M) { harness.Main(m) }
 func TestBuiltin(t *testing.T) {
 	t.Parallel()
 	b := builtin.New(protocol.DurabilityFsync, nil)
-	brokertest.Run(t, Start(t, Options{}).Target(b.Name(), b.Capabilities()))
+	newTarget := func() brokertest.Target { return Start(t, Options{}).Target(b.Name(), b.Capabilities()) }
+	brokertest.RunOnTwoMeshes(t, newTarget(), newTarget())
 }

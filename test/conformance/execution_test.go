@@ -32,7 +32,7 @@ var shardCounts = map[string]int{"router": 16, "retry": 4, "dlq": 4}
 // of deleted queues.
 func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	t.Parallel()
-	const executions = 128
+	executions := harness.Size(16, 128)
 	m := Start(t, Options{Tombstone: 3 * time.Second})
 	before := m.recordsAfter(t, "first", 1)
 	after := m.recordsAfter(t, "run", executions)

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package examples runs the godoc examples of the Go SDK against a real mesh.
 package examples
 

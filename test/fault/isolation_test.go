@@ -1,3 +1,5 @@
+//go:build integration
+
 package fault_test
 
 import (
@@ -222,12 +224,5 @@ func wantRefusal(t *testing.T, nc *nats.Conn, subject string, body any) {
 	}
 	if e := protocol.ParseErrorBody(result.Data); e == nil || e.Code != protocol.CodeInvalidName {
 		t.Errorf("%s %s: got %s, want INVALID_NAME", subject, data, result.Data)
-	}
-}
-
-func wantCode(t *testing.T, what string, err error, code protocol.Code) {
-	t.Helper()
-	if protocol.CodeOf(err) != code {
-		t.Errorf("%s: %v, want %s", what, err, code)
 	}
 }

@@ -4,10 +4,12 @@ package fault_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -95,5 +97,14 @@ func wantDelivery(t *testing.T, d *observedDelivery, id string, attempt, generat
 	t.Helper()
 	if d.ID != id || d.Attempt != attempt || d.Generation != generation {
 		t.Errorf("delivery %s attempt %d generation %d, want %s attempt %d generation %d", d.ID, d.Attempt, d.Generation, id, attempt, generation)
+	}
+}
+
+var errOnPurpose = errors.New("on purpose")
+
+func wantCode(t *testing.T, what string, err error, code protocol.Code) {
+	t.Helper()
+	if protocol.CodeOf(err) != code {
+		t.Errorf("%s: %v, want %s", what, err, code)
 	}
 }

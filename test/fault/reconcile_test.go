@@ -1,3 +1,5 @@
+//go:build integration
+
 package fault_test
 
 import (
@@ -8,7 +10,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -68,17 +69,4 @@ func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 func routerStream(queue string) string {
 	const shards = 16
 	return shardmap.StreamOf(shardmap.Name("router", shardmap.Index(queue, shards)), shards)
-}
-
-// streamsOf returns all streams of a service.
-func streamsOf(t *testing.T, js jetstream.JetStream, service string) (streams []jetstream.Stream) {
-	t.Helper()
-	shards, err := layout.ShardCount(t.Context(), js, service)
-	requireNoError(t, err)
-	for _, name := range shardmap.Streams(service, shards) {
-		stream, err := js.Stream(t.Context(), name)
-		requireNoError(t, err)
-		streams = append(streams, stream)
-	}
-	return streams
 }

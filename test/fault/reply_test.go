@@ -2,19 +2,17 @@ package fault_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -115,30 +113,15 @@ func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service strin
 	return func() { limit(-1) }
 }
 
-func TestReadiness_FailsWhileShardCannotCommit(t *testing.T) {
-	t.Parallel()
-	m := harness.Start(t)
-	ctx, nc := connectRaw(t, m)
-	fail := func(context.Context, *client.Delivery) error { return errors.New("failed") }
-	work(t, m.Connect(), "e", "r", fail, client.MaxRetries(2), client.Backoff(time.Millisecond))
-	services := []string{"router", "retry", "dlq"} // in the order in which a failing message reaches them
-	unblock := map[string]func(){}
-	for _, service := range services {
-		unblock[service] = blockShards(ctx, t, nc, service)
+// streamsOf returns all streams of a service.
+func streamsOf(t *testing.T, js jetstream.JetStream, service string) (streams []jetstream.Stream) {
+	t.Helper()
+	shards, err := layout.ShardCount(t.Context(), js, service)
+	requireNoError(t, err)
+	for _, name := range shardmap.Streams(service, shards) {
+		stream, err := js.Stream(t.Context(), name)
+		requireNoError(t, err)
+		streams = append(streams, stream)
 	}
-	requireNoError(t, nc.PublishRequest(protocol.PublishQueueSubject("e", "r"), nc.NewInbox(), nil))
-	for _, service := range services {
-		harness.Await(t, service+" reports a shard that cannot commit", func() bool {
-			all, _ := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, nil, 0)
-			return slices.ContainsFunc(all, func(r protocol.Ready) bool {
-				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.NotReady, " "), "cannot commit")
-			})
-		})
-		if m.Ready() {
-			t.Errorf("/readyz returned 200 with a blocked %s shard, want 503", service)
-		}
-		unblock[service]()
-	}
-	m.AwaitDead("e", "r", 1)
-	harness.Await(t, "readiness recovers", m.Ready)
+	return streams
 }

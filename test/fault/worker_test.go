@@ -1,7 +1,8 @@
+//go:build integration
+
 package fault_test
 
 import (
-	"errors"
 	"testing"
 	"time"
 
@@ -111,5 +112,3 @@ func TestTerminatedWorker_FinishesInFlightMessages(t *testing.T) {
 		t.Errorf("dead letters: %+v", letters)
 	}
 }
-
-var errOnPurpose = errors.New("on purpose")

@@ -1,3 +1,5 @@
+//go:build integration
+
 package http_test
 
 import (

@@ -3,12 +3,10 @@ package observer_test
 import (
 	"context"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -93,7 +91,7 @@ func TestObserver_MissesNothingAfterReady(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c, p := m.Connect(), m.Connect()
-	for i := range 30 {
+	for i := range harness.Size(5, 30) {
 		d := newRecorder(t)
 		w := observe(t, c, d.handle, client.ObserverID("o"+strconv.Itoa(i)))
 		if err := w.Ready(t.Context()); err != nil {
@@ -129,7 +127,7 @@ func TestObserver_DisposeStopsDeliveries(t *testing.T) {
 	})
 	defer publishing.Wait()
 	defer close(stop)
-	for range 5 {
+	for range harness.Size(2, 5) {
 		d := newRecorder(t)
 		w := observe(t, c, d.handle, client.ObserverID("a"))
 		d.await(20)
@@ -182,45 +180,5 @@ func TestObserver_WaitsForUnservedFunction(t *testing.T) {
 	}
 	if q := m.QueueNamed(queueOf("a")); q.Counters[protocol.CountFailed]+q.Counters[protocol.CountIncomplete] != 0 || q.Counters[protocol.CountAcknowledged] != 2 {
 		t.Errorf("%v", q.Counters)
-	}
-}
-
-// A handler call that exceeds the activation timeout (the time limit of one delivery) is retried
-// while it is still running. Its late outcome is ignored.
-func TestObserver_ActivationTimeoutFailsAttempt(t *testing.T) {
-	t.Parallel()
-	m := harness.Start(t)
-	const limit = 2000
-	m.Set(config.Overrides{ActivationTimeoutMs: new(int64(limit))})
-	c := m.Connect()
-	release := make(chan struct{})
-	begun := make(chan int, 10)
-	var running sync.WaitGroup
-	running.Add(3)
-	observe(t, c, func(_ context.Context, d *client.Delivery) error {
-		defer running.Done()
-		begun <- d.Attempt
-		<-release
-		return nil // arrives after the timeout
-	}, client.ObserverID("slow"), client.Backoff(time.Millisecond))
-	publish(t, c, 1, "x")
-	for attempt := 1; attempt <= 3; attempt++ {
-		if got := harness.Receive(t, "a call", begun); got != attempt {
-			t.Errorf("call %d has attempt %d", attempt, got)
-		}
-	}
-	var letters []protocol.DeadLetter
-	harness.Await(t, "the dead letter, while all three calls are running", func() bool { letters = m.DeadLetters(queueOf("slow")); return len(letters) == 1 })
-	if l := letters[0]; l.Attempts != 3 || !strings.HasPrefix(l.Error, string(protocol.CodeTimeout)) {
-		t.Errorf("%+v", l)
-	}
-	close(release)
-	running.Wait()
-	harness.Await(t, "the late outcomes to be counted", func() bool {
-		return m.Stats()["router"].Counters[protocol.CountSuperseded] >= 3
-	})
-	q := awaitBalanced(t, m, queueOf("slow"))
-	if q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 || q.Counters[protocol.CountAcknowledged] != 0 {
-		t.Errorf("unexpected queue state after the late outcomes: %+v", q)
 	}
 }

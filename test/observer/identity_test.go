@@ -1,3 +1,5 @@
+//go:build integration
+
 package observer_test
 
 import (

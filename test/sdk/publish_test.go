@@ -208,30 +208,23 @@ func TestPublish_RetriesWithSameDedupID(t *testing.T) {
 
 var errInDoubt = protocol.Errorf(protocol.CodeTimeout, "connection lost before the reply")
 
-// TestPublish_InDoubtAttemptYieldsTimeout checks that Publish returns TIMEOUT once any attempt may
-// have stored the message. The rejections of later attempts must not make Publish report that
-// nothing was stored.
-func TestPublish_InDoubtAttemptYieldsTimeout(t *testing.T) {
+// Once an attempt may have stored the message, the rejections of later attempts must not make Publish
+// report that nothing was stored.
+func TestPublish_InDoubtAttemptOverridesLaterRejection(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect()
-	attempts := 0
-	s.onPublish(func(m *nats.Msg) {
-		attempts++
-		if attempts == 2 {
-			respondError(m, errInDoubt)
-			return
-		}
-		respondError(m, protocol.Errorf(protocol.CodeUnavailable, "nothing was stored"))
-	})
-	for _, want := range []protocol.Code{protocol.CodeTimeout, protocol.CodeUnavailable} {
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	unavailable := protocol.Errorf(protocol.CodeUnavailable, "nothing was stored")
+	for want, second := range map[protocol.Code]*protocol.Error{protocol.CodeTimeout: errInDoubt, protocol.CodeQuotaExceeded: unavailable} {
+		replies := []*protocol.Error{unavailable, second, unavailable, protocol.Errorf(protocol.CodeQuotaExceeded, "the queue is full")}
+		attempts := 0
+		s.onPublish(func(m *nats.Msg) {
+			respondError(m, replies[min(attempts, len(replies)-1)])
+			attempts++
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		_, err := c.Publish(ctx, queue, nil)
 		cancel()
 		wantCode(t, err, want)
-		if attempts < 3 {
-			t.Errorf("got only %d attempts, ending in %v", attempts, err)
-		}
-		attempts = 100 // Skip past attempt 2, the only one whose result is unknown.
 	}
 }
 

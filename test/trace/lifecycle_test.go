@@ -1,3 +1,5 @@
+//go:build integration
+
 package trace_test
 
 import (
@@ -13,16 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
-
-// Trace and span ids of the parent contexts in which the test runs commands.
-const (
-	appTrace      = "0af7651916cd43dd8448eb211c80319c"
-	appSpan       = "b7ad6b7169203331"
-	operatorTrace = "4bf92f3577b34da6a3ce929d0e0e4736"
-	operatorSpan  = "00f067aa0ba902b7"
-)
-
-func parent(trace, span string) string { return "00-" + trace + "-" + span + "-01" }
 
 // A message fails twice, is dead-lettered, redriven and handled, with every service and client in
 // its own process. All spans must be connected by parents or links.

@@ -8,7 +8,9 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -31,10 +33,18 @@ func TestMain(m *testing.M) {
 	})
 }
 
-// TestCLI_Scripts runs each testdata/*.txtar script against its own mesh.
+// TestCLI_Scripts runs each testdata/*.txtar script, except the excludedScripts, against its own mesh.
 func TestCLI_Scripts(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob("testdata/*.txtar")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files = slices.DeleteFunc(files, func(file string) bool {
+		return slices.Contains(excludedScripts, strings.TrimSuffix(filepath.Base(file), ".txtar"))
+	})
 	testscript.Run(t, testscript.Params{
-		Dir:   "testdata",
+		Files: files,
 		Setup: startMesh,
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"until": until, "gone": gone, "get": get, "json": isJSON, "serve": serve, "setenv": setenv,
@@ -54,6 +64,7 @@ func startMesh(env *testscript.Env) error {
 		}
 	})
 	env.Setenv("GORACE", "atexit_sleep_ms=0") // otherwise each command sleeps for a second at exit
+	env.Setenv("GOGC", "800")                 // a short command then exits before its first garbage collection
 	env.Setenv("WAYBILL_NATS", m.NATS())
 	env.Setenv("HTTP", m.HTTP())
 	return nil

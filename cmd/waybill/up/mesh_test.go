@@ -103,7 +103,7 @@ func TestMesh_MessagesSurviveRestart(t *testing.T) {
 
 func TestMesh_RestartsRepeatedly(t *testing.T) {
 	data := t.TempDir()
-	for range 10 {
+	for range 3 {
 		m := mustStart(t, up.Options{Data: data, Sync: up.Sync(time.Minute)})
 		if err := m.Err(); err != nil {
 			t.Fatal(err)

@@ -1,0 +1,13 @@
+//go:build !integration
+
+package cli_test
+
+// excludedScripts names the scripts that run only with the build tag "integration". Each command
+// starts a process, so `make test` has no time for all scripts. bench and exec also depend on the speed
+// of the machine.
+var excludedScripts = []string{
+	"all_executions", "audit", "bench", "completion", "confirm", "cron", "demo", "diagnose", "dlq_edit", "exec",
+	"execution", "execution_wait", "expiry", "filtered", "init", "json", "login", "names", "nats", "options",
+	"order", "queue_control", "queue_names", "rate-limit", "revoked_worker", "routes", "schedule", "secrets",
+	"subscriptions", "tasks", "triage", "unique", "users", "watch",
+}

@@ -1,0 +1,6 @@
+//go:build integration
+
+package harness
+
+// Size returns its first argument in `make test`, and its second with the build tag "integration".
+func Size(_, full int) int { return full }
