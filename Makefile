@@ -66,10 +66,12 @@ run-cluster: ## Run the demo on three local nodes and kill one of them halfway
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
 	@bin/waybill demo --cluster $(ARGS)
 
-# These tests mostly wait for timers, so more packages run at once than two cores would suggest.
-# GOGC saves CPU time in the linker and the test binaries. test/harness/cache_inputs.go explains the tag.
-test: ## Run the tests that need only Go (under 5 minutes once compiled)
-	@start=$$(date +%s); result=PASS; GOGC=400 $(GOTEST) -tags uncached -p 4 $(PATTERNS) || result=FAIL; \
+# The slowest packages start first. Many tests wait for timers, so more packages run at once than there are cores.
+# GOGC and cache-link.sh save CPU time. test/harness/cache_inputs.go explains the tag.
+test: SLOWEST := ./test/conformance ./cmd/waybill/cli ./services/router ./test/sdk ./services/registry ./test/security
+test: ## Run the tests that need only Go (under 150 s once compiled)
+	@start=$$(date +%s); result=PASS; \
+	GOGC=400 $(GOTEST) -tags uncached -toolexec '"$(CURDIR)/test/make/cache-link.sh"' -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
