@@ -229,7 +229,7 @@ func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reporte
 		delete(au.reconnects, w)
 	}
 	for _, d := range au.Tracker.byWorker(w) {
-		if d.Started < arrived && !reported[au.Tracker.tokenOf(d.Entry)] && au.confirmOmission(d, requested) {
+		if (d.Started < arrived || d.omittedAt != 0) && !reported[au.Tracker.tokenOf(d.Entry)] && au.confirmOmission(d, requested) {
 			au.Queues.EntryLogger(d.Entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
 			d.dropSpan()
 			au.Tracker.requeue(d)
