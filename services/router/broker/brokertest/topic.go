@@ -195,7 +195,14 @@ func (s *suite) observerReturns() {
 		equal(s, "listeners", s.publishTopic(topic, fmt.Append(nil, i+1)).Listeners, 1)
 	}
 	equal(s, "attached without a subscriber", s.wantReady(s.observerQueue(topic, "a"), 5).DetachedAt.IsZero(), false)
-	second := s.worker(observe(topic, "a"))
+	// A worker subscribes to its delivery subject after it registers. It starts paused, because an earlier
+	// delivery would be requeued and overtaken.
+	paused := observe(topic, "a")
+	paused.Concurrency = new(0)
+	second := s.worker(paused)
+	resumed := observe(topic, "a")
+	resumed.Concurrency = new(5)
+	second.register(resumed)
 	found := make([]string, 0, 5)
 	for range 5 {
 		d := second.next()
