@@ -234,11 +234,11 @@ func (x *pendingPublish) name() string {
 
 func (s *publisher) accept(x *pendingPublish) {
 	s.stored++
-	if x.Topic == "" {
-		s.ledger.Count(x.Queue, ledger.Published, 1)
-	}
-	for _, to := range x.To {
-		s.ledger.Count(to.Queue, ledger.Published, 1)
+	for _, q := range x.queues {
+		s.ledger.Count(q.queue, ledger.Published, 1)
+		if q.deleted { // the deletion could not count a message that was still unconfirmed
+			s.ledger.Count(q.queue, ledger.Discarded, 1)
+		}
 	}
 	r := broker.Receipt{Seq: s.stored, ID: x.Message.ID}
 	s.shard.Stored(x.Tag, r)
