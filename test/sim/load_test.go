@@ -180,6 +180,39 @@ func TestPurge_DeletesRemoteCopiesInTransit(t *testing.T) {
 	})
 }
 
+// The broker confirms a publish only after the purge has counted the queue's messages.
+func TestPurge_CountsUnconfirmedRemotePublish(t *testing.T) {
+	checkUnderLoad(t, remoteBroker, func(l *workload) {
+		l.publish(route("run", stages[0]), script{})
+		l.each("router", func(i *instance) { i.current.Load().link.Stall(3 * time.Second) })
+		l.pending.Go(func() { l.publish(route("run", stages[0]), script{}) })
+		time.Sleep(time.Second)
+		l.must(l.closeExecution("run", true))
+		time.Sleep(10 * time.Second)
+	})
+}
+
+// A FIFO queue with older messages on builtin and newer ones on the remote broker returns to builtin while its
+// shard has no owner.
+func TestMigration_KeepsOrderWithoutShardOwner(t *testing.T) {
+	simulate(t, testseed.Seed(t), remoteBroker, func(w *world) {
+		l := startWorkload(w, 0)
+		for _, b := range []backend{builtinBroker, remoteBroker} {
+			l.must(l.migrate(b))
+			l.publish(fifoQueue, script{Group: "a"})
+		}
+		l.each("router", (*instance).stop)
+		l.pending.Go(func() { l.migrate(builtinBroker) })
+		time.Sleep(5 * time.Second)
+		l.start()
+		l.publish(fifoQueue, script{Group: "a"})
+		l.deploy()
+		for _, v := range l.finish() {
+			l.Error(v)
+		}
+	})
+}
+
 // The routers lose the replies to their configuration requests several times in a row.
 func TestMigration_SurvivesLostConfigurationReplies(t *testing.T) {
 	simulate(t, testseed.Seed(t), remoteBroker, func(w *world) {

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -163,7 +162,6 @@ func TestMigration_TransferredEntriesAreNotParked(t *testing.T) {
 			f.Queues.EndTransfer(q)
 		} else {
 			e = f.NewEntry(f.Builtin, "q", 1, "transferred")
-			e.Queue.Counters[ledger.HandoversReceived]++
 			f.migrator.ApplyPlacement(f.Placement(builtin.Name, from))
 			f.Subscribe("w", shardtest.FIFO("q", ""))
 		}

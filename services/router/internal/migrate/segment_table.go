@@ -259,8 +259,10 @@ func (sg *Segments) unrecorded(q *queue.Queue) (s segments) {
 	}
 	if fromID := sg.Stores.BrokerIDOf(q.Store); len(s) > 0 && len(sg.of(q)) == 0 && fromID != "" {
 		current := segment{BrokerID: fromID}
-		if sg.opening && q.Store == sg.Stores.Builtin && q.Stored != nil && q.Stored.Counters[ledger.HandoversReceived] > 0 {
-			current.FirstKey = sg.keyAfterEntries(q) // messages that were transferred from a broker precede its others
+		if sg.opening && q.Store == sg.Stores.Builtin && q.Stored != nil {
+			// The queue migrated while the shard had no owner. Its ledger entries were published before it used
+			// the broker, or were transferred from that broker, so they precede the broker's messages.
+			current.FirstKey = sg.keyAfterEntries(q)
 		}
 		s = append(s, current)
 	}
