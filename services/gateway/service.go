@@ -315,11 +315,11 @@ func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
 func (s *Service) listen(ctx context.Context, server *http.Server) error {
-	bind := s.o.Bind
-	if bind == nil {
-		bind = new(net.ListenConfig).Listen
+	listen := s.o.Bind
+	if listen == nil {
+		listen = new(net.ListenConfig).Listen
 	}
-	l, err := bind(ctx, "tcp", s.o.Listen)
+	l, err := listen(ctx, "tcp", s.o.Listen)
 	if err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}

@@ -116,7 +116,7 @@ func TestDriver(t *testing.T) {
 	server := live.SharedRabbitMQ(t)
 	address := server.VirtualHost(t)
 	drivertest.Run(t, drivertest.Options{
-		Adapter: rabbitmq.Adapter, Config: map[string]any{"amqp_url": address},
+		Adapter: rabbitmq.Adapter, Config: map[string]any{"amqp_url": address}, ReportsUnroutable: true,
 		Disconnect: func(t *testing.T) { server.CloseConnections(t, address) },
 		Soak:       harness.Soak(t) > 0,
 	})

@@ -112,7 +112,7 @@ func linkFault(disrupt func(*memory.Link, time.Duration)) func(*workload, *host,
 
 // inject applies a fault and keeps it pending until it has ended.
 func (l *workload) inject(f fault, victim *host, d time.Duration) {
-	l.trace.add("FAULT %s at %s for %v", f.name, victim.name, d)
+	l.trace.addf("FAULT %s at %s for %v", f.name, victim.name, d)
 	l.after(d, func() {})
 	f.inject(l, victim, d)
 }
@@ -120,7 +120,7 @@ func (l *workload) inject(f fault, victim *host, d time.Duration) {
 // interrupt starts an operation, waits for a random one of its first network writes, and injects a fault at
 // the host that sends or receives it. It reports whether the operation had that many writes.
 func (l *workload) interrupt(op operation, f fault, d time.Duration) bool {
-	l.trace.add("begin %s", op.name)
+	l.trace.addf("begin %s", op.name)
 	victim := l.net.awaitWrite(op.subjects, l.random.IntN(pick(l.random, 2, 6, 16)), 2*time.Second, func() { op.start(l) })
 	if victim == nil {
 		return false

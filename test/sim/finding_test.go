@@ -107,7 +107,8 @@ func (l *workload) classify(violations []model.Violation) map[string]bool {
 	for _, v := range violations {
 		i := slices.IndexFunc(knownFindings, func(f finding) bool { return f.explains(&l.history, v) })
 		if i < 0 {
-			if reported[v.Rule]++; reported[v.Rule] <= examplesPerRule {
+			reported[v.Rule]++
+			if reported[v.Rule] <= examplesPerRule {
 				l.Error(v)
 			}
 		} else if name := knownFindings[i].name; !found[name] {

@@ -79,7 +79,7 @@ func (i *instance) start() {
 		defer started()
 		for ctx.Err() == nil {
 			if err := i.run(ctx, p, started); ctx.Err() == nil {
-				i.w.trace.add("%s failed and will restart: %v", i.name, err)
+				i.w.trace.addf("%s failed and will restart: %v", i.name, err)
 				sleep(ctx, time.Second)
 			}
 		}
@@ -102,7 +102,7 @@ func (i *instance) run(ctx context.Context, p *process, started func()) error {
 	if err := s.Start(startCtx); err != nil {
 		return err
 	}
-	i.w.trace.add("%s started", i.name)
+	i.w.trace.addf("%s started", i.name)
 	started()
 	select {
 	case <-ctx.Done():
@@ -118,7 +118,7 @@ func (i *instance) run(ctx context.Context, p *process, started func()) error {
 // stop stops the instance gracefully.
 func (i *instance) stop() {
 	if p := i.current.Load(); p != nil {
-		i.w.trace.add("stop %s", i.name)
+		i.w.trace.addf("stop %s", i.name)
 		p.terminate()
 		<-p.exited
 		p.link.Cut(forever, crashDetection)
@@ -129,7 +129,7 @@ func (i *instance) stop() {
 // crash cuts the instance off for good. To its peers this equals a kill, because services store nothing locally.
 func (i *instance) crash() {
 	if p := i.current.Swap(nil); p != nil {
-		i.w.trace.add("crash %s", i.name)
+		i.w.trace.addf("crash %s", i.name)
 		p.host.cut(forever)
 		p.link.Cut(forever, crashDetection)
 		p.terminate()

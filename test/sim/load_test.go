@@ -23,10 +23,14 @@ func checkUnderLoad(t *testing.T, b backend, scenario func(*workload)) {
 	simulate(t, testseed.Seed(t), b, func(w *world) {
 		l := startWorkload(w, 2)
 		l.withTraffic(func() { scenario(l) })
-		for _, v := range l.finish() {
-			l.Error(v)
-		}
+		l.wantNoViolations()
 	})
+}
+
+func (l *workload) wantNoViolations() {
+	for _, v := range l.finish() {
+		l.Error(v)
+	}
 }
 
 // stir starts publishes and a redrive, and returns while they are in progress.
@@ -59,6 +63,7 @@ func TestWorkerKill_ConsumesNoAttempt(t *testing.T) {
 			l.stir()
 			l.inject(crashFault, l.activeWorkers()[0].host, 0)
 			if n%4 == 3 {
+				l.recordFault(l.nats.host, 0)
 				l.crashAndRestart()
 			}
 		}
@@ -140,7 +145,7 @@ func TestServiceOutage_FailedMessagesWaitAndOthersFlow(t *testing.T) {
 		for _, service := range []string{"retry", "dlq"} {
 			l.stir()
 			l.each(service, (*instance).crash)
-			for n := range 200 { // far more failures than the workers have capacity
+			for n := range 200 { // many more failures than the workers have capacity
 				l.publish(standardQueue, script{Failures: n % 2, Reject: n%2 == 0})
 			}
 			l.awaitRuns(l.publish(standardQueue, script{}), 1)
@@ -207,9 +212,7 @@ func TestMigration_KeepsOrderWithoutShardOwner(t *testing.T) {
 		l.start()
 		l.publish(fifoQueue, script{Group: "a"})
 		l.deploy()
-		for _, v := range l.finish() {
-			l.Error(v)
-		}
+		l.wantNoViolations()
 	})
 }
 

@@ -56,7 +56,8 @@ func (t *trap) inspect(h *host, data []byte) {
 	if t == nil || !slices.ContainsFunc(t.patterns, func(p string) bool { return bytes.Contains(data, []byte(p)) }) {
 		return
 	}
-	if t.skip--; t.skip == -1 {
+	t.skip--
+	if t.skip == -1 {
 		t.sprung <- h
 	}
 }
@@ -130,10 +131,10 @@ func (h *host) Dial(_, address string) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
 	up, down := &pipe{changed: make(chan struct{}, 1)}, &pipe{changed: make(chan struct{}, 1)}
-	near, far := &conn{client: h, address: l.address, in: down, out: up}, &conn{client: h, address: l.address, in: up, out: down}
-	h.conns, l.host.conns = append(h.conns, near), append(l.host.conns, far)
-	l.accepted <- far
-	return near, nil
+	dialed, accepted := &conn{client: h, address: l.address, in: down, out: up}, &conn{client: h, address: l.address, in: up, out: down}
+	h.conns, l.host.conns = append(h.conns, dialed), append(l.host.conns, accepted)
+	l.accepted <- accepted
+	return dialed, nil
 }
 
 // listen accepts the connections to address, in place of any earlier listener.

@@ -152,7 +152,7 @@ func (l *workload) startWait() {
 			defer cancel()
 			start := time.Now()
 			if status, err := l.producer.ExecutionStatus(ctx, execution); err == nil && status.Finished {
-				l.trace.add("%s is reported as finished", execution)
+				l.trace.addf("%s is reported as finished", execution)
 				l.record(model.Finished, execution, start, 0)
 			}
 		})

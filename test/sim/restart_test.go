@@ -3,6 +3,9 @@
 package sim
 
 import (
+	"context"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -91,6 +94,44 @@ func TestAttemptCount_SurvivesMeshKill(t *testing.T) {
 	})
 }
 
+// The sender is killed during one of a message's four handovers: to and from the retry service, and to and from
+// the dlq service.
+func TestHandover_SurvivesCrashOfSender(t *testing.T) {
+	for n, sender := range []string{"router", "retry", "router", "dlq"} {
+		t.Run(sender, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				k := f.work()
+				// These two messages keep the queue in the listings of both services.
+				k.next(f.publish(), 1) <- client.Reject(errScripted)
+				k.next(f.publish(), 1) <- client.RetryAfter(errScripted, time.Hour)
+				hasOnlyThose := func(q protocol.QueueInfo) bool {
+					return q.Ready+q.InFlight == 0 && q.InHandover == 0 && q.Delayed == 1 && q.Dead == 1
+				}
+				f.awaitQueue("the first two messages", hasOnlyThose)
+				var crash sync.WaitGroup
+				defer crash.Wait()
+				crash.Go(func() {
+					h := f.net.awaitWrite([]string{"PUB " + protocol.SubjectHandover}, n, time.Minute, func() {})
+					if h == nil || !strings.HasPrefix(h.name, sender) {
+						f.Errorf("got a handover from %+v, want one from %s", h, sender)
+					}
+					f.each(sender, (*instance).crash)
+					f.each(sender, (*instance).start)
+				})
+				id := f.publish()
+				k.next(id, 1) <- errScripted
+				k.next(id, 2) <- client.Reject(errScripted)
+				f.awaitQueue("the dead letter", func(q protocol.QueueInfo) bool { return q.Dead == 2 && q.InHandover == 0 })
+				ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+				defer cancel()
+				f.admin.Redrive(ctx, admin.Selection{MessageID: id}) // the crash can lose the reply
+				harness.Receive(f, "the redriven message", k.deliveries).End <- nil
+				f.awaitQueue("exact counts", hasOnlyThose)
+			})
+		})
+	}
+}
+
 func TestBackoff_DoublesUntilDeadLettered(t *testing.T) {
 	withQueue(t, func(f *fixture) {
 		k, id := f.work(client.MaxRetries(4), client.Backoff(time.Second)), f.publish()
@@ -139,7 +180,8 @@ func TestExecutionWait_SurvivesMeshKill(t *testing.T) {
 		crash := func(when string) {
 			time.Sleep(time.Second)
 			f.crashAndRestart()
-			if time.Sleep(longestFault); len(finished) > 0 {
+			time.Sleep(longestFault)
+			if len(finished) > 0 {
 				f.Fatalf("the wait returned %s: %v", when, <-finished)
 			}
 		}

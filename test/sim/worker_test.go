@@ -43,7 +43,7 @@ func (l *workload) deploy() *worker {
 			start := time.Now()
 			c.Close(context.Background())
 			l.record(model.WorkerStop, k.host.name, start, 0)
-			l.trace.add("%s exited", k.host.name)
+			l.trace.addf("%s exited", k.host.name)
 		}
 	})
 	return k
@@ -90,7 +90,7 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		return nil, k.handle(ctx, scope.JobsQueue(jobQueue), client.JobFromContext(ctx))
 	}
 	step(func() (any, error) { return c.Handle(ctx, protocol.DefaultNamespace, jobQueue, handleJob) })
-	k.l.trace.add("%s started", k.host.name)
+	k.l.trace.addf("%s started", k.host.name)
 	return c
 }
 
@@ -117,13 +117,13 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 
 // stop begins a graceful shutdown, which requeues the deliveries of slow handlers.
 func (k *worker) stop() {
-	k.l.trace.add("stop %s", k.host.name)
+	k.l.trace.addf("stop %s", k.host.name)
 	k.retired = true
 	k.terminate()
 }
 
 func (k *worker) kill() {
-	k.l.trace.add("kill %s", k.host.name)
+	k.l.trace.addf("kill %s", k.host.name)
 	k.l.record(model.WorkerFault, k.host.name, time.Now(), 0)
 	k.retired = true
 	k.host.cut(forever)

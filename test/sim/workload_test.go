@@ -223,7 +223,7 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 		ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
 		_, err = send(ctx, q)
 		cancel()
-		l.trace.add("%s %s returned after %v: %v", kind, target, time.Since(start).Round(time.Millisecond), err)
+		l.trace.addf("%s %s returned after %v: %v", kind, target, time.Since(start).Round(time.Millisecond), err)
 		if err == nil {
 			l.record(kind, target, start, 0)
 		} else {
@@ -292,7 +292,7 @@ func (l *workload) checkDrained() error {
 }
 
 func isBusy(q protocol.QueueInfo) bool {
-	return q.Ready+q.InFlight+q.Delayed+q.InHandover > 0 || q.PartialReason != ""
+	return q.Ready != 0 || q.InFlight != 0 || q.Delayed != 0 || q.InHandover != 0 || q.PartialReason != ""
 }
 
 // checkBalanced accepts an inconclusive result, which a router crash causes on a remote broker.

@@ -268,7 +268,7 @@ func (n *natsNode) stop() {
 	if n.server == nil {
 		return
 	}
-	n.w.trace.add("stop NATS")
+	n.w.trace.addf("stop NATS")
 	n.listener.Close()
 	n.host.cut(0)
 	n.w.must(n.server.Stop(context.Background()))
@@ -281,7 +281,7 @@ type trace struct {
 	text strings.Builder
 }
 
-func (t *trace) add(format string, args ...any) {
+func (t *trace) addf(format string, args ...any) {
 	fmt.Fprintf(t, "%s %s\n", time.Now().UTC().Format("04:05.000"), fmt.Sprintf(format, args...))
 }
 

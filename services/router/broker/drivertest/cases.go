@@ -168,6 +168,14 @@ func (s *suite) remove() {
 	q.wantDepth(0, 0, 0)
 }
 
+func (s *suite) unroutable() {
+	q := s.newQueue()
+	s.must("Remove", q.Remove(s.ctx, nil))
+	if err := s.tryWrite(q.publish("dropped")); !errors.Is(err, driver.ErrUnroutable) {
+		s.Errorf("writing to a deleted queue: got the error %v, want ErrUnroutable", err)
+	}
+}
+
 func (s *suite) retry() {
 	q := s.newQueue()
 	c := q.consume(2)
@@ -180,6 +188,12 @@ func (s *suite) retry() {
 		s.Errorf("got the retry %v before it was due", early)
 	}
 	s.wantSame(&d.Delivery, w)
+}
+
+func (s *suite) delayedDepth() {
+	q := s.newQueue()
+	s.write(q.publish("ready"), q.failed(driver.KindRetry, "delayed", time.Hour))
+	q.wantDepth(1, 1, 0)
 }
 
 // wantStored checks the result of a browse.

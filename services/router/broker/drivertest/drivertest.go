@@ -30,6 +30,8 @@ type Options struct {
 	Config map[string]any
 	// Disconnect optionally closes all of the driver's connections from the broker's side.
 	Disconnect func(t *testing.T)
+	// ReportsUnroutable adds the case for a broker that drops a message if its queue does not exist.
+	ReportsUnroutable bool
 	// Soak adds the cases that take long.
 	Soak bool
 }
@@ -63,7 +65,9 @@ func Run(t *testing.T, o Options) {
 			{"Stop", queues, (*suite).stop},
 			{"Topic", queues, (*suite).topic},
 			{"Remove", queues, (*suite).remove},
+			{"Unroutable", o.ReportsUnroutable, (*suite).unroutable},
 			{"Retry", delays, (*suite).retry},
+			{"DelayedDepth", delays, (*suite).delayedDepth},
 			{"DelayedAdmin", delays && caps.DelayedAdmin, (*suite).delayedAdmin},
 			{"DeadLetters", caps.DeadLetters, (*suite).deadLetters},
 			{"DeadLetterPages", caps.DeadLetters, (*suite).deadLetterPages},

@@ -120,6 +120,20 @@ func TestOutcomes_OnlyFirstOutcomeCounts(t *testing.T) {
 	shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount(), 1)
 }
 
+func TestOutcomes_EarlierAttemptOrGenerationHasNoEffect(t *testing.T) {
+	for _, advance := range []func(*broker.Entry){func(e *broker.Entry) { e.Attempt++ }, func(e *broker.Entry) { e.Generation++ }} {
+		f := newFixture(t, protocol.Subscription{})
+		e := f.Enqueue("q", 0, "m")
+		earlier := &nats.Msg{Reply: f.tokenOf(e)}
+		advance(e)
+		f.dispatch()
+		f.reply(earlier, protocol.Failed)
+		f.reply(earlier, protocol.Acknowledged)
+		shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 1)
+		shardtest.Equal(t, "superseded", f.Count("q", ledger.Superseded)+f.outcomes.Superseded.Load(), 2)
+	}
+}
+
 func TestOutcomes_CancellationRedeliversWithNewToken(t *testing.T) {
 	f := newFixture(t, protocol.Subscription{})
 	f.Enqueue("q", 0, "m")

@@ -29,7 +29,8 @@ func Adapter(link *Link) driver.Adapter {
 		d.DeadLetters.Open = func(name string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
 			return d.read(name, (*record).isDead), nil
 		}
-		return d, d.Init(c, "memory://")
+		err := d.Init(c, "memory://")
+		return d, err
 	}}
 }
 

@@ -14,7 +14,7 @@ func TestDriver(t *testing.T) {
 	b := NewBroker(0)
 	t.Cleanup(b.Close)
 	link := b.NewLink()
-	drivertest.Run(t, drivertest.Options{Adapter: Adapter(link), Disconnect: func(*testing.T) { link.Cut(0, 0) }})
+	drivertest.Run(t, drivertest.Options{Adapter: Adapter(link), ReportsUnroutable: true, Disconnect: func(*testing.T) { link.Cut(0, 0) }})
 }
 
 func TestBroker_ActsLateAfterFaults(t *testing.T) {
