@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"runtime/debug"
 	"strconv"
@@ -199,6 +200,9 @@ func decodeRequest(body []byte, into any) error {
 // respondError replies to m with err. An error without a code is an internal failure: it is logged,
 // and the requester receives only a generic message.
 func (s *Service) respondError(m *nats.Msg, err error) {
+	if protocol.CodeOf(err) == "" && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) {
+		err = protocol.Errorf(protocol.CodeTimeout, "the service stopped or ran out of time during the request, which may have taken effect: check the result, or repeat the request")
+	}
 	if protocol.CodeOf(err) == "" {
 		s.o.Logger.Error("request failed", "subject", m.Subject, "error", err)
 	}

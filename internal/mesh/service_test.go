@@ -59,6 +59,7 @@ func TestEndpoint_PreservesErrorCodes(t *testing.T) {
 		}
 	}
 	fail("coded", fmt.Errorf("wrapped: %w", protocol.Errorf(protocol.CodeConflict, "two\nlines")))
+	fail("stopped", context.Canceled)
 	fail("secret", errors.New("password is hunter2"))
 	panics := func(context.Context, testRequest) (testReply, error) { panic("boom") }
 	if err := mesh.Endpoint(s, "panics", "wb.test.panics", panics); err != nil {
@@ -66,6 +67,7 @@ func TestEndpoint_PreservesErrorCodes(t *testing.T) {
 	}
 	for subject, want := range map[string]*protocol.Error{
 		"wb.test.coded":   {Code: protocol.CodeConflict, Message: "two\nlines"},
+		"wb.test.stopped": {Code: protocol.CodeTimeout},
 		"wb.test.secret":  {Code: protocol.CodeInternal},
 		"wb.test.panics":  {Code: protocol.CodeInternal},
 		"wb.test.nowhere": {Code: protocol.CodeUnavailable},
