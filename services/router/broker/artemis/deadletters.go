@@ -26,22 +26,39 @@ func withID(id protocol.MessageID) string {
 
 var noID protocol.MessageID
 
+// requeueWait limits the wait for the broker to requeue the dead letters of a closed consumer.
+const requeueWait = time.Second
+
 // countDeadLetters returns the number of dead letters that match selector, or 0 if the dead-letter
 // queue does not exist.
+//
+// The broker's message count omits messages while it requeues them, for example for another router. Its
+// totals of added and removed messages are not affected, so a lower count is read again.
 func (b *Broker) countDeadLetters(ctx context.Context, s *queueHandle, selector string) (int64, error) {
-	replies, err := b.call(ctx,
-		barrierRequest(s.deadletter),
-		request{resource: onQueue(s.deadletter), attribute: messageCount},
-		request{resource: onQueue(s.deadletter), operation: "countMessages", arguments: []any{selector}},
-	)
-	if err != nil {
-		return 0, err
+	queue := onQueue(s.deadletter)
+	requests := []request{
+		{resource: queue, attribute: "messagesAdded"}, {resource: queue, attribute: "messagesAcknowledged"},
+		{resource: queue, attribute: "messagesExpired"}, {resource: queue, attribute: "messagesKilled"},
+		{resource: queue, attribute: messageCount},
 	}
-	n, err := replies[1].number()
-	if err == nil && n > 0 {
-		n, err = replies[2].number()
+	for until := time.Now().Add(requeueWait); ; {
+		n, err := b.numbers(ctx, []request{barrierRequest(s.deadletter)}, requests...)
+		if err != nil {
+			return 0, b.Wrap("failed to count dead letters in "+s.deadletter, err)
+		}
+		expected, count := n[0]-n[1]-n[2]-n[3], n[4]
+		if count < expected && time.Now().Before(until) {
+			driverutil.Sleep(ctx, pollInterval)
+			continue
+		}
+		if count == 0 || selector == "" {
+			return count, nil
+		}
+		if n, err = b.numbers(ctx, nil, request{resource: queue, operation: "countMessages", arguments: []any{selector}}); err != nil {
+			return 0, b.Wrap("failed to count dead letters in "+s.deadletter, err)
+		}
+		return n[0], nil
 	}
-	return n, b.Wrap("failed to count dead letters in "+s.deadletter, err)
 }
 
 // readBufferSize exceeds the number of messages in a consumer window.
