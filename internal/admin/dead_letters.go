@@ -117,6 +117,7 @@ func (c *Client) dlqOp(ctx context.Context, subject string, s Selection) (protoc
 		}
 		sum.Count += reply.Count
 		sum.Refused += reply.Refused
+		sum.KeyHeld += reply.KeyHeld
 	}
 	return sum, nil
 }

@@ -176,6 +176,16 @@ func (l *Ledger) Name() string { return l.name }
 // Epoch returns the current owner's epoch. The epoch increases each time the ledger is opened.
 func (l *Ledger) Epoch() uint64 { return l.epoch }
 
+// WorkerEpoch returns the epoch with which workers reject the deliveries of previous owners. Unlike Epoch, it
+// also increases after the log was restored or has lost its end, because it includes the time of the takeover in
+// Unix milliseconds. The times in a log never decrease, so clock skew between owners does not affect it.
+func (l *Ledger) WorkerEpoch() uint64 {
+	if l.gate.Level() == format.First { // the next owner may be version 0.1.0, which sends Epoch
+		return l.epoch
+	}
+	return l.epoch + uint64(l.epochTime/int64(time.Millisecond))
+}
+
 // Secret returns the ledger's random secret, which is the same for every owner.
 func (l *Ledger) Secret() Secret { return l.secret.value }
 

@@ -19,6 +19,7 @@ import (
 // watermark) therefore yields the same state as replaying the whole log.
 type state struct {
 	epoch      uint64
+	epochTime  int64  // of the epoch's first frame, in Unix nanoseconds
 	last       uint64 // ordinal of the newest record
 	seq        uint64 // sequence of the newest frame
 	time       int64  // time of the newest frame
@@ -87,6 +88,9 @@ func newState() *state {
 func (s *state) begin(h *header, seq uint64) {
 	s.frame = &frame{seq: seq, first: h.first}
 	s.frames.push(s.frame)
+	if h.epoch != s.epoch {
+		s.epochTime = h.time
+	}
 	s.epoch, s.time, s.seq, s.loggedSize = h.epoch, h.time, seq, h.live
 	s.ordinal, s.index = h.first, 0
 	s.dedup.expire(h.time)

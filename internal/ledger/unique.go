@@ -8,10 +8,10 @@ import (
 // memoryPerUniqueKey estimates the bytes that the owner's index uses per unique key, excluding its text.
 const memoryPerUniqueKey = 320
 
-// markUnique updates e.Unique from m, which must be the Meta in s.extras. A dead letter or a redriven message
+// markUnique updates e.Unique from m, which must be the Meta in s.extras. A dead letter
 // holds no key. An entry that is being dead-lettered stays marked, so that its owner releases the key.
 func (s *state) markUnique(e *Entry, m *message.Meta) {
-	e.Unique = len(m.Extra) > 0 && m.Generation == 0 && (m.Reason == "" || e.Unique) && m.UniqueKey().Key != ""
+	e.Unique = len(m.Extra) > 0 && (m.Reason == "" || e.Unique) && m.UniqueKey().Key != ""
 	if e.Unique {
 		s.uniqueMemory += s.memoryOfKey(e)
 	}

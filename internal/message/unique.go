@@ -14,10 +14,10 @@ const (
 
 // UniqueKey is the key that a message holds while it is pending. The zero value means none.
 type UniqueKey struct {
-	Key string
+	Key string `json:"key"`
 	// Scope separates equal keys within one queue. It identifies the function of a job, and is empty for
 	// other messages.
-	Scope string
+	Scope string `json:"scope,omitempty"`
 }
 
 // SetUniqueKey records the message's unique key. m must not have one yet.

@@ -53,6 +53,9 @@ func (b *budget) ratio(held int64) float64 {
 // per shard, so a failover does not count a backlog twice and the backlog of a
 // stopped service still counts. It is safe for concurrent use.
 type Tracker struct {
+	// Instance names the router in errors. In a cluster, it is the name of the node whose disk limits the quota.
+	Instance string
+
 	memory, storage budget
 	// reported is the usage of the delayed messages and dead letters of the largest queues, as
 	// reported by other instances.
@@ -161,7 +164,7 @@ func (s *Shard) Admit(destination string, held, cost protocol.Usage, share Share
 	}
 	fits := t.storage.fits(held.Storage, cost.Storage, user.Storage) || t.storage.fitsOverdraft(held.Storage, cost.Storage)
 	if !fits || t.storage.exceedsShare(user.Storage) {
-		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, "give NATS more storage")
+		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, "give NATS more storage for router "+t.Instance)
 	}
 	s.memory.Add(cost.Memory)
 	s.storage.Add(cost.Storage)

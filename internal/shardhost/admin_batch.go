@@ -2,7 +2,6 @@ package shardhost
 
 import (
 	"context"
-	"sync/atomic"
 	"unicode/utf8"
 
 	"github.com/google/uuid"
@@ -38,6 +37,8 @@ type AdminBatchResult struct {
 	// Refused counts the messages that were skipped because the operation is not allowed on them.
 	// The count is partial while More is true.
 	Refused int64 `json:"refused,omitempty"`
+	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
+	KeyHeld int64 `json:"key_held,omitempty"`
 }
 
 // BatchTracker counts the changes of an AdminBatch that are not yet committed to the shard's log.
@@ -82,29 +83,33 @@ func (b *BatchTracker) Committed() {
 // refused messages. It ignores messages that reach a shard after its first batch, so it always
 // terminates.
 func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, AdminBatch, AdminBatchResult], first AdminBatch) (done AdminBatchResult, err error) {
-	var count, refused atomic.Int64
+	results := make([]AdminBatchResult, h.Total())
 	var group errgroup.Group
 	for i := range h.Total() {
-		group.Go(func() error { return runBatches(ctx, h, h.Name(i), req, first, &count, &refused) })
+		group.Go(func() error { return runBatches(ctx, h, h.Name(i), req, first, &results[i]) })
 	}
 	err = group.Wait()
-	done = AdminBatchResult{Count: count.Load(), Refused: refused.Load()}
+	for _, r := range results {
+		done.Count += r.Count
+		done.Refused += r.Refused
+		done.KeyHeld += r.KeyHeld
+	}
 	if err != nil {
 		return done, protocol.Errorf(protocol.AsError(err).Code,
-			"operation stopped after at least %d messages (%s); repeat the request for the rest: %v", count.Load(), first.Action, err)
+			"operation stopped after at least %d messages (%s); repeat the request for the rest: %v", done.Count, first.Action, err)
 	}
 	return done, nil
 }
 
-func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Request[O, AdminBatch, AdminBatchResult], next AdminBatch, count, refused *atomic.Int64) error {
+func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Request[O, AdminBatch, AdminBatchResult], next AdminBatch, sum *AdminBatchResult) error {
 	for {
 		done, err := SendRequest(ctx, h, name, req, next)
 		if err != nil {
 			return err
 		}
-		count.Add(done.Count)
+		sum.Count += done.Count
 		if !done.More {
-			refused.Add(done.Refused)
+			sum.Refused, sum.KeyHeld = done.Refused, done.KeyHeld
 			return nil
 		}
 		next.Until = done.Until

@@ -26,6 +26,8 @@ type DLQAdmitRequest struct {
 	// Sizes maps the IDs of the messages to import to their sizes in bytes. It is empty for an edit,
 	// to which quotas do not apply.
 	Sizes map[string]int64 `json:"sizes,omitempty"`
+	// Keys lists the unique keys of dead letters that are about to be redriven.
+	Keys []message.UniqueKey `json:"keys,omitempty"`
 }
 
 // DLQAdmitReply is the reply to DLQAdmitRequest.
@@ -36,6 +38,8 @@ type DLQAdmitReply struct {
 	OnBroker []protocol.MessageID `json:"on_broker,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+	// HeldKeys lists the requested keys that a pending message holds.
+	HeldKeys []message.UniqueKey `json:"held_keys,omitempty"`
 }
 
 // DLQStoreRequest adds dead letters to a DLQ shard. It skips those whose queue already has a dead

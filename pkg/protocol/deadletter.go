@@ -101,9 +101,11 @@ type DLQOpRequest struct {
 // an error.
 type DLQOpReply struct {
 	Count int64 `json:"count"`
-	// Refused is the number of dead letters that were not redriven because their executions are
-	// closed. If all are refused, the request fails with EXECUTION_CLOSED.
+	// Refused is the number of dead letters that were not redriven because their executions are closed or
+	// their unique keys are held. They remain dead letters.
 	Refused int64 `json:"refused,omitempty"`
+	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
+	KeyHeld int64 `json:"key_held,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Only
 	// router shards set it.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`

@@ -109,7 +109,10 @@ type DLQApplyRequest struct {
 // below the limit although more dead letters match. The operation is complete when Next is empty.
 type DLQApplyReply struct {
 	Count int64 `json:"count"`
-	// Refused is the number of dead letters that were not redriven because their executions are closed.
-	Refused int64  `json:"refused,omitempty"`
+	// Refused is the number of dead letters that were not redriven because their executions are closed or
+	// their unique keys are held. They remain dead letters.
+	Refused int64 `json:"refused,omitempty"`
+	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
+	KeyHeld int64  `json:"key_held,omitempty"`
 	Next    string `json:"next,omitempty"`
 }

@@ -50,6 +50,7 @@ const (
 	ReasonWorkerLost   Reason = "worker_lost"   // its worker was lost MaxRedeliveries times
 	ReasonIncomplete   Reason = "incomplete"    // MaxRedeliveries deliveries ended without a final outcome
 	ReasonDiverted     Reason = "diverted"      // an earlier message in its group was dead-lettered; see DeadLetterDivert
+	ReasonKeyHeld      Reason = "key_held"      // another message took its unique key during its redrive
 	ReasonBroker       Reason = "broker"        // the broker dead-lettered it under its own limit or policy
 	ReasonListenerGone Reason = "listener_gone" // it was redriven to a non-durable topic subscriber that no longer exists
 )

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -220,6 +221,7 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 type editSnapshot struct {
 	storedMessage
 	letter *deadLetter
+	keys   *keyCheck
 	err    error
 }
 
@@ -255,6 +257,9 @@ func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequ
 	if q.DryRun {
 		return *letter, nil
 	}
+	if err := old.keys.query(ctx); err != nil {
+		return none, err
+	}
 	by := trace.SpanContextFromContext(ctx)
 	failure, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(error)) {
 		d.writes.whenIdle(func() { d.replace(old, edited, q, by, respond) })
@@ -274,11 +279,15 @@ func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot)) {
 		respond(editSnapshot{err: err})
 		return
 	}
+	keys := new(keyCheck)
+	if q.Redrive {
+		keys.collect(d, []*deadLetter{l})
+	}
 	d.load([]*deadLetter{l}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
 		if m == nil && err == nil {
 			err = errEditRace
 		}
-		respond(editSnapshot{storedMessage{m, meta}, l, err})
+		respond(editSnapshot{storedMessage{m, meta}, l, keys, err})
 	})
 }
 
@@ -289,13 +298,21 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 		respond(errEditRace)
 		return
 	}
+	if q.Redrive && old.keys.isHeld(d, old.letter) {
+		respond(triage.RefusalError(1, 1))
+		return
+	}
 	finish := func() {
 		if !q.Redrive {
 			respond(nil)
 			return
 		}
 		batch := shardhost.AdminBatch{Action: redrive, ID: old.ID, Queue: q.Queue, Actor: q.Actor}
-		d.applyBatch(batch, by, func(done shardhost.AdminBatchResult) {
+		d.applyBatch(batch, old.keys, by, func(done shardhost.AdminBatchResult) {
+			if done.KeyHeld > 0 {
+				respond(protocol.Errorf(protocol.CodeConflict, "the dead letter was edited but not redriven, because another message took its unique key: redrive it when that message has finished"))
+				return
+			}
 			if done.Count == 0 {
 				respond(protocol.Errorf(protocol.CodeExecutionClosed, "the dead letter was edited but not redriven, because its execution was closed: reopen the execution (waybill execution reopen)"))
 				return

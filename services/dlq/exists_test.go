@@ -25,7 +25,7 @@ func TestExists_PreviousOwnerReportsNothingAsMissing(t *testing.T) {
 	}
 	open := func(owner string) *shardhost.Shard[*dlqShard] {
 		options := ledger.Options{Conn: conn, Stream: "DLQ", Name: "dlq-00", Owner: owner}
-		shard, err := new(shardhost.Set[*dlqShard]).Open(ctx, options, newDLQShard(shardhost.NewRouterShards(1), nil))
+		shard, err := new(shardhost.Set[*dlqShard]).Open(ctx, options, newDLQShard(shardhost.NewRouterShards(1), nil, nil))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -21,48 +22,57 @@ const batchSize = 8192
 // applyBatch redrives or discards one batch. A dead letter leaves the index as soon as its
 // operation is staged (added to the shard's next ledger commit), so only one of several concurrent
 // operations applies to it.
-func (d *dlqShard) applyBatch(s shardhost.AdminBatch, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+func (d *dlqShard) applyBatch(s shardhost.AdminBatch, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
 	if s.Until == 0 {
 		s.Until = d.newest
 	}
-	letters, refused, more := d.selectBatch(s)
-	b := shardhost.NewBatchTracker(s, more, func(done shardhost.AdminBatchResult) {
-		done.Refused = refused
+	letters, skipped := d.selectBatch(s, keys)
+	d.applyTo(letters, s, keys, by, func(done shardhost.AdminBatchResult) {
+		done.More = skipped.More
+		done.Refused += skipped.Refused
+		done.KeyHeld += skipped.KeyHeld
 		respond(done)
 	})
-	for _, l := range letters {
-		b.Stage(d.stageOp(l, s, by, b))
-	}
-	b.FinishStaging()
 }
 
-// selectBatch returns the dead letters of a batch. Dead letters of a closed execution cannot be
-// redriven; they stay in the index and are counted as refused.
-func (d *dlqShard) selectBatch(s shardhost.AdminBatch) (letters []*deadLetter, refused int64, more bool) {
+// refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
+// redriven if its execution is closed or its unique key is held.
+func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result *shardhost.AdminBatchResult) bool {
+	switch {
+	case action != redrive:
+		return false
+	case d.closed.CheckOpen(l.entry.Queue.Name) != nil:
+	case keys.isHeld(d, l):
+		result.KeyHeld++
+	default:
+		return false
+	}
+	result.Refused++
+	return true
+}
+
+// selectBatch returns the dead letters of a batch. The result counts those that are refused, and reports whether more match.
+func (d *dlqShard) selectBatch(s shardhost.AdminBatch, keys *keyCheck) (letters []*deadLetter, result shardhost.AdminBatchResult) {
 	skip := func(l *deadLetter) bool {
 		if s.ID != uuid.Nil && !shardhost.MatchesScope(l.entry.Queue.Name, s.Queue, s.Topic, s.Execution) {
 			return true
 		}
-		if s.Action != redrive || d.closed.CheckOpen(l.entry.Queue.Name) == nil {
-			return false
-		}
-		refused++
-		return true
+		return d.refuses(s.Action, l, keys, &result)
 	}
 	if s.ID == uuid.Nil {
 		idx := d.findIndex(s.Queue, s.Topic, s.Execution)
 		if idx == nil {
-			return nil, 0, false
+			return nil, result
 		}
-		letters, more = idx.first(s.Until, min(max(s.Limit, 1), batchSize), skip)
-		return letters, refused, more
+		letters, result.More = idx.first(s.Until, min(max(s.Limit, 1), batchSize), skip)
+		return letters, result
 	}
 	for l := d.byID[s.ID]; l != nil; l = l.next {
 		if !skip(l) {
 			letters = append(letters, l)
 		}
 	}
-	return letters, refused, false
+	return letters, result
 }
 
 // stageOp adds the redrive or discard of a dead letter to the next ledger commit and reports
@@ -79,6 +89,7 @@ func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanC
 	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: s.Actor, Trace: redriveSpanRef(spans)})
 	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
 	if staged {
+		d.inTransit.add(e, d.keyOf(e))
 		d.ledger.CountWith(e.Queue, ledger.Redriven)
 	}
 	return staged
@@ -102,8 +113,9 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhos
 		return shardhost.AdminBatchResult{}, err
 	}
 	by := trace.SpanContextFromContext(ctx)
-	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
-		d.writes.afterEdit(s.ID, func() { d.applyBatch(s, by, respond) })
+	var keys keyCheck
+	return keys.run(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
+		d.writes.afterEdit(s.ID, func() { d.applyBatch(s, &keys, by, respond) })
 	})
 }
 
@@ -135,34 +147,35 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 	}
 	by := trace.SpanContextFromContext(ctx)
 	var refusal error
-	done, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
+	var keys keyCheck
+	done, err := keys.run(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
 		if q.Action == redrive && !d.shards.Known() {
 			refusal = errNoRouter
 			respond(shardhost.AdminBatchResult{})
 			return
 		}
-		d.applyTo(letters, batch, by, respond)
+		d.applyTo(letters, batch, &keys, by, respond)
 	})
 	if err == nil {
 		err = refusal
 	}
-	return protocol.DLQApplyReply{Count: done.Count, Refused: done.Refused, Next: next}, err
+	return protocol.DLQApplyReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld, Next: next}, err
 }
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
-// they were selected.
-func (d *dlqShard) applyTo(letters []*deadLetter, s shardhost.AdminBatch, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
-	var refused int64
+// they were selected. It changes nothing if their unique keys must be checked first; see keyCheck.run.
+func (d *dlqShard) applyTo(letters []*deadLetter, s shardhost.AdminBatch, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+	var refusals shardhost.AdminBatchResult
+	if s.Action == redrive && keys.collect(d, letters) {
+		respond(refusals)
+		return
+	}
 	b := shardhost.NewBatchTracker(s, false, func(done shardhost.AdminBatchResult) {
-		done.Refused = refused
+		done.Refused, done.KeyHeld = refusals.Refused, refusals.KeyHeld
 		respond(done)
 	})
 	for _, l := range letters {
-		switch {
-		case l.removed:
-		case s.Action == redrive && d.closed.CheckOpen(l.entry.Queue.Name) != nil:
-			refused++
-		default:
+		if !l.removed && !d.refuses(s.Action, l, keys, &refusals) {
 			b.Stage(d.stageOp(l, s, by, b))
 		}
 	}
@@ -198,7 +211,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpReques
 	}
 	tracing.EndAdmin(span, done.Count, err)
 	if err == nil && done.Count == 0 && done.Refused > 0 {
-		err = protocol.Errorf(protocol.CodeExecutionClosed, "cannot redrive %d dead letters of closed executions: reopen the executions first (waybill execution reopen)", done.Refused)
+		err = triage.RefusalError(done.Refused, done.KeyHeld)
 	}
-	return protocol.DLQOpReply{Count: done.Count, Refused: done.Refused}, err
+	return protocol.DLQOpReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld}, err
 }

@@ -61,7 +61,7 @@ func New(o Options) (*Service, error) {
 	host, err := shardhost.NewHost(shardhost.HostOptions[*dlqShard]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
 		Ledgers: o.Ledgers, BodyCacheSize: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, InMemory: o.InMemory,
-		NewOwner:      func() *dlqShard { return newDLQShard(&s.host.Routers, s.tracer) },
+		NewOwner:      func() *dlqShard { return newDLQShard(&s.host.Routers, s.admit, s.tracer) },
 		ShardSubject:  protocol.SubjectDLQShard,
 		Serve:         s.serve,
 		Attach:        func(shard *shardhost.Shard[*dlqShard]) func(context.Context) { return s.tasks.attach(shard) },

@@ -33,10 +33,13 @@ type dlqShard struct {
 	pendingRemoval map[protocol.MessageID]int
 	closed         tombstone.Set
 	writes         writeQueue
+	inTransit      keysInTransit
+	admit          admitFunc
 }
 
-func newDLQShard(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dlqShard {
+func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracing.Tracer) *dlqShard {
 	return &dlqShard{
+		admit:          admit,
 		shards:         shards,
 		tracer:         tracer,
 		parents:        map[parent]*scopeIndex{},
@@ -80,6 +83,7 @@ func (d *dlqShard) Opened(l *ledger.Ledger) {
 		if e.Decided {
 			stateOf(e.Queue).inHandover++
 			d.pendingRemoval[e.ID]++
+			d.inTransit.add(e, d.keyOf(e))
 			continue
 		}
 		letters = append(letters, newDeadLetter(e))
@@ -125,6 +129,7 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 			stateOf(e.Queue).inHandover++
 		case ledger.KindDone:
 			stateOf(e.Queue).inHandover--
+			d.inTransit.remove(e)
 			d.finishRemoval(e)
 		case ledger.KindSettle:
 			d.finishRemoval(e)

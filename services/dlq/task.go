@@ -115,7 +115,7 @@ func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor stri
 	reply, err := k.s.apply(ctx, protocol.DLQApplyRequest{
 		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID),
 	}, t.CreatedAt)
-	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
+	return task.Result{Count: reply.Count, Refused: reply.Refused, KeyHeld: reply.KeyHeld, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
 }
 
 // Check counts the dead letters that t has redriven and that have failed again.

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/testseed"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
@@ -24,19 +23,6 @@ type finding struct {
 
 var knownFindings = []finding{
 	{
-		name: "RequeuedHandlerRunsTwice", broker: builtinBroker,
-		explains: followsRequeueAndFailover,
-		reproduce: func(l *workload) {
-			id := l.publish(fifoQueue, script{Group: "a", Duration: longestFault})
-			l.awaitRuns(id, 1)
-			l.startRedeploy()
-			l.awaitRuns(id, 2)
-			l.deploy()
-			l.pending.Wait()
-			l.inject(meshCrashFault, l.nats.host, 0)
-		},
-	},
-	{
 		name: "ReopenSplitsExecution", broker: builtinBroker,
 		explains: followsDisturbedReopen,
 		reproduce: func(l *workload) {
@@ -49,26 +35,6 @@ var knownFindings = []finding{
 			l.inject(crashFault, registry, 0)
 		},
 	},
-}
-
-// followsRequeueAndFailover reports whether v concerns a run that spans a router fault, and whose attempt a
-// stopping worker may have requeued before. A worker also requeues deliveries that it has not started.
-func followsRequeueAndFailover(h *model.History, v model.Violation) bool {
-	if v.Rule != model.Duplicate && v.Rule != model.Overlap {
-		return false
-	}
-	for _, m := range v.Messages {
-		since := m.Publish.Start
-		for _, r := range m.Runs {
-			if h.Occurred(model.WorkerStop, model.Interval{Start: since, End: r.Start}) && h.Occurred(model.MeshFault, r.Interval) {
-				return true
-			}
-			if r.Outcome != protocol.Cancelled && m.Group == "" { // a FIFO retry stays in the router, with its requeue count
-				since = r.End
-			}
-		}
-	}
-	return false
 }
 
 // followsDisturbedReopen reports whether v concerns an execution whose reopening failed or raced a close.

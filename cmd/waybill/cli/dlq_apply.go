@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/task"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -183,13 +184,13 @@ func (action *dlqAction) follow(a *app, t *protocol.Task) error {
 		return err
 	}
 	if t.State == protocol.TaskCompleted && t.Done+t.Unconfirmed == 0 && t.Refused > 0 {
-		return protocol.Errorf(protocol.CodeExecutionClosed, "cannot redrive %d dead letters of closed executions: reopen the executions first (waybill execution reopen)", t.Refused)
+		return triage.RefusalError(t.Refused, t.KeyHeld)
 	}
 	result := struct {
 		protocol.DLQOpReply
 
 		Task *protocol.Task `json:"task"`
-	}{protocol.DLQOpReply{Count: t.Done, Refused: t.Refused}, t}
+	}{protocol.DLQOpReply{Count: t.Done, Refused: t.Refused, KeyHeld: t.KeyHeld}, t}
 	return cmp.Or(a.show(result, func() {
 		printApplied(a, action.past, result.DLQOpReply)
 		if t.Unconfirmed > 0 {
@@ -207,8 +208,11 @@ func (action *dlqAction) follow(a *app, t *protocol.Task) error {
 // printApplied prints the number of dead letters that were redriven or discarded.
 func printApplied(a *app, past string, reply protocol.DLQOpReply) {
 	a.printf("%s %s", past, deadLetterCount(reply.Count))
-	if reply.Refused > 0 {
-		a.hintf("%s in closed executions and remained in the dead-letter queue", plural(reply.Refused, "dead letter is", "dead letters are"))
+	if reply.KeyHeld > 0 {
+		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.KeyHeld, "dead letter has", "dead letters have"))
+	}
+	if closed := reply.Refused - reply.KeyHeld; closed > 0 {
+		a.hintf("%s in closed executions and remained in the dead-letter queue", plural(closed, "dead letter is", "dead letters are"))
 	}
 }
 

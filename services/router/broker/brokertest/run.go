@@ -196,6 +196,7 @@ var parallelCases = []testCase{
 	{"DelayedAdmin", (*suite).delayedAdmin},
 	{"Unique_HeldWhilePending", (*suite).uniqueHeldWhilePending},
 	{"Unique_Released", (*suite).uniqueReleased},
+	{"Unique_Redrive", (*suite).uniqueRedrive},
 	{"Unique_Replace", (*suite).uniqueReplace},
 	{"Unique_Scope", (*suite).uniqueScope},
 	{"Control_PauseAndResume", (*suite).pauseAndResume},

@@ -113,12 +113,34 @@ func (s *suite) uniqueReleased() {
 	s.takeKey("cancelled while running")
 	w.next().end(protocol.Rejected)
 	s.awaitEmpty("r", 1)
-	id = s.takeKey("dead-lettered", protocol.HeaderDelayMs, anHour)
-	mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue})
-	redriven := w.next()
-	s.wantKeyHeld("after a redrive", id)
-	redriven.end(protocol.Acknowledged)
-	s.awaitOnlyDelayed()
+	s.takeKey("dead-lettered")
+}
+
+// uniqueRedrive checks that a redrive takes a key as a publish does, and never replaces its holder.
+func (s *suite) uniqueRedrive() {
+	if !s.Capabilities.UniqueKeys {
+		return
+	}
+	w, all := s.worker(s.on("r")), protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}
+	ids := make([]string, 5)
+	for i := range ids {
+		ids[i] = s.takeKey("dead-lettered")
+		w.next().end(protocol.Rejected)
+		s.awaitEmpty("r", int64(i+1))
+	}
+	for i, id := range ids[:2] {
+		dead := int64(len(ids) - i - 1)
+		reply := mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, all)
+		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused, reply.KeyHeld}, [...]int64{1, dead, dead})
+		d := w.next()
+		s.wantKeyHeld("redriven", id)
+		d.end(protocol.Acknowledged)
+		s.awaitEmpty("r", dead)
+	}
+	newer := s.takeKey("newer", protocol.HeaderDelayMs, anHour)
+	_, err := request[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, all)
+	equal(s, "code", protocol.CodeOf(err), protocol.CodeConflict)
+	s.wantKeyHeld("after a refused redrive", newer)
 }
 
 // uniqueReplace checks debouncing, and that the successor of a running message waits for it.

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -17,6 +18,8 @@ type WriteShard interface {
 	// AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n
 	// dead letters of size bytes in total.
 	AdmitImport(ctx context.Context, queue string, n, size int64) error
+	// HeldKeys returns those of keys that a pending message of the queue holds.
+	HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) ([]message.UniqueKey, error)
 	// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false
 	// if the service already has a dead letter of that message and queue.
 	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
@@ -50,8 +53,11 @@ func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq
 // Admit checks whether the dlq service may store dead letters for a queue.
 func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitRequest) (reply shardhost.DLQAdmitReply, err error) {
 	reply.MaxPayload = w.PayloadLimit
-	if len(q.Sizes) == 0 {
-		return reply, nil
+	if len(q.Keys) > 0 {
+		reply.HeldKeys, err = w.Shard.HeldKeys(ctx, q.Queue, q.Keys)
+	}
+	if err != nil || len(q.Sizes) == 0 {
+		return reply, err
 	}
 	reply.UnavailableBrokers, err = w.eachQueue(ctx, q.Queue, func(rq *brokerpool.Queue) error {
 		_, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {

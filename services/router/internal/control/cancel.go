@@ -80,7 +80,6 @@ type Canceler struct {
 	*Shard
 	Log     *slog.Logger
 	Ledger  CancelLedger
-	Jobs    *queue.JobRouter
 	Tracker *delivery.Tracker
 	// Send publishes data.
 	Send func(subject string, data []byte) error
@@ -141,7 +140,7 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 		return
 	}
 	q, state, store := c.Queues.Of(e), queue.StateOf(e), c.Stores.Of(e)
-	if state == queue.StateRecovering && len(c.Jobs.WorkersOf(q)) > 0 {
+	if state == queue.StateRecovering && c.mayBeRunning(q) {
 		result.Moving = true // it is not known yet whether a worker is running the message
 		return
 	}

@@ -39,6 +39,7 @@ type Shard struct {
 	Clock  *clock.Tick
 	Stores *stores.Set
 	Queues *queue.Table
+	Jobs   *queue.JobRouter
 	// Exec runs f on the shard's goroutine and waits for it.
 	Exec func(ctx context.Context, f func()) error
 	// Commit is like Exec, but also waits until the ledger records that f has staged are committed.
@@ -73,6 +74,11 @@ func (s *Shard) isReady(e *broker.Entry) bool {
 	default:
 		return false
 	}
+}
+
+// mayBeRunning reports whether a worker may be running messages of q that a previous owner of the shard has sent.
+func (s *Shard) mayBeRunning(q *queue.Queue) bool {
+	return q.IsRecovering() && (!s.Queues.WorkersLoaded || len(s.Jobs.WorkersOf(q)) > 0)
 }
 
 // remoteQueue is a snapshot of a queue on a remote broker.

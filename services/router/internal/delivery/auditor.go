@@ -153,7 +153,7 @@ func (au *Auditor) NextDeadline() int64 {
 }
 
 func (au *Auditor) requestReport(w *workers.Worker) {
-	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.Epoch()}
+	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.WorkerEpoch()}
 	if err := au.Request(w.ID, au.Clock.Now, q); err != nil {
 		au.Log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
 	}
@@ -177,6 +177,9 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	}
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	for _, f := range inFlight.Completed {
+		if f.Outcome == protocol.Cancelled {
+			continue // w may receive the same token again, so this counts only as an omission
+		}
 		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {
 			reported[t] = true
 			au.Tracker.finishCanceled(t)
@@ -199,7 +202,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 // the same completed delivery repeatedly.
 func (au *Auditor) awaitsOutcome(t token.Token) bool {
 	e := au.Stores.Entry(t.Key)
-	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || t != au.Tracker.tokenOf(e) {
+	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || !isCurrent(t, e) {
 		return false
 	}
 	d, inFlight := DeliveryOf(e)
@@ -210,7 +213,7 @@ func (au *Auditor) awaitsOutcome(t token.Token) bool {
 // timeout restarts, because the original start time is unknown.
 func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 	e := au.Stores.Entry(t.Key)
-	if e == nil || e.Decided || t != au.Tracker.tokenOf(e) {
+	if e == nil || e.Decided || !isCurrent(t, e) {
 		return
 	}
 	if queue.StateOf(e) != queue.StateRecovering {
@@ -218,7 +221,7 @@ func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 	}
 	q := au.Queues.Of(e)
 	q.RemoveRecovering(e)
-	au.Tracker.start(e, q, au.Consumers.ConsumerOf(w, q))
+	au.Tracker.start(e, q, au.Consumers.ConsumerOf(w, q)).token = t
 }
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.
@@ -229,7 +232,7 @@ func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reporte
 		delete(au.reconnects, w)
 	}
 	for _, d := range au.Tracker.byWorker(w) {
-		if (d.Started < arrived || d.omittedAt != 0) && !reported[au.Tracker.tokenOf(d.Entry)] && au.confirmOmission(d, requested) {
+		if (d.Started < arrived || d.omittedAt != 0) && !reported[d.token] && au.confirmOmission(d, requested) {
 			au.Queues.EntryLogger(d.Entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
 			d.dropSpan()
 			au.Tracker.requeue(d)
@@ -251,7 +254,7 @@ func (au *Auditor) confirmOmission(d *Delivery, requested int64) bool {
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
 func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
 	for _, d := range au.Tracker.overdueByWorker(w) {
-		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.overdueToken(d)] && au.confirmOmission(d, requested) {
+		if d.Started < requested-overdueReportMargin && !reported[d.token] && au.confirmOmission(d, requested) {
 			au.Tracker.finishOverdue(d)
 		}
 	}

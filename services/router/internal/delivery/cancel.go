@@ -24,12 +24,12 @@ func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken str
 		d.Consumer.Occupy(e)
 		new(deadlineList).add(d)
 	}
-	t, q, c := tr.tokenOf(e), d.Queue, d.Consumer
+	t, q, c := d.token, d.Queue, d.Consumer
 	if q.IsFIFO() {
 		placeholder := &broker.Entry{Key: e.Key, ID: e.ID, Queue: e.Queue, Group: e.Group}
 		q.MarkOutstanding(placeholder)
 		c.Worker.InFlight.Add(1)
-		tr.overdue = append(tr.overdue, &Delivery{Entry: placeholder, Queue: q, Consumer: c, Started: d.Started, stage: stageOverdue, canceled: &t})
+		tr.overdue = append(tr.overdue, &Delivery{Entry: placeholder, Queue: q, Consumer: c, Started: d.Started, stage: stageOverdue, token: t, canceled: true})
 		tr.nextOverduePoll = tr.Clock.Now
 	}
 	return c.Worker, string(tr.signer.Append(nil, t)), tr.Discard(e)
@@ -38,17 +38,9 @@ func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken str
 // finishCanceled advances the FIFO group that waits for the canceled delivery t, if there is one.
 func (tr *Tracker) finishCanceled(t token.Token) {
 	for _, d := range tr.overdue {
-		if d.canceled != nil && *d.canceled == t {
+		if d.canceled && d.token == t {
 			tr.finishOverdue(d)
 			return
 		}
 	}
-}
-
-// overdueToken returns the token of an overdue delivery.
-func (tr *Tracker) overdueToken(d *Delivery) token.Token {
-	if d.canceled != nil {
-		return *d.canceled
-	}
-	return tr.tokenOf(d.Entry)
 }

@@ -9,7 +9,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -27,6 +26,7 @@ type Delivery struct {
 	Queue    *queue.Queue
 	Consumer *queue.Consumer // nil if the consumer is unknown
 
+	token     token.Token // zero without a consumer
 	stage     Stage
 	Started   int64
 	omittedAt int64  // when an in-flight report first omitted it, or 0
@@ -43,9 +43,7 @@ type Delivery struct {
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
 	// canceled is set on the placeholder for a canceled FIFO delivery; see Tracker.Cancel.
-	canceled *token.Token
-	// remoteKey is the key in the delivery's token if the entry has changed since; see Tracker.Reassign.
-	remoteKey ledger.Key
+	canceled bool
 
 	span trace.Span // nil if the message is not traced
 

@@ -90,7 +90,7 @@ func (f *fixture) reply(to *nats.Msg, outcome protocol.Outcome) {
 }
 
 func (f *fixture) tokenOf(e *broker.Entry) string {
-	return string(f.tracker.signer.Append(nil, f.tracker.tokenOf(e)))
+	return string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash(f.worker.ID))))
 }
 
 func reportOf(t *testing.T, running ...string) *nats.Msg {
@@ -120,8 +120,19 @@ func TestOutcomes_OnlyFirstOutcomeCounts(t *testing.T) {
 	shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount(), 1)
 }
 
+func TestOutcomes_OtherWorkerCannotEndFIFODelivery(t *testing.T) {
+	f := newFixture(t, shardtest.FIFO("q", ""))
+	e := f.Enqueue("q", 1, "m")
+	f.dispatch()
+	late := &nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash("other"))))}
+	for _, outcome := range []protocol.Outcome{protocol.Cancelled, protocol.Failed, protocol.Acknowledged} {
+		f.reply(late, outcome)
+		shardtest.Equal(t, "in flight after "+string(outcome), f.tracker.InFlightCount(), 1)
+	}
+}
+
 func TestOutcomes_EarlierAttemptOrGenerationHasNoEffect(t *testing.T) {
-	for _, advance := range []func(*broker.Entry){func(e *broker.Entry) { e.Attempt++ }, func(e *broker.Entry) { e.Generation++ }} {
+	for _, advance := range []func(*broker.Entry){func(e *broker.Entry) { e.Attempt++ }, func(e *broker.Entry) { e.Generation++ }, func(e *broker.Entry) { e.ID[15]++ }} {
 		f := newFixture(t, protocol.Subscription{})
 		e := f.Enqueue("q", 0, "m")
 		earlier := &nats.Msg{Reply: f.tokenOf(e)}
@@ -420,7 +431,7 @@ func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
 	f.outcomes.Log = slog.New(slog.NewTextHandler(&log, nil))
 	e := f.Enqueue("q", 0, "m")
 	f.dispatch()
-	forged := string(token.NewSigner([16]byte{2}).Append(nil, f.tracker.tokenOf(e)))
+	forged := string(token.NewSigner([16]byte{2}).Append(nil, tokenFor(e, token.WorkerHash(f.worker.ID))))
 	ownFrame := string(f.tracker.signer.Append(nil, token.ForFrame(uint64(e.Key), f.Ledger.Epoch())))
 	f.outcomes.Handle(&nats.Msg{Subject: forged})
 	f.outcomes.Handle(&nats.Msg{Subject: forged, Header: nats.Header{protocol.HeaderStatus: {"503"}}})

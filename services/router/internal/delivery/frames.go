@@ -38,7 +38,7 @@ type openFrame struct {
 // addToFrame appends d to its worker's frame.
 func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	e, c := d.Entry, d.Consumer
-	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], sn.Tracker.tokenOf(e))
+	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], d.token)
 	headers := sn.startSpan(d, m)
 	item := frame.Delivery{
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
@@ -67,7 +67,7 @@ func (sn *Sender) frameFor(subject string, size int) *openFrame {
 	fr = sn.frames.free.Get()
 	sn.frames.lastNumber++
 	fr.subject, fr.number = subject, sn.frames.lastNumber
-	fr.buf = frame.BeginDeliveries(fr.buf[:0], sn.Ledger.Epoch())
+	fr.buf = frame.BeginDeliveries(fr.buf[:0], sn.Ledger.WorkerEpoch())
 	sn.frames.open[subject] = fr
 	sn.frames.pending = append(sn.frames.pending, fr)
 	return fr
@@ -92,7 +92,7 @@ func (sn *Sender) Flush() {
 // sendFrame sends a frame. If that fails, its deliveries are requeued, except that a single oversized
 // delivery is rejected.
 func (sn *Sender) sendFrame(fr *openFrame) {
-	sn.frames.token = sn.Tracker.signer.Append(append(sn.frames.token[:0], sn.OutcomePrefix...), token.ForFrame(fr.number, sn.Ledger.Epoch()))
+	sn.frames.token = sn.Tracker.signer.Append(append(sn.frames.token[:0], sn.OutcomePrefix...), token.ForFrame(fr.number, sn.Ledger.WorkerEpoch()))
 	sn.buffer.msg = nats.Msg{Subject: fr.subject, Reply: string(sn.frames.token), Data: fr.buf}
 	err := sn.SendMsg(&sn.buffer.msg)
 	switch {

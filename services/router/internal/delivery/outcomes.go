@@ -84,7 +84,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		return // its key is a frame number, which may equal the key of another worker's message
 	}
 	e := oc.Stores.Entry(t.Key)
-	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
+	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || token.MessageHash(e) != t.Message {
 		oc.Tracker.finishCanceled(t)
 		oc.countSuperseded(e)
 		return
@@ -96,16 +96,15 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	d, inFlight := DeliveryOf(e)
 	switch {
 	case result.outcome == protocol.Revoked:
-		oc.countSuperseded(e) // another worker may hold the same token
-	case inFlight && d.stage == stageOverdue && t.Redelivery == oc.Tracker.redeliveryOf(e):
+		oc.countSuperseded(e)
+	case inFlight && d.stage == stageOverdue && t == d.token:
 		oc.countSuperseded(e)
 		oc.Tracker.finishOverdue(d)
 	case queue.StateOf(e) == queue.StateSettled, inFlight && d.stage != stageRunning:
 		oc.countSuperseded(e)
-	case result.outcome == protocol.Acknowledged:
-		// An acknowledgement always counts, even from a worker that was declared lost.
+	case result.outcome == protocol.Acknowledged && (isCurrent(t, e) || oc.acceptsLateAck(e)):
 		oc.settleAcknowledged(e, result.worker)
-	case t.Redelivery != oc.Tracker.redeliveryOf(e):
+	case !isCurrent(t, e):
 		oc.countSuperseded(e)
 	case inFlight:
 		oc.finishUnacknowledged(d, result)
@@ -115,6 +114,13 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		oc.Backlog.Unlink(e)
 		oc.fail(oc.Tracker.newDelivery(e, oc.Queues.Of(e)), result)
 	}
+}
+
+// acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
+// e. It does not if that could start a successor in e's FIFO group or with e's unique key while e runs again.
+func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
+	state := queue.StateOf(e)
+	return state != queue.StateRecovering && (state != queue.StateInFlight || !e.Unique && !oc.Queues.Of(e).IsFIFO())
 }
 
 // applyAfterTransfer applies a result once its message is in the ledger. It is a separate function so
@@ -197,7 +203,7 @@ func (oc *Outcomes) handleNoResponders(t token.Token) {
 		return
 	}
 	d, ok := DeliveryOf(e)
-	if !ok || d.stage != stageRunning || t != oc.Tracker.tokenOf(e) {
+	if !ok || d.stage != stageRunning || !isCurrent(t, e) {
 		return
 	}
 	oc.Consumers.BackOff(d.Consumer)
@@ -208,7 +214,7 @@ func (oc *Outcomes) handleNoResponders(t token.Token) {
 
 // requeueFrame requeues the deliveries of a frame that had no subscriber.
 func (oc *Outcomes) requeueFrame(t token.Token) {
-	if t != token.ForFrame(uint64(t.Key), oc.Ledger.Epoch()) {
+	if t != token.ForFrame(uint64(t.Key), oc.Ledger.WorkerEpoch()) {
 		return
 	}
 	var all []*Delivery

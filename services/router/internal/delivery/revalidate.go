@@ -71,7 +71,7 @@ func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
 	if e == nil && rv.isOnlyCopy(w, t) {
 		return assignmentValid
 	}
-	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || t != rv.Tracker.tokenOf(e) {
+	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || !isCurrent(t, e) {
 		return assignmentRevoked
 	}
 	switch d, inFlight := DeliveryOf(e); {

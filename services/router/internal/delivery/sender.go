@@ -39,7 +39,6 @@ type Sender struct {
 	// SendMsg publishes m and does not retain it.
 	SendMsg func(m *nats.Msg) error
 
-	epoch        string
 	buffer       deliveryBuffer
 	frames       frameBatcher
 	unflushed    int   // bytes of the messages delivered since the last Flush
@@ -49,7 +48,7 @@ type Sender struct {
 
 // Open prepares the sender for use.
 func (sn *Sender) Open() {
-	sn.epoch, sn.buffer.header = strconv.FormatUint(sn.Ledger.Epoch(), 10), make(nats.Header, 16)
+	sn.buffer.header = make(nats.Header, 16)
 }
 
 // Deliver sends e to c's worker. If e is suspected of crashing workers, the quarantine may defer it
@@ -77,7 +76,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	o.setHeader(slotMessageID, protocol.HeaderMessageID, e.ID.String())
 	o.setHeader(slotTimeout, protocol.HeaderTimeout, c.TimeoutText)
 	o.setHeader(slotMaxRetries, protocol.HeaderMaxRetries, c.MaxAttemptsText)
-	o.setHeader(slotEpoch, protocol.HeaderEpoch, sn.epoch)
+	o.setHeader(slotEpoch, protocol.HeaderEpoch, strconv.FormatUint(sn.Ledger.WorkerEpoch(), 10))
 	if e.Generation > 0 {
 		o.setHeader(slotGeneration, protocol.HeaderGeneration, strconv.FormatUint(uint64(e.Generation), 10))
 	}
@@ -93,7 +92,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	if sn.isUnsampled(m) {
 		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
 	}
-	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), sn.Tracker.tokenOf(e))
+	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), d.token)
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
 	err := sn.SendMsg(&o.msg)
 	if err == nil {

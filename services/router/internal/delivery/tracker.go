@@ -23,7 +23,7 @@ const maxIdleDeadlineLists = 16
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	Epoch() uint64
+	WorkerEpoch() uint64
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }
 
@@ -59,7 +59,7 @@ func (tr *Tracker) Open(secret [16]byte) {
 // start records a delivery of e to c and starts its timeout.
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
-	d.Consumer, d.Started = c, tr.Clock.Now
+	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
 	q.InFlight++
@@ -91,13 +91,21 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 	tr.unrecorded.Add(1)
 }
 
-// tokenOf returns the token of e's current delivery, or of its next one if it is not in flight.
-func (tr *Tracker) tokenOf(e *broker.Entry) token.Token {
-	key := e.Key
-	if d, ok := DeliveryOf(e); ok && d.remoteKey != 0 {
-		key = d.remoteKey
+// tokenFor returns the token of a delivery of e to the worker with the given token.WorkerHash.
+func tokenFor(e *broker.Entry, worker uint32) token.Token {
+	return token.Token{
+		Key: e.Key, Message: token.MessageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
+		Redelivery: uint16(e.Failures().WorkerLost + e.Failures().Incomplete), // both are limited to protocol.MaxRedeliveries
 	}
-	return token.Token{Key: key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: tr.redeliveryOf(e)}
+}
+
+// isCurrent reports whether t identifies e's delivery. If e is not in flight, the shard's previous owner
+// may have sent it to any worker.
+func isCurrent(t token.Token, e *broker.Entry) bool {
+	if d, inFlight := DeliveryOf(e); inFlight {
+		return t == d.token
+	}
+	return t == tokenFor(e, t.Worker)
 }
 
 // Reassign passes the delivery state of a remote entry to its copy in the ledger, and reports whether
@@ -110,8 +118,10 @@ func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 	if !inFlight {
 		return false
 	}
-	d.Entry, d.remoteKey = to, from.Key
-	tr.Queues.Stores.AddAlias(from.Key, to)
+	d.Entry = to
+	if d.Consumer != nil {
+		tr.Queues.Stores.AddAlias(from.Key, to)
+	}
 	queue.MarkInFlight(to, d)
 	queue.SetState(from, queue.StateSettled)
 	if w := tr.Quarantine.inFlight[from]; w != nil {
@@ -119,17 +129,6 @@ func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 		tr.Quarantine.inFlight[to] = w
 	}
 	return true
-}
-
-// redeliveryOf returns how often e was redelivered without consuming an attempt. The count is part
-// of the delivery token. Cancellations are counted only in memory, so after a restart a worker may
-// receive a token that it has already canceled. The worker then cancels the delivery again.
-func (tr *Tracker) redeliveryOf(e *broker.Entry) uint16 {
-	turn := uint16(e.Failures().WorkerLost + e.Failures().Incomplete) // both are limited to protocol.MaxRedeliveries
-	if len(tr.requeueCounts) > 0 {
-		turn += tr.requeueCounts[e.Key]
-	}
-	return turn
 }
 
 // releaseCapacity removes d from the in-flight counts and schedules its queue for dispatch.
@@ -182,8 +181,8 @@ func (tr *Tracker) Free(e *broker.Entry) {
 		if d.stage != stageRunning {
 			tr.unrecorded.Add(-1)
 		}
-		if d.remoteKey != 0 {
-			tr.Queues.Stores.RemoveAlias(d.remoteKey)
+		if d.Consumer != nil && d.token.Key != e.Key { // see Reassign
+			tr.Queues.Stores.RemoveAlias(d.token.Key)
 		}
 		d.endSpan(outcomeDropped, "")
 		*d = Delivery{}

@@ -52,6 +52,14 @@ func (mv *Mover) RejectNonJob(e *broker.Entry) {
 	queue.SetState(e, queue.StateSettled)
 }
 
+// RefuseRedrive dead-letters a redriven message whose unique key is held. It returns false if the DLQ shards are unknown.
+func (mv *Mover) RefuseRedrive(e *broker.Entry) bool {
+	meta := mv.Stores.Of(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonKeyHeld, "another message holds the unique key: redrive again when that message has finished, or discard this one"
+	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
+	return mv.TargetsKnown() && mv.DeadLetter(e, meta)
+}
+
 // countIf increments the counter c for e if staged is true, meaning that the store accepted the
 // write. It returns staged.
 func (mv *Mover) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {

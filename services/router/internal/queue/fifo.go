@@ -19,9 +19,9 @@ type fifoGroup struct {
 	outstanding []*broker.Entry // in flight, awaiting a retry decision, delayed, or being removed from storage
 	recovering  int             // number of its entries that are held back after a failover
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
-	// redriven is that message's entry after a redrive.
+	// redriven holds that message's entries after a redrive. Imports can create several.
 	blockedBy protocol.MessageID
-	redriven  *broker.Entry
+	redriven  []*broker.Entry
 	// unchangedSince is when Queue.BlockedEntries first examined the group after its latest advance, or 0.
 	unchangedSince int64
 	// notBefore is the earliest time at which the group rate limit allows the next delivery, or 0. hasTimer is
@@ -33,7 +33,7 @@ type fifoGroup struct {
 // push adds e to the group.
 func (g *fifoGroup) push(e *broker.Entry) {
 	if g.isBlocked() && e.ID == g.blockedBy {
-		g.redriven = e
+		g.redriven = append(g.redriven, e)
 		return
 	}
 	g.pending.Push(e)
@@ -41,11 +41,21 @@ func (g *fifoGroup) push(e *broker.Entry) {
 
 func (g *fifoGroup) isBlocked() bool { return g.blockedBy != protocol.MessageID{} }
 
+func (g *fifoGroup) unblock() {
+	for _, e := range g.redriven {
+		g.pending.Push(e)
+	}
+	g.blockedBy, g.redriven = protocol.MessageID{}, nil
+}
+
 // popNext removes and returns the entry to deliver next, or nil.
 func (g *fifoGroup) popNext() *broker.Entry {
 	if g.isBlocked() {
-		e := g.redriven
-		g.redriven = nil
+		if len(g.redriven) == 0 {
+			return nil
+		}
+		e := g.redriven[0]
+		g.redriven = g.redriven[1:]
 		return e
 	}
 	e := g.pending.Peek()
@@ -144,11 +154,7 @@ func (q *Queue) Unblock(group uint64) {
 	if g == nil {
 		return
 	}
-	g.blockedBy = protocol.MessageID{}
-	if e := g.redriven; e != nil {
-		g.redriven = nil
-		g.pending.Push(e)
-	}
+	g.unblock()
 	q.advanceGroup(g)
 }
 
@@ -190,8 +196,8 @@ func (q *Queue) Remove(e *broker.Entry) {
 	switch {
 	case removed:
 		g.next = nil
-	case g.redriven == e:
-		g.redriven = nil
+	case slices.Contains(g.redriven, e):
+		g.redriven = slices.DeleteFunc(g.redriven, func(other *broker.Entry) bool { return other == e })
 	case g.pending.Remove(e):
 	default:
 		parked := q.parked.Get()
@@ -283,6 +289,7 @@ func (q *Queue) disableGroups() {
 	groups := q.groups
 	q.groups = nil
 	for _, g := range groups {
+		g.unblock()
 		for e := g.pending.Pop(); e != nil; e = g.pending.Pop() {
 			q.ready.Push(e)
 		}

@@ -78,8 +78,10 @@ type Queue struct {
 	Hold   Hold
 	// HeldForMove stops the deliveries and the drain checks while a move rearranges the queue's segments.
 	HeldForMove bool
-	awaitsLoad  bool // listed in Backlog.waiting
-	inRound     bool // listed among the queues that the shard will dispatch next
+	// recoveringPriority is the highest priority among the entries that were held back for recovery.
+	recoveringPriority uint8
+	awaitsLoad         bool // listed in Backlog.waiting
+	inRound            bool // listed among the queues that the shard will dispatch next
 	// predatesOwner is set if a previous owner of the shard may have delivered messages of the queue.
 	predatesOwner bool
 

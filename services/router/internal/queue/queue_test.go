@@ -2,6 +2,7 @@ package queue_test
 
 import (
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -53,6 +54,23 @@ func TestFIFO_BlockedGroupDeliversOnlyItsRedrivenDeadLetter(t *testing.T) {
 	q.MarkFinished(redriven)
 	q.Unblock(1)
 	shardtest.Equal(t, "after unblocking", f.Deliveries(), "successor>w")
+}
+
+func TestFIFO_BlockedGroupKeepsEveryRedrivenCopy(t *testing.T) {
+	f := shardtest.New(t)
+	f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
+	q, copies := f.Queues.Lookup("q"), make([]*broker.Entry, 3)
+	q.Block(1, protocol.MessageID{9})
+	for i := range copies {
+		copies[i] = f.NewEntry(f.Builtin, "q", 1, strconv.Itoa(i))
+		copies[i].ID = protocol.MessageID{9}
+		q.Add(copies[i])
+	}
+	for i, e := range copies {
+		shardtest.Equal(t, "deliveries", f.Deliveries(), strconv.Itoa(i)+">w")
+		q.MarkFinished(e)
+		q.Unblock(1)
+	}
 }
 
 func TestFIFO_GroupWaitsForRecovery(t *testing.T) {

@@ -13,6 +13,17 @@ import (
 func (q *Queue) HoldForRecovery(e *broker.Entry) {
 	SetState(e, StateRecovering)
 	q.recovering.Edit().Push(e)
+	q.recoveringPriority = max(q.recoveringPriority, e.Priority)
+}
+
+// awaitsRecovery reports whether the next entry of a priority queue must wait, because an entry that is held
+// back for recovery may precede it.
+func (q *Queue) awaitsRecovery() bool {
+	if q.ready.MaxPriority() == 0 || !q.IsRecovering() {
+		return false
+	}
+	e := q.ready.Peek()
+	return e != nil && min(e.Priority, q.ready.MaxPriority()) <= q.recoveringPriority
 }
 
 // IsRecovering reports whether any message is still held back after a failover.

@@ -38,7 +38,7 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
-	if q.Paused || q.Hold != HoldNone || q.HeldForMove || q.Limiter.throttle() {
+	if q.Paused || q.Hold != HoldNone || q.HeldForMove || q.awaitsRecovery() || q.Limiter.throttle() {
 		return false
 	}
 	if q.Jobs != nil {

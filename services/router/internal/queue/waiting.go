@@ -88,7 +88,7 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 			add(fq.Len(), slices.ContainsFunc(fq.consumers, (*Consumer).isIdle))
 		}
 	}
-	add(q.ready.Len(), q.Jobs == nil || q.Jobs.deferredCount() < maxDeferredJobs)
+	add(q.ready.Len(), !q.awaitsRecovery() && (q.Jobs == nil || q.Jobs.deferredCount() < maxDeferredJobs))
 	w.countGroups(q, isOverdue)
 	return w
 }
@@ -103,11 +103,8 @@ func (w *Waiting) countGroups(q *Queue, isOverdue func(*broker.Entry) bool) {
 			w.Overdue++
 		case !g.isIdle():
 			w.Busy, isActive = w.Busy+g.pending.Len(), true
-		case g.hasTimer && (!g.isBlocked() || g.redriven != nil):
-			w.Busy, isActive = w.Busy+g.pending.Len(), true
-			if g.redriven != nil {
-				w.Busy++
-			}
+		case g.hasTimer && (!g.isBlocked() || len(g.redriven) > 0):
+			w.Busy, isActive = w.Busy+g.pending.Len()+len(g.redriven), true
 		case g.isBlocked():
 			w.Blocked += g.pending.Len()
 		}

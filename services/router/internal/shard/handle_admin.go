@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -40,6 +41,18 @@ func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) e
 		return sh.admission.CheckImport(queue, n, size)
 	})
 	return cmp.Or(err, refusal)
+}
+
+// HeldKeys returns those of keys that a pending message of the queue holds.
+func (o *Handle) HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) ([]message.UniqueKey, error) {
+	return queryShard(ctx, o, func(sh *shard) (held []message.UniqueKey) {
+		for _, key := range keys {
+			if _, isHeld := sh.keys.Holder(queue, key); isHeld {
+				held = append(held, key)
+			}
+		}
+		return held
+	})
 }
 
 // storeTimeout limits how long a queue's dead letters stay locked while the dlq service stores one.

@@ -42,7 +42,7 @@ func (o *Handle) commit(ctx context.Context, f func() error) error {
 
 func (sh *shard) wireControls() {
 	base := &control.Shard{
-		Name: sh.handle.name, Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Exec: sh.handle.exec, Commit: sh.handle.commit,
+		Name: sh.handle.name, Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs, Exec: sh.handle.exec, Commit: sh.handle.commit,
 		ListQueues: sh.inspector.ListQueues, UpdateDemand: sh.demand.Update, BeginAdminOp: sh.handle.BeginAdminOp,
 	}
 	sh.controls = Controls{
@@ -50,7 +50,7 @@ func (sh *shard) wireControls() {
 		Peeker: control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Meta: sh.ledger.Meta},
 		Purger: control.Purger{Shard: base, Discard: sh.tracker.Discard, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
-			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Jobs: &sh.jobs, Tracker: &sh.tracker, Send: sh.env.Conn.Publish,
+			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.Conn.Publish,
 		},
 	}
 }

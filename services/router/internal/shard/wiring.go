@@ -55,7 +55,7 @@ func (sh *shard) wireQueues() {
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
 	}
-	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard}
+	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive}
 	sh.consumers = queue.Consumers{
 		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
 		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.bindings.OnConsumerDetached,

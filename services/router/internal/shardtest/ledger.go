@@ -159,3 +159,6 @@ func (*Ledger) TraceState(*ledger.Entry) (spans string, lastFailure int64) { ret
 
 // SetSettledBy does nothing.
 func (*Ledger) SetSettledBy(*ledger.Entry, *ledger.Worker, time.Duration) {}
+
+// WorkerEpoch returns l.Owner.
+func (l *Ledger) WorkerEpoch() uint64 { return l.Owner }

@@ -5,24 +5,37 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/dchest/siphash"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// Token identifies a delivery in its reply subject. It omits the shard's epoch, so an outcome
-// remains valid after a failover.
+// Token identifies a delivery in its reply subject. It depends only on the stored message and on the
+// worker, so every owner of the shard derives the same token, and an outcome remains valid after a failover.
 type Token struct {
-	Key                 ledger.Key
+	Key ledger.Key
+	// Message is the MessageHash. A log that has lost its end assigns the same keys to other messages.
+	Message             uint64
 	Generation, Attempt uint32
-	// Redelivery distinguishes the deliveries of one attempt. It counts lost workers, non-final
-	// outcomes and cancellations. Without it, a worker would treat a redelivery as a duplicate of
-	// one that it has finished.
+	// Redelivery counts the lost workers and incomplete outcomes of the message. Without it, a worker would
+	// treat a redelivery as a duplicate of one that it has finished.
 	Redelivery uint16
+	// Worker is the WorkerHash. It distinguishes the deliveries of a message that was requeued, which the
+	// log does not record.
+	Worker uint32
 }
 
+// MessageHash identifies one queue's copy of a message.
+func MessageHash(e *ledger.Entry) uint64 {
+	return xxhash.Sum64(e.ID[:]) ^ xxhash.Sum64String(e.Queue.Name)
+}
+
+// WorkerHash identifies the worker with the given id.
+func WorkerHash(id string) uint32 { return uint32(xxhash.Sum64String(id)) }
+
 const (
-	tokenBodySize = 8 + 4 + 4 + 2
+	tokenBodySize = 8 + 4 + 4 + 2 + 8 + 4
 	tokenSize     = tokenBodySize + 8 // including the signature
 )
 
@@ -52,6 +65,8 @@ func (s Signer) Append(to []byte, t Token) []byte {
 	binary.BigEndian.PutUint32(b[8:], t.Generation)
 	binary.BigEndian.PutUint32(b[12:], t.Attempt)
 	binary.BigEndian.PutUint16(b[16:], t.Redelivery)
+	binary.BigEndian.PutUint64(b[18:], t.Message)
+	binary.BigEndian.PutUint32(b[26:], t.Worker)
 	binary.BigEndian.PutUint64(b[tokenBodySize:], siphash.Hash(s.k0, s.k1, b[:tokenBodySize]))
 	return base64.RawURLEncoding.AppendEncode(to, b[:])
 }
@@ -73,5 +88,7 @@ func (s Signer) Verify(text string) (Token, bool) {
 		Generation: binary.BigEndian.Uint32(b[8:]),
 		Attempt:    binary.BigEndian.Uint32(b[12:]),
 		Redelivery: binary.BigEndian.Uint16(b[16:]),
+		Message:    binary.BigEndian.Uint64(b[18:]),
+		Worker:     binary.BigEndian.Uint32(b[26:]),
 	}, true
 }

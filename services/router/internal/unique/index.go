@@ -37,10 +37,13 @@ type Index struct {
 	Backlog *queue.Backlog
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool
+	// RefuseRedrive returns a redriven entry to the dead letters and reports whether it did.
+	RefuseRedrive func(e *broker.Entry) bool
 
 	byKey     map[queueKey]*claim
 	byEntry   map[*broker.Entry]*claim
 	contested map[*claim]struct{} // the claims whose older entries may not be settled yet
+	refused   []*broker.Entry     // redriven entries whose keys were held when they arrived
 }
 
 // queueKey identifies a unique key within a shard.
@@ -121,6 +124,12 @@ func (ix *Index) claimOf(key queueKey) *claim {
 func (ix *Index) Add(e *broker.Entry) {
 	meta := ix.Ledger.Meta(e)
 	c := ix.claimOf(queueKey{e.Queue.Name, meta.UniqueKey()})
+	if e.Generation > 0 { // a redriven message may be older than the holder, so it never replaces one
+		if _, held := ix.Holder(c.key.queue, c.key.key); held {
+			ix.refused = append(ix.refused, e)
+			return
+		}
+	}
 	if c.staged == e.ID {
 		c.staged = protocol.MessageID{}
 	}
@@ -144,6 +153,7 @@ func (ix *Index) Committed(c *ledger.Commit) {
 func (ix *Index) remove(e *broker.Entry) {
 	c := ix.byEntry[e]
 	if c == nil {
+		ix.refused = slices.DeleteFunc(ix.refused, func(other *broker.Entry) bool { return other == e })
 		return
 	}
 	delete(ix.byEntry, e)
@@ -156,6 +166,15 @@ func (ix *Index) remove(e *broker.Entry) {
 // Tick discards replaced entries, and holds back or releases their successors. It must run directly before
 // each dispatch, because an entry can become deliverable in many ways.
 func (ix *Index) Tick() {
+	for _, e := range ix.refused {
+		if isDeliverable(queue.StateOf(e)) {
+			ix.Backlog.AwaitKey(e)
+		}
+		if queue.StateOf(e) == queue.StateAwaitingKey && ix.RefuseRedrive(e) {
+			ix.Backlog.Unlink(e)
+			queue.SetState(e, queue.StateSettled)
+		}
+	}
 	for c := range ix.contested {
 		if !ix.resolve(c) {
 			delete(ix.contested, c)
@@ -191,11 +210,15 @@ func (ix *Index) resolve(c *claim) (waiting bool) {
 		}
 	}
 	switch {
-	case waiting && (state == queue.StateReady || state == queue.StateLoading || state == queue.StatePrefetched):
+	case waiting && isDeliverable(state):
 		ix.Backlog.AwaitKey(newest)
 	case !waiting && state == queue.StateAwaitingKey:
 		ix.Backlog.Unlink(newest)
 		ix.Queues.Of(newest).Add(newest)
 	}
 	return waiting
+}
+
+func isDeliverable(s queue.State) bool {
+	return s == queue.StateReady || s == queue.StateLoading || s == queue.StatePrefetched
 }

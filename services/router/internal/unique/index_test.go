@@ -256,3 +256,20 @@ func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
 	queue.SetState(e, queue.StateReady)
 	shardtest.Equal(t, "holder before the retry", f.holder(), e.ID)
 }
+
+func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	var refused *broker.Entry
+	f.index.RefuseRedrive = func(e *broker.Entry) bool {
+		refused = e
+		return true
+	}
+	holder, redriven := f.store(0, "new"), f.NewEntry(f.Builtin, name, 0, "old")
+	redriven.Unique, redriven.Generation = true, 1
+	f.commit(ledger.KindAccept, redriven)
+	f.queue.Add(holder)
+	f.queue.Add(redriven)
+	f.index.Tick()
+	shardtest.Equal(t, "refused", refused, redriven)
+	shardtest.Equal(t, "holder", f.holder(), holder.ID)
+}
