@@ -51,7 +51,7 @@ jobs:
     # The suites install brokers from Debian's packages, which requires root.
     container:
       image: golang:1.26-bookworm
-      options: --init
+      options: --init ${{ matrix.part == 'soak-power' && '--privileged -v /dev:/dev' || '' }} # for loop devices
     steps:
       - uses: actions/checkout@v5
         with:

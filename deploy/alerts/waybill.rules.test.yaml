@@ -637,6 +637,57 @@ tests:
               summary: 'Node n3 is offline or has a lagging replica.'
               description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
               runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+  - name: WaybillDataDamaged fires only for the affected series
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_node_fault{node="n1",kind="damage"}', values: '1x10'}
+      - {series: 'waybill_cluster_node_fault{node="n2",kind="damage"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: WaybillDataDamaged
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: WaybillDataDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1}
+            exp_annotations:
+              summary: 'Node n1 has damaged data.'
+              description: '`waybill cluster status` names the file and what the node is waiting for. Do not delete any data directory before `waybill cluster verify` succeeds.'
+              runbook: docs/how-to/runbooks.md#waybilldatadamaged
+  - name: WaybillNodeRepaired fires only for the affected series
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_node_repaired_timestamp_seconds{node="n1"}', values: '1x10'}
+      - {series: 'waybill_cluster_node_repaired_timestamp_seconds{node="n2"}', values: '-90000x10'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: WaybillNodeRepaired
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: WaybillNodeRepaired
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: 'Node n1 has replaced damaged data.'
+              description: 'The node has copied its data from the other nodes. Check its disk, and run `waybill cluster verify`.'
+              runbook: docs/how-to/runbooks.md#waybillnoderepaired
+  - name: WaybillCertificateExpiring fires only for the affected series
+    interval: 1m
+    input_series:
+      - {series: 'waybill_certificate_expiry_timestamp_seconds{node="n1",certificate="server"}', values: '1000000x10'}
+      - {series: 'waybill_certificate_expiry_timestamp_seconds{node="n2",certificate="node"}', values: '2000000x10'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: WaybillCertificateExpiring
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: WaybillCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, certificate: server}
+            exp_annotations:
+              summary: 'The server certificate expires within 14 days.'
+              description: 'New connections fail once it has expired. Renew it, for example with `waybill init --renew-certificate`.'
+              runbook: docs/how-to/runbooks.md#waybillcertificateexpiring
   - name: WaybillStoreUnavailable fires until the stores have leaders
     interval: 1m
     input_series:

@@ -34,6 +34,30 @@ groups:
           summary: 'Node {{ $labels.node }} is offline or has a lagging replica.'
           description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
           runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+      - alert: WaybillDataDamaged
+        expr: 'max by (node) (waybill_cluster_node_fault{kind="damage"}) == 1'
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Node {{ $labels.node }} has damaged data.'
+          description: '`waybill cluster status` names the file and what the node is waiting for. Do not delete any data directory before `waybill cluster verify` succeeds.'
+          runbook: docs/how-to/runbooks.md#waybilldatadamaged
+      - alert: WaybillNodeRepaired
+        expr: 'time() - max by (node) (waybill_cluster_node_repaired_timestamp_seconds) < 86400'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} has replaced damaged data.'
+          description: 'The node has copied its data from the other nodes. Check its disk, and run `waybill cluster verify`.'
+          runbook: docs/how-to/runbooks.md#waybillnoderepaired
+      - alert: WaybillCertificateExpiring
+        expr: 'min by (certificate) (waybill_certificate_expiry_timestamp_seconds) - time() < 14 * 86400'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The {{ $labels.certificate }} certificate expires within 14 days.'
+          description: 'New connections fail once it has expired. Renew it, for example with `waybill init --renew-certificate`.'
+          runbook: docs/how-to/runbooks.md#waybillcertificateexpiring
       - alert: WaybillStoreUnavailable
         expr: 'count by (instance) (waybill_cluster_store_has_leader == 0) > 0'
         for: 1m

@@ -123,6 +123,7 @@ var rules = []Rule{
 	{Subject: inDefaultNamespace(protocol.FunctionWorkersList), Role: viewer},
 
 	{Subject: protocol.SubjectAuditLog, Role: operator},
+	{Subject: protocol.SubjectClusterVerify, Role: operator},
 	{Subject: protocol.SubjectDLQRedrive, Role: operator, Action: "dlq.redrive"},
 	{Subject: protocol.SubjectDLQDiscard, Role: operator, Action: "dlq.discard"},
 	{Subject: protocol.SubjectDLQEdit, Role: operator, Action: "dlq.edit"},

@@ -18,3 +18,9 @@ func (c *Client) ClusterStatus(ctx context.Context) (protocol.ClusterStatus, err
 func (c *Client) RemoveNode(ctx context.Context, q protocol.NodeRemoveRequest) (protocol.Empty, error) {
 	return mesh.Request[protocol.Empty](ctx, c.nc, protocol.SubjectClusterRemove, q)
 }
+
+// VerifyReplicas reads and compares the next part of all replicas. Repeat it with the reply's Next until that is nil.
+// It returns UNSUPPORTED on an external NATS cluster.
+func (c *Client) VerifyReplicas(ctx context.Context, q protocol.VerifyRequest) (protocol.VerifyReply, error) {
+	return mesh.Request[protocol.VerifyReply](ctx, c.nc, protocol.SubjectClusterVerify, q)
+}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -33,13 +34,40 @@ type Membership struct {
 	// NodeName.
 	Members []string `json:"members"`
 	// Connected is the number of other servers to which this one has a connection.
-	Connected    int  `json:"connected"`
-	IsMetaLeader bool `json:"is_meta_leader"`
+	Connected     int  `json:"connected"`
+	IsMetaLeader  bool `json:"is_meta_leader"`
+	HasMetaLeader bool `json:"has_meta_leader,omitempty"`
+}
+
+// Replica is a node's own view of its copy of a stream.
+type Replica struct {
+	Want     int  `json:"want"` // the configured number of copies
+	IsLeader bool `json:"is_leader"`
+	// IsComplete is set if the copy has a leader and holds everything up to Index.
+	IsComplete bool `json:"is_complete"`
+	// Index and Committed are positions in the stream's Raft log: its end, and the last confirmed write.
+	Index     uint64 `json:"index"`
+	Committed uint64 `json:"committed"`
+	Content
+}
+
+// Content describes the messages of a stream.
+type Content struct {
+	First    uint64 `json:"first"`
+	Last     uint64 `json:"last"`
+	Messages uint64 `json:"messages"`
+	Bytes    uint64 `json:"bytes"`
 }
 
 // Server is the embedded NATS server of a node.
 type Server interface {
 	Membership() Membership
+	// Condition returns the node's storage fault or nil, and the expiry times of its certificates.
+	Condition() (*protocol.NodeFault, map[string]time.Time)
+	// Replicas returns the node's copies of the mesh's streams by name.
+	Replicas() map[string]Replica
+	// Digest hashes a stream's messages from a sequence on, and verifies the files that hold them.
+	Digest(ctx context.Context, stream string, from uint64) (Digest, error)
 	// RemovePeer removes a member from the cluster, and returns when the change is committed.
 	RemovePeer(ctx context.Context, name string) error
 	// HandOver transfers all Raft leaders to other nodes, disconnects the clients so that they move
@@ -54,14 +82,24 @@ type report struct {
 	Node protocol.ClusterNode `json:"node"`
 	// NeedsQuorum is true while the node's services write their final state during a shutdown.
 	NeedsQuorum bool `json:"needs_quorum,omitempty"`
+	// Peers lists the nodes that replied to this node's last poll.
+	Peers []protocol.ClusterNode `json:"peers,omitempty"`
+	// Replicas is nil unless it was requested, and for version 0.1.0.
+	Replicas map[string]Replica `json:"replicas,omitzero"`
+}
+
+// reportRequest is the request on subjectReport.
+type reportRequest struct {
+	// Replicas requests report.Replicas, which can wait for the disk.
+	Replicas bool `json:"replicas,omitempty"`
 }
 
 // gatherReports returns the reports of the Agents that respond in time. It waits only for the nodes
 // that are connected.
-func gatherReports(ctx context.Context, nc *nats.Conn) []report {
+func gatherReports(ctx context.Context, nc *nats.Conn, q reportRequest) []report {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	reports, _ := mesh.GatherWhile(ctx, nc, subjectReport, protocol.Empty{}, func(reports []report) time.Duration {
+	reports, _ := mesh.GatherWhile(ctx, nc, subjectReport, q, func(reports []report) time.Duration {
 		if isReportMissing(reports) {
 			return replyTimeout
 		}
@@ -75,6 +113,11 @@ func isReportMissing(reports []report) bool {
 	return slices.ContainsFunc(reports, func(r report) bool { return r.Connected >= len(reports) })
 }
 
+// gatherVoters returns the reports of the nodes that are not on standby.
+func gatherVoters(ctx context.Context, nc *nats.Conn, q reportRequest) []report {
+	return slices.DeleteFunc(gatherReports(ctx, nc, q), func(r report) bool { return r.Node.State == protocol.NodeStandby })
+}
+
 // Agent represents a node that Waybill runs. It reports the node's state, removes other nodes on
 // request and coordinates the node's shutdown.
 type Agent struct {
@@ -85,6 +128,8 @@ type Agent struct {
 
 	state       atomic.Value // protocol.NodeState
 	needsQuorum atomic.Bool
+	view        atomic.Pointer[View] // as of the last Poll
+	mismatches  sync.Map             // the *protocol.NodeFault of each stream whose replicas differ
 }
 
 // StartAgent starts an Agent that serves requests on nc, a connection to server, until nc is closed.
@@ -92,19 +137,41 @@ type Agent struct {
 func StartAgent(nc *nats.Conn, server Server, node protocol.ClusterNode, log *slog.Logger) (*Agent, error) {
 	a := &Agent{nc: nc, server: server, node: node, log: log}
 	a.state.Store(node.State)
+	a.view.Store(new(View))
 	_, errReport := nc.Subscribe(subjectReport, subjectguard.Requests(log, a.handleReport))
 	_, errEvict := nc.Subscribe(subjectEvict, subjectguard.Requests(log, a.handleEvict))
-	return a, errors.Join(errReport, errEvict)
+	_, errDigest := nc.Subscribe(subjectDigest, subjectguard.Requests(log, a.handleDigest))
+	_, errCompared := nc.Subscribe(subjectCompared, subjectguard.Requests(log, a.handleCompared))
+	return a, errors.Join(errReport, errEvict, errDigest, errCompared)
 }
 
 // SetOnline reports the node as ready to receive stream leaders.
 func (a *Agent) SetOnline() { a.state.CompareAndSwap(protocol.NodeStarting, protocol.NodeOnline) }
 
+// State returns the node's state.
+func (a *Agent) State() protocol.NodeState {
+	state, _ := a.state.Load().(protocol.NodeState)
+	return state
+}
+
 func (a *Agent) handleReport(m *nats.Msg) {
-	r := report{Membership: a.server.Membership(), Node: a.node}
-	r.Node.State, _ = a.state.Load().(protocol.NodeState)
-	r.NeedsQuorum = a.needsQuorum.Load()
-	if body, err := json.Marshal(r); err == nil {
+	view := a.view.Load()
+	r := report{Membership: a.server.Membership(), Node: a.node, NeedsQuorum: a.needsQuorum.Load(), Peers: view.direct}
+	r.Node.State = a.State()
+	r.Node.Fault, r.Node.Certificates = a.server.Condition()
+	for _, mismatch := range a.mismatches.Range {
+		fault, _ := mismatch.(*protocol.NodeFault)
+		r.Node.Fault = cmp.Or(r.Node.Fault, fault)
+	}
+	r.Node.Fault = cmp.Or(r.Node.Fault, view.brokenLink)
+	if q := (reportRequest{}); json.Unmarshal(m.Data, &q) == nil && q.Replicas {
+		r.Replicas = a.server.Replicas()
+	}
+	respond(m, r)
+}
+
+func respond(m *nats.Msg, reply any) {
+	if body, err := json.Marshal(reply); err == nil {
 		_ = m.Respond(body) // the requester treats a missing reply as an offline node
 	}
 }
@@ -146,7 +213,7 @@ func (a *Agent) Leave(ctx context.Context, stopServices func(context.Context) er
 	}
 	for {
 		staying, isNeeded := 0, false
-		for _, r := range gatherReports(ctx, a.nc) {
+		for _, r := range gatherVoters(ctx, a.nc, reportRequest{}) {
 			isNeeded = isNeeded || r.NeedsQuorum
 			if r.Node.State != protocol.NodeStopping {
 				staying++
@@ -171,7 +238,7 @@ func (a *Agent) whileQuorum(ctx context.Context, needed int, f func(context.Cont
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for len(gatherReports(ctx, a.nc)) >= needed && mesh.Sleep(ctx, leavePollInterval) {
+		for len(gatherVoters(ctx, a.nc, reportRequest{})) >= needed && mesh.Sleep(ctx, leavePollInterval) {
 		}
 		cancel(errNoQuorum) // has no effect if ctx has already ended
 	})

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
@@ -14,6 +15,8 @@ import (
 
 // fakeServer is one node of a cluster with the given number of members.
 type fakeServer struct {
+	cluster.Server
+
 	members, connected int
 	handedOver         atomic.Bool
 }
@@ -23,6 +26,8 @@ func (s *fakeServer) Membership() cluster.Membership {
 }
 
 func (*fakeServer) RemovePeer(context.Context, string) error { return nil }
+
+func (*fakeServer) Condition() (*protocol.NodeFault, map[string]time.Time) { return nil, nil }
 
 func (s *fakeServer) HandOver(context.Context) { s.handedOver.Store(true) }
 

@@ -8,6 +8,9 @@ import (
 
 func TestFixtures_StayCompatible(t *testing.T) {
 	wiretest.Check(t, "internal/cluster", map[string]any{
-		"report": report{},
+		"report":         report{},
+		"report_request": reportRequest{},
+		"digest_reply":   digestReply{},
+		"comparison":     comparison{},
 	})
 }

@@ -78,6 +78,8 @@ type observation struct {
 	// connected is the server that the Inspector uses.
 	connected protocol.ClusterNode
 	agents    []report
+	// latest holds agents and the reports that were requested later; see awaitFollowers.
+	latest []report
 	// streams has one element per store. It is nil if the stream did not respond.
 	streams   []*streamInfo
 	instances []protocol.Ready
@@ -146,7 +148,10 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	}
 	o.streams = make([]*streamInfo, len(o.stores))
 	var requests sync.WaitGroup
-	requests.Go(func() { o.agents = gatherReports(ctx, i.nc) })
+	requests.Go(func() {
+		o.agents = gatherReports(ctx, i.nc, reportRequest{Replicas: true})
+		o.latest = i.awaitFollowers(ctx, o.agents)
+	})
 	for n, store := range o.stores {
 		requests.Go(func() {
 			if info := new(streamInfo); callJetStream(ctx, i.nc, "STREAM.INFO."+store.Name, nil, info) == nil {
@@ -160,6 +165,24 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	}
 	requests.Wait()
 	return o
+}
+
+// awaitFollowers adds later reports to first until every complete replica holds the writes that were confirmed at the
+// time of first, or ctx ends. A write needs only a majority, so under load one replica always lacks a few.
+func (i *Inspector) awaitFollowers(ctx context.Context, first []report) []report {
+	all := slices.Clone(first)
+	isBehind := func(r report) bool {
+		for stream, replica := range r.Replicas {
+			if leader, current := currentReplicas(first, all, stream); replica.IsComplete && leader.IsLeader && !slices.Contains(current, r.Node.Name) {
+				return true
+			}
+		}
+		return false
+	}
+	for wait := time.Duration(0); slices.ContainsFunc(first, isBehind) && mesh.Sleep(ctx, wait); wait = idleTimeout {
+		all = append(all, gatherReports(ctx, i.nc, reportRequest{Replicas: true})...)
+	}
+	return all
 }
 
 // gatherInstances returns the service instances that respond. An instance that fails is omitted,

@@ -56,7 +56,7 @@ func eligibleNodes(s *protocol.ClusterStatus) (names []string) {
 		}
 	}
 	for _, n := range s.Nodes {
-		if n.State == protocol.NodeOnline && !behind[n.Name] {
+		if n.State == protocol.NodeOnline && n.Fault == nil && !behind[n.Name] {
 			names = append(names, n.Name)
 		}
 	}

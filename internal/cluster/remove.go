@@ -62,7 +62,7 @@ func checkRemoval(s *protocol.ClusterStatus, name string) error {
 		return protocol.Errorf(protocol.CodeNotFound, "the cluster has no node %.64q: its nodes are %s", name, strings.Join(names, ", "))
 	case len(names) <= replicas:
 		return protocol.Errorf(protocol.CodeConflict, "cannot remove node %s: %d nodes would remain for %d replicas; "+
-			"add a node first, or replace %s by starting a node with the same name and an empty data directory", name, len(names)-1, replicas, name)
+			"add a node first, or replace %s by starting a node with the same name on a new disk, once `waybill cluster verify` finds no problem on the other nodes", name, len(names)-1, replicas, name)
 	case s.Nodes[at].State != protocol.NodeOffline:
 		return protocol.Errorf(protocol.CodeConflict, "cannot remove node %s, which is still running: stop it with SIGTERM, then repeat the command", name)
 	case running < quorum(len(names)) || s.MetaLeader == "":

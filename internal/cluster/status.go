@@ -35,11 +35,12 @@ func (o *observation) status() protocol.ClusterStatus {
 	} else {
 		nodes, s.MetaLeader = o.nodesFromAgents()
 	}
-	s.Nodes = slices.SortedFunc(maps.Values(nodes), func(a, b protocol.ClusterNode) int { return cmp.Compare(a.Name, b.Name) })
+	s.Nodes = slices.SortedFunc(maps.Values(nodes), compareNodes)
 	for n, store := range o.stores {
 		if info := o.streams[n]; info != nil {
 			store.Leader, store.Moving = o.leaderOf(info), info.Cluster.Desired != nil
 			store.Replicas = replicasOf(info, store.Leader, nodes)
+			o.applyReports(&store)
 		} else {
 			store.Replicas = []protocol.Replica{}
 		}
@@ -53,6 +54,20 @@ func (o *observation) status() protocol.ClusterStatus {
 	})
 	o.assessHealth(&s)
 	return s
+}
+
+// applyReports replaces the leader's view of each running replica with that of the replica's node. A leader knows only
+// how much of the Raft log a follower has, and not whether it has the messages that precede it.
+func (o *observation) applyReports(store *protocol.ClusterStore) {
+	if len(o.agents) == 0 || slices.ContainsFunc(o.agents, func(r report) bool { return r.Replicas == nil }) {
+		return
+	}
+	_, current := currentReplicas(o.agents, o.latest, store.Name)
+	for i := range store.Replicas {
+		if r := &store.Replicas[i]; r.State == protocol.ReplicaCurrent && !slices.Contains(current, r.Node) {
+			r.State = protocol.ReplicaLagging
+		}
+	}
 }
 
 // leaderOf returns the leader of a stream, or "" if it has none. A server without a cluster may name
@@ -77,6 +92,11 @@ func (o *observation) nodesFromAgents() (nodes map[string]protocol.ClusterNode, 
 	nodes = map[string]protocol.ClusterNode{}
 	for _, name := range members {
 		nodes[name] = protocol.ClusterNode{Name: name, State: protocol.NodeOffline}
+	}
+	for _, n := range relayedNodes(o.agents) {
+		if n.Fault != nil { // otherwise it may have failed a moment ago
+			nodes[n.Name] = n
+		}
 	}
 	for _, r := range o.agents {
 		if !slices.Contains(members, r.Node.Name) && r.Node.State == protocol.NodeOnline {
@@ -128,7 +148,7 @@ func replicasOf(info *streamInfo, leader string, nodes map[string]protocol.Clust
 		switch node, isKnown := nodes[r.Node]; {
 		case r.Node == leader: // a follower responded
 			continue
-		case !isKnown, node.State == protocol.NodeOffline:
+		case !isKnown, !isVoting(node.State):
 			r.State = protocol.ReplicaOffline
 		case leader != "" && p.isResponsive() && (p.Current || p.Lag > 0 && p.Lag <= min(maxLag, info.State.LastSeq)):
 			r.State = protocol.ReplicaCurrent
@@ -170,9 +190,13 @@ func (o *observation) assessHealth(s *protocol.ClusterStatus) {
 	}
 }
 
+func isVoting(s protocol.NodeState) bool {
+	return s != protocol.NodeOffline && s != protocol.NodeStandby
+}
+
 func countRunning(nodes []protocol.ClusterNode) (n int) {
 	for _, node := range nodes {
-		if node.State != protocol.NodeOffline {
+		if isVoting(node.State) {
 			n++
 		}
 	}
@@ -181,7 +205,12 @@ func countRunning(nodes []protocol.ClusterNode) (n int) {
 
 func nodeProblems(nodes []protocol.ClusterNode) (problems []string) {
 	for _, n := range nodes {
-		if n.State != protocol.NodeOnline {
+		switch {
+		case n.Fault != nil && n.State == protocol.NodeStandby:
+			problems = append(problems, fmt.Sprintf("node %s is on standby: %s", n.Name, n.Fault.Detail))
+		case n.Fault != nil:
+			problems = append(problems, fmt.Sprintf("node %s: %s", n.Name, n.Fault.Detail))
+		case n.State != protocol.NodeOnline:
 			problems = append(problems, fmt.Sprintf("node %s is %s", n.Name, n.State))
 		}
 	}

@@ -20,15 +20,16 @@ const (
 	lameDuckDuration = 500 * time.Millisecond
 )
 
-// startAgent starts reporting this server to `waybill cluster status`, as a node that is starting.
-func (s *Server) startAgent(o Options) (err error) {
-	node := protocol.ClusterNode{Name: s.name, State: protocol.NodeStarting, Address: s.URL(), NATSVersion: server.VERSION, Version: o.Version}
+// startAgent starts reporting this server to `waybill cluster status`.
+func (s *Server) startAgent(o Options, state protocol.NodeState) (err error) {
+	node := protocol.ClusterNode{Name: s.name, State: state, Address: s.URL(), NATSVersion: server.VERSION, Version: o.Version}
 	if o.Cluster != nil && o.Cluster.ClientAdvertise != "" {
 		node.Address = "nats://" + o.Cluster.ClientAdvertise
 		if s.tls != nil {
 			node.Address = "tls://" + o.Cluster.ClientAdvertise
 		}
 	}
+	node.RepairedAt = s.files.SetAsideAt()
 	s.agent, err = cluster.StartAgent(s.conn, member{s}, node, o.Logger)
 	return err
 }
@@ -50,7 +51,7 @@ func (m member) Membership() cluster.Membership {
 	view := cluster.Membership{Members: []string{m.name}, Connected: m.nats.NumRemotes()}
 	if meta := m.meta(); meta != nil {
 		view.IsMetaLeader = m.nats.JetStreamIsLeader()
-		if meta.Leader != "" {
+		if view.HasMetaLeader = meta.Leader != ""; view.HasMetaLeader {
 			view.Members = append(view.Members, meta.Leader)
 		}
 		for _, p := range meta.Replicas {
@@ -60,6 +61,29 @@ func (m member) Membership() cluster.Membership {
 		view.Members = slices.Compact(view.Members)
 	}
 	return view
+}
+
+func (m member) Condition() (*protocol.NodeFault, map[string]time.Time) {
+	expiry := map[string]time.Time{}
+	if m.tls != nil {
+		expiry["server"] = m.tls.Leaf().NotAfter
+	}
+	if m.nodeTLS != nil && m.nodeTLS.GetCertificate != nil {
+		if cert, err := m.nodeTLS.GetCertificate(nil); err == nil {
+			expiry["node"] = cert.Leaf.NotAfter
+		}
+	}
+	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0)), expiry
+}
+
+func (m member) Replicas() map[string]cluster.Replica {
+	replicas, _ := m.inspectStreams()
+	return replicas
+}
+
+func (m member) Digest(ctx context.Context, stream string, from uint64) (cluster.Digest, error) {
+	d, err := m.files.Digest(ctx, stream, from)
+	return cluster.Digest(d), cmp.Or(m.recordDamage(err), m.checkStore(ctx))
 }
 
 // meta returns this server's view of the Raft group of all nodes, or nil if it is not in one.

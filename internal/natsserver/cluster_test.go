@@ -134,18 +134,21 @@ func TestCluster_DataBelongsToOneNode(t *testing.T) {
 	startUntilWaiting(t, nodeOptions(open))
 }
 
-func TestCluster_DamagedReplicaMustBeWiped(t *testing.T) {
-	dir, single := t.TempDir(), t.TempDir()
-	startUntilWaiting(t, nodeOptions(dir))
-	s := mustStart(t, single)
-	storeThree(t, s, "WAYBILL_X")
-	mustStop(t, s)
-	check(t, corruptByte(firstBlock(single, "WAYBILL_X"), 30))
-	check(t, os.CopyFS(filepath.Join(dir, "jetstream", "$G"), os.DirFS(filepath.Join(single, "jetstream", "$G"))))
-
-	_, err := natsserver.Start(t.Context(), nodeOptions(dir))
-	if damage, ok := errors.AsType[*natsserver.StoreError](err); !ok || !damage.Replica || !strings.Contains(err.Error(), "empty this node's data directory") {
-		t.Errorf("got %v, want a damaged replica with its remedy", err)
+func TestCluster_DamagedNodeKeepsDataWithoutMajority(t *testing.T) {
+	dir := t.TempDir()
+	o := nodeOptions(dir)
+	startUntilWaiting(t, o)
+	file := filepath.Join(dir, "jetstream", "$SYS", "_js_", "_meta_", "snapshots", "snap.1.1")
+	check(t, os.WriteFile(file, []byte("corrupt"), 0o600))
+	before := snapshot(t, filepath.Join(dir, "jetstream"))
+	o.OnWait = func(reason string) {
+		if !strings.Contains(reason, "standby") || !strings.Contains(reason, file) {
+			t.Errorf("got %q, want standby because of %s", reason, file)
+		}
+	}
+	startUntilWaiting(t, o)
+	if snapshot(t, filepath.Join(dir, "jetstream")) != before {
+		t.Error("the damaged store was modified")
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -37,7 +38,7 @@ func readIdentity(dir string) (*identity, error) {
 	}
 	id := &identity{}
 	if err := json.Unmarshal(data, id); err != nil {
-		return nil, &StoreError{File: file, Reason: err.Error(), Replica: true}
+		return nil, protocol.Errorf(protocol.CodeConflict, "%s is corrupt, and nothing was changed: copy that file from another node, and set its \"name\" to that of this node", file)
 	}
 	return id, nil
 }
@@ -46,21 +47,12 @@ func readIdentity(dir string) (*identity, error) {
 func (id *identity) write(dir string) error {
 	data, err := json.Marshal(id)
 	if err == nil {
-		err = replaceFile(dir, identityFile, data)
+		err = filestore.ReplaceFile(dir, identityFile, data)
 	}
 	if err != nil {
 		return fmt.Errorf("failed to store the identity of the cluster node: %w", err)
 	}
 	return nil
-}
-
-// replaceFile writes the named file in dir, atomically and durably.
-func replaceFile(dir, name string, data []byte) error {
-	file := filepath.Join(dir, name)
-	if err := writeSynced(file+".tmp", data); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(file+".tmp", file), syncPaths(dir))
 }
 
 // checkIdentity returns the identity of the cluster node that o starts, or nil for a single node. It
@@ -75,8 +67,8 @@ func (o Options) checkIdentity() (*identity, error) {
 	case err != nil, stored == nil && o.Cluster == nil:
 		return nil, err
 	case stored == nil:
-		if streams, err := globIn(o.StoreDir, "jetstream/*/streams/*"); err != nil || len(streams) > 0 {
-			return conflict("a single node and cannot join a cluster: start every node with an empty --data directory, and %s", migrate)
+		if streams, err := filestore.New(o.StoreDir, 0).Streams(); err != nil || len(streams) > 0 {
+			return conflict("a single node and cannot join a cluster: start every node with a new --data directory, and %s", migrate)
 		}
 		return &identity{Name: o.Name, Secured: o.Users != nil}, nil
 	case o.InProcessOnly:
@@ -84,11 +76,11 @@ func (o Options) checkIdentity() (*identity, error) {
 	case o.Cluster == nil:
 		return conflict("the cluster node %s and cannot be served alone: start it with --name %[1]s, --cluster-listen and --peers; to return to a single node, %s", stored.Name, migrate)
 	case stored.Name != o.Name:
-		return conflict("the cluster node %s, not %s: start it with --name %[1]s, or give the new node an empty --data directory", stored.Name, o.Name)
+		return conflict("the cluster node %s, not %s: start it with --name %[1]s, or give the new node a new --data directory", stored.Name, o.Name)
 	case stored.Secured && o.Users == nil:
 		return conflict("a cluster that requires authentication, but auth is not configured: pass --config with the mesh's waybill.yaml")
 	case !stored.Secured && o.Users != nil:
-		return conflict("a cluster without authentication, which cannot be enabled later: start every node with an empty --data directory, and %s", migrate)
+		return conflict("a cluster without authentication, which cannot be enabled later: start every node with a new --data directory, and %s", migrate)
 	}
 	return stored, nil
 }

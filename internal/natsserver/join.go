@@ -46,7 +46,7 @@ func (c *Cluster) checkRunningPeers(ctx context.Context, id *identity) error {
 	probes.Wait()
 	if i := slices.Index(isForeign, true); i >= 0 {
 		return protocol.Errorf(protocol.CodeConflict, "the node at %s belongs to another cluster than this node's data, and connecting them would delete the data of one: "+
-			"correct --peers, or join that cluster with an empty --data directory", c.Peers[i])
+			"correct --peers, or join that cluster with a new --data directory", c.Peers[i])
 	}
 	if i := slices.Index(names, id.Name); i >= 0 {
 		return duplicateNameError(id.Name, "the node at "+c.Peers[i])
@@ -95,7 +95,8 @@ func (s *Server) checkQuorum() error {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "no quorum: this node is connected to %d of its peers and has not caught up with a leader; "+
-		"most nodes (all nodes, if the cluster is new) must be running and reachable, with the same auth and cluster_tls settings", s.nats.NumRemotes())
+		"most nodes (all nodes, if the cluster is new) must be running and reachable, with the same auth and cluster_tls settings%s",
+		s.nats.NumRemotes(), strings.Join(append([]string{""}, s.agent.PeerProblems()...), "; "))
 }
 
 // join waits for quorum and then, if clients must log in, admits the users.
@@ -103,6 +104,9 @@ func (s *Server) join(ctx context.Context, o Options) error {
 	return Await(ctx, o.Logger, o.OnWait, func() error {
 		if s.log.duplicateName.Load() { // the two nodes started at the same time
 			return duplicateNameError(s.name, "another node")
+		}
+		if !s.nats.Running() && len(s.failed) > 0 {
+			return fmt.Errorf("failed to join the cluster: %v", <-s.failed) //nolint:errorlint // Await would repeat an UNAVAILABLE step
 		}
 		if err := s.checkQuorum(); err != nil || s.login == nil {
 			return err

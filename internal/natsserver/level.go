@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -38,13 +39,12 @@ func checkLevel(dir string) (format.Level, error) {
 
 // writeLevel records level in dir, atomically and durably.
 func writeLevel(dir string, level format.Level) error {
-	return replaceFile(dir, levelFile, fmt.Appendf(nil, "%d\n", level))
+	return filestore.ReplaceFile(dir, levelFile, fmt.Appendf(nil, "%d\n", level))
 }
 
 // followLevel makes this server appear in `waybill upgrade status`, and copies the mesh's format level
 // to the store directory whenever it differs from the level that is recorded there.
 func (s *Server) followLevel(o Options, recorded format.Level) (err error) {
-	s.unsupported = make(chan error, 1)
 	s.level, err = upgrade.Start(s.conn, upgrade.Options{
 		Service: "nats", Instance: s.name, Version: o.Version, Gate: format.NewGate(format.Current()), Logger: o.Logger,
 		Peers: func() []string { return member{s}.Membership().Members },
@@ -58,12 +58,7 @@ func (s *Server) followLevel(o Options, recorded format.Level) (err error) {
 			}
 			recorded = level
 		},
-		OnUnsupported: func(err error) {
-			select {
-			case s.unsupported <- err:
-			default: // already reported
-			}
-		},
+		OnUnsupported: s.fail,
 	})
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -58,13 +59,13 @@ func Restore(ctx context.Context, dir string, secured bool, log *slog.Logger, fi
 	if err := errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err != nil {
 		return err
 	}
-	err = filepath.WalkDir(filepath.Join(dir, "jetstream"), func(path string, _ fs.DirEntry, err error) error {
-		return errors.Join(err, syncPaths(path))
+	err = filepath.WalkDir(filepath.Join(dir, filestore.DirName), func(path string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, filestore.SyncPaths(path))
 	})
-	if err := errors.Join(err, syncPaths(dir)); err != nil {
+	if err := errors.Join(err, filestore.SyncPaths(dir)); err != nil {
 		return fmt.Errorf("failed to sync the restored data: %w", err)
 	}
-	return errors.Join(os.Remove(filepath.Join(dir, incompleteFile)), syncPaths(dir))
+	return errors.Join(os.Remove(filepath.Join(dir, incompleteFile)), filestore.SyncPaths(dir))
 }
 
 // recordRestoredLevel copies the format level of the restored mesh, if there is one, to dir.
@@ -94,7 +95,7 @@ func restoreLeftovers(dir string) (leftovers []string, err error) {
 	for _, e := range entries {
 		switch name := e.Name(); {
 		case name == "lock" || name == "lost+found" || name == incompleteFile:
-		case unfinished && (name == "jetstream" || name == "server-name" || name == securedFile || strings.HasPrefix(name, levelFile)):
+		case unfinished && (name == filestore.DirName || name == "server-name" || name == securedFile || strings.HasPrefix(name, levelFile)):
 			leftovers = append(leftovers, filepath.Join(dir, name))
 		default:
 			return nil, protocol.Errorf(protocol.CodeConflict, "%s is not empty (it contains %s), and nothing was changed: restore into a new directory, or move this one away", dir, name)
@@ -114,9 +115,9 @@ func beginRestore(dir string, secured bool) error {
 			return err
 		}
 	}
-	err = errors.Join(writeSynced(filepath.Join(dir, incompleteFile), nil), syncPaths(dir))
+	err = errors.Join(filestore.WriteSynced(filepath.Join(dir, incompleteFile), nil), filestore.SyncPaths(dir))
 	if err == nil && secured {
-		err = writeSynced(filepath.Join(dir, securedFile), nil)
+		err = filestore.WriteSynced(filepath.Join(dir, securedFile), nil)
 	}
 	return err
 }

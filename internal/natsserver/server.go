@@ -4,6 +4,7 @@ package natsserver
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -22,6 +24,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/cluster"
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/internal/natslogin"
 	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/internal/users"
@@ -72,8 +75,14 @@ type Options struct {
 	// Replicas is layout.Options.Replicas. It applies only with Users, whose bucket the server opens.
 	Replicas int
 	// AcceptLoss allows starting on a damaged store by removing the unreadable data. By default,
-	// Start fails. A cluster node only skips the check and leaves the recovery to JetStream.
+	// a single node fails to start, and a cluster node copies its data from the other nodes.
 	AcceptLoss bool
+	// ScrubRate is the rate, in bytes per second, at which stored data is read again to detect damage. The
+	// default is DefaultScrubRate, and a negative value disables scrubbing.
+	ScrubRate int64
+	// Restart replaces the process with a new one that has the same options, and returns only if it fails. A cluster
+	// node calls it to go on standby. Without it, such a node stops, and Watch returns an error.
+	Restart func() error
 	// UseWholeDisk removes the server's storage limit. The caller must then monitor Space and stop
 	// writing in time. By default, the server uses three quarters of the space that is free at
 	// startup. At that limit it also rejects the writes that would free space.
@@ -101,20 +110,25 @@ type Server struct {
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
 	level       *upgrade.Member // nil until the server has started
-	unsupported chan error      // receives the error if the mesh's format level is not supported
+	failed      chan error      // see Watch
+	nodeTLS     *tls.Config     // nil without TLS between nodes
 	guard       *routeGuard     // nil unless the server is a cluster node
 
-	stopBackground context.CancelFunc
-	background     sync.WaitGroup // records the high-water marks, or a cluster node's storage id
+	files       *filestore.Store
+	fault       atomic.Pointer[protocol.NodeFault] // damage, or the reason for standby
+	standbyOnce sync.Once
+
+	stopTasks []context.CancelFunc
+	tasks     sync.WaitGroup
 }
 
 // Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
 // holder's PID, if another process has locked the data directory; a *StoreError, without modifying
-// any file, if the store is damaged; UNSUPPORTED, without modifying any file, if this build does not
+// any file, if the store of a single node is damaged; UNSUPPORTED, without modifying any file, if this build does not
 // support the store's format level; FORBIDDEN if Host is not allowed or the store requires Users;
 // UNAVAILABLE if the address is in use; and ctx's error if ctx ends first.
 //
-// A cluster node also waits for quorum, without a time limit. Start then returns INVALID_ARGS for
+// A cluster node also waits on standby if it has a fault, and then for quorum, without a time limit. Start then returns INVALID_ARGS for
 // invalid cluster settings, and CONFLICT if the name is in use or the data belongs to another node
 // or cluster.
 func Start(ctx context.Context, o Options) (*Server, error) {
@@ -149,7 +163,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		}
 	}
 	if err == nil {
-		err = s.startAgent(o)
+		err = s.startAgent(o, protocol.NodeStarting)
 	}
 	if err == nil {
 		err = s.followLevel(o, level)
@@ -157,6 +171,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	switch {
 	case err != nil:
 	case o.Cluster != nil:
+		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorPeers(ctx, o) })
 		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
@@ -188,12 +203,13 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS, stopBackground: func() {}}
-	marks := newHighWater(o.StoreDir)
+	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS, failed: make(chan error, 1)}
+	s.files = filestore.New(o.StoreDir, o.SyncInterval)
 	if id != nil {
-		s.guard, err = newRouteGuard(id), o.prepareNode(ctx, id)
-	} else {
-		err = o.prepareSingle(marks)
+		s.guard, s.nodeTLS = newRouteGuard(id), o.Cluster.TLS
+		err = s.prepareNode(ctx, o, id)
+	} else if err = o.keepSecured(); err == nil {
+		err = s.openStore(ctx, o)
 	}
 	if err == nil && s.name == "" {
 		s.name, err = serverName(o.DataDir)
@@ -204,17 +220,15 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if id == nil { // Raft may truncate or reset a replica, so a cluster node has no high-water marks
-		s.runUntilStop(ctx, func(ctx context.Context) { marks.run(ctx, o.SyncInterval, o.Logger) })
-	}
+	s.runUntilStop(ctx, func(ctx context.Context) { s.monitorStore(ctx, o) })
 	return s, nil
 }
 
-// runUntilStop starts the server's one background task. Stop cancels its context after closing the
-// store, and waits for it.
+// runUntilStop starts a background task. Stop cancels its context and waits for it.
 func (s *Server) runUntilStop(ctx context.Context, task func(context.Context)) {
-	ctx, s.stopBackground = context.WithCancel(context.WithoutCancel(ctx))
-	s.background.Go(func() { task(ctx) })
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	s.stopTasks = append(s.stopTasks, cancel)
+	s.tasks.Go(func() { task(ctx) })
 }
 
 // learnStorageID starts routeGuard.learn. The services may create the mesh much later.
@@ -224,40 +238,6 @@ func (s *Server) learnStorageID(ctx context.Context) error {
 		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, js, s.dir, s.log.log) })
 	}
 	return err
-}
-
-// prepareSingle checks the store of a single node and resets its high-water marks.
-func (o Options) prepareSingle(marks *highWater) error {
-	if err := o.keepSecured(); err != nil {
-		return err
-	}
-	if err := o.checkStore(marks); err != nil {
-		return err
-	}
-	if err := marks.reset(); err != nil {
-		return fmt.Errorf("failed to reset high-water marks (each stream's last recorded sequence): %w", err)
-	}
-	return nil
-}
-
-// prepareNode checks the store and the peers of a cluster node, and stores its identity. It never
-// repairs blocks: a replica without some of its records would differ from the others unnoticed.
-func (o Options) prepareNode(ctx context.Context, id *identity) error {
-	err := checkStore(filepath.Join(o.StoreDir, "jetstream"))
-	if damage, ok := errors.AsType[*StoreError](err); ok {
-		damage.Replica = true
-		if o.AcceptLoss {
-			o.Logger.Warn("replica is damaged; starting because of --accept-loss", "file", damage.File, "error", damage.Reason)
-			err = nil
-		}
-	}
-	if err == nil {
-		err = o.Cluster.checkRunningPeers(ctx, id)
-	}
-	if err != nil {
-		return err
-	}
-	return id.write(o.StoreDir)
 }
 
 // serve starts the NATS server and, if o requires one, the TLS listener in front of it.
@@ -359,24 +339,6 @@ func (s *Server) awaitAPIRequests() {
 			return
 		}
 	}
-}
-
-// checkStore returns an error if the store is damaged, or repairs the store if AcceptLoss is set.
-func (o Options) checkStore(marks *highWater) error {
-	dir := filepath.Join(o.StoreDir, "jetstream")
-	err := checkStore(dir)
-	if err == nil {
-		err = marks.verify()
-	}
-	if err == nil || !o.AcceptLoss {
-		return err
-	}
-	backupDir := filepath.Join(o.StoreDir, "damaged")
-	if damage, ok := errors.AsType[*StoreError](err); ok { // StoreError's text says that nothing was changed, which no longer holds
-		err = fmt.Errorf("%s: %s", damage.File, damage.Reason)
-	}
-	o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", backupDir)
-	return repairStore(dir, backupDir)
 }
 
 func (o Options) server(name string) *server.Options {
@@ -511,9 +473,15 @@ func (s *Server) InProcess() nats.InProcessConnProvider { return s.nats }
 func (s *Server) Stop(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
+		for _, stop := range s.stopTasks {
+			stop()
+		}
+		s.tasks.Wait()
+		_, state := s.inspectStreams()
 		s.shutDown()
-		s.stopBackground()
-		s.background.Wait()
+		if err := s.files.Close(ctx, state); err != nil {
+			s.log.log.Error("store check failed", "error", err)
+		}
 		close(done)
 	}()
 	select {

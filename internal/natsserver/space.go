@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
@@ -59,7 +60,7 @@ func (s *Server) ProbeStore(ctx context.Context) bool {
 	go func() { // a hung disk blocks system calls indefinitely
 		space, err := s.Space()
 		if err == nil && space.Sync == protocol.DurabilityFsync {
-			err = syncPaths(filepath.Join(s.dir, "lock"))
+			err = filestore.SyncPaths(filepath.Join(s.dir, "lock"))
 		}
 		result <- err == nil && space.Free >= minProbeSpace && s.IsWritable()
 	}()
@@ -106,11 +107,20 @@ func (s *Server) Watch(stopping <-chan struct{}) error {
 	for s.IsWritable() {
 		select {
 		case <-t.C:
-		case err := <-s.unsupported:
+		case err := <-s.failed:
 			return err
 		case <-stopping:
 			return nil
 		}
 	}
-	return ErrStore
+	s.fail(ErrStore)
+	return <-s.failed
+}
+
+// fail makes Watch return err, unless an earlier failure is pending.
+func (s *Server) fail(err error) {
+	select {
+	case s.failed <- err:
+	default:
+	}
 }

@@ -1,104 +1,126 @@
 package natsserver
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"strings"
+	"iter"
+	"maps"
+	"time"
 
-	"github.com/minio/highwayhash"
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/cluster"
+	"github.com/waybill-mq/waybill/internal/filestore"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// StoreError reports that the store is damaged. No file was modified.
-type StoreError struct {
-	File    string // the damaged or missing file, or its directory
-	Reason  string
-	Replica bool // the store belongs to a cluster node
-}
+const (
+	// DefaultScrubRate is the default of Options.ScrubRate in bytes per second, which is about 340 GiB a day.
+	DefaultScrubRate = 4 << 20
+	// checkInterval is the time between two checks of the files, and between two polls of the other nodes.
+	checkInterval = time.Second
+)
+
+// StoreError reports that the store of a single node is damaged. No file was modified.
+type StoreError struct{ filestore.DamageError }
 
 func (e *StoreError) Error() string {
-	if e.Replica {
-		return fmt.Sprintf("this node's replica is damaged: %s: %s; nothing was changed (while the other nodes are running, empty this node's data directory "+
-			"and start it under the same name; use --accept-loss only if no other node has an intact replica)", e.File, e.Reason)
-	}
 	return fmt.Sprintf("the store is damaged: %s: %s; nothing was changed (restore the data directory from a backup, or start with --accept-loss to drop the unreadable data)", e.File, e.Reason)
 }
 
-// checkStore detects, before the server starts, damage that the server would silently ignore. A
-// stream with missing or corrupt metadata would be recreated empty, and an unreadable block would
-// be truncated.
-func checkStore(dir string) error {
-	return eachStream(dir, func(stream string, meta []byte, err error) error {
-		if err != nil {
-			return err
-		}
-		return checkBlocks(stream, meta)
-	})
-}
-
-// eachStream calls f with each stream's directory and its metadata, or the error from reading the
-// metadata. It stops at the first error from f.
-func eachStream(dir string, f func(stream string, meta []byte, err error) error) error {
-	streams, err := globIn(dir, "*/streams/*")
-	if err != nil {
+// openStore verifies the files before the server starts. It returns a *StoreError if they are damaged, unless
+// o accepts the loss.
+func (s *Server) openStore(ctx context.Context, o Options) error {
+	err := s.files.Open(ctx)
+	damage, isDamaged := errors.AsType[*filestore.DamageError](err)
+	switch {
+	case !isDamaged:
 		return err
+	case !o.AcceptLoss:
+		return &StoreError{*damage}
 	}
-	for _, stream := range streams {
-		if strings.HasPrefix(filepath.Base(stream), ".") { // being deleted
+	o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", s.files.DamagedDir())
+	return s.files.AcceptLoss(ctx)
+}
+
+// monitorStore checks and scrubs the files until ctx ends.
+func (s *Server) monitorStore(ctx context.Context, o Options) {
+	for wasFailing := false; ; {
+		s.files.Scrub(max(cmp.Or(o.ScrubRate, DefaultScrubRate), 0))
+		err := s.checkStore(ctx)
+		if err != nil && !wasFailing && ctx.Err() == nil {
+			o.Logger.Error("store check failed", "error", err)
+		}
+		wasFailing = err != nil
+		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !o.AcceptLoss {
+			s.enterStandby(o, fault)
+			return
+		}
+		if !mesh.Sleep(ctx, checkInterval) {
+			return
+		}
+	}
+}
+
+// checkStore verifies the files that have changed, and records any damage as the node's fault.
+func (s *Server) checkStore(ctx context.Context) error {
+	return s.recordDamage(s.files.Check(ctx, func() filestore.State {
+		_, state := s.inspectStreams()
+		return state
+	}))
+}
+
+func (s *Server) recordDamage(err error) error {
+	if damage, ok := errors.AsType[*filestore.DamageError](err); ok {
+		s.fault.CompareAndSwap(nil, damageFault(damage))
+	}
+	return err
+}
+
+func damageFault(damage *filestore.DamageError) *protocol.NodeFault {
+	return &protocol.NodeFault{Kind: protocol.FaultDamage, Detail: "its data is damaged (" + damage.Error() + ")"}
+}
+
+// inspectStreams returns the server's view of the mesh's streams, for the cluster's status and for the check of its files.
+func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) {
+	replicas, state := map[string]cluster.Replica{}, filestore.State{}
+	info, err := s.nats.Jsz(&server.JSzOptions{Account: server.DEFAULT_GLOBAL_ACCOUNT, Streams: true, Config: true, RaftGroups: true})
+	if err != nil || len(info.AccountDetails) == 0 {
+		return replicas, state
+	}
+	groups := map[string]server.RaftzGroup{}
+	for _, account := range []string{server.DEFAULT_GLOBAL_ACCOUNT, server.DEFAULT_SYSTEM_ACCOUNT} {
+		maps.Copy(groups, (*s.nats.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+	}
+	for name := range groups {
+		g := groups[name]
+		isSnapshotApplied := g.Applied+1 >= g.WAL.FirstSeq
+		state[name] = &filestore.Progress{Last: g.PIndex, Committed: g.Committed, IsCatchingUp: g.Paused || g.CatchingUp || g.PIndex == 0 || !isSnapshotApplied}
+	}
+	streams := info.AccountDetails[0].Streams
+	for i := range streams {
+		d := &streams[i]
+		if !filestore.IsMeshStream(d.Name) {
 			continue
 		}
-		meta, err := readStreamMeta(stream)
-		if err != nil && isEmptyStream(stream) { // the server crashed while creating the stream
-			continue
+		r := cluster.Replica{Want: d.Config.Replicas, IsLeader: true, IsComplete: true}
+		r.Content = cluster.Content{First: d.State.FirstSeq, Last: d.State.LastSeq, Messages: d.State.Msgs, Bytes: d.State.Bytes}
+		p := &filestore.Progress{First: r.First, Last: r.Last, Deleted: uint64(d.State.NumDeleted)}
+		if g, hasGroup := groups[d.RaftGroup]; hasGroup || r.Want > 1 {
+			p.Group, r.Index, r.Committed = cmp.Or(d.RaftGroup, "unassigned"), g.PIndex, g.Committed
+			r.IsLeader, r.IsComplete = g.State == server.Leader.String(), g.Leader != "" && !state[d.RaftGroup].IsCatchingUp
 		}
-		if err := f(stream, meta, err); err != nil {
-			return err
+		if replicas[d.Name] = r; d.Config.Storage == server.FileStorage {
+			state[d.Name] = p
 		}
 	}
-	return nil
+	return replicas, state
 }
 
-// readStreamMeta reads meta.inf and verifies it against the checksum in meta.sum, as the server
-// does.
-func readStreamMeta(stream string) ([]byte, error) {
-	file := filepath.Join(stream, "meta.inf")
-	meta, err := readStoreFile(file)
-	if err != nil {
-		return nil, err
-	}
-	want, err := readStoreFile(filepath.Join(stream, "meta.sum"))
-	if err != nil {
-		return nil, err
-	}
-	key := sha256.Sum256([]byte(filepath.Base(stream)))
-	hash, err := highwayhash.NewDigest64(key[:])
-	if err != nil {
-		return nil, err
-	}
-	hash.Write(meta) //nolint:errcheck // writing to a hash cannot fail
-	if hex.EncodeToString(hash.Sum(nil)) != string(want) {
-		return nil, &StoreError{File: file, Reason: "the stream metadata does not match the checksum in meta.sum"}
-	}
-	return meta, nil
-}
-
-func readStoreFile(file string) ([]byte, error) {
-	b, err := os.ReadFile(file)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, &StoreError{File: file, Reason: "the file is missing"}
-	}
-	return b, err
-}
-
-// globIn returns the paths under dir that match pattern. Metacharacters in dir are literal.
-func globIn(dir, pattern string) ([]string, error) {
-	paths, err := fs.Glob(os.DirFS(dir), pattern)
-	for i := range paths {
-		paths[i] = filepath.Join(dir, paths[i])
-	}
-	return paths, err
+// ReadFiles reads a stream's messages from its files; see filestore.Store.ReadFiles.
+func (s *Server) ReadFiles(stream, subject string, first, last uint64) iter.Seq2[uint64, []byte] {
+	return s.files.ReadFiles(stream, subject, first, last)
 }

@@ -1,5 +1,7 @@
 package protocol
 
+import "time"
+
 const (
 	// SubjectClusterStatus reports the nodes, stores and shard owners: Empty → ClusterStatus. Every
 	// registry replies, so that a hung instance cannot delay the result. Use the first reply.
@@ -7,6 +9,9 @@ const (
 	// SubjectClusterRemove permanently removes a stopped node from the cluster:
 	// NodeRemoveRequest → Empty. The registry serves it.
 	SubjectClusterRemove = Prefix + "cluster.remove"
+	// SubjectClusterVerify reads and compares the next part of all replicas: VerifyRequest → VerifyReply. The
+	// registry serves it.
+	SubjectClusterVerify = Prefix + "cluster.verify"
 )
 
 // NodeRemoveRequest names the node to remove, as ClusterStatus lists it.
@@ -14,12 +19,33 @@ type NodeRemoveRequest struct {
 	Node string `json:"node"`
 }
 
+// VerifyRequest is the position of a verification. The zero value starts one.
+type VerifyRequest struct {
+	Store string `json:"store,omitempty"`
+	// From and Until are the first and last stream sequences that remain. Both are 0 at the start of a store.
+	From  uint64 `json:"from,omitempty"`
+	Until uint64 `json:"until,omitempty"`
+}
+
+// VerifyReply is the result for one part of a store, of at most about 64 MiB per replica.
+type VerifyReply struct {
+	Store string `json:"store"`
+	// Bytes is the size of one replica of the whole store.
+	Bytes uint64 `json:"bytes"`
+	// Percent is how much of the store has been read, from 0 to 100.
+	Percent int `json:"percent"`
+	// Problems describes each replica that is damaged, incomplete, missing or different from the others.
+	Problems []string `json:"problems,omitempty"`
+	// Next continues the verification. It is nil after the last part.
+	Next *VerifyRequest `json:"next,omitempty"`
+}
+
 // Health is the overall condition of a cluster.
 type Health string
 
 // The values of Health.
 const (
-	// HealthOK means that all nodes are online, all replicas are current and all shards are served.
+	// HealthOK means that all nodes are online, all replicas are complete, no damage is known and all shards are served.
 	HealthOK Health = "healthy"
 	// HealthDegraded means that stopping a node now could interrupt the mesh.
 	HealthDegraded Health = "degraded"
@@ -52,6 +78,7 @@ const (
 	NodeStarting NodeState = "starting" // it has not joined the cluster or is not ready yet
 	NodeOnline   NodeState = "online"
 	NodeStopping NodeState = "stopping" // it is passing its work to other nodes
+	NodeStandby  NodeState = "standby"  // it has a NodeFault, and neither votes, leads nor serves clients
 	NodeOffline  NodeState = "offline"  // it is stopped, hung or unreachable
 )
 
@@ -63,6 +90,29 @@ type ClusterNode struct {
 	Address     string    `json:"address,omitempty"` // the URL for clients
 	NATSVersion string    `json:"nats_version,omitempty"`
 	Version     string    `json:"version,omitempty"` // of Waybill
+	// Fault is nil unless the node has detected a problem.
+	Fault *NodeFault `json:"fault,omitempty"`
+	// RepairedAt is when the node last set damaged data aside. It is zero if the node had no such data at its start.
+	RepairedAt time.Time `json:"repaired_at,omitzero"`
+	// Certificates holds the expiry times of the node's TLS certificates: "server" for clients, and "node" for peers.
+	Certificates map[string]time.Time `json:"certificates,omitempty"`
+}
+
+// FaultKind is the cause of a NodeFault.
+type FaultKind string
+
+// The values of FaultKind.
+const (
+	FaultDamage FaultKind = "damage" // stored data is corrupt, missing or different from the other replicas
+	FaultSpace  FaultKind = "space"  // the disk is nearly full
+	FaultLink   FaultKind = "link"   // the node cannot reach another running node
+)
+
+// NodeFault is a problem that a node has detected itself.
+type NodeFault struct {
+	Kind FaultKind `json:"kind"`
+	// Detail names the file, the free space or the link.
+	Detail string `json:"detail"`
 }
 
 // ClusterStore is one JetStream stream of the mesh. A KV bucket is a stream too.

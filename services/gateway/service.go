@@ -17,14 +17,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/upgrade"
-	"github.com/waybill-mq/waybill/services/gateway/internal/console"
-	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
-	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
-	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
-	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
-
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
@@ -32,8 +24,10 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/upgrade"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
@@ -41,6 +35,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
+	"github.com/waybill-mq/waybill/services/gateway/internal/console"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
+	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
+	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
+	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 )
 
 const serviceName = "gateway"
@@ -222,6 +221,7 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
 	collector := metrics.NewCollector(nc, reconciler, s.o.MetricsRoutes, s.log)
+	collector.TLS = s.o.TLS
 	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
 
 	s.background("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain

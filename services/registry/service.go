@@ -263,6 +263,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.NamedEndpoint(service, "execution-status", protocol.SubjectExecutionStatus, s.status.Status),
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
+		mesh.Endpoint(service, "cluster-verify", protocol.SubjectClusterVerify, s.cluster.Verify),
 		mesh.Endpoint(service, "cluster-remove", protocol.SubjectClusterRemove, s.cluster.Remove),
 		mesh.Endpoint(service, "upgrade-status", protocol.SubjectUpgradeStatus, s.upgrades.Status),
 		mesh.Endpoint(service, "upgrade-finalize", protocol.SubjectUpgradeFinalize, s.upgrades.Finalize),

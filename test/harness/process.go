@@ -53,12 +53,21 @@ func (p *Process) cleanUp() {
 	if fault := faults.FindString(text); fault != "" {
 		p.t.Errorf("%s: %s", p.name, fault)
 	}
+	if damage := damageReport.FindString(text); damage != "" && !InjectsDamage {
+		p.t.Errorf("%s: %s", p.name, damage)
+	}
 	if p.t.Failed() {
 		p.t.Logf("output of %s (%v):\n%s", p.name, p.cmd.ProcessState, text)
 	}
 }
 
 var faults = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|WARNING: DATA RACE)$`)
+
+// InjectsDamage must be set in TestMain by a package that damages the files of a cluster or of a running node. In other
+// packages, a report of such damage is a false alarm and fails the test.
+var InjectsDamage bool
+
+var damageReport = regexp.MustCompile(`store check failed.*|its data is damaged.*`)
 
 // PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }

@@ -28,9 +28,9 @@ bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
 	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
 
-bench-recovery: ## Measure only the recovery times and a cluster's longest stalls
+bench-recovery: ## Measure only the recovery times, a cluster's longest stalls and the cost of scrubbing
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
-	@$(if $(BROKER),,$(GOTEST) -tags integration -bench Stall -benchtime 1x ./test/bench/recovery)
+	@$(if $(BROKER),,$(GOTEST) -tags integration -bench 'Stall|Scrub' -benchtime 1x ./test/bench/recovery)
 
 bench-sdks: ## Compare only the Python and TypeScript SDKs with raw JetStream clients (SDK_MESSAGES=100000)
 	@$(GOTEST) -tags integration -bench SDKs -benchtime $(if $(filter --quick,$(BENCH)),1x,5x) ./test/bench/sdks -messages $(SDK_MESSAGES)

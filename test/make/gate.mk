@@ -43,6 +43,7 @@ gate-redis:
 
 gate-cluster:
 	$(GATETEST) -parallel 1 ./test/cluster -run 'TestLeaderKill|TestSecuredCluster_UsersApplyToAllNodes'
+	$(GATETEST) ./test/storage -run TestRunningLeader
 
 gate-upgrade:
 	$(GATETEST) -parallel 1 ./test/skew -run 'TestServices_WorkInEveryMix|TestSavedData|TestFixtures|TestPatches'

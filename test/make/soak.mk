@@ -14,7 +14,7 @@ SOAK_KILLS_PULSAR   := $(addprefix soak-kills-pulsar-,1 2 3 4)
 SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-race-security
 
 SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
-	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-artemis soak-pulsar $(SOAK_FAULTS) \
+	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-artemis soak-pulsar soak-power soak-damage $(SOAK_FAULTS) \
 	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release
 
@@ -46,6 +46,13 @@ soak-saturation:
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults
+
+# These tests mount file systems, which needs root.
+soak-power:
+	$(SOAKTEST) ./test/storage -run 'TestSoakPower|TestSoakFullDisk'
+
+soak-damage:
+	$(SOAKTEST) ./test/storage -parallel 4 -run TestSoakDamageMatrix
 
 soak-skew:
 	$(SOAKTEST) ./test/skew

@@ -54,7 +54,8 @@ var documents = []any{
 	protocol.AuditLogRequest{}, protocol.AuditLogPage{}, protocol.AuditLogEntry{},
 	protocol.ExecutionStatus{},
 	protocol.UpgradeStatus{}, protocol.UpgradeInstance{}, protocol.UpgradeFeature{}, protocol.FinalizeRequest{}, protocol.FinalizeReply{},
-	protocol.BackupRequest{}, protocol.NodeRemoveRequest{}, protocol.ClusterStatus{}, protocol.ClusterNode{}, protocol.ClusterStore{}, protocol.Replica{}, protocol.ClusterInstance{},
+	protocol.BackupRequest{}, protocol.VerifyRequest{}, protocol.VerifyReply{}, protocol.NodeFault{},
+	protocol.NodeRemoveRequest{}, protocol.ClusterStatus{}, protocol.ClusterNode{}, protocol.ClusterStore{}, protocol.Replica{}, protocol.ClusterInstance{},
 	protocol.Broker{}, protocol.Route{}, protocol.Placement{}, protocol.PlacedBroker{}, protocol.PrepareReply{}, protocol.DuplicateBroker{}, protocol.ShardCoverage{}, protocol.BrokersRequest{}, protocol.BrokersPage{}, protocol.BrokerInfo{}, protocol.BrokerStats{},
 }
 

@@ -57,7 +57,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.fn.default.engine::functions::info", "wb.v1.fn.default.engine::workers::list",
 	},
 	operators: {
-		"wb.v1.registry.audit", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
+		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
 		"wb.v1.registry.execution.close", "wb.v1.registry.execution.reopen", "wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
 		"wb.v1.dlq.edit", "wb.v1.dlq.import",
@@ -77,7 +77,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
 		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
-		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.upgrade.report",
+		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure", "wb.v1.router.shard.*.close",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +22,7 @@ var errUnhealthy = errors.New("the cluster is not healthy")
 
 type clusterCmd struct {
 	Status clusterStatusCmd `cmd:"" help:"Show the nodes, leaders, replica lag and shard owners."`
+	Verify clusterVerifyCmd `cmd:"" help:"Read all replicas from disk and compare them."`
 	Remove clusterRemoveCmd `cmd:"" help:"Permanently remove a stopped node from the cluster."`
 }
 
@@ -109,6 +111,61 @@ func healthSummary(s *protocol.ClusterStatus) string {
 	return fmt.Sprintf("%s: %s", s.Health, strings.Join(s.Problems, "; "))
 }
 
+// verifyPartTimeout limits the request for one part of a verification.
+const verifyPartTimeout = 2 * time.Minute
+
+type clusterVerifyCmd struct{}
+
+// verification is the JSON output of cluster verify.
+type verification struct {
+	Stores   int64    `json:"stores"`
+	Bytes    uint64   `json:"bytes"` // of one replica of each store
+	Problems []string `json:"problems"`
+}
+
+func (*clusterVerifyCmd) Run(a *app) error {
+	v := verification{Problems: []string{}}
+	for q := new(protocol.VerifyRequest); q != nil; {
+		part, err := withAdmin(a, verifyPartTimeout, func(ctx context.Context, ac *admin.Client) (protocol.VerifyReply, error) {
+			return ac.VerifyReplicas(ctx, *q)
+		})
+		if err != nil {
+			return err
+		}
+		if q.From == 0 {
+			v.Stores, v.Bytes = v.Stores+1, v.Bytes+part.Bytes
+		}
+		a.hintf("read %d%% of %s (%.1f MiB)", part.Percent, part.Store, float64(part.Bytes)/(1<<20))
+		q, v.Problems = part.Next, append(v.Problems, slices.DeleteFunc(part.Problems, func(p string) bool { return slices.Contains(v.Problems, p) })...)
+	}
+	s, err := clusterStatus(a)
+	if err != nil {
+		return err
+	}
+	for _, n := range s.Nodes {
+		if n.Fault != nil {
+			v.Problems = append(v.Problems, "node "+n.Name+": "+n.Fault.Detail)
+		} else if n.State == protocol.NodeOffline {
+			v.Problems = append(v.Problems, "node "+n.Name+" is offline")
+		}
+	}
+	if err := a.show(v, func() { v.print(a) }); err != nil || len(v.Problems) == 0 {
+		return err
+	}
+	return errUnhealthy
+}
+
+func (v *verification) print(a *app) {
+	if len(v.Problems) == 0 {
+		a.printf("verified: all replicas of %s (%.1f MiB) are intact and equal", plural(v.Stores, "store", "stores"), float64(v.Bytes)/(1<<20))
+		return
+	}
+	for _, problem := range v.Problems {
+		a.printf("%s", problem)
+	}
+	a.printf("not verified: do not delete or replace the data of a running node; a damaged node repairs itself, so repeat this command when %s is healthy", a.command("cluster status"))
+}
+
 type clusterRemoveCmd struct {
 	Node string `arg:"" help:"Name of the node, as cluster status lists it."`
 }
@@ -119,7 +176,7 @@ func (c *clusterRemoveCmd) Run(a *app) error {
 		return err
 	}
 	return a.show(q, func() {
-		a.printf("removed node %s; delete its data directory and remove its address from --peers", c.Node)
+		a.printf("removed node %s; remove its address from --peers, and keep its data directory until `waybill cluster verify` succeeds", c.Node)
 		a.printf("its replicas are being copied to other nodes; follow the progress with %s", a.command("cluster status"))
 	})
 }

@@ -156,6 +156,7 @@ var examples = map[string]string{
 	"cluster status":   "waybill cluster status\nwaybill cluster status --json",
 	"upgrade status":   "waybill upgrade status\nwaybill upgrade status --json",
 	"upgrade finalize": "waybill upgrade finalize",
+	"cluster verify":   "waybill cluster verify",
 	"cluster remove":   "waybill cluster remove n3",
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
@@ -182,7 +183,8 @@ var details = map[string]string{
 	"restore":             "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
-	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, start it with an empty data directory instead.",
+	"cluster verify":      "Every node reads its streams, Raft logs and snapshots while the mesh keeps running. Progress is printed to standard error. The exit code is 9 if a replica is damaged, incomplete, missing or different from the others. Run this command before you replace a disk or delete a data directory.",
+	"cluster remove":      "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, run cluster verify and then start it with an empty data directory instead.",
 	"upgrade status":      "The format level is a number that describes everything that the services store or exchange. LEVEL is the level at which an instance writes, and SUPPORTS lists the levels at which it can run. The last line is the next step.",
 	"upgrade finalize":    "Raises the mesh's format level to the highest one that a running instance supports, and changes nothing if the mesh has that level. Fails if another instance does not support that level or does not reply. Take a backup first, because versions that do not support the new level refuse to start.",
 	"cluster status":      "The last line is the result: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",

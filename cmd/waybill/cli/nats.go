@@ -19,7 +19,7 @@ type natsCmd struct {
 	Data       string     `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
 	Listen     string     `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
 	Sync       string     `help:"Fsync policy: always (before each write is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
-	Config     string     `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, tls, auth and the keys of a cluster node apply; flags take precedence." placeholder:"FILE" type:"path"`
+	Config     string     `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, scrub_rate, tls, auth and the keys of a cluster node apply; flags take precedence." placeholder:"FILE" type:"path"`
 	Insecure   bool       `help:"Allow a listen address other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
 	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
@@ -64,7 +64,7 @@ func (c *natsCmd) Run(a *app) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *natsCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), Restart: a.restart, AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
 	o.Data, _ = filepath.Abs(up.DefaultData) // on failure it is empty, which selects the same default
 	if err := c.readFile(a, &o); err != nil {
 		return o, err
@@ -92,7 +92,7 @@ func (c *natsCmd) readFile(a *app, o *up.Options) error {
 		return err
 	}
 	unused := slices.DeleteFunc(append(file.ProcessKeys, slices.Sorted(maps.Keys(file.Document))...), func(key string) bool {
-		return slices.Contains([]string{"data", "listen", "sync", "tls", "auth", "name", "cluster_listen", "peers", "cluster_advertise", "advertise", "cluster_tls"}, key)
+		return slices.Contains([]string{"data", "listen", "sync", "scrub_rate", "tls", "auth", "name", "cluster_listen", "peers", "cluster_advertise", "advertise", "cluster_tls"}, key)
 	})
 	if len(unused) > 0 {
 		a.hintf("waybill nats does not use these keys of %s; set them on the services instead: %s", c.Config, strings.Join(unused, ", "))

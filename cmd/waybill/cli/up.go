@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
@@ -94,6 +96,15 @@ func checkNotSecured(o *up.Options) error {
 	return nil
 }
 
+// restart executes the program again in this process, unless it is shutting down.
+func (a *app) restart() error {
+	program, err := os.Executable()
+	if err := cmp.Or(err, a.ctx.Err()); err != nil {
+		return err
+	}
+	return syscall.Exec(program, os.Args, os.Environ()) //nolint:gosec // the program's own arguments
+}
+
 var errInterrupted = errors.New("interrupted during startup")
 
 // startupError returns the error to report for a failed start. It adds a remedy if the store is
@@ -102,9 +113,9 @@ func startupError(a *app, command string, err error) error {
 	if a.ctx.Err() != nil {
 		return errInterrupted
 	}
-	damage, store := errors.AsType[*natsserver.StoreError](err)
+	_, store := errors.AsType[*natsserver.StoreError](err)
 	_, log := errors.AsType[*ledger.CorruptionError](err)
-	if store && !damage.Replica || log {
+	if store || log {
 		return fmt.Errorf("%w\n  next: restore the data directory from a backup, or drop the unreadable data with waybill %s --accept-loss", err, command)
 	}
 	return err
@@ -113,7 +124,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), Restart: a.restart, AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
 	if c.AwaitRestore {
 		o.AwaitRestore = func(url string) { a.hintf("waiting for a restore; run waybill restore FILE --nats %s", url) }
 	}

@@ -1,6 +1,7 @@
 package up
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -11,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
@@ -103,6 +105,11 @@ func keys(o *Options, dir string) []config.Key {
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",
 			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),
+		},
+		{
+			Name: "scrub_rate", Kind: config.Number, Default: int64(natsserver.DefaultScrubRate), Max: math.MaxInt32,
+			Doc: "Bytes per second at which stored data is read again to detect damage; 0 disables scrubbing.",
+			Set: typedSetter(func(value int64) error { o.ScrubRate = cmp.Or(value, -1); return nil }),
 		},
 		{
 			Name: "drain_timeout", Default: DefaultDrain.String(), Check: validateDuration, Doc: "Time that a shutdown waits for in-flight work before it closes the store.",

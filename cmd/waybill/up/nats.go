@@ -11,7 +11,7 @@ import (
 )
 
 // StartNATS starts only the NATS server of a mesh whose services run in other processes. It uses
-// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss, Version and Logger,
+// the options Data, Listen, Sync, ScrubRate, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss, Version and Logger,
 // and those of a cluster node.
 func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
 	options, err := o.withDefaults().natsOptions()
@@ -32,6 +32,7 @@ func (o Options) natsOptions() (natsserver.Options, error) {
 	n := natsserver.Options{
 		Name: o.Name, Version: o.Version, DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
 		SyncInterval: time.Duration(o.Sync), Replicas: o.Replicas, AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
+		ScrubRate: o.ScrubRate, Restart: o.Restart,
 	}
 	if err == nil && (o.CertFile != "" || o.KeyFile != "") {
 		n.TLS, err = certs.Load(o.CertFile, o.KeyFile, o.Logger)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -61,7 +62,7 @@ func (m *Mesh) recordedStoreDir() (string, error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
-	_, err = os.Stat(filepath.Join(m.o.Data, "jetstream"))
+	_, err = os.Stat(filepath.Join(m.o.Data, filestore.DirName))
 	if errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}

@@ -15,6 +15,7 @@ const (
 	plannedTarget = 2 * time.Second
 	serviceTarget = 7 * time.Second
 	nodeTarget    = 15 * time.Second
+	linkTarget    = 30 * time.Second
 )
 
 // BenchmarkStall measures the longest stall that SDK clients with default settings see when one part of
@@ -33,6 +34,11 @@ func BenchmarkStall(b *testing.B) {
 		{"node-crash", nodeTarget, (*node).Kill},
 		{"node-hang", nodeTarget, (*node).Freeze},
 		{"partition", nodeTarget, (*node).Isolate},
+		{"broken-link", linkTarget, func(n *node) {
+			peer := n.Others()[0]
+			n.Block(peer)
+			peer.Block(n)
+		}},
 		{"partition-outbound", nodeTarget, func(n *node) { n.Block(n.Others()...) }},
 		{"partition-inbound", nodeTarget, func(n *node) {
 			for _, peer := range n.Others() {

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"context"
+	"crypto/tls"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -9,13 +10,28 @@ import (
 )
 
 var (
-	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are current and all shards have an owner.")
+	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are complete, no damage is known and all shards have an owner.")
 	nodeOnline     = clusterDesc("node_online", "Whether the NATS server is running and is neither starting nor stopping.", "node")
+	nodeFault      = clusterDesc("node_fault", "Whether the node has a fault of this kind: damage, space or link.", "node", "kind")
+	nodeRepaired   = clusterDesc("node_repaired_timestamp_seconds", "Unix time at which the node last set damaged data aside.", "node")
 	nodeShards     = clusterDesc("node_leader_shards", "Shards whose stream the node leads, and whose writes it therefore receives.", "node")
 	storeHasLeader = clusterDesc("store_has_leader", "Whether the JetStream stream has a leader that responds.", "store")
 	replicaCurrent = clusterDesc("replica_current", "Whether the node's copy of the stream is online and up to date.", "node", "store")
 	replicaLag     = clusterDesc("replica_lag", "Writes that the node's copy of the stream lacks.", "node", "store")
 )
+
+var certificateExpiry = prometheus.NewDesc("waybill_certificate_expiry_timestamp_seconds",
+	"Unix time at which a TLS certificate expires: server (for NATS clients), node (between nodes) or gateway (for HTTP).", []string{"node", "certificate"}, nil)
+
+// collectCertificate sends the expiry of the gateway's own certificate to out.
+func (c *Collector) collectCertificate(out chan<- prometheus.Metric) {
+	if c.TLS == nil || c.TLS.GetCertificate == nil {
+		return
+	}
+	if cert, err := c.TLS.GetCertificate(new(tls.ClientHelloInfo)); err == nil && cert != nil && cert.Leaf != nil {
+		out <- prometheus.MustNewConstMetric(certificateExpiry, prometheus.GaugeValue, float64(cert.Leaf.NotAfter.Unix()), "", "gateway")
+	}
+}
 
 func clusterDesc(name, text string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("waybill_cluster_"+name, text, labels, nil)
@@ -51,5 +67,14 @@ func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 	for _, n := range s.Nodes {
 		emitBool(nodeOnline, n.State == protocol.NodeOnline, n.Name)
 		out <- prometheus.MustNewConstMetric(nodeShards, prometheus.GaugeValue, float64(shards[n.Name]), n.Name)
+		for _, kind := range []protocol.FaultKind{protocol.FaultDamage, protocol.FaultSpace, protocol.FaultLink} {
+			emitBool(nodeFault, n.Fault != nil && n.Fault.Kind == kind, n.Name, string(kind))
+		}
+		if !n.RepairedAt.IsZero() {
+			out <- prometheus.MustNewConstMetric(nodeRepaired, prometheus.GaugeValue, float64(n.RepairedAt.Unix()), n.Name)
+		}
+		for name, expiry := range n.Certificates {
+			out <- prometheus.MustNewConstMetric(certificateExpiry, prometheus.GaugeValue, float64(expiry.Unix()), n.Name, name)
+		}
 	}
 }

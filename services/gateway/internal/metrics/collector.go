@@ -4,6 +4,7 @@ package metrics
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -12,11 +13,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/latency"
@@ -28,6 +28,9 @@ import (
 // ledgers and survive restarts. They are summed per service, because shards move between instances.
 // Executions and workers are never labels, because their number is unbounded.
 type Collector struct {
+	// TLS is the configuration of the gateway's listener, or nil. It must be set before the first scrape.
+	TLS *tls.Config
+
 	nc           *nats.Conn
 	admin        *admin.Client
 	log          *slog.Logger
@@ -117,6 +120,7 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(connectedDesc, prometheus.GaugeValue, connected)
 	c.reconciler.collect(out)
 	c.webhookCalls.Collect(out)
+	c.collectCertificate(out)
 	var cluster sync.WaitGroup
 	cluster.Go(func() { c.collectCluster(out) })
 	defer cluster.Wait()

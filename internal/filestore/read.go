@@ -1,4 +1,4 @@
-package natsserver
+package filestore
 
 import (
 	"bufio"
@@ -6,6 +6,7 @@ import (
 	"io"
 	"iter"
 	"os"
+	"path/filepath"
 	"slices"
 )
 
@@ -18,13 +19,13 @@ const readBufferSize = 32 << 10
 //
 // ReadFiles ends early at the first sequence that it cannot find or read, so the caller must request
 // the rest from the server. It verifies no checksums, and may yield messages that have been deleted.
-func (s *Server) ReadFiles(stream, subject string, first, last uint64) iter.Seq2[uint64, []byte] {
+func (s *Store) ReadFiles(stream, subject string, first, last uint64) iter.Seq2[uint64, []byte] {
 	return func(yield func(uint64, []byte) bool) {
-		dir := newHighWater(s.dir).streamDir(stream)
-		blocks, _ := blocksOf(dir) // the server reports an unreadable directory
+		l := blockLog{dir: filepath.Join(s.dir, streamsDir, stream)}
+		_ = l.listBlocks() // the server reports an unreadable directory
 		r := blockReader{subject: subject, next: first, last: last, in: bufio.NewReaderSize(nil, readBufferSize)}
-		for _, n := range blocks {
-			if !r.read(blockFile(dir, n), yield) {
+		for _, b := range l.blocks {
+			if !r.read(b.file, yield) {
 				return
 			}
 		}
@@ -53,7 +54,7 @@ func (r *blockReader) read(block string, yield func(uint64, []byte) bool) bool {
 			return len(head) == 0
 		}
 		size, seq := int(binary.LittleEndian.Uint32(head)&^hasHeaders), binary.LittleEndian.Uint64(head[4:])
-		if size < recordHeaderSize+recordHashSize || size > maxRecordSize || seq&sequenceFlags == 0 && seq > r.next {
+		if size < recordHeaderSize+hashSize || size > maxRecordSize || seq&sequenceFlags == 0 && seq > r.next {
 			return false
 		}
 		isNext := seq == r.next // false for earlier messages, erased ones and tombstones
@@ -93,7 +94,7 @@ func (r *blockReader) readBody(size int) (body []byte, ok bool) {
 	if _, err := io.ReadFull(r.in, r.record); err != nil {
 		return nil, false
 	}
-	start, end := recordHeaderSize+int64(binary.LittleEndian.Uint16(r.record[20:])), int64(size-recordHashSize)
+	start, end := recordHeaderSize+int64(binary.LittleEndian.Uint16(r.record[20:])), int64(size-hashSize)
 	if binary.LittleEndian.Uint32(r.record)&hasHeaders != 0 && start <= end {
 		start += 4 + int64(binary.LittleEndian.Uint32(r.record[start:]))
 	}

@@ -1,0 +1,263 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// subjectDigest requests a digestReply for a protocol.VerifyRequest from every Agent.
+	subjectDigest = protocol.Prefix + "cluster.node.digest"
+	// subjectCompared announces a comparison to every Agent.
+	subjectCompared = protocol.Prefix + "cluster.node.compared"
+
+	// digestTimeout limits the reading of one part of a stream.
+	digestTimeout = 30 * time.Second
+	// A follower applies a write up to a second after its leader. Replicas therefore differ only if they do so in
+	// compareAttempts comparisons, which are compareInterval apart.
+	compareAttempts = 4
+	compareInterval = 500 * time.Millisecond
+)
+
+// Digest holds the hashes of a range of a stream's messages. It can include messages that have been deleted.
+type Digest struct {
+	Hashes map[uint64]uint64 `json:"hashes"` // by sequence
+	// Next is the sequence at which the next Digest starts, or 0 at the end of the stream.
+	Next uint64 `json:"next"`
+}
+
+// digestReply is an Agent's reply on subjectDigest.
+type digestReply struct {
+	Digest
+	Node  string `json:"node"`
+	Error string `json:"error,omitempty"`
+	// Replica is the state after the messages were read. It is zero if the node has no copy of the stream.
+	Replica Replica `json:"replica"`
+}
+
+// comparison is the result of comparing the replicas of a stream. Its fault is nil if they are equal.
+type comparison struct {
+	Stream string              `json:"stream"`
+	Nodes  []string            `json:"nodes,omitempty"` // those whose replicas differ
+	Fault  *protocol.NodeFault `json:"fault,omitempty"`
+}
+
+func (a *Agent) handleDigest(m *nats.Msg) {
+	ctx, cancel := context.WithTimeout(context.Background(), digestTimeout)
+	defer cancel()
+	var q protocol.VerifyRequest
+	reply, err := digestReply{Node: a.node.Name}, json.Unmarshal(m.Data, &q)
+	if _, exists := a.server.Replicas()[q.Store]; exists && err == nil {
+		reply.Digest, err = a.server.Digest(ctx, q.Store, q.From)
+		reply.Replica = a.server.Replicas()[q.Store]
+	}
+	if err != nil {
+		reply.Error = err.Error()
+	}
+	respond(m, reply)
+}
+
+// handleCompared makes the node report differing replicas until a later verification finds them equal.
+func (a *Agent) handleCompared(m *nats.Msg) {
+	var c comparison
+	if json.Unmarshal(m.Data, &c) == nil && slices.Contains(c.Nodes, a.node.Name) {
+		a.mismatches.Store(c.Stream, c.Fault)
+	} else {
+		a.mismatches.Delete(c.Stream)
+	}
+}
+
+// Verify makes every node read the next part of its replica of a store from the disk, and compares the results. It
+// returns UNSUPPORTED on an external cluster or if a node runs version 0.1.0.
+func (i *Inspector) Verify(ctx context.Context, q protocol.VerifyRequest) (protocol.VerifyReply, error) {
+	record := i.layout(ctx)
+	var names []string
+	for _, store := range record.Stores() { //nolint:gocritic // only a few copies
+		names = append(names, store.Name)
+	}
+	at := slices.Index(names, cmp.Or(q.Store, names[0]))
+	reports := gatherReports(ctx, i.nc, reportRequest{Replicas: true})
+	switch {
+	case record.Replicas == 0:
+		return protocol.VerifyReply{}, protocol.Errorf(protocol.CodeUnavailable, "failed to read the list of stores: check `waybill cluster status`")
+	case at < 0:
+		return protocol.VerifyReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "the mesh has no store %.64q: omit it to start a verification", q.Store)
+	case len(reports) == 0, slices.ContainsFunc(reports, func(r report) bool { return r.Replicas == nil }):
+		return protocol.VerifyReply{}, protocol.Errorf(protocol.CodeUnsupported, "cannot verify the replicas: every NATS server must be run by this version of `waybill up` or `waybill nats`")
+	}
+	q.Store = names[at]
+	reply := verifyPart(ctx, i.nc, q, len(reports), record.Replicas)
+	if reply.Next == nil && at+1 < len(names) {
+		reply.Next = &protocol.VerifyRequest{Store: names[at+1]}
+	}
+	return reply, ctx.Err()
+}
+
+// verifyPart verifies one part of a store. nodes is the number of nodes that are expected to reply, and needed
+// that of intact replicas. The reply's Next is nil at the end of the store, and after a problem.
+func verifyPart(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes, needed int) protocol.VerifyReply {
+	for attempt := 1; ; attempt++ {
+		intact, problems := gatherDigests(ctx, nc, q, nodes)
+		reply, c := progress(q, intact), compare(q.Store, intact)
+		if c.Fault != nil && attempt < compareAttempts && mesh.Sleep(ctx, compareInterval) {
+			continue
+		}
+		if len(intact) < needed {
+			reply.Problems = append(problems, fmt.Sprintf("%d of the %d required replicas of %s were verified", len(intact), needed, q.Store)) //nolint:gocritic // problems is not used again
+		}
+		if c.Fault != nil {
+			reply.Problems = append(reply.Problems, c.Fault.Detail)
+		}
+		if body, err := json.Marshal(c); err == nil && ctx.Err() == nil && (c.Fault != nil || reply.Next == nil && reply.Problems == nil) {
+			_ = nc.Publish(subjectCompared, body) // the reply has the same result
+		}
+		if reply.Problems != nil {
+			reply.Next = nil
+		}
+		return reply
+	}
+}
+
+// gatherDigests returns the digests of the complete and undamaged replicas, and describes the others.
+func gatherDigests(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes int) (intact []digestReply, problems []string) {
+	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
+	defer cancel()
+	replies, _ := mesh.GatherWhile(ctx, nc, subjectDigest, q, func(replies []digestReply) time.Duration { // the caller counts the replies
+		if len(replies) >= nodes {
+			return 0
+		}
+		return digestTimeout
+	})
+	slices.SortFunc(replies, func(a, b digestReply) int { return cmp.Compare(a.Node, b.Node) })
+	for _, r := range replies {
+		switch {
+		case r.Error != "":
+			problems = append(problems, fmt.Sprintf("node %s: %s", r.Node, r.Error))
+		case r.Replica.IsComplete:
+			intact = append(intact, r)
+		case r.Replica.Want > 0:
+			problems = append(problems, fmt.Sprintf("node %s has not caught up with a leader of %s", r.Node, q.Store))
+		}
+	}
+	return intact, problems
+}
+
+// progress returns the position that follows the given digests of q.
+func progress(q protocol.VerifyRequest, digests []digestReply) protocol.VerifyReply {
+	reply := protocol.VerifyReply{Store: q.Store, Percent: 100}
+	for _, d := range digests {
+		reply.Bytes, q.Until = d.Replica.Bytes, cmp.Or(q.Until, d.Replica.Last)
+		if d.Next > 0 && d.Next <= q.Until && (reply.Next == nil || d.Next < reply.Next.From) {
+			first := min(d.Replica.First, d.Next)
+			reply.Next, reply.Percent = &protocol.VerifyRequest{Store: q.Store, From: d.Next, Until: q.Until}, int(100*(d.Next-first)/(q.Until+1-first))
+		}
+	}
+	return reply
+}
+
+// compare returns the first difference between two replicas of a stream.
+func compare(stream string, digests []digestReply) comparison {
+	for n, a := range digests {
+		for _, b := range digests[:n] {
+			if difference := cmp.Or(a.differenceFrom(&b), b.differenceFrom(&a)); difference != "" {
+				detail := fmt.Sprintf("the replicas of %s differ: %s", stream, difference)
+				return comparison{Stream: stream, Nodes: []string{a.Node, b.Node}, Fault: &protocol.NodeFault{Kind: protocol.FaultDamage, Detail: detail}}
+			}
+		}
+	}
+	return comparison{Stream: stream}
+}
+
+// differenceFrom describes a message of other that d lacks or stores differently. It returns "" if there is none.
+// Each node has already compared its files with its Replica.
+func (d *digestReply) differenceFrom(other *digestReply) string {
+	own, theirs := d.Replica, other.Replica
+	if own.Last == theirs.Last && own.Messages < theirs.Messages {
+		return fmt.Sprintf("%s has %d records and %s has %d", d.Node, own.Messages, other.Node, theirs.Messages)
+	}
+	// The files of a KV bucket keep replaced values for different times, so they are compared only if none is missing.
+	isContiguous, end := theirs.Messages == theirs.Last+1-theirs.First, slices.Max(append(slices.Collect(maps.Keys(d.Hashes)), 0))
+	for _, seq := range slices.Sorted(maps.Keys(other.Hashes)) {
+		switch hash, exists := d.Hashes[seq]; {
+		case seq < max(own.First, theirs.First):
+		case exists && hash != other.Hashes[seq]:
+			return fmt.Sprintf("sequence %d is not the same on %s and %s", seq, d.Node, other.Node)
+		case !exists && isContiguous && seq < end:
+			return fmt.Sprintf("%s lacks sequence %d, which %s has", d.Node, seq, other.Node)
+		}
+	}
+	return ""
+}
+
+// VerifyOthers returns nil if this node's data is not needed, because the other nodes have a leader and a majority of
+// verified replicas for each of their streams and of the given ones. A leader holds every confirmed write.
+func (a *Agent) VerifyOthers(ctx context.Context, streams []string) error {
+	needed, err := a.majorities(ctx, streams)
+	if err != nil {
+		return err
+	}
+	for stream, n := range needed {
+		for q := (&protocol.VerifyRequest{Store: stream}); q != nil; {
+			reply := verifyPart(ctx, a.nc, *q, a.server.Membership().Connected+1, n)
+			if len(reply.Problems) > 0 {
+				return errors.New(reply.Problems[0])
+			}
+			q = reply.Next
+		}
+	}
+	return nil
+}
+
+// CheckOthers returns nil if the other nodes hold a majority of current replicas of every stream. It reads no file.
+func (a *Agent) CheckOthers(ctx context.Context) error {
+	_, err := a.majorities(ctx, nil)
+	return err
+}
+
+// majorities returns the size of a majority for the given streams and those of all nodes, or an error if the other
+// nodes have fewer current replicas.
+func (a *Agent) majorities(ctx context.Context, streams []string) (map[string]int, error) {
+	reports := gatherReports(ctx, a.nc, reportRequest{Replicas: true})
+	for i := range reports {
+		streams = slices.AppendSeq(streams, maps.Keys(reports[i].Replicas))
+	}
+	if !slices.ContainsFunc(reports, func(r report) bool { return r.IsMetaLeader }) {
+		return nil, errors.New("the other nodes have no quorum")
+	}
+	needed, later := map[string]int{}, gatherReports(ctx, a.nc, reportRequest{Replicas: true})
+	for _, stream := range streams {
+		leader, current := currentReplicas(reports, later, stream)
+		current = slices.DeleteFunc(current, func(node string) bool { return node == a.node.Name })
+		if needed[stream] = quorum(leader.Want); len(current) < needed[stream] {
+			return nil, fmt.Errorf("the other nodes have no complete majority of the replicas of %s", stream)
+		}
+	}
+	return needed, nil
+}
+
+// currentReplicas returns the leader of a stream according to earlier, and the nodes that hold all of its confirmed
+// writes according to later. It returns no nodes if there was no leader.
+func currentReplicas(earlier, later []report, stream string) (leader Replica, nodes []string) {
+	for i := range earlier {
+		if r := earlier[i].Replicas[stream]; r.IsLeader && r.Committed >= leader.Committed {
+			leader = r
+		}
+	}
+	for i := range later {
+		if r := later[i].Replicas[stream]; leader.IsLeader && r.IsComplete && r.Index >= leader.Committed {
+			nodes = append(nodes, later[i].Node.Name)
+		}
+	}
+	return leader, nodes
+}

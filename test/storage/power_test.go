@@ -1,0 +1,197 @@
+//go:build integration
+
+package storage_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// disk is an ext4 file system on a loop device. Its image receives only the writes that the kernel has flushed.
+type disk struct {
+	t          *testing.T
+	image, dir string
+}
+
+func newDisk(t *testing.T) *disk {
+	t.Helper()
+	d := &disk{t, filepath.Join(t.TempDir(), "image"), t.TempDir()}
+	d.run("mkfs.ext4", "-q", "-m", "0", d.image, "2G")
+	d.mount()
+	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
+	return d
+}
+
+func (d *disk) run(args ...string) {
+	d.t.Helper()
+	if output, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+		d.t.Fatalf("%q: %v: %s (this test needs Linux, root, loop devices and e2fsprogs)", args, err, output)
+	}
+}
+
+func (d *disk) mount() { d.run("mount", "-o", "loop,commit=600,noauto_da_alloc", d.image, d.dir) }
+
+// cutPower freezes the processes, shuts their file systems down without flushing the data or the journal, and mounts
+// them again.
+func cutPower(t *testing.T, processes []*harness.Process, disks []*disk) {
+	t.Helper()
+	const ext4Shutdown, noLogFlush = 0x8004587d, 2
+	for _, p := range processes {
+		p.Pause()
+	}
+	for _, d := range disks {
+		dir, err := os.Open(d.dir)
+		must(t, err)
+		must(t, errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), ext4Shutdown, noLogFlush), dir.Close()))
+	}
+	for i, d := range disks {
+		processes[i].Kill()
+		d.run("umount", d.dir)
+		d.mount()
+	}
+}
+
+const powerFailures = 25
+
+var (
+	payloadSizes = []int{128, 4000, 60_000, 300_000, 1 << 20}
+	// servedRoutes have workers, so that their streams are also compacted.
+	servedRoutes = []string{"a", "b", "c"}
+)
+
+// underLoad calls cut while messages of the given size are being published. Each publisher sends about 4 MB/s at most.
+func (h *history) underLoad(size int, duration time.Duration, cut func()) {
+	h.store(1, size)
+	ctx, cancel := context.WithCancel(h.t.Context())
+	var publishers sync.WaitGroup
+	defer publishers.Wait()
+	defer cancel()
+	for _, route := range append([]string{keptRoute}, servedRoutes...) {
+		publishers.Go(func() {
+			for mesh.Sleep(ctx, 10*time.Millisecond+time.Duration(size)*250) {
+				_ = h.publish(ctx, route, size) // only confirmed messages count
+			}
+		})
+	}
+	harness.Wait(h.t, duration)
+	cut()
+}
+
+// checkPowerFailures repeats cut and restart under load.
+func checkPowerFailures(t *testing.T, m *harness.Mesh, cut, restart func()) {
+	t.Helper()
+	h, random := newHistory(t, m), harness.Random(t)
+	for _, route := range servedRoutes {
+		h.work(route)
+	}
+	for round := range powerFailures {
+		size := payloadSizes[round%len(payloadSizes)]
+		h.underLoad(size, time.Duration(500+random.IntN(5000))*time.Millisecond, cut)
+		t.Logf("power failure %d with payloads of %d bytes", round+1, size)
+		restart()
+	}
+	awaitVerified(t, m)
+	h.finish()
+}
+
+func TestSoakPower_SingleNodeLosesNothing(t *testing.T) {
+	d := newDisk(t)
+	m := harness.StartOn(t, d.dir)
+	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
+}
+
+func startOnDisks(t *testing.T) (c *harness.Nodes, disks []*disk) {
+	t.Helper()
+	c = harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) {
+		d := newDisk(t)
+		n.Data, disks = d.dir, append(disks, d)
+	}})
+	return c, disks
+}
+
+func TestSoakPower_ClusterLosesNothing(t *testing.T) {
+	c, disks := startOnDisks(t)
+	checkPowerFailures(t, c.Mesh, func() {
+		cutPower(t, []*harness.Process{c.All[0].Process, c.All[1].Process, c.All[2].Process}, disks)
+	}, func() {
+		for _, n := range c.All {
+			n.Start()
+		}
+		c.AwaitReady()
+		if slices.ContainsFunc(c.All, func(n *harness.Node) bool { return wasRepaired(t, n) }) {
+			t.Fatal("a node took the loss of unsynced writes for damage")
+		}
+	})
+}
+
+// This control shows that cutPower loses unsynced writes. The workers survive, and remember their outcomes.
+func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
+	d := newDisk(t)
+	m := harness.StartOn(t, d.dir, "--sync", "2m")
+	h := newHistory(t, m)
+	for _, route := range servedRoutes {
+		h.work(route)
+	}
+	var restarted time.Time
+	for _, size := range payloadSizes {
+		h.underLoad(size, 3*time.Second, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) })
+		m.Restart()
+		restarted = time.Now()
+		for i := range 900 {
+			must(t, h.publish(t.Context(), servedRoutes[i%len(servedRoutes)], 128))
+		}
+		harness.Await(t, "every later message is handled", func() bool { return h.missing(restarted) == 0 })
+	}
+	h.work(keptRoute)
+	m.AwaitIdle(execution, harness.Timeout)
+	lost := h.missing(time.Time{})
+	if t.Logf("%d earlier messages were lost", lost); lost == 0 {
+		t.Error("the power failures lost no unsynced write")
+	}
+}
+
+func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
+	c, disks := startOnDisks(t)
+	h, n := newHistory(t, c.Mesh), c.All[0]
+	filler := filepath.Join(n.Data, "filler")
+	fill := func() {
+		var stat unix.Statfs_t
+		must(t, unix.Statfs(n.Data, &stat))
+		disks[0].run("fallocate", "-l", fmt.Sprint(stat.Bavail*uint64(stat.Bsize)-100<<20), filler)
+	}
+	fill()
+	awaitCommand(t, c.URL, "status", 9, `degraded: node n1 is on standby: its disk has \d+ MiB free[^;]*\n`)
+	if n.Ready() {
+		t.Error("the node is ready")
+	}
+	for i := range 64 {
+		harness.Publish(t, h.client, client.Queue("spread", strconv.Itoa(i)), "x")
+	}
+	h.store(10, 1000)
+	must(t, os.Remove(filler))
+	awaitVerified(t, c.Mesh)
+
+	n.Stop()
+	fill()
+	damage(t, n.Data, stream+"meta.inf", flipBit)
+	n.Start()
+	awaitCommand(t, c.URL, "status", 9, `n1 is on standby.*cannot copy the data again because its disk`)
+	must(t, os.Remove(filler))
+	awaitVerified(t, c.Mesh)
+	h.finish()
+}
