@@ -2,8 +2,11 @@ package message
 
 import (
 	"bytes"
+	"cmp"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/pbwire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // The fields of a unique key. They are held in Meta.Extra, so that other messages do not pay for them.
@@ -18,6 +21,12 @@ type UniqueKey struct {
 	// Scope separates equal keys within one queue. It identifies the function of a job, and is empty for
 	// other messages.
 	Scope string `json:"scope,omitempty"`
+}
+
+// JobScope returns the UniqueKey.Scope of a job with the given function and namespace headers. Users who are
+// restricted to different namespaces can share a named queue.
+func JobScope(function, namespace []string) string {
+	return cmp.Or(strings.Join(namespace, ""), protocol.DefaultNamespace) + " " + strings.Join(function, "")
 }
 
 // SetUniqueKey records the message's unique key. m must not have one yet.

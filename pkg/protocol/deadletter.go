@@ -33,23 +33,25 @@ type DLQShowRequest struct {
 // DeadLetter is a dead-lettered message and the cause of its failure. Failure times come from the
 // clock of the router that observed the failure.
 type DeadLetter struct {
-	MessageID    string              `json:"message_id"`
-	Queue        string              `json:"queue"`
-	Execution    string              `json:"execution,omitempty"`
-	Route        string              `json:"route,omitempty"`
-	Topic        string              `json:"topic,omitempty"`
-	Source       string              `json:"source"` // the subscription whose delivery failed last
-	Reason       Reason              `json:"reason"`
-	Error        string              `json:"error"`
-	Attempts     uint32              `json:"attempts"`
-	Generation   uint32              `json:"generation"`
-	PublishedAt  time.Time           `json:"published_at"`
-	FirstFailure time.Time           `json:"first_failure"`
-	LastFailure  time.Time           `json:"last_failure"`
-	SizeBytes    int                 `json:"size_bytes"`
-	Group        string              `json:"group,omitempty"`
-	Priority     uint8               `json:"priority,omitempty"`
-	Headers      map[string][]string `json:"headers,omitempty"`
+	MessageID    string    `json:"message_id"`
+	Queue        string    `json:"queue"`
+	Execution    string    `json:"execution,omitempty"`
+	Route        string    `json:"route,omitempty"`
+	Topic        string    `json:"topic,omitempty"`
+	Source       string    `json:"source"` // the subscription whose delivery failed last
+	Reason       Reason    `json:"reason"`
+	Error        string    `json:"error"`
+	Attempts     uint32    `json:"attempts"`
+	Generation   uint32    `json:"generation"`
+	PublishedAt  time.Time `json:"published_at"`
+	FirstFailure time.Time `json:"first_failure"`
+	LastFailure  time.Time `json:"last_failure"`
+	SizeBytes    int       `json:"size_bytes"`
+	Group        string    `json:"group,omitempty"`
+	Priority     uint8     `json:"priority,omitempty"`
+	// UniqueKey is the key that the message takes again when it is redriven.
+	UniqueKey string              `json:"unique_key,omitempty"`
+	Headers   map[string][]string `json:"headers,omitempty"`
 	// HeadersBase64 holds the exact bytes of header values that are not valid UTF-8. In Headers,
 	// their invalid bytes are replaced with U+FFFD.
 	HeadersBase64 map[string][][]byte `json:"headers_base64,omitempty"`

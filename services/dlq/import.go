@@ -136,6 +136,12 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 	if !l.FirstFailure.IsZero() {
 		m.meta.FirstFailure = l.FirstFailure.UnixNano()
 	}
+	if key := (message.UniqueKey{Key: l.UniqueKey}); key.Key != "" {
+		if _, isJob := scope.NamedQueue(l.Queue); isJob {
+			key.Scope = message.JobScope(headers[protocol.HeaderFunction], headers[protocol.HeaderNamespace])
+		}
+		m.meta.SetUniqueKey(key)
+	}
 	m.meta.AddEvent(message.Event{Kind: message.EventImported, At: now.UnixNano(), Generation: l.Generation, Attempt: l.Attempts, Actor: actor})
 	if l.Edits > 0 {
 		err = setOriginal(m.Message, l.OriginalPayload)
@@ -162,6 +168,8 @@ func checkExportedFields(l *protocol.DeadLetter) error {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the reason or the source is too long: shorten it to %d bytes", maxImportedName)
 	case slices.ContainsFunc([]time.Time{l.PublishedAt, l.FirstFailure, l.LastFailure}, outOfRange):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "published_at, first_failure or last_failure is out of range: use a time between 1970 and 2262")
+	case len(l.UniqueKey) > protocol.MaxUniqueKey, l.UniqueKey != "" && scope.SubscribedTopic(l.Queue) != "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "unique_key exceeds %d bytes or is set for a topic subscriber: remove it", protocol.MaxUniqueKey)
 	case l.Group != "":
 		return protocol.CheckGroup(l.Group)
 	}

@@ -115,6 +115,7 @@ func describe(l *deadLetter, m *message.Message, meta message.Meta) *protocol.De
 		SizeBytes:    len(m.Body),
 		Group:        m.Group,
 		Priority:     m.Priority,
+		UniqueKey:    meta.UniqueKey().Key,
 		Cause:        l.cause.String(),
 		Edits:        m.Edits,
 	}

@@ -128,6 +128,9 @@ func (s *suite) uniqueRedrive() {
 		w.next().end(protocol.Rejected)
 		s.awaitEmpty("r", int64(i+1))
 	}
+	exported := mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: ids[1]})
+	mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: ids[1]})
+	mustRequest[protocol.DLQImportReply](s, protocol.SubjectDLQImport, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
 	for i, id := range ids[:2] {
 		dead := int64(len(ids) - i - 1)
 		reply := mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, all)

@@ -27,12 +27,8 @@ func (p *request) extractUnique(h nats.Header) error {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be true or false", protocol.HeaderUniqueReplace, replace[0])
 		}
 	}
-	if p.jobHeaders != nil { // users who are restricted to different namespaces can share a named queue
-		namespace := protocol.DefaultNamespace
-		if len(p.namespace) > 0 {
-			namespace = p.namespace[0]
-		}
-		u.Key.Scope = namespace + " " + p.function[0]
+	if p.jobHeaders != nil {
+		u.Key.Scope = message.JobScope(p.function[:], p.namespace)
 	}
 	delete(h, protocol.HeaderUniqueKey)
 	delete(h, protocol.HeaderUniqueReplace)
