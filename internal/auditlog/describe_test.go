@@ -116,7 +116,7 @@ func TestEntry_DescribesEveryActionWithoutSecrets(t *testing.T) {
 }
 
 func TestRules_OperatorChangesHaveAction(t *testing.T) {
-	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers, protocol.SubjectBackupRead}
+	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers, protocol.SubjectBackupRead, protocol.SubjectClusterVerify}
 	for _, rule := range access.Rules() {
 		if access.Includes(rule.Role, protocol.RoleOperator) && rule.Action == "" && !slices.Contains(readOnly, rule.Subject) {
 			t.Errorf("the %s rule for %s has no Action: add one, or list the subject as read-only in this test", rule.Role, rule.Subject)

@@ -34,9 +34,8 @@ type Membership struct {
 	// NodeName.
 	Members []string `json:"members"`
 	// Connected is the number of other servers to which this one has a connection.
-	Connected     int  `json:"connected"`
-	IsMetaLeader  bool `json:"is_meta_leader"`
-	HasMetaLeader bool `json:"has_meta_leader,omitempty"`
+	Connected    int  `json:"connected"`
+	IsMetaLeader bool `json:"is_meta_leader"`
 }
 
 // Replica is a node's own view of its copy of a stream.

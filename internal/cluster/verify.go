@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -82,9 +83,10 @@ func (a *Agent) handleCompared(m *nats.Msg) {
 // returns UNSUPPORTED on an external cluster or if a node runs version 0.1.0.
 func (i *Inspector) Verify(ctx context.Context, q protocol.VerifyRequest) (protocol.VerifyReply, error) {
 	record := i.layout(ctx)
-	var names []string
-	for _, store := range record.Stores() { //nolint:gocritic // only a few copies
-		names = append(names, store.Name)
+	stores := record.Stores()
+	names := make([]string, len(stores))
+	for n := range stores {
+		names[n] = stores[n].Name
 	}
 	at := slices.Index(names, cmp.Or(q.Store, names[0]))
 	reports := gatherReports(ctx, i.nc, reportRequest{Replicas: true})
@@ -228,7 +230,12 @@ func (a *Agent) CheckOthers(ctx context.Context) error {
 // majorities returns the size of a majority for the given streams and those of all nodes, or an error if the other
 // nodes have fewer current replicas.
 func (a *Agent) majorities(ctx context.Context, streams []string) (map[string]int, error) {
-	reports := gatherReports(ctx, a.nc, reportRequest{Replicas: true})
+	reports := gatherVoters(ctx, a.nc, reportRequest{Replicas: true})
+	if slices.ContainsFunc(reports, func(r report) bool {
+		return r.IsMetaLeader && len(r.Members) == len(reports)+1 && r.Replicas["KV_"+layout.MeshBucket].Want > 1
+	}) {
+		streams = nil // all other members have replied, so a stream that none of them has is a leftover
+	}
 	for i := range reports {
 		streams = slices.AppendSeq(streams, maps.Keys(reports[i].Replicas))
 	}

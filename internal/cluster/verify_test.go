@@ -38,7 +38,8 @@ func TestStatus_RequiresEveryConfirmedWrite(t *testing.T) {
 		store.Replicas = append(store.Replicas, protocol.Replica{Node: name, State: protocol.ReplicaCurrent})
 	}
 	o.latest = o.agents
-	if o.applyReports(&store); countReplicas(&store, protocol.ReplicaCurrent) != 1 {
+	o.applyReports(&store)
+	if countReplicas(&store, protocol.ReplicaCurrent) != 1 {
 		t.Errorf("got %+v, want only the leader to be current", store.Replicas)
 	}
 }

@@ -23,12 +23,11 @@ type View struct {
 	members []string
 	direct  []protocol.ClusterNode // the other nodes that replied
 	relayed []protocol.ClusterNode // the nodes that replied only to one of those
-	// hasLeader is set if a node that replied knows a meta leader.
-	hasLeader bool
 
 	since      time.Time // when relayed last became empty or non-empty
 	isSettled  bool      // that was at least linkDelay ago
 	brokenLink *protocol.NodeFault
+	reported   int // the number of consecutive views with a brokenLink
 }
 
 // Poll requests the reports of the other nodes, and returns the resulting view. Call it about once a second, from
@@ -55,7 +54,7 @@ func (v *View) next(self protocol.ClusterNode, reports []report, connected int, 
 	next := &View{self: self, since: v.since}
 	for i := range reports {
 		r := &reports[i]
-		next.members, next.hasLeader = append(next.members, r.Members...), next.hasLeader || r.HasMetaLeader
+		next.members = append(next.members, r.Members...)
 		if r.Node.Name != self.Name {
 			next.direct = append(next.direct, r.Node)
 		}
@@ -67,6 +66,7 @@ func (v *View) next(self protocol.ClusterNode, reports []report, connected int, 
 	next.isSettled = now.Sub(next.since) >= linkDelay
 	// A peer that is connected but has not replied is only slow.
 	if next.isSettled && len(next.relayed) > 0 && connected <= len(next.direct) && next.relayed[0].State != protocol.NodeStandby {
+		next.reported = v.reported + 1
 		a, b := self.Name, next.relayed[0].Name
 		next.brokenLink = &protocol.NodeFault{Kind: protocol.FaultLink, Detail: fmt.Sprintf("the link between %s and %s is broken", min(a, b), max(a, b))}
 	}
@@ -99,17 +99,29 @@ func (v *View) CanSpare() bool {
 	return len(isUsable) > 2 && !slices.ContainsFunc(v.members, func(name string) bool { return !isUsable[name] })
 }
 
-// HasLeader reports whether the nodes that this one reaches have a meta leader.
-func (v *View) HasLeader() bool { return v.hasLeader }
+// HaveLeaders reports whether the nodes that this one reaches have caught up with a leader of each of their streams.
+func (a *Agent) HaveLeaders(ctx context.Context) bool {
+	complete := map[string]bool{}
+	reports := gatherVoters(ctx, a.nc, reportRequest{Replicas: true})
+	for i := range reports {
+		for stream, r := range reports[i].Replicas {
+			complete[stream] = complete[stream] || r.IsComplete
+		}
+	}
+	return !slices.Contains(slices.Collect(maps.Values(complete)), false)
+}
 
 // LinkFault returns a fault if this node is the end of a broken link that should go on standby, and nil otherwise.
-// That is the end that is still starting, or else the one with the greater name.
+// That is the end that all broken links share, the one that is still starting, or else the one with the greater name.
 func (v *View) LinkFault() *protocol.NodeFault {
-	if v.brokenLink == nil {
+	// Among more than three nodes, other links can be broken too. Their ends need a few polls to report that.
+	const polls = 3
+	hasFault := func(n protocol.ClusterNode) bool { return n.Fault != nil }
+	if v.brokenLink == nil || len(v.direct) > 1 && v.reported < polls || slices.ContainsFunc(v.direct, hasFault) {
 		return nil
 	}
 	other := v.relayed[0]
-	if other.State == v.self.State && v.self.Name > other.Name || other.State == protocol.NodeOnline && v.self.State == protocol.NodeStarting {
+	if len(v.relayed) > 1 || other.State == v.self.State && v.self.Name > other.Name || other.State == protocol.NodeOnline && v.self.State == protocol.NodeStarting {
 		return v.brokenLink
 	}
 	return nil

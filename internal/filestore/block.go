@@ -50,6 +50,7 @@ type content struct {
 	messages  spans
 	tombstone uint64 // the highest sequence that a tombstone or an erased record names
 	entries   []raftEntry
+	keys      map[string]uint64 // the newest sequence of each subject, in a KV bucket
 	end       ending
 }
 
@@ -132,6 +133,12 @@ func (b *block) scan(data []byte, visit func(seq uint64, record []byte)) {
 			continue
 		}
 		b.messages = b.messages.add(seq, seq)
+		if subject := subjectAt(record, recordHeaderSize-2); bytes.HasPrefix(subject, keyPrefix) {
+			if b.keys == nil {
+				b.keys = map[string]uint64{}
+			}
+			b.keys[string(subject)] = seq
+		}
 		if b.isRaft {
 			b.entries = append(b.entries, decodeEntry(seq, record[recordHeaderSize:]))
 		}

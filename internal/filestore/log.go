@@ -19,7 +19,7 @@ import (
 
 // metadata is the part of meta.inf that this package uses.
 type metadata struct {
-	Created           time.Time         `json:"Created"`
+	Created           time.Time         `json:"created"`
 	Compression       string            `json:"compression"`
 	Replicas          int               `json:"num_replicas"`
 	MaxAge            int64             `json:"max_age"`

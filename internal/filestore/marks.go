@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 )
 
 const (
@@ -28,6 +29,8 @@ type Mark struct {
 	Term uint64 `json:"term,omitempty"`
 	// Gaps is the number of a replica's sequences up to Sequence that were already missing.
 	Gaps uint64 `json:"gaps,omitempty"`
+	// Witnesses holds the sequence and subject of one key in each block of a replicated KV bucket.
+	Witnesses map[uint64]string `json:"witnesses,omitempty"`
 	// Created distinguishes the log from a later one with the same name, in Unix nanoseconds.
 	Created int64 `json:"created,omitempty"`
 	// IsInterval is set if the server does not sync every write.
@@ -59,14 +62,14 @@ func (s *Store) markOf(l *blockLog) Mark {
 
 // advance syncs a verified log and moves its mark. A mark therefore never covers data that a power failure could
 // lose. Unless isDue is set, it only gives a new log its first mark.
-func (s *Store) advance(v *verdict, isDue bool) error {
+func (s *Store) advance(v *checkResult, isDue bool) error {
 	l, next := v.log, v.mark
 	if l.name() == leaseStream && l.meta.Replicas <= 1 {
 		next = Mark{}
 	}
 	next.Created, next.IsInterval = l.meta.Created.UnixNano(), s.syncInterval > 0
 	old, isMarked := s.marks[l.name()]
-	if next == old || isMarked && !isDue || !l.isRaft && !IsMeshStream(l.name()) {
+	if reflect.DeepEqual(next, old) || isMarked && !isDue || !l.isRaft && !IsMeshStream(l.name()) {
 		return nil
 	}
 	if !l.isRaft || !isMarked || old.IsInterval || next.IsInterval { // otherwise the server has synced it
@@ -82,7 +85,7 @@ func (s *Store) advance(v *verdict, isDue bool) error {
 
 // saveMarks writes the marks if they have changed.
 func (s *Store) saveMarks() error {
-	if maps.Equal(s.marks, s.saved) {
+	if reflect.DeepEqual(s.marks, s.saved) {
 		return nil
 	}
 	data, err := json.Marshal(s.marks)

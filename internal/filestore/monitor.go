@@ -50,9 +50,9 @@ func (s *Store) Check(ctx context.Context, state func() State) error {
 	s.forgetDeleted(live)
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(live)) {
-		verdicts, err := s.confirm(ctx, name, live, state)
-		for i := range verdicts {
-			err = cmp.Or(err, s.advance(&verdicts[i], isDue))
+		results, err := s.confirm(ctx, name, live, state)
+		for i := range results {
+			err = cmp.Or(err, s.advance(&results[i], isDue))
 		}
 		errs = append(errs, err)
 	}
@@ -73,14 +73,14 @@ func (s *Store) forgetDeleted(live State) {
 }
 
 // confirm repeats checkRunning until it succeeds, or has found the same damage often enough.
-func (s *Store) confirm(ctx context.Context, name string, live State, state func() State) ([]verdict, error) {
+func (s *Store) confirm(ctx context.Context, name string, live State, state func() State) ([]checkResult, error) {
 	findings := map[DamageError]int{}
 	for range 2 * confirmations {
-		verdicts, err := s.checkRunning(ctx, name, live)
+		results, err := s.checkRunning(ctx, name, live)
 		damage, isDamage := errors.AsType[*DamageError](classify(err))
 		switch {
 		case err == nil:
-			return verdicts, nil
+			return results, nil
 		case errors.Is(err, errChanged):
 		case !isDamage:
 			return nil, err
@@ -100,7 +100,7 @@ func (s *Store) confirm(ctx context.Context, name string, live State, state func
 }
 
 // checkRunning verifies the named stream with its Raft group, or the group of all nodes.
-func (s *Store) checkRunning(ctx context.Context, name string, live State) ([]verdict, error) {
+func (s *Store) checkRunning(ctx context.Context, name string, live State) ([]checkResult, error) {
 	var u unit
 	switch p := live[name]; {
 	case p == nil, name != metaGroup && !IsMeshStream(name), p.Group != "" && live[p.Group] == nil:

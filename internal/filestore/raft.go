@@ -1,6 +1,8 @@
 package filestore
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -18,8 +20,10 @@ const (
 	entryCountOffset = peerIDSize + 4*8
 	// snapshotHeaderSize covers the term, the index and the length of the peer state.
 	snapshotHeaderSize = 8 + 8 + 4
-	// purgeOperation is the first byte of a stream's purge in its Raft log.
-	purgeOperation = 5
+	// The first byte of an operation on a stream is its type.
+	messageOperation, purgeOperation = 4, 5
+	// messageSubjectOffset follows the type, the sequence and the timestamp of a message.
+	messageSubjectOffset = 1 + 8 + 8
 	// unbounded is a number of changes that explains any state of a stream.
 	unbounded = 1 << 40
 )
@@ -31,6 +35,8 @@ type raftEntry struct {
 	changes uint64
 	// purgedTo is the stream sequence below which it removes all messages, or 0.
 	purgedTo uint64
+	// keys holds subject filters for the KV keys that it may change.
+	keys []string
 }
 
 // decodeEntry summarizes the body of a Raft record, which lists operations with their lengths and types.
@@ -46,12 +52,17 @@ func decodeEntry(index uint64, data []byte) raftEntry {
 		data = data[end:]
 		switch {
 		case kind == server.EntrySnapshot, kind == server.EntryOldSnapshot:
-			e.changes += unbounded
-		case kind != server.EntryNormal:
-		case len(body) > 0 && body[0] == purgeOperation:
+			e.changes, e.keys = e.changes+unbounded, append(e.keys, ">")
+		case kind != server.EntryNormal, len(body) == 0:
+		case body[0] == purgeOperation:
 			e.addPurge(body[1:])
-		default:
+		case body[0] == messageOperation:
 			e.changes++
+			if subject := subjectAt(body, messageSubjectOffset); bytes.HasPrefix(subject, keyPrefix) {
+				e.keys = append(e.keys, string(subject))
+			}
+		default: // a compressed message or a deletion
+			e.changes, e.keys = e.changes+1, append(e.keys, ">")
 		}
 	}
 	return e
@@ -64,7 +75,7 @@ func (e *raftEntry) addPurge(body []byte) {
 	if json.Unmarshal(body, &purge) == nil && purge.Request.Sequence > 0 && purge.Request.Subject == "" {
 		e.purgedTo = max(e.purgedTo, purge.Request.Sequence)
 	} else {
-		e.changes += unbounded
+		e.changes, e.keys = e.changes+unbounded, append(e.keys, cmp.Or(purge.Request.Subject, ">"))
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // The deletion of a block can also reach the disk before the blocks that follow it. trim then restores the stream's
 // last sequence with a tombstone, as the server does when it truncates a stream. Otherwise every replica could wait
 // for another one to send the purged messages.
-func (v *verdict) trim() error {
+func (v *checkResult) trim() error {
 	l := v.log
 	if !v.isUnsynced {
 		return nil

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// verdict describes a log in which no damage was found.
-type verdict struct {
+// checkResult describes a log in which no damage was found.
+type checkResult struct {
 	log  *blockLog
 	keep prefix // the records after it were never synced
 	mark Mark   // valid once the log is synced
-	// end is the sequence that the log must be made to end with, or 0; see verdict.trim.
+	// end is the sequence that the log must be made to end with, or 0; see checkResult.trim.
 	end uint64
 	// isUnsynced is set if the server's index of the log may list records that were lost.
 	isUnsynced bool
@@ -21,12 +21,13 @@ type verdict struct {
 type raftState struct {
 	snapshot
 	changes, purgedTo uint64 // of the records after the snapshot; see raftEntry
-	isSynced          bool   // every record was synced before it was applied
+	keys              []string
+	isSynced          bool // every record was synced before it was applied
 }
 
 // checkRaftLog verifies that a Raft log continues its snapshot without a gap, up to the mark. live is nil while the
 // server is stopped.
-func checkRaftLog(l *blockLog, snap snapshot, old Mark, live *Progress) (v verdict, state raftState, err error) {
+func checkRaftLog(l *blockLog, snap snapshot, old Mark, live *Progress) (v checkResult, state raftState, err error) {
 	p := prefixOf(l.blocks)
 	required := old.Sequence
 	if live != nil { // the server may have reset the log
@@ -53,50 +54,79 @@ func checkRaftLog(l *blockLog, snap snapshot, old Mark, live *Progress) (v verdi
 		for _, e := range b.entries {
 			if e.index > snap.index {
 				state.changes, state.purgedTo = state.changes+e.changes, max(state.purgedTo, e.purgedTo)
+				state.keys = append(state.keys, e.keys...)
 			}
 		}
 	}
-	return verdict{log: l, keep: p, mark: Mark{Sequence: max(required, snap.index), Term: term}, isUnsynced: true}, state, cmp.Or(err, errTerm)
+	return checkResult{log: l, keep: p, mark: Mark{Sequence: max(required, snap.index), Term: term}, isUnsynced: true}, state, cmp.Or(err, errTerm)
 }
 
 // checkReplica verifies that a stream has the messages that its Raft snapshot lists, except for those that the Raft
 // log has removed since. The server syncs the stream before a snapshot, and replays all later messages after a crash.
-func checkReplica(l *blockLog, raft *raftState, old Mark, live *Progress) (verdict, error) {
+func checkReplica(l *blockLog, raft *raftState, old Mark, live *Progress) (checkResult, error) {
 	p := prefixOf(l.blocks)
 	required := requiredOfReplica(l, raft, old, live)
-	first, known := max(raft.first, raft.purgedTo), slices.Concat(p.messages, raft.deleted)
-	if l.meta.MaxAge > 0 {
-		first = max(first, cmp.Or(p.messages.first(), p.last+1))
+	first := firstOfReplica(l, &p, raft, old, live)
+	if seq := raft.lostSequence(l, &p, span{first, required}, old); seq > 0 && (l.isAppendOnly() || !old.IsInterval || live != nil) {
+		return checkResult{}, l.missingError(&p, seq)
 	}
-	removable := raft.changes
-	if l.isAppendOnly() && removable < unbounded {
-		removable = 0
+	// A restore writes to a new stream without its Raft log.
+	if raft.isSynced && raft.last+raft.changes > 0 && p.messages.last() > raft.last+raft.changes {
+		return checkResult{}, damagef(l.dir, "the stream has messages that its Raft log has lost")
 	}
-	if gap, n := known.missing(first, required); n > removable {
-		return verdict{}, l.missingError(&p, gap)
+	if err := l.checkEnd(&p, required, old, first > required && first > raft.first); err != nil {
+		return checkResult{}, err
 	}
-	// The server lists the messages of a block that it could not read as deleted, also in its next snapshot.
-	if gap, n := p.messages.missing(first, min(old.Sequence, raft.last)); removable == 0 && l.isAppendOnly() && n > old.Gaps {
-		return verdict{}, l.missingError(&p, gap)
-	}
-	if raft.isSynced && p.messages.last() > raft.last+raft.changes {
-		return verdict{}, damagef(l.dir, "the stream has messages that its Raft log has lost")
-	}
-	if err := l.checkEnd(&p, required, old, raft.purgedTo > required); err != nil {
-		return verdict{}, err
-	}
-	if gap, n := known.missing(max(first, required+1), p.messages.last()); n > 0 && l.isAppendOnly() {
+	if gap, n := slices.Concat(p.messages, raft.deleted).missing(max(first, required+1), p.messages.last()); n > 0 && l.isAppendOnly() {
 		p = p.before(gap)
 	}
-	v := verdict{log: l, keep: p, mark: old, isUnsynced: true}
+	v := checkResult{log: l, keep: p, mark: old, isUnsynced: true}
 	switch {
+	case p.last >= raft.last && old.Sequence == raft.last:
 	case p.last >= raft.last:
 		v.mark = p.markAt(raft.last)
+		if l.meta.MaxAge == 0 {
+			v.mark.Witnesses = p.witnesses(&raft.snapshot)
+		}
 		_, v.mark.Gaps = p.messages.missing(raft.first, raft.last)
 	case required >= raft.last || raft.purgedTo > raft.last:
 		v.end = raft.last
 	}
 	return v, nil
+}
+
+// firstOfReplica returns the sequence below which the server may have removed all messages of a replica.
+func firstOfReplica(l *blockLog, p *prefix, raft *raftState, old Mark, live *Progress) uint64 {
+	first := max(raft.first, raft.purgedTo)
+	switch {
+	case live != nil && l.meta.MaxAge > 0:
+		return max(first, live.First)
+	case live != nil:
+		return first
+	case old.IsInterval && p.torn == nil && len(p.messages) == 0 && len(p.blocks) > 0 && p.blocks[0].number > old.Block:
+		return max(first, old.Sequence+1)
+	case l.meta.MaxAge > 0, old.IsInterval && len(p.messages) > 0: // a purge can reach the disk before its unsynced Raft record
+		return max(first, cmp.Or(p.messages.first(), p.last+1))
+	default:
+		return first
+	}
+}
+
+// lostSequence returns a sequence in the required range that p, the valid prefix of l, lacks although the Raft log has
+// not removed it. It returns 0 if there is none.
+func (raft *raftState) lostSequence(l *blockLog, p *prefix, required span, old Mark) uint64 {
+	gap, n := slices.Concat(p.messages, raft.deleted).missing(required.first, required.last)
+	if !l.isAppendOnly() || raft.changes >= unbounded {
+		if n > raft.changes {
+			return gap
+		}
+		return p.lostWitness(old.Witnesses, raft)
+	}
+	// The server lists the messages of a block that it could not read as deleted, also in its next snapshot.
+	if hidden, n := p.messages.missing(required.first, min(old.Sequence, raft.last)); n > old.Gaps {
+		return hidden
+	}
+	return gap
 }
 
 // requiredOfReplica returns the sequence up to which a replica must be complete. That can be less than its snapshot
@@ -117,23 +147,23 @@ func requiredOfReplica(l *blockLog, raft *raftState, old Mark, live *Progress) u
 
 // checkStream verifies a stream that has no Raft log. While the server is stopped, only the ledgers can tell which
 // messages such a stream should have, and they check that when they open.
-func checkStream(l *blockLog, old Mark, live *Progress) (verdict, error) {
+func checkStream(l *blockLog, old Mark, live *Progress) (checkResult, error) {
 	p := prefixOf(l.blocks)
 	if !old.IsInterval && p.hasRecordsAfter() {
-		return verdict{}, p.corruption()
+		return checkResult{}, p.corruption()
 	}
 	if err := l.checkEnd(&p, old.Sequence, old, false); err != nil {
-		return verdict{}, err
+		return checkResult{}, err
 	}
 	if live != nil {
 		if gap, n := p.messages.missing(live.First, live.Last); n > live.Deleted {
-			return verdict{}, l.missingError(&p, gap)
+			return checkResult{}, l.missingError(&p, gap)
 		}
 	}
 	if gap, n := p.messages.missing(max(p.messages.first(), old.Sequence+1), p.messages.last()); n > 0 && old.IsInterval && l.isAppendOnly() {
 		p = p.before(gap)
 	}
-	return verdict{log: l, keep: p, mark: p.markAt(p.last), isUnsynced: old.IsInterval}, nil
+	return checkResult{log: l, keep: p, mark: p.markAt(p.last), isUnsynced: old.IsInterval}, nil
 }
 
 // checkEnd verifies that p, the valid prefix of a stream, reaches the required sequence without an emptied block.

@@ -49,3 +49,9 @@ func (s spans) missing(first, last uint64) (lowest, count uint64) {
 	}
 	return lowest, count
 }
+
+// contains reports whether s, which must be in ascending order, has seq.
+func (s spans) contains(seq uint64) bool {
+	i, _ := slices.BinarySearchFunc(s, seq, func(r span, seq uint64) int { return cmp.Compare(r.last, seq) })
+	return i < len(s) && s[i].first <= seq
+}

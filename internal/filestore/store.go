@@ -118,12 +118,12 @@ func (s *Store) Open(ctx context.Context) error {
 	if err := s.readMarks(); err != nil {
 		return err
 	}
-	verdicts, err := s.checkStopped(ctx)
+	results, err := s.checkStopped(ctx)
 	if err != nil {
 		return classify(err)
 	}
-	for i := range verdicts {
-		if err := verdicts[i].trim(); err != nil {
+	for i := range results {
+		if err := results[i].trim(); err != nil {
 			return fmt.Errorf("failed to remove an incomplete write: %w", err)
 		}
 	}
@@ -140,9 +140,9 @@ func (s *Store) Close(ctx context.Context, last State) error {
 	defer s.mu.Unlock()
 	s.forgetDeleted(last)
 	s.syncInterval = 0 // no unsynced write follows
-	verdicts, err := s.checkStopped(ctx)
-	for i := range verdicts {
-		err = cmp.Or(err, s.advance(&verdicts[i], true))
+	results, err := s.checkStopped(ctx)
+	for i := range results {
+		err = cmp.Or(err, s.advance(&results[i], true))
 	}
 	return cmp.Or(err, s.saveMarks())
 }
@@ -151,7 +151,7 @@ func (s *Store) Close(ctx context.Context, last State) error {
 type unit struct{ stream, group *blockLog }
 
 // checkStopped verifies all logs that exist or have a mark.
-func (s *Store) checkStopped(ctx context.Context) (all []verdict, err error) {
+func (s *Store) checkStopped(ctx context.Context) (all []checkResult, err error) {
 	streams, errStreams := s.list(streamsDir)
 	groups, errGroups := s.list(groupsDir)
 	if err := cmp.Or(errStreams, errGroups); err != nil {
@@ -171,11 +171,11 @@ func (s *Store) checkStopped(ctx context.Context) (all []verdict, err error) {
 		if u.group != nil && u.group.name() != metaGroup && !IsMeshStream(name) {
 			continue // another application may remove messages in ways that checkReplica does not know
 		}
-		verdicts, err := s.check(ctx, u, nil)
+		results, err := s.check(ctx, u, nil)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, verdicts...)
+		all = append(all, results...)
 	}
 	return all, nil
 }
@@ -208,7 +208,7 @@ var errChanged = errors.New("the Raft snapshot changed during the check")
 //
 // It reads the snapshot, the stream and the Raft log in that order. The Raft log thus explains every change that a
 // running server has made to the stream since the snapshot.
-func (s *Store) check(ctx context.Context, u unit, live State) (verdicts []verdict, err error) {
+func (s *Store) check(ctx context.Context, u unit, live State) (results []checkResult, err error) {
 	readers := 1
 	if live == nil {
 		readers = startupReaders
@@ -218,7 +218,7 @@ func (s *Store) check(ctx context.Context, u unit, live State) (verdicts []verdi
 			return nil, err
 		}
 		v, err := checkStream(u.stream, s.markOf(u.stream), live[u.stream.name()])
-		return []verdict{v}, err
+		return []checkResult{v}, err
 	}
 	snap, err := findSnapshot(u.group.dir)
 	err = cmp.Or(err, snap.read(u.group))
@@ -234,8 +234,8 @@ func (s *Store) check(ctx context.Context, u unit, live State) (verdicts []verdi
 	}
 	group, raft, err := checkRaftLog(u.group, snap, s.markOf(u.group), live[u.group.name()])
 	if err != nil || u.stream == nil {
-		return []verdict{group}, err
+		return []checkResult{group}, err
 	}
 	stream, err := checkReplica(u.stream, &raft, s.markOf(u.stream), live[u.stream.name()])
-	return []verdict{group, stream}, err
+	return []checkResult{group, stream}, err
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/porttest"
 )
 
@@ -50,7 +51,7 @@ func eventually(t *testing.T, f func() error) {
 		if time.Now().After(deadline) {
 			t.Fatal(err)
 		}
-		time.Sleep(20 * time.Millisecond)
+		mesh.Sleep(t.Context(), 20*time.Millisecond)
 	}
 }
 
@@ -63,10 +64,11 @@ type replica struct {
 	store  *Store
 }
 
-func startReplica(t *testing.T) *replica {
+func startReplica(t *testing.T, config jetstream.StreamConfig) *replica {
 	t.Helper()
 	ports, servers := []int{porttest.Port(t), porttest.Port(t)}, map[string]*server.Server{}
 	r := &replica{t: t}
+	config.Name, config.Replicas, config.MaxBytes = testStream, 2, 127_000
 	for i, port := range ports {
 		s, err := server.NewServer(&server.Options{
 			ServerName: strconv.Itoa(i), Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: t.TempDir(), SyncAlways: true, NoSigs: true,
@@ -85,7 +87,7 @@ func startReplica(t *testing.T) *replica {
 	eventually(t, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // requests are dropped until a leader is elected
 		defer cancel()
-		r.stream, err = r.js.CreateStream(ctx, jetstream.StreamConfig{Name: testStream, Replicas: 2, MaxBytes: 127_000})
+		r.stream, err = r.js.CreateStream(ctx, config)
 		return err
 	})
 	r.server = servers[r.stream.CachedInfo().Cluster.Leader]
@@ -93,9 +95,9 @@ func startReplica(t *testing.T) *replica {
 	return r
 }
 
-func (r *replica) publish(n int) {
+func (r *replica) publish(subject string, n int) {
 	for range n {
-		_, err := r.js.Publish(r.t.Context(), testStream, bytes.Repeat([]byte("x"), 8100), jetstream.WithMsgID(rand.Text()))
+		_, err := r.js.Publish(r.t.Context(), subject, bytes.Repeat([]byte("x"), 8000), jetstream.WithMsgID(rand.Text()))
 		must(r.t, err)
 	}
 }
@@ -171,10 +173,10 @@ func wantEnd(t *testing.T, s *Store, want uint64) {
 
 // The snapshot covers the blocks 1 to 3, and the Raft log the blocks 4 and 5.
 func TestReplica(t *testing.T) {
-	r := startReplica(t)
-	r.publish(9)
+	r := startReplica(t, jetstream.StreamConfig{})
+	r.publish(testStream, 9)
 	eventually(t, func() error { return r.server.JetStreamSnapshotStream("$G", testStream) })
-	r.publish(6)
+	r.publish(testStream, 6)
 	must(t, r.store.Check(t.Context(), r.state))
 
 	t.Run("DetectsDamage", func(t *testing.T) {
@@ -188,7 +190,8 @@ func TestReplica(t *testing.T) {
 				}
 				s := r.crash(map[string]mutation{pattern: m})
 				before := sizeOf(s.dir)
-				if wantDamage(t, name+" "+pattern, s.Open(t.Context())); sizeOf(s.dir) != before {
+				wantDamage(t, name+" "+pattern, s.Open(t.Context()))
+				if sizeOf(s.dir) != before {
 					t.Errorf("%s %s: files were modified", name, pattern)
 				}
 			}
@@ -222,6 +225,20 @@ func TestReplica(t *testing.T) {
 		r.store.Scrub(1 << 20)
 		wantDamage(t, "after the pass", r.store.Check(t.Context(), r.state))
 	})
+}
+
+func TestBucket_DistinguishesReplacedFromLostBlocks(t *testing.T) {
+	r := startReplica(t, jetstream.StreamConfig{Subjects: []string{"$KV.TEST.>"}, MaxMsgsPerSubject: 1})
+	for _, key := range []string{"kept", "purged", "replaced"} { // one block each
+		r.publish("$KV.TEST."+key, 3)
+	}
+	eventually(t, func() error { return r.server.JetStreamSnapshotStream("$G", testStream) })
+	must(t, r.store.Check(t.Context(), r.state))
+	r.publish("$KV.TEST.replaced", 3)
+	must(t, r.stream.Purge(t.Context(), jetstream.WithPurgeSubject("$KV.TEST.purged")))
+	wantEnd(t, r.crash(nil), 12)
+	wantEnd(t, r.crash(map[string]mutation{streamGlob + "msgs/[4-9].blk": empty}), 9)
+	wantDamage(t, "without the oldest block", r.crash(map[string]mutation{streamGlob + "msgs/1.blk": remove}).Open(t.Context()))
 }
 
 func TestScrub_KeepsToItsBudget(t *testing.T) {

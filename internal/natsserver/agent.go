@@ -51,7 +51,7 @@ func (m member) Membership() cluster.Membership {
 	view := cluster.Membership{Members: []string{m.name}, Connected: m.nats.NumRemotes()}
 	if meta := m.meta(); meta != nil {
 		view.IsMetaLeader = m.nats.JetStreamIsLeader()
-		if view.HasMetaLeader = meta.Leader != ""; view.HasMetaLeader {
+		if meta.Leader != "" {
 			view.Members = append(view.Members, meta.Leader)
 		}
 		for _, p := range meta.Replicas {

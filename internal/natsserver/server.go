@@ -75,7 +75,7 @@ type Options struct {
 	// Replicas is layout.Options.Replicas. It applies only with Users, whose bucket the server opens.
 	Replicas int
 	// AcceptLoss allows starting on a damaged store by removing the unreadable data. By default,
-	// a single node fails to start, and a cluster node copies its data from the other nodes.
+	// a single node fails to start. A cluster node accepts a loss only if it cannot copy the data from the others.
 	AcceptLoss bool
 	// ScrubRate is the rate, in bytes per second, at which stored data is read again to detect damage. The
 	// default is DefaultScrubRate, and a negative value disables scrubbing.
@@ -114,9 +114,10 @@ type Server struct {
 	nodeTLS     *tls.Config     // nil without TLS between nodes
 	guard       *routeGuard     // nil unless the server is a cluster node
 
-	files       *filestore.Store
-	fault       atomic.Pointer[protocol.NodeFault] // damage, or the reason for standby
-	standbyOnce sync.Once
+	files           *filestore.Store
+	fault           atomic.Pointer[protocol.NodeFault] // damage, or the reason for standby
+	hasAcceptedLoss bool                               // the server has started on damaged files
+	standbyOnce     sync.Once
 
 	stopTasks []context.CancelFunc
 	tasks     sync.WaitGroup
@@ -209,7 +210,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 		s.guard, s.nodeTLS = newRouteGuard(id), o.Cluster.TLS
 		err = s.prepareNode(ctx, o, id)
 	} else if err = o.keepSecured(); err == nil {
-		err = s.openStore(ctx, o)
+		err = s.openStore(ctx, o.AcceptLoss)
 	}
 	if err == nil && s.name == "" {
 		s.name, err = serverName(o.DataDir)

@@ -32,7 +32,7 @@ const (
 	// standbyFile, in the store directory, holds the protocol.NodeFault of a node that must start on standby.
 	standbyFile = "standby.json"
 	// A node with intact data leaves standby if another node has been unusable for spareTimeout, or the others have
-	// had no meta leader for electionTimeout.
+	// lacked a leader for electionTimeout. A damaged node then verifies its files again.
 	spareTimeout    = 3 * time.Second
 	electionTimeout = 30 * time.Second
 	// spaceDelay is how long only this node's disk must be nearly full before it goes on standby. The disks of all
@@ -99,7 +99,7 @@ func (s *Server) prepareNode(ctx context.Context, o Options, id *identity) error
 	}
 	var fault protocol.NodeFault
 	file := filepath.Join(s.dir, standbyFile)
-	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &fault) == nil && !o.AcceptLoss {
+	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &fault) == nil {
 		if err := s.standBy(ctx, o, &fault); err != nil {
 			return err
 		}
@@ -107,7 +107,10 @@ func (s *Server) prepareNode(ctx context.Context, o Options, id *identity) error
 	if err := cmp.Or(os.RemoveAll(file), filestore.SyncPaths(s.dir)); err != nil {
 		return err
 	}
-	err := s.openStore(ctx, o)
+	if s.hasAcceptedLoss {
+		return nil
+	}
+	err := s.openStore(ctx, false)
 	if damage, ok := errors.AsType[*StoreError](err); ok {
 		return s.standBy(ctx, o, damageFault(&damage.DamageError))
 	}
@@ -118,6 +121,7 @@ func (s *Server) prepareNode(ctx context.Context, o Options, id *identity) error
 func (s *Server) standBy(ctx context.Context, o Options, fault *protocol.NodeFault) (err error) {
 	o.Logger.Error("node is on standby", "reason", fault.Detail)
 	sb := &standby{Server: &Server{name: s.name, dir: s.dir, log: s.log, files: s.files}, cause: fault, spared: time.Now(), led: time.Now()}
+	sb.reopen = func() error { return s.openStore(ctx, o.AcceptLoss) }
 	sb.fault.Store(fault)
 	// NATS starts its routes only after a client listener. No client learns its port or its token.
 	options := &server.Options{
@@ -150,7 +154,8 @@ func (s *Server) standBy(ctx context.Context, o Options, fault *protocol.NodeFau
 type standby struct {
 	*Server
 	cause       *protocol.NodeFault
-	spared, led time.Time // when the other nodes were last usable, and last had a leader
+	spared, led time.Time    // when the other nodes were last usable, and last had leaders
+	reopen      func() error // verifies the files again
 }
 
 // tryLeave returns nil if the node may join the cluster, and UNAVAILABLE with the reason while it must wait.
@@ -159,7 +164,7 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 	if view.CanSpare() {
 		sb.spared = time.Now()
 	}
-	if view.HasLeader() {
+	if sb.cause.Kind != protocol.FaultDamage && sb.agent.HaveLeaders(ctx) {
 		sb.led = time.Now()
 	}
 	fault := sb.cause
@@ -193,6 +198,11 @@ func (sb *standby) replaceData(ctx context.Context) error {
 		return sb.wait(fmt.Sprintf("%s, and it cannot copy the data again because %s", sb.cause.Detail, full.Detail))
 	}
 	if err := sb.agent.VerifyOthers(ctx, slices.DeleteFunc(streams, func(name string) bool { return !filestore.IsMeshStream(name) })); err != nil {
+		if time.Since(sb.led) >= electionTimeout { // a read error may have ended, or the Raft log may have the damaged messages
+			if sb.led = time.Now(); sb.reopen() == nil {
+				return nil
+			}
+		}
 		return sb.wait(fmt.Sprintf("%s, and it keeps that data because %v", sb.cause.Detail, err))
 	}
 	sb.log.log.Warn("setting the damaged data aside and copying it from the other nodes", "backup_dir", sb.files.DamagedDir())

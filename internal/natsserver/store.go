@@ -32,17 +32,18 @@ func (e *StoreError) Error() string {
 }
 
 // openStore verifies the files before the server starts. It returns a *StoreError if they are damaged, unless
-// o accepts the loss.
-func (s *Server) openStore(ctx context.Context, o Options) error {
+// acceptLoss is set.
+func (s *Server) openStore(ctx context.Context, acceptLoss bool) error {
 	err := s.files.Open(ctx)
 	damage, isDamaged := errors.AsType[*filestore.DamageError](err)
 	switch {
 	case !isDamaged:
 		return err
-	case !o.AcceptLoss:
+	case !acceptLoss:
 		return &StoreError{*damage}
 	}
-	o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", s.files.DamagedDir())
+	s.hasAcceptedLoss = true
+	s.log.log.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", s.files.DamagedDir())
 	return s.files.AcceptLoss(ctx)
 }
 
@@ -55,7 +56,7 @@ func (s *Server) monitorStore(ctx context.Context, o Options) {
 			o.Logger.Error("store check failed", "error", err)
 		}
 		wasFailing = err != nil
-		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !o.AcceptLoss {
+		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !s.hasAcceptedLoss {
 			s.enterStandby(o, fault)
 			return
 		}

@@ -60,7 +60,7 @@ func TestPurge_KeepsMessageThatRunsAcrossRestart(t *testing.T) {
 		f.publish()
 		k.cut(10 * time.Second)
 		f.crashAndRestart()
-		if reply, err := f.admin.PurgeQueue(f.Context(), protocol.QueuePurgeRequest{Queue: fixtureQueue}); reply.Ready != 1 {
+		if reply, err := f.admin.PurgeQueues(f.Context(), protocol.QueuePurgeRequest{Queue: fixtureQueue}); reply.Ready != 1 {
 			f.Errorf("purged %d messages (error %v), want only the ready one", reply.Ready, err)
 		}
 		successor := f.publish()

@@ -124,6 +124,7 @@ func replaceOthers(t *testing.T, c *harness.Nodes, n *harness.Node) {
 
 // The victims take turns, so each node later copies its data from nodes that were damaged before.
 func TestSoakDamageMatrix_LosesNothing(t *testing.T) {
+	t.Parallel()
 	for name, m := range mutations {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -5,7 +5,6 @@ package storage_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -160,7 +159,8 @@ func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
 	h.work(keptRoute)
 	m.AwaitIdle(execution, harness.Timeout)
 	lost := h.missing(time.Time{})
-	if t.Logf("%d earlier messages were lost", lost); lost == 0 {
+	t.Logf("%d earlier messages were lost", lost)
+	if lost == 0 {
 		t.Error("the power failures lost no unsynced write")
 	}
 }
@@ -172,7 +172,7 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 	fill := func() {
 		var stat unix.Statfs_t
 		must(t, unix.Statfs(n.Data, &stat))
-		disks[0].run("fallocate", "-l", fmt.Sprint(stat.Bavail*uint64(stat.Bsize)-100<<20), filler)
+		disks[0].run("fallocate", "-l", strconv.FormatUint(stat.Bavail*uint64(stat.Bsize)-100<<20, 10), filler)
 	}
 	fill()
 	awaitCommand(t, c.URL, "status", 9, `degraded: node n1 is on standby: its disk has \d+ MiB free[^;]*\n`)

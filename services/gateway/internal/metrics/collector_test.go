@@ -40,7 +40,10 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 	}
 	meshtest.Reply(t, nc, protocol.SubjectClusterStatus, protocol.ClusterStatus{
 		Health: protocol.HealthDegraded,
-		Nodes:  []protocol.ClusterNode{{Name: "n1", State: protocol.NodeOnline}, {Name: "n2", State: protocol.NodeOffline}},
+		Nodes: []protocol.ClusterNode{
+			{Name: "n1", State: protocol.NodeOnline, RepairedAt: time.Unix(5, 0), Certificates: map[string]time.Time{"server": time.Unix(9, 0)}},
+			{Name: "n2", State: protocol.NodeOffline},
+		},
 		Stores: []protocol.ClusterStore{{Name: "S", Shards: 3, Leader: "n1", Replicas: []protocol.Replica{
 			{Node: "n1", State: protocol.ReplicaCurrent}, {Node: "n2", State: protocol.ReplicaOffline, Lag: 7},
 		}}},

@@ -178,7 +178,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	for _, f := range inFlight.Completed {
 		if f.Outcome == protocol.Cancelled {
-			continue // w may receive the same token again, so this counts only as an omission
+			continue // after a failover, w may receive the same token again, so this counts only as an omission
 		}
 		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {
 			reported[t] = true

@@ -168,7 +168,7 @@ func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 	if result.outcome == protocol.Cancelled {
 		// The worker is shutting down, so prefer other consumers.
 		oc.Consumers.BackOff(d.Consumer)
-		oc.Tracker.requeueCounts[d.Entry.Key]++
+		oc.Tracker.countRequeue(d)
 		oc.Queues.Count(d.Queue, ledger.Delivered)
 		d.endSpan(protocol.Cancelled, "")
 		oc.Queues.Count(d.Queue, ledger.Requeued)

@@ -44,7 +44,7 @@ type Tracker struct {
 	overdue         []*Delivery
 	nextOverduePoll int64
 	stallDetector   stallDetector
-	requeueCounts   map[ledger.Key]uint16 // canceled deliveries of each entry
+	requeueCounts   map[ledger.Key]map[uint32]uint16 // canceled deliveries of each entry, by token.WorkerHash
 	freeDeliveries  freelist.List[Delivery]
 	inFlight        atomic.Int64
 	unrecorded      atomic.Int64 // ended deliveries whose retry action is not committed
@@ -53,13 +53,14 @@ type Tracker struct {
 // Open prepares the tracker for use. secret signs the delivery tokens.
 func (tr *Tracker) Open(secret [16]byte) {
 	tr.signer = token.NewSigner(secret)
-	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]uint16)
+	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]uint16)
 }
 
 // start records a delivery of e to c and starts its timeout.
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
+	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker]
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
 	q.InFlight++
@@ -105,13 +106,14 @@ func isCurrent(t token.Token, e *broker.Entry) bool {
 	if d, inFlight := DeliveryOf(e); inFlight {
 		return t == d.token
 	}
+	t.Requeues = 0
 	return t == tokenFor(e, t.Worker)
 }
 
 // Reassign passes the delivery state of a remote entry to its copy in the ledger, and reports whether
 // the entry was in flight. Such a delivery continues, and its token stays valid until it ends.
 func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
-	if n := tr.requeueCounts[from.Key]; n > 0 {
+	if n := tr.requeueCounts[from.Key]; n != nil {
 		tr.requeueCounts[to.Key] = n
 	}
 	d, inFlight := DeliveryOf(from)
@@ -195,7 +197,20 @@ func (tr *Tracker) Free(e *broker.Entry) {
 func (tr *Tracker) ForgetRequeues(e *broker.Entry) { delete(tr.requeueCounts, e.Key) }
 
 // Requeues returns the number of e's deliveries that workers have canceled.
-func (tr *Tracker) Requeues(e *broker.Entry) int { return int(tr.requeueCounts[e.Key]) }
+func (tr *Tracker) Requeues(e *broker.Entry) (total int) {
+	for _, n := range tr.requeueCounts[e.Key] {
+		total += int(n)
+	}
+	return total
+}
+
+// countRequeue records that d's worker has canceled it.
+func (tr *Tracker) countRequeue(d *Delivery) {
+	if tr.requeueCounts[d.Entry.Key] == nil {
+		tr.requeueCounts[d.Entry.Key] = map[uint32]uint16{}
+	}
+	tr.requeueCounts[d.Entry.Key][d.token.Worker] = d.token.Requeues + 1
+}
 
 // SettleFiltered settles an entry that matches no consumer's filter.
 func (tr *Tracker) SettleFiltered(e *broker.Entry, q *queue.Queue) {

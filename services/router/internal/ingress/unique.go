@@ -28,7 +28,7 @@ func (p *request) extractUnique(h nats.Header) error {
 		}
 	}
 	if p.jobHeaders != nil {
-		u.Key.Scope = message.JobScope(p.function[:], p.namespace)
+		u.Key.Scope = message.JobScope(p.function, p.namespace)
 	}
 	delete(h, protocol.HeaderUniqueKey)
 	delete(h, protocol.HeaderUniqueReplace)

@@ -12,7 +12,7 @@ import (
 )
 
 // Token identifies a delivery in its reply subject. It depends only on the stored message and on the
-// worker, so every owner of the shard derives the same token, and an outcome remains valid after a failover.
+// worker, so every owner of the shard recognizes it, and an outcome remains valid after a failover.
 type Token struct {
 	Key ledger.Key
 	// Message is the MessageHash. A log that has lost its end assigns the same keys to other messages.
@@ -24,6 +24,9 @@ type Token struct {
 	// Worker is the WorkerHash. It distinguishes the deliveries of a message that was requeued, which the
 	// log does not record.
 	Worker uint32
+	// Requeues counts how often that worker has requeued the message, so that it does not take the next delivery
+	// for a duplicate. The count is lost in a failover, and the next owner accepts any value.
+	Requeues uint16
 }
 
 // MessageHash identifies one queue's copy of a message.
@@ -35,7 +38,7 @@ func MessageHash(e *ledger.Entry) uint64 {
 func WorkerHash(id string) uint32 { return uint32(xxhash.Sum64String(id)) }
 
 const (
-	tokenBodySize = 8 + 4 + 4 + 2 + 8 + 4
+	tokenBodySize = 8 + 4 + 4 + 2 + 8 + 4 + 2
 	tokenSize     = tokenBodySize + 8 // including the signature
 )
 
@@ -67,6 +70,7 @@ func (s Signer) Append(to []byte, t Token) []byte {
 	binary.BigEndian.PutUint16(b[16:], t.Redelivery)
 	binary.BigEndian.PutUint64(b[18:], t.Message)
 	binary.BigEndian.PutUint32(b[26:], t.Worker)
+	binary.BigEndian.PutUint16(b[30:], t.Requeues)
 	binary.BigEndian.PutUint64(b[tokenBodySize:], siphash.Hash(s.k0, s.k1, b[:tokenBodySize]))
 	return base64.RawURLEncoding.AppendEncode(to, b[:])
 }
@@ -90,5 +94,6 @@ func (s Signer) Verify(text string) (Token, bool) {
 		Redelivery: binary.BigEndian.Uint16(b[16:]),
 		Message:    binary.BigEndian.Uint64(b[18:]),
 		Worker:     binary.BigEndian.Uint32(b[26:]),
+		Requeues:   binary.BigEndian.Uint16(b[30:]),
 	}, true
 }

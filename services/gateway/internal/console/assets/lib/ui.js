@@ -25,7 +25,7 @@ const stateTones = {
   good: ['active', 'online', 'healthy', 'current', 'completed', 'acknowledged', 'open', 'ok'],
   info: ['running', 'ready', 'in_flight', 'starting'],
   warn: ['paused', 'delayed', 'draining', 'degraded', 'lagging', 'stopping', 'retained', 'orphan', 'not_active'],
-  bad: ['failed', 'dead', 'offline', 'unavailable', 'unreadable'],
+  bad: ['failed', 'dead', 'offline', 'standby', 'unavailable', 'unreadable'],
 };
 
 export const toneOf = (state) => Object.keys(stateTones).find((tone) => stateTones[tone].includes(state)) ?? 'neutral';
