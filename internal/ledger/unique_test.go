@@ -20,8 +20,8 @@ func TestUniqueKey_FollowsEntry(t *testing.T) {
 	s.apply(&record{kind: kindRewrite, to: []recipient{{key: 2, meta: redriven}}})
 	s.apply(&record{kind: KindUpdate, key: 1, meta: &meta})
 	stored := s.metaOf(s.entries.get(1))
-	if !s.entries.get(1).Unique || s.entries.get(2).Unique || stored.UniqueKey() != key || s.uniqueMemory == 0 {
-		t.Errorf("got %+v and %+v with the key %+v and %d bytes, want only the first to hold %+v", s.entries.get(1), s.entries.get(2), stored.UniqueKey(), s.uniqueMemory, key)
+	if !s.entries.get(1).Unique || !s.entries.get(2).Unique || stored.UniqueKey() != key || s.uniqueMemory == 0 {
+		t.Errorf("got %+v and %+v with the key %+v and %d bytes, want both to hold %+v", s.entries.get(1), s.entries.get(2), stored.UniqueKey(), s.uniqueMemory, key)
 	}
 	s.apply(&record{kind: KindSettle, keys: []Key{1, 2}})
 	if s.uniqueMemory != 0 {
