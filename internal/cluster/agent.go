@@ -47,6 +47,8 @@ type Replica struct {
 	// Index and Committed are positions in the stream's Raft log: its end, and the last confirmed write.
 	Index     uint64 `json:"index"`
 	Committed uint64 `json:"committed"`
+	// Applied is the position that Content reflects.
+	Applied uint64 `json:"applied"`
 	Content
 }
 
@@ -65,6 +67,8 @@ type Server interface {
 	Condition() (*protocol.NodeFault, map[string]time.Time)
 	// Replicas returns the node's copies of the mesh's streams by name.
 	Replicas() map[string]Replica
+	// MarkDamaged makes the node treat its data as damaged.
+	MarkDamaged(fault *protocol.NodeFault)
 	// Digest hashes a stream's messages from a sequence on, and verifies the files that hold them.
 	Digest(ctx context.Context, stream string, from uint64) (Digest, error)
 	// RemovePeer removes a member from the cluster, and returns when the change is committed.

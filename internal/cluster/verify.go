@@ -29,6 +29,8 @@ const (
 	// compareAttempts comparisons, which are compareInterval apart.
 	compareAttempts = 4
 	compareInterval = 500 * time.Millisecond
+	// maxDifferences limits those comparisons if each finds another difference.
+	maxDifferences = 20
 )
 
 // Digest holds the hashes of a range of a stream's messages. It can include messages that have been deleted.
@@ -52,6 +54,8 @@ type comparison struct {
 	Stream string              `json:"stream"`
 	Nodes  []string            `json:"nodes,omitempty"` // those whose replicas differ
 	Fault  *protocol.NodeFault `json:"fault,omitempty"`
+	// IsDecided is set if Nodes holds only the node whose replica is wrong.
+	IsDecided bool `json:"is_decided,omitempty"`
 }
 
 func (a *Agent) handleDigest(m *nats.Msg) {
@@ -69,13 +73,17 @@ func (a *Agent) handleDigest(m *nats.Msg) {
 	respond(m, reply)
 }
 
-// handleCompared makes the node report differing replicas until a later verification finds them equal.
+// handleCompared makes the node replace a wrong replica, or report differing ones until a later verification finds
+// them equal.
 func (a *Agent) handleCompared(m *nats.Msg) {
 	var c comparison
-	if json.Unmarshal(m.Data, &c) == nil && slices.Contains(c.Nodes, a.node.Name) {
-		a.mismatches.Store(c.Stream, c.Fault)
-	} else {
+	switch {
+	case json.Unmarshal(m.Data, &c) != nil || !slices.Contains(c.Nodes, a.node.Name):
 		a.mismatches.Delete(c.Stream)
+	case c.IsDecided:
+		a.server.MarkDamaged(c.Fault)
+	default:
+		a.mismatches.Store(c.Stream, c.Fault)
 	}
 }
 
@@ -99,39 +107,68 @@ func (i *Inspector) Verify(ctx context.Context, q protocol.VerifyRequest) (proto
 		return protocol.VerifyReply{}, protocol.Errorf(protocol.CodeUnsupported, "cannot verify the replicas: every NATS server must be run by this version of `waybill up` or `waybill nats`")
 	}
 	q.Store = names[at]
-	reply := verifyPart(ctx, i.nc, q, len(reports), record.Replicas)
-	if reply.Next == nil && at+1 < len(names) {
+	reply, isDamaged := verifyPart(ctx, i.nc, q, len(reports), record.Replicas)
+	if reply.Next == nil && at+1 < len(names) && !isDamaged { // a damaged node is about to restart
 		reply.Next = &protocol.VerifyRequest{Store: names[at+1]}
 	}
 	return reply, ctx.Err()
 }
 
 // verifyPart verifies one part of a store. nodes is the number of nodes that are expected to reply, and needed
-// that of intact replicas. The reply's Next is nil at the end of the store, and after a problem.
-func verifyPart(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes, needed int) protocol.VerifyReply {
-	for attempt := 1; ; attempt++ {
-		intact, problems := gatherDigests(ctx, nc, q, nodes)
-		reply, c := progress(q, intact), compare(q.Store, intact)
-		if c.Fault != nil && attempt < compareAttempts && mesh.Sleep(ctx, compareInterval) {
-			continue
+// that of intact replicas. The reply's Next is nil at the end of the store, and after damage or a difference.
+func verifyPart(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes, needed int) (reply protocol.VerifyReply, isDamaged bool) {
+	var c comparison
+	var intact []digestReply
+	var failures []string
+	for seen := map[protocol.NodeFault]int{}; ; mesh.Sleep(ctx, compareInterval) {
+		intact, failures = gatherDigests(ctx, nc, q, nodes)
+		if c = compare(q.Store, intact); c.Fault == nil || seen[*c.Fault] == compareAttempts-1 {
+			break
 		}
-		if len(intact) < needed {
-			reply.Problems = append(problems, fmt.Sprintf("%d of the %d required replicas of %s were verified", len(intact), needed, q.Store)) //nolint:gocritic // problems is not used again
+		seen[*c.Fault]++
+		if len(seen) > maxDifferences {
+			c.IsDecided = false
+			break
 		}
-		if c.Fault != nil {
-			reply.Problems = append(reply.Problems, c.Fault.Detail)
+	}
+	reply = progress(q, intact)
+	if len(intact) < needed {
+		reply.Problems = append(failures, fmt.Sprintf("only %d of %d replicas of some stores are complete and were verified", len(intact), needed)) //nolint:gocritic // failures keeps its length
+	}
+	if c.Fault != nil {
+		reply.Problems, reply.Next = append(reply.Problems, c.Fault.Detail), nil
+	}
+	if body, err := json.Marshal(c); err == nil && ctx.Err() == nil && (c.Fault != nil || reply.Next == nil && reply.Problems == nil) {
+		_ = nc.Publish(subjectCompared, body) // the reply has the same result
+	}
+	if isDamaged = c.IsDecided || len(failures) > 0 && len(intact) < needed; isDamaged {
+		reply.Next = nil
+	}
+	return reply, isDamaged
+}
+
+// verifyStream returns the first problem of a whole stream; see verifyPart.
+func (a *Agent) verifyStream(ctx context.Context, stream string, needed int) error {
+	for q := (&protocol.VerifyRequest{Store: stream}); q != nil; {
+		reply, _ := verifyPart(ctx, a.nc, *q, a.server.Membership().Connected+1, needed)
+		if len(reply.Problems) > 0 {
+			return errors.New(reply.Problems[0])
 		}
-		if body, err := json.Marshal(c); err == nil && ctx.Err() == nil && (c.Fault != nil || reply.Next == nil && reply.Problems == nil) {
-			_ = nc.Publish(subjectCompared, body) // the reply has the same result
-		}
-		if reply.Problems != nil {
-			reply.Next = nil
-		}
-		return reply
+		q = reply.Next
+	}
+	return nil
+}
+
+// CompareOwn verifies each of this node's streams until all of its replicas are equal, or ctx ends. Replicas can
+// diverge if several nodes lose unsynced Raft records at once.
+func (a *Agent) CompareOwn(ctx context.Context) {
+	pending := a.server.Replicas()
+	for wait := time.Second; len(pending) > 0 && mesh.Sleep(ctx, wait); wait = min(2*wait, time.Minute) {
+		maps.DeleteFunc(pending, func(stream string, r Replica) bool { return a.verifyStream(ctx, stream, r.Want) == nil })
 	}
 }
 
-// gatherDigests returns the digests of the complete and undamaged replicas, and describes the others.
+// gatherDigests returns the digests of the complete and undamaged replicas, and the errors of the nodes.
 func gatherDigests(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes int) (intact []digestReply, problems []string) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
@@ -148,8 +185,6 @@ func gatherDigests(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest,
 			problems = append(problems, fmt.Sprintf("node %s: %s", r.Node, r.Error))
 		case r.Replica.IsComplete:
 			intact = append(intact, r)
-		case r.Replica.Want > 0:
-			problems = append(problems, fmt.Sprintf("node %s has not caught up with a leader of %s", r.Node, q.Store))
 		}
 	}
 	return intact, problems
@@ -168,26 +203,38 @@ func progress(q protocol.VerifyRequest, digests []digestReply) protocol.VerifyRe
 	return reply
 }
 
-// compare returns the first difference between two replicas of a stream.
+// compare describes a difference between the replicas of a stream. It decides against a replica if at least two
+// others agree, unless they lack one of its messages, because they may have copied that loss from each other.
 func compare(stream string, digests []digestReply) comparison {
+	c := comparison{Stream: stream}
+	pairs, wrong := 0, map[string]int{}
 	for n, a := range digests {
 		for _, b := range digests[:n] {
-			if difference := cmp.Or(a.differenceFrom(&b), b.differenceFrom(&a)); difference != "" {
-				detail := fmt.Sprintf("the replicas of %s differ: %s", stream, difference)
-				return comparison{Stream: stream, Nodes: []string{a.Node, b.Node}, Fault: &protocol.NodeFault{Kind: protocol.FaultDamage, Detail: detail}}
+			ofA, ofB := a.differenceFrom(&b), b.differenceFrom(&a)
+			if ofA != "" {
+				wrong[a.Node]++
+			}
+			if ofB != "" {
+				wrong[b.Node]++
+			}
+			if difference := cmp.Or(ofA, ofB); difference != "" {
+				pairs, c.Nodes = pairs+1, []string{a.Node, b.Node}
+				c.Fault = &protocol.NodeFault{Kind: protocol.FaultDamage, Detail: fmt.Sprintf("the replicas of %s differ: %s", stream, difference)}
 			}
 		}
 	}
-	return comparison{Stream: stream}
+	for node, n := range wrong {
+		if n == pairs && n == len(digests)-1 && n >= 2 {
+			c.Nodes, c.IsDecided = []string{node}, true
+		}
+	}
+	return c
 }
 
 // differenceFrom describes a message of other that d lacks or stores differently. It returns "" if there is none.
 // Each node has already compared its files with its Replica.
 func (d *digestReply) differenceFrom(other *digestReply) string {
 	own, theirs := d.Replica, other.Replica
-	if own.Last == theirs.Last && own.Messages < theirs.Messages {
-		return fmt.Sprintf("%s has %d records and %s has %d", d.Node, own.Messages, other.Node, theirs.Messages)
-	}
 	// The files of a KV bucket keep replaced values for different times, so they are compared only if none is missing.
 	isContiguous, end := theirs.Messages == theirs.Last+1-theirs.First, slices.Max(append(slices.Collect(maps.Keys(d.Hashes)), 0))
 	for _, seq := range slices.Sorted(maps.Keys(other.Hashes)) {
@@ -198,6 +245,12 @@ func (d *digestReply) differenceFrom(other *digestReply) string {
 		case !exists && isContiguous && seq < end:
 			return fmt.Sprintf("%s lacks sequence %d, which %s has", d.Node, seq, other.Node)
 		}
+	}
+	if own.Applied == theirs.Applied && own.Last == theirs.Last && own.Messages < theirs.Messages {
+		return fmt.Sprintf("%s has %d records and %s has %d", d.Node, own.Messages, other.Node, theirs.Messages)
+	}
+	if own.Applied > 0 && own.Applied == theirs.Applied && own.Last != theirs.Last {
+		return fmt.Sprintf("after the same writes, %s ends at sequence %d and %s at %d", d.Node, own.Last, other.Node, theirs.Last)
 	}
 	return ""
 }
@@ -210,12 +263,8 @@ func (a *Agent) VerifyOthers(ctx context.Context, streams []string) error {
 		return err
 	}
 	for stream, n := range needed {
-		for q := (&protocol.VerifyRequest{Store: stream}); q != nil; {
-			reply := verifyPart(ctx, a.nc, *q, a.server.Membership().Connected+1, n)
-			if len(reply.Problems) > 0 {
-				return errors.New(reply.Problems[0])
-			}
-			q = reply.Next
+		if err := a.verifyStream(ctx, stream, n); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -243,6 +292,7 @@ func (a *Agent) majorities(ctx context.Context, streams []string) (map[string]in
 		return nil, errors.New("the other nodes have no quorum")
 	}
 	needed, later := map[string]int{}, gatherReports(ctx, a.nc, reportRequest{Replicas: true})
+	slices.Sort(streams)
 	for _, stream := range streams {
 		leader, current := currentReplicas(reports, later, stream)
 		current = slices.DeleteFunc(current, func(node string) bool { return node == a.node.Name })

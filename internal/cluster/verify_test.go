@@ -28,6 +28,22 @@ func TestCompare_FindsDifferences(t *testing.T) {
 	}
 }
 
+func TestCompare_DecidesOnlyAgainstMinorityThatHasNothingMore(t *testing.T) {
+	digest := func(node string, hashes map[uint64]uint64) digestReply {
+		return digestReply{Node: node, Digest: Digest{Hashes: hashes}, Replica: Replica{Content: Content{First: 1, Last: 3, Messages: uint64(len(hashes))}}}
+	}
+	intact, diverged, incomplete := map[uint64]uint64{1: 1, 2: 2, 3: 3}, map[uint64]uint64{1: 1, 2: 9, 3: 3}, map[uint64]uint64{1: 1, 3: 3}
+	for _, c := range []struct {
+		majority, minority map[uint64]uint64
+		isDecided          bool
+	}{{intact, diverged, true}, {intact, incomplete, true}, {incomplete, intact, false}} {
+		got := compare("S", []digestReply{digest("n1", c.majority), digest("n2", c.minority), digest("n3", c.majority)})
+		if got.Fault == nil || got.IsDecided != c.isDecided || got.IsDecided && got.Nodes[0] != "n2" {
+			t.Errorf("%v against %v: got %+v, want a decision against n2: %v", c.minority, c.majority, got, c.isDecided)
+		}
+	}
+}
+
 func TestStatus_RequiresEveryConfirmedWrite(t *testing.T) {
 	var o observation
 	store := protocol.ClusterStore{Name: "S"}

@@ -75,6 +75,7 @@ type Store struct {
 	marks, saved map[string]Mark
 	markedAt     time.Time // when all marks were last advanced
 	scrubber     scrubber
+	wasUnsynced  bool
 }
 
 // New returns the store of a server with the given store directory. syncInterval is the time between the server's
@@ -128,10 +129,18 @@ func (s *Store) Open(ctx context.Context) error {
 		}
 	}
 	for name, m := range s.marks {
+		s.wasUnsynced = s.wasUnsynced || m.IsInterval
 		m.IsInterval = m.IsInterval || s.syncInterval > 0
 		s.marks[name] = m
 	}
 	return s.saveMarks()
+}
+
+// WasUnsynced reports whether Open found that the server had crashed while it synced only at an interval.
+func (s *Store) WasUnsynced() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wasUnsynced
 }
 
 // Close syncs the files after the server has stopped, and records their ends. last is the server's final state.

@@ -81,7 +81,10 @@ func (m member) Replicas() map[string]cluster.Replica {
 	return replicas
 }
 
+func (m member) MarkDamaged(fault *protocol.NodeFault) { m.fault.CompareAndSwap(nil, fault) }
+
 func (m member) Digest(ctx context.Context, stream string, from uint64) (cluster.Digest, error) {
+	m.digestedAt.Store(time.Now().UnixNano())
 	d, err := m.files.Digest(ctx, stream, from)
 	return cluster.Digest(d), cmp.Or(m.recordDamage(err), m.checkStore(ctx))
 }

@@ -117,6 +117,7 @@ type Server struct {
 	files           *filestore.Store
 	fault           atomic.Pointer[protocol.NodeFault] // damage, or the reason for standby
 	hasAcceptedLoss bool                               // the server has started on damaged files
+	digestedAt      atomic.Int64                       // when a verification last read this node, in Unix nanoseconds
 	standbyOnce     sync.Once
 
 	stopTasks []context.CancelFunc
@@ -178,6 +179,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		err = s.admitUsers(ctx, o)
 	}
 	if err == nil && s.guard != nil {
+		s.runUntilStop(ctx, s.compareAfterCrash)
 		err = s.learnStorageID(ctx)
 	}
 	if err != nil {

@@ -22,6 +22,8 @@ const (
 	DefaultScrubRate = 4 << 20
 	// checkInterval is the time between two checks of the files, and between two polls of the other nodes.
 	checkInterval = time.Second
+	// verifyGrace is the time that a verification has to report damage before the node restarts.
+	verifyGrace = 3 * time.Second
 )
 
 // StoreError reports that the store of a single node is damaged. No file was modified.
@@ -57,12 +59,22 @@ func (s *Server) monitorStore(ctx context.Context, o Options) {
 		}
 		wasFailing = err != nil
 		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !s.hasAcceptedLoss {
+			if time.Since(time.Unix(0, s.digestedAt.Load())) < verifyGrace {
+				mesh.Sleep(ctx, verifyGrace)
+			}
 			s.enterStandby(o, fault)
 			return
 		}
 		if !mesh.Sleep(ctx, checkInterval) {
 			return
 		}
+	}
+}
+
+// compareAfterCrash compares the node's replicas with the others if it may have lost confirmed writes.
+func (s *Server) compareAfterCrash(ctx context.Context) {
+	if s.files.WasUnsynced() {
+		s.agent.CompareOwn(ctx)
 	}
 }
 
@@ -111,7 +123,7 @@ func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) 
 		r.Content = cluster.Content{First: d.State.FirstSeq, Last: d.State.LastSeq, Messages: d.State.Msgs, Bytes: d.State.Bytes}
 		p := &filestore.Progress{First: r.First, Last: r.Last, Deleted: uint64(d.State.NumDeleted)}
 		if g, hasGroup := groups[d.RaftGroup]; hasGroup || r.Want > 1 {
-			p.Group, r.Index, r.Committed = cmp.Or(d.RaftGroup, "unassigned"), g.PIndex, g.Committed
+			p.Group, r.Index, r.Committed, r.Applied = cmp.Or(d.RaftGroup, "unassigned"), g.PIndex, g.Committed, g.Applied
 			r.IsLeader, r.IsComplete = g.State == server.Leader.String(), g.Leader != "" && !state[d.RaftGroup].IsCatchingUp
 		}
 		if replicas[d.Name] = r; d.Config.Storage == server.FileStorage {

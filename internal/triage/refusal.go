@@ -6,7 +6,7 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 // unique keys. The code is CONFLICT if that was the only reason, and EXECUTION_CLOSED otherwise.
 func RefusalError(refused, keyHeld int64) error {
 	if keyHeld == refused {
-		return protocol.Errorf(protocol.CodeConflict, "cannot redrive %d dead letters whose unique keys are held by pending messages: redrive them when those have finished, or discard them", keyHeld)
+		return protocol.Errorf(protocol.CodeConflict, "nothing was redriven, because a pending message holds the unique key of each selected dead letter: redrive again when it has finished, or discard the dead letter")
 	}
 	return protocol.Errorf(protocol.CodeExecutionClosed, "cannot redrive %d dead letters of closed executions: reopen the executions first (waybill execution reopen)", refused-keyHeld)
 }

@@ -4,6 +4,7 @@ package storage_test
 
 import (
 	"bytes"
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -169,6 +171,21 @@ func TestRunningLeader_RepairsItself(t *testing.T) {
 	if !testing.Short() {
 		replaceOthers(t, c, n)
 	}
+	h.finish()
+}
+
+func TestVerify_ReportsSilentCorruption(t *testing.T) {
+	t.Parallel()
+	c, h := startFilled(t)
+	damage(t, c.All[0].Data, innerBlock, func(f *os.File, size int64) error {
+		info, err := f.Stat()
+		must(t, err)
+		return errors.Join(flipBit(f, size), os.Chtimes(f.Name(), time.Time{}, info.ModTime()))
+	})
+	if r := harness.Current.Run(t, c.All[0].URL, "cluster", "verify"); r.Code != 9 || !strings.Contains(r.Stdout, "2.blk") {
+		t.Errorf("got %+v, want exit code 9 and the damaged file", r)
+	}
+	awaitVerified(t, c.Mesh)
 	h.finish()
 }
 

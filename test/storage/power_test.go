@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"sync"
@@ -114,9 +115,9 @@ func TestSoakPower_SingleNodeLosesNothing(t *testing.T) {
 	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
 }
 
-func startOnDisks(t *testing.T) (c *harness.Nodes, disks []*disk) {
+func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*disk) {
 	t.Helper()
-	c = harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) {
+	c = harness.StartNodes(t, harness.NodeOptions{Args: args, Configure: func(n *harness.Node) {
 		d := newDisk(t)
 		n.Data, disks = d.dir, append(disks, d)
 	}})
@@ -163,6 +164,25 @@ func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
 	if lost == 0 {
 		t.Error("the power failures lost no unsynced write")
 	}
+}
+
+// One node has flushed writes that the majority loses, and starts after the majority has replaced them.
+func TestSoakPower_DivergedReplicaRepairsItself(t *testing.T) {
+	c, disks := startOnDisks(t, "--sync", "2m")
+	earlier := newHistory(t, c.Mesh)
+	awaitVerified(t, c.Mesh)
+	disks[0].run("sync", "--file-system", disks[0].dir, disks[1].dir)
+	earlier.store(100, 5000)
+	disks[2].run("sync", "--file-system", disks[2].dir)
+	cutPower(t, []*harness.Process{c.All[0].Process, c.All[1].Process, c.All[2].Process}, disks)
+	c.All[0].Start()
+	c.All[1].Restart()
+	later := newHistory(t, c.Mesh)
+	later.store(20, 5000)
+	c.All[2].Start()
+	c.All[2].AwaitOutput(regexp.MustCompile(`node is on standby.*differ`))
+	awaitVerified(t, c.Mesh)
+	later.finish()
 }
 
 func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {

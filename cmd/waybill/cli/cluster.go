@@ -139,11 +139,11 @@ func (*clusterVerifyCmd) Run(a *app) error {
 		q, v.Problems = part.Next, append(v.Problems, slices.DeleteFunc(part.Problems, func(p string) bool { return slices.Contains(v.Problems, p) })...)
 	}
 	s, err := clusterStatus(a)
-	if err != nil {
+	if err != nil && len(v.Problems) == 0 {
 		return err
 	}
 	for _, n := range s.Nodes {
-		if n.Fault != nil {
+		if n.Fault != nil && !slices.Contains(v.Problems, n.Fault.Detail) {
 			v.Problems = append(v.Problems, "node "+n.Name+": "+n.Fault.Detail)
 		} else if n.State == protocol.NodeOffline {
 			v.Problems = append(v.Problems, "node "+n.Name+" is offline")
@@ -163,7 +163,7 @@ func (v *verification) print(a *app) {
 	for _, problem := range v.Problems {
 		a.printf("%s", problem)
 	}
-	a.printf("not verified: do not delete or replace the data of a running node; a damaged node repairs itself, so repeat this command when %s is healthy", a.command("cluster status"))
+	a.printf("not verified: do not delete or replace the data of a running node; check %s, and see docs/how-to/recover-from-damage.md", a.command("cluster status"))
 }
 
 type clusterRemoveCmd struct {
