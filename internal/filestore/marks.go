@@ -25,6 +25,8 @@ type Mark struct {
 	Block int `json:"block"`
 	// Sequence is the end of a stream, the end of a replica's snapshot, or the commit index of a Raft log.
 	Sequence uint64 `json:"sequence"`
+	// Empty lists the earlier blocks that were already empty, as the server leaves them after some recoveries.
+	Empty []int `json:"empty,omitempty"`
 	// Term is the term of a Raft group.
 	Term uint64 `json:"term,omitempty"`
 	// Gaps is the number of a replica's sequences up to Sequence that were already missing.

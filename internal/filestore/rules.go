@@ -169,12 +169,12 @@ func checkStream(l *blockLog, old Mark, live *Progress) (checkResult, error) {
 // checkEnd verifies that p, the valid prefix of a stream, reaches the required sequence without an emptied block.
 // It need not if the server has purged that sequence, or has moved on to a later block and compacted the marked one.
 func (l *blockLog) checkEnd(p *prefix, required uint64, old Mark, isPurged bool) error {
-	var invalid *block // the first block that is empty or does not end cleanly
+	var invalid *block // the first block that was emptied or does not end cleanly
 	for _, b := range l.blocks {
 		if invalid != nil && b.messages.first() > 0 && b.messages.first() <= required {
 			return damagef(invalid.file, "the file is corrupt or truncated at byte %d", invalid.valid)
 		}
-		if invalid == nil && (b.valid == 0 || b.end != endsCleanly) {
+		if invalid == nil && (b.valid == 0 && !slices.Contains(old.Empty, b.number) && b.number <= old.Block || b.end != endsCleanly) {
 			invalid = b
 		}
 	}
@@ -187,7 +187,7 @@ func (l *blockLog) checkEnd(p *prefix, required uint64, old Mark, isPurged bool)
 	case required > old.Sequence:
 		return l.missingError(p, p.last+1)
 	default:
-		return damagef(l.blockFile(old.Block), "the file is truncated or missing and ends before sequence %d, its recorded high-water Mark", required)
+		return damagef(l.blockFile(old.Block), "the file is truncated or missing and ends before sequence %d, its recorded high-water mark", required)
 	}
 }
 
@@ -201,8 +201,14 @@ func (p *prefix) before(gap uint64) prefix {
 
 // markAt returns the mark of a sequence that p has reached.
 func (p *prefix) markAt(seq uint64) Mark {
-	if i := slices.IndexFunc(p.blocks, func(b *block) bool { return b.last() >= seq }); i >= 0 {
-		return Mark{Block: p.blocks[i].number, Sequence: seq}
+	var empty []int
+	for _, b := range p.blocks {
+		if b.last() >= seq {
+			return Mark{Block: b.number, Sequence: seq, Empty: empty}
+		}
+		if b.valid == 0 {
+			empty = append(empty, b.number)
+		}
 	}
 	return Mark{}
 }

@@ -495,3 +495,17 @@ func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
 	shardtest.Equal(t, "age after a delivery from the backlog", q.LastDispatch.EstimateRemoteAge(f.Clock.Now, before), time.Hour+time.Minute)
 	shardtest.Equal(t, "age of a later backlog", q.LastDispatch.EstimateRemoteAge(f.Clock.Now, f.Clock.Now-int64(time.Second)), time.Second)
 }
+
+func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	e := f.NewEntry(f.Builtin, "q", 0, "running")
+	f.Queues.Of(e).HoldForRecovery(e)
+	f.Queues.MarkWorkersLoaded()
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec.Begin()
+	for deliveries, requested := range []int64{f.Clock.Now - 1, f.Clock.Now} {
+		rec.HandleReport("w", requested, reportOf(t))
+		rec.Tick()
+		shardtest.Equal(t, "deliveries", len(f.dispatch()), deliveries)
+	}
+}

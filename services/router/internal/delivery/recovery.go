@@ -25,6 +25,7 @@ type Recovery struct {
 	Auditor *Auditor
 
 	active   bool
+	began    int64
 	deadline int64 // when recovery stops waiting for workers
 	pending  []*queue.Queue
 	reported map[*workers.Worker]bool
@@ -33,7 +34,7 @@ type Recovery struct {
 
 // Begin starts the recovery of the queues that hold replayed entries.
 func (rec *Recovery) Begin() {
-	rec.deadline = rec.Clock.Now + int64(protocol.KeepaliveTimeout)
+	rec.began, rec.deadline = rec.Clock.Now, rec.Clock.Now+int64(protocol.KeepaliveTimeout)
 	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
 	for _, q := range rec.Queues.All() {
 		if q.IsRecovering() {
@@ -88,6 +89,9 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 // HandleReport applies the in-flight report m from the worker with the given id. requested is the
 // clock time at which the report was requested.
 func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
+	if requested < rec.began {
+		return // this router requested it when it last owned the shard, and may have sent more deliveries since
+	}
 	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.active {
 		rec.reported[w] = true
 	}
