@@ -28,7 +28,7 @@ func TestCompare_FindsDifferences(t *testing.T) {
 	}
 }
 
-func TestCompare_DecidesOnlyAgainstMinorityThatHasNothingMore(t *testing.T) {
+func TestCompare_DecidesOnlyAgainstMinorityWithoutExtraMessages(t *testing.T) {
 	digest := func(node string, hashes map[uint64]uint64) digestReply {
 		return digestReply{Node: node, Digest: Digest{Hashes: hashes}, Replica: Replica{Content: Content{First: 1, Last: 3, Messages: uint64(len(hashes))}}}
 	}

@@ -54,9 +54,9 @@ func (v *View) next(self protocol.ClusterNode, reports []report, connected int, 
 	next := &View{self: self, since: v.since}
 	for i := range reports {
 		r := &reports[i]
-		next.members = append(next.members, r.Members...)
 		if r.Node.Name != self.Name {
-			next.direct = append(next.direct, r.Node)
+			// After a restart, self does not know the name of a member that it cannot reach.
+			next.direct, next.members = append(next.direct, r.Node), append(next.members, r.Members...)
 		}
 	}
 	next.relayed = slices.DeleteFunc(relayedNodes(reports), func(n protocol.ClusterNode) bool { return n.Name == self.Name })

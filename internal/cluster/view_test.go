@@ -9,7 +9,7 @@ import (
 
 // viewAcrossBrokenLink returns the view of self, which has reached other only through n3 for the given time.
 func viewAcrossBrokenLink(self, other protocol.ClusterNode, connected int, elapsed time.Duration) *View {
-	reports := []report{{Node: self}, {
+	reports := []report{{Node: self, Membership: Membership{Members: []string{"peer id"}}}, {
 		Node: protocol.ClusterNode{Name: "n3", State: protocol.NodeOnline}, Peers: []protocol.ClusterNode{self, other},
 		Membership: Membership{Members: []string{"n1", "n2", "n3"}},
 	}}

@@ -60,7 +60,7 @@ test-cluster:
 	$(SUITETEST) ./test/cluster -skip ^TestSoak
 
 test-storage:
-	$(SUITETEST) ./test/storage -skip ^TestSoak
+	$(SUITETEST) ./test/storage -parallel 2 -skip ^TestSoak
 
 test-skew:
 	$(SUITETEST) ./test/skew -skip ^TestSoak

@@ -125,7 +125,7 @@ func replaceOthers(t *testing.T, c *harness.Nodes, n *harness.Node) {
 }
 
 // The victims take turns, so each node later copies its data from nodes that were damaged before.
-func TestSoakDamageMatrix_LosesNothing(t *testing.T) {
+func TestSoakDamageMatrix_KeepsMessages(t *testing.T) {
 	t.Parallel()
 	for name, m := range mutations {
 		t.Run(name, func(t *testing.T) {
@@ -221,7 +221,7 @@ func TestDamagedNode_FormsNoMajorityWithNodeBehind(t *testing.T) {
 	h.finish()
 }
 
-func TestDamagedMajority_StopsAndDeletesNothing(t *testing.T) {
+func TestDamagedMajority_StopsAndKeepsFiles(t *testing.T) {
 	t.Parallel()
 	c, h := startFilled(t)
 	victims := c.All[:2]
@@ -268,6 +268,11 @@ func TestBrokenLink_PutsOneEndOnStandby(t *testing.T) {
 	workload.TolerateErrors(func() {
 		n1.Block(n2)
 		n2.Block(n1)
+		n2.AwaitOutput(regexp.MustCompile(`node is on standby`))
+		n2.Kill() // a node that starts with a broken link must notice it too
+		must(t, os.Remove(filepath.Join(n2.Data, "standby.json")))
+		n2.Start()
+		n2.AwaitOutput(regexp.MustCompile(`node is on standby`))
 		for _, n := range n2.Others() {
 			awaitCommand(t, n.URL, "status", 9, `degraded: node n2 is on standby: the link between n1 and n2 is broken\n`)
 		}

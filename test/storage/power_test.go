@@ -109,7 +109,7 @@ func checkPowerFailures(t *testing.T, m *harness.Mesh, cut, restart func()) {
 	h.finish()
 }
 
-func TestSoakPower_SingleNodeLosesNothing(t *testing.T) {
+func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
 	d := newDisk(t)
 	m := harness.StartOn(t, d.dir)
 	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
@@ -124,7 +124,7 @@ func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*disk
 	return c, disks
 }
 
-func TestSoakPower_ClusterLosesNothing(t *testing.T) {
+func TestSoakPower_ClusterKeepsMessages(t *testing.T) {
 	c, disks := startOnDisks(t)
 	checkPowerFailures(t, c.Mesh, func() {
 		cutPower(t, []*harness.Process{c.All[0].Process, c.All[1].Process, c.All[2].Process}, disks)
