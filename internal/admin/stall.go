@@ -13,8 +13,7 @@ type StalledQueue struct {
 	Queue string `json:"queue"`
 }
 
-// StalledQueues returns up to MaxPage stalled queues, sorted by name. Routers of version 0.1.0 refuse the
-// request with UNSUPPORTED.
+// StalledQueues returns up to MaxPage stalled queues, sorted by name.
 func StalledQueues(ctx context.Context, c *Client) (all []StalledQueue, err error) {
 	parts, err := gatherSource(c, routerService, protocol.SubjectQueues, protocol.QueuesRequest{Stalled: true}, queuesOf).fetch(ctx)
 	queues, _ := mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, MaxPage)

@@ -163,8 +163,7 @@ func (m *Manifest) checkLevel(subject string) error {
 	if m.Mesh == nil {
 		return nil // the inventory reports this
 	}
-	m.Mesh.Level = cmp.Or(m.Mesh.Level, format.First)
-	return format.Current().Check(subject, m.Mesh.Level)
+	return format.Build{Oldest: format.OldestBackup, Newest: format.Newest}.Check(subject, m.Mesh.Level)
 }
 
 func (f *File) invalid(cause error) error {

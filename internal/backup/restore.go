@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
@@ -179,7 +180,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 		}
 	}
 	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
-	r.record.Level, r.record.Finalizing = r.manifest.Mesh.Level, 0
+	r.record.Level, r.record.Finalizing = max(r.manifest.Mesh.Level, format.Oldest), 0
 	for name, s := range r.manifest.Mesh.Services {
 		r.record.Services[name] = layout.Service{Shards: s.Shards} // on disk, even if the original was in memory
 	}

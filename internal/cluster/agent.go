@@ -87,7 +87,7 @@ type report struct {
 	NeedsQuorum bool `json:"needs_quorum,omitempty"`
 	// Peers lists the nodes that replied to this node's last poll.
 	Peers []protocol.ClusterNode `json:"peers,omitempty"`
-	// Replicas is nil unless it was requested, and for version 0.1.0.
+	// Replicas is nil unless it was requested.
 	Replicas map[string]Replica `json:"replicas,omitzero"`
 }
 

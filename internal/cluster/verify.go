@@ -88,7 +88,7 @@ func (a *Agent) handleCompared(m *nats.Msg) {
 }
 
 // Verify makes every node read the next part of its replica of a store from the disk, and compares the results. It
-// returns UNSUPPORTED on an external cluster or if a node runs version 0.1.0.
+// returns UNSUPPORTED on an external cluster.
 func (i *Inspector) Verify(ctx context.Context, q protocol.VerifyRequest) (protocol.VerifyReply, error) {
 	record := i.layout(ctx)
 	stores := record.Stores()

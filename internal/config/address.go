@@ -13,7 +13,6 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/brokerurl"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -49,12 +48,6 @@ func brokerURLKey(name, defaultURL, scheme, tlsScheme, doc string) Key {
 				}
 			}
 			return nil
-		},
-		TextFeature: func(text string) format.Feature {
-			if len(brokerurl.Split(text)) > 1 {
-				return format.BrokerFailover
-			}
-			return ""
 		},
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -74,33 +73,6 @@ func TestAddressList_CannotBeExtendedWithMaskedSecret(t *testing.T) {
 		}
 		if _, err := stored.Edit(change, false); protocol.CodeOf(err) != want {
 			t.Errorf("%s: got %v, want the code %q", addresses, err, want)
-		}
-	}
-}
-
-func TestRequireFeatures_GatesAddressListsAndCertificates(t *testing.T) {
-	gate := format.NewGate(format.Build{Oldest: 1, Newest: 2, Features: []format.Requirement{
-		{Feature: format.BrokerFailover, Level: 2}, {Feature: format.BrokerCertificates, Level: 2},
-	}})
-	for options, want := range map[string]protocol.Code{
-		"url: 'pulsar://token:a,b@h1'": "",
-		"url: 'pulsar://h1,h2'":        protocol.CodeUnsupported,
-		"admin_url: 'http://h1,h2'":    protocol.CodeUnsupported,
-		"cert_file: a, key_file: b":    protocol.CodeUnsupported,
-	} {
-		result := config.Check(mustParse(t, "adapter: {name: pulsar, config: {"+options+"}}"))
-		if err := result.RequireFeatures(gate, config.Check(config.Document{})); protocol.CodeOf(err) != want {
-			t.Errorf("%s: got %v, want the code %q", options, err, want)
-		}
-	}
-}
-
-func TestRequireFeatures_GatesArtemisAdminURL(t *testing.T) {
-	gate := format.NewGate(format.Build{Oldest: 1, Newest: 2, Features: []format.Requirement{{Feature: format.ArtemisAdminURL, Level: 2}}})
-	for options, want := range map[string]protocol.Code{"url: 'stomp://h'": "", "admin_url: 'http://h'": protocol.CodeUnsupported} {
-		result := config.Check(mustParse(t, "adapter: {name: artemis, config: {"+options+"}}"))
-		if err := result.RequireFeatures(gate, config.Check(config.Document{})); protocol.CodeOf(err) != want {
-			t.Errorf("%s: got %v, want the code %q", options, err, want)
 		}
 	}
 }

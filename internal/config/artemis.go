@@ -3,7 +3,6 @@ package config
 import (
 	"encoding/json"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -24,7 +23,7 @@ func ArtemisOf(a protocol.Adapter) (Artemis, bool) {
 func artemisKeys() []Key {
 	admin := brokerURLKey("admin_url", "http://localhost:8161", "http", "https",
 		"URL of the broker's Jolokia endpoint, which manages queues while the broker's disk is full. The default path is /console/jolokia. Requests use the credentials from url.")
-	admin.Default, admin.Feature = nil, format.ArtemisAdminURL
+	admin.Default = nil
 	return []Key{
 		brokerURLKey("url", DefaultSTOMPURL, "stomp", "stomps", "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."),
 		admin,

@@ -411,9 +411,6 @@ func (c *checker) scalar(k *Key, at string, value any) any {
 	if text, _ := value.(string); k.Secret && redact.IsMasked(text) {
 		c.problems = append(c.problems, Problem{Key: at, Masked: true, Text: "URL contains a mask from config show: replace each xxxxx with the real value or a secret reference"})
 	}
-	if text, _ := value.(string); k.TextFeature != nil && k.TextFeature(text) != "" {
-		c.gated = append(c.gated, gatedKey{at, k.TextFeature(text)})
-	}
 	if k.Warn != nil {
 		if text := k.Warn(value); text != "" {
 			c.warnings = append(c.warnings, Problem{Key: at, Text: text})

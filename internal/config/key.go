@@ -33,10 +33,8 @@ type Key struct {
 	// Required means that the key must be set whenever its parent is.
 	Required bool
 	// Feature, if set, must be enabled by the mesh's format level before the key may be stored. Every mesh
-	// key that was added after format.First needs one, because an older instance would ignore the key.
+	// key that was added after format.Oldest needs one, because an older instance would ignore the key.
 	Feature format.Feature
-	// TextFeature, if set, returns the feature that a valid Text value needs, or "" if it needs none.
-	TextFeature func(text string) format.Feature
 	// Secret means that the value may contain credentials. It is never printed unmasked.
 	Secret bool
 	// Min and Max are the inclusive bounds of a Number.

@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -59,11 +58,11 @@ func Keys() []Key {
 func retentionKeys() []Key {
 	return []Key{
 		{
-			Name: "max_age_ms", Kind: Number, Max: maxMillis, Feature: format.DLQRetention,
+			Name: "max_age_ms", Kind: Number, Max: maxMillis,
 			Doc: "Delete a dead letter this long after its last failure, in milliseconds. 0 or unset means no limit.",
 		},
 		{
-			Name: "max_bytes", Kind: Number, Max: 1 << 50, Feature: format.DLQRetention,
+			Name: "max_bytes", Kind: Number, Max: 1 << 50,
 			Doc: "Delete the oldest dead letters of a queue while their headers and payloads exceed this many bytes. 0 or unset means no limit.",
 		},
 	}
@@ -119,7 +118,7 @@ func rabbitKeys() []Key {
 			Doc: "Payload field that holds a message's integer priority. Applies to subscribers that set max_priority.",
 		},
 		{
-			Name: "delivery_limit_policy", Kind: Flag, Feature: format.DeliveryLimitPolicy,
+			Name: "delivery_limit_policy", Kind: Flag,
 			Doc: "Declares that a RabbitMQ policy sets delivery-limit to -1 on Waybill's queues. RabbitMQ 4 needs it for queues that were created on RabbitMQ 3. Default false.",
 		},
 		delayKey(),
@@ -162,23 +161,23 @@ func queueKeys() []Key {
 		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
 		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds."},
 		{
-			Name: "backoff_type", Feature: format.BackoffOptions, Allowed: []string{string(protocol.BackoffExponential), string(protocol.BackoffLinear), string(protocol.BackoffFixed)},
+			Name: "backoff_type", Allowed: []string{string(protocol.BackoffExponential), string(protocol.BackoffLinear), string(protocol.BackoffFixed)},
 			Doc: "How the retry delay grows with each attempt. If unset, it is exponential.",
 		},
 		{
-			Name: "backoff_max_ms", Kind: Number, Feature: format.BackoffOptions, Max: maxMillis,
+			Name: "backoff_max_ms", Kind: Number, Max: maxMillis,
 			Doc: "Maximum retry delay, in milliseconds. If unset or 0, it is the larger of one hour and backoff_ms.",
 		},
 		{
-			Name: "backoff_jitter", Feature: format.BackoffOptions, Allowed: []string{string(protocol.JitterNone), string(protocol.JitterEqual), string(protocol.JitterFull)},
+			Name: "backoff_jitter", Allowed: []string{string(protocol.JitterNone), string(protocol.JitterEqual), string(protocol.JitterFull)},
 			Doc: "Shortens each retry delay at random: equal by up to a half, and full by up to seven eighths. If unset, it is none.",
 		},
 		{Name: "timeout_ms", Kind: Number, Default: d.TimeoutMs, Min: 1, Max: maxMillis, Doc: "Timeout of each attempt, in milliseconds."},
 		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; it cannot be changed later."},
 		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
 		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
-		{Name: "rate_limit", Check: checkRateLimit, Feature: format.RateLimits, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m. Retries count."},
-		{Name: "group_rate_limit", Check: checkRateLimit, Feature: format.RateLimits, Doc: "Like rate_limit, for each message group of a fifo queue."},
+		{Name: "rate_limit", Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m. Retries count."},
+		{Name: "group_rate_limit", Check: checkRateLimit, Doc: "Like rate_limit, for each message group of a fifo queue."},
 		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},
 		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."},
 	}

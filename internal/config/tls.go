@@ -1,7 +1,5 @@
 package config
 
-import "github.com/waybill-mq/waybill/internal/format"
-
 // caKey returns the ca_file key, which every broker that supports TLS accepts.
 func caKey() Key {
 	return Key{
@@ -13,7 +11,7 @@ func caKey() Key {
 // clientCertKey returns the cert_file key, which every broker that supports TLS accepts.
 func clientCertKey() Key {
 	return Key{
-		Name: "cert_file", Check: NotEmpty, Feature: format.BrokerCertificates,
+		Name: "cert_file", Check: NotEmpty,
 		Doc: "Path, on the routers' hosts, of a PEM client certificate. It is the login if the URL has no credentials. Requires key_file and a TLS URL.",
 	}
 }
@@ -21,7 +19,7 @@ func clientCertKey() Key {
 // privateKeyKey returns the key_file key, which accompanies cert_file.
 func privateKeyKey() Key {
 	return Key{
-		Name: "key_file", Check: NotEmpty, Feature: format.BrokerCertificates,
+		Name: "key_file", Check: NotEmpty,
 		Doc: "Path, on the routers' hosts, of the unencrypted PEM private key of cert_file.",
 	}
 }

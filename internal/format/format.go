@@ -13,7 +13,7 @@ import (
 // Level is a format level.
 type Level int
 
-// First is the level of Waybill 0.1.0.
+// First is the lowest level that a stored record can name. A record keeps its level when the mesh's is raised.
 const First Level = 1
 
 // Feature names a capability that the builds of an earlier level would misread or ignore. The empty
@@ -45,6 +45,9 @@ func (b Build) Check(subject string, level Level) error {
 	case level > b.Newest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s was written by a newer version of Waybill (format level %d, but this version supports at most level %d): "+
 			"run the newer version; a finalized upgrade cannot be rolled back", subject, level, b.Newest)
+	case level < b.Oldest && level <= OldestBackup:
+		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, which this version cannot use, and was not changed: "+
+			"run `waybill upgrade finalize` and `waybill backup` with a version of level %d, then `waybill restore` with this version", subject, level, OldestBackup)
 	case level < b.Oldest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d: "+
 			"upgrade one release at a time, and run `waybill upgrade finalize` after each", subject, level, b.Oldest)

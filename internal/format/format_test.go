@@ -36,13 +36,14 @@ func TestBuild_ChecksRange(t *testing.T) {
 
 func TestCurrent_HasValidTable(t *testing.T) {
 	b := format.Current()
-	if b.Oldest < format.First || b.Oldest > max(b.Newest-1, format.First) {
+	const firstCompatible = 3 // earlier levels are upgraded through a backup
+	if b.Oldest < firstCompatible || b.Oldest > max(b.Newest-1, firstCompatible) {
 		t.Errorf("got levels %d to %d, want a range that includes the previous level", b.Oldest, b.Newest)
 	}
 	seen := map[format.Feature]bool{"": true}
 	for _, r := range b.Features {
-		if seen[r.Feature] || r.Summary == "" || r.Level <= format.First || r.Level > b.Newest {
-			t.Errorf("got %+v, want a unique name, a summary and a level from 2 to %d", r, b.Newest)
+		if seen[r.Feature] || r.Summary == "" || r.Level <= b.Oldest || r.Level > b.Newest {
+			t.Errorf("got %+v, want a unique name, a summary and a level from %d to %d", r, b.Oldest+1, b.Newest)
 		}
 		seen[r.Feature] = true
 	}

@@ -180,9 +180,6 @@ func (l *Ledger) Epoch() uint64 { return l.epoch }
 // also increases after the log was restored or has lost its end, because it includes the time of the takeover in
 // Unix milliseconds. The times in a log never decrease, so clock skew between owners does not affect it.
 func (l *Ledger) WorkerEpoch() uint64 {
-	if l.gate.Level() == format.First { // the next owner may be version 0.1.0, which sends Epoch
-		return l.epoch
-	}
 	return l.epoch + uint64(l.epochTime/int64(time.Millisecond))
 }
 

@@ -81,52 +81,43 @@ func TestLedger_WritesNewKindOnlyAfterFinalize(t *testing.T) {
 	wantNewerFormat(t, "Open by the older build", err)
 }
 
-func TestReplace_NeedsLevelAndSurvivesRestart(t *testing.T) {
+func TestReplace_SurvivesRestart(t *testing.T) {
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	jslogtest.MakeStream(t, nc)
-	gate := format.NewGate(format.Current())
-	withGate := func(o *ledger.Options) { o.Gate = gate }
-	l := openLedger(t, nc, "test-00", withGate)
+	l := openLedger(t, nc, "test-00")
 	e := l.publish(1, "q")[0]
 	edited := &message.Message{ID: e.ID, Body: []byte("new"), Edits: 1, Original: []byte("old")}
-	for _, step := range []struct {
-		level format.Level
-		want  protocol.Code
-	}{{format.First, protocol.CodeUnsupported}, {format.Newest, ""}, {format.Newest, protocol.CodeConflict}} {
-		gate.Set(step.level)
+	for _, want := range []protocol.Code{"", protocol.CodeConflict} {
 		l.do(func(led *ledger.Ledger) {
-			if err := led.Replace(e, edited, message.Meta{}, nil); protocol.CodeOf(err) != step.want {
-				t.Errorf("at level %d: got %v, want %q", step.level, err, step.want)
+			if err := led.Replace(e, edited, message.Meta{}, nil); protocol.CodeOf(err) != want {
+				t.Errorf("got %v, want %q", err, want)
 			}
 		})
 	}
 	l.stop()
-	openLedger(t, nc, "test-00", withGate).do(func(led *ledger.Ledger) {
+	openLedger(t, nc, "test-00").do(func(led *ledger.Ledger) {
 		if q := led.Queue("q"); q.Live != 1 || q.Bytes != int64(edited.Size()) || q.Counters[ledger.Published] != 1 {
 			t.Errorf("got %+v, want one published message of %d bytes", q, edited.Size())
 		}
 	})
 }
 
-func TestSetCanceledBy_NeedsLevel(t *testing.T) {
-	for level, want := range map[format.Level]string{format.First: "", format.Newest: "alice"} {
-		nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
-		jslogtest.MakeStream(t, nc)
-		gate := format.NewGate(format.Current())
-		gate.Set(level)
-		l := openLedger(t, nc, "test-00", func(o *ledger.Options) { o.Gate = gate })
-		e := l.publish(1, "q")[0]
-		l.do(func(led *ledger.Ledger) {
-			led.Settle(e, ledger.Discarded, nil)
-			led.SetCanceledBy(e, "alice")
-		})
-		l.stop()
-		histories, _, err := ledger.Search(t.Context(), nc, []string{jslogtest.StreamName}, e.ID)
-		if err != nil || len(histories) != 1 {
-			t.Fatalf("at level %d: got %d histories and %v, want one", level, len(histories), err)
-		}
-		if got := histories[0]; got.FinalState != ledger.Discarded || got.SettledBy.Name != want {
-			t.Errorf("at level %d: got %+v, want a message discarded by %q", level, got, want)
-		}
+func TestSetCanceledBy_RecordsOperator(t *testing.T) {
+	const want = "alice"
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	e := l.publish(1, "q")[0]
+	l.do(func(led *ledger.Ledger) {
+		led.Settle(e, ledger.Discarded, nil)
+		led.SetCanceledBy(e, "alice")
+	})
+	l.stop()
+	histories, _, err := ledger.Search(t.Context(), nc, []string{jslogtest.StreamName}, e.ID)
+	if err != nil || len(histories) != 1 {
+		t.Fatalf("got %d histories and %v, want one", len(histories), err)
+	}
+	if got := histories[0]; got.FinalState != ledger.Discarded || got.SettledBy.Name != want {
+		t.Errorf("got %+v, want a message discarded by %q", got, want)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -88,11 +87,8 @@ func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
 // removal.
 //
 // Replace returns CONFLICT if e is already being removed, PAYLOAD_TOO_LARGE if m does not fit into a
-// commit, and UNSUPPORTED below the format level of format.DLQEdit. Nothing is staged on error.
+// commit. Nothing is staged on error.
 func (l *Ledger) Replace(e *Entry, m *message.Message, meta message.Meta, tag any) error {
-	if err := l.gate.Require(format.DLQEdit); err != nil {
-		return err
-	}
 	if !e.isMutable() {
 		return protocol.Errorf(protocol.CodeConflict, "message %s is leaving its queue and cannot be replaced", e.ID)
 	}

@@ -3,7 +3,6 @@ package ledger
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
@@ -47,11 +46,8 @@ func (l *Ledger) SetSettledBy(e *Entry, worker *Worker, took time.Duration) {
 
 // SetCanceledBy records the operator who canceled e, for the message's history. It must directly follow
 // the call to Settle that discards e. No worker discards an entry, so the operator takes the worker's place.
-// Version 0.1.0 would report that name as a worker, so nothing is recorded below format.QueueControl.
 func (l *Ledger) SetCanceledBy(e *Entry, actor string) {
-	if l.gate.Require(format.QueueControl) == nil {
-		l.SetSettledBy(e, &Worker{Name: actor}, 0)
-	}
+	l.SetSettledBy(e, &Worker{Name: actor}, 0)
 }
 
 // settlementInfo is the stored form of the workers and processing times in a settle record, which

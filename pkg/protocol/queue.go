@@ -12,9 +12,9 @@ type QueuesRequest struct {
 	Queue       string `json:"queue,omitempty"`
 	After       string `json:"after,omitempty"`
 	Limit       int    `json:"limit,omitempty"`
-	// Paused lists only paused queues. Only routers of format level 2 apply it.
+	// Paused lists only paused queues.
 	Paused bool `json:"paused,omitempty"`
-	// Stalled lists only stalled queues. Routers of version 0.1.0 refuse it.
+	// Stalled lists only stalled queues.
 	Stalled bool `json:"stalled,omitempty"`
 }
 
@@ -133,7 +133,7 @@ type Stats struct {
 	// <topic>::listen. Routes beyond MaxStatsRoutes are summed under OtherRoutes.
 	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
 	// Depths holds the current state of the instance's queues, with the same keys as Routes. It is nil
-	// if the instance stores no messages or has version 0.1.0.
+	// if the instance stores no messages.
 	Depths map[string]RouteDepth `json:"depths,omitzero"`
 	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
 	// included in Gauges.

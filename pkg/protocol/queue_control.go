@@ -2,7 +2,7 @@ package protocol
 
 import "time"
 
-// Subjects of the queue controls. One router handles each request. They need format level 2.
+// Subjects of the queue controls. One router handles each request.
 const (
 	SubjectQueuePause  = Prefix + "router.queue.pause"  // QueuePauseRequest → QueuePauseReply
 	SubjectQueueResume = Prefix + "router.queue.resume" // QueuePauseRequest → QueuePauseReply

@@ -16,7 +16,6 @@ import (
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -59,7 +58,7 @@ func (l sizeLimits) check(m *message.Message) error {
 // DLQ shard, because a broker can neither replace a message atomically nor hold its original payload
 // in a header.
 func (s *Service) edit(ctx context.Context, q protocol.DLQEditRequest) (none protocol.DeadLetter, err error) {
-	if err := cmp.Or(s.host.Gate().Require(format.DLQEdit), checkEdit(&q)); err != nil {
+	if err := checkEdit(&q); err != nil {
 		return none, err
 	}
 	shard, remote, err := s.findEditTarget(ctx, &q)

@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/task"
@@ -35,7 +34,7 @@ type moveCursor struct {
 
 func (k moveTasks) start(ctx context.Context, q protocol.BrokerMoveRequest) (protocol.Task, error) {
 	_, err := config.MatchQueues(q.Pattern)
-	if err := cmp.Or(k.s.host.Gate().Require(format.BrokerMove), err, checkTaskActor(q.Actor), task.CheckSettings(0, q.Rate, 0)); err != nil {
+	if err := cmp.Or(err, checkTaskActor(q.Actor), task.CheckSettings(0, q.Rate, 0)); err != nil {
 		return protocol.Task{}, err
 	}
 	r := task.Record{Task: protocol.Task{Kind: protocol.TaskMove, Pattern: q.Pattern, To: q.To, Rate: q.Rate, Actor: q.Actor}}

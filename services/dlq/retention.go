@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -38,7 +37,7 @@ func (r retention) run(ctx context.Context) {
 	var applied protocol.DLQRetention
 	var due time.Time
 	for mesh.Sleep(ctx, checkInterval) {
-		if r.host.Owned.Get(r.host.Name(0)) == nil || r.host.Gate().Require(format.DLQRetention) != nil {
+		if r.host.Owned.Get(r.host.Name(0)) == nil {
 			continue
 		}
 		// The limits are read before every sweep, so that an outdated configuration deletes nothing.

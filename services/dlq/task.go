@@ -7,7 +7,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/task"
 	"github.com/waybill-mq/waybill/internal/triage"
@@ -24,7 +23,7 @@ type deadLetterTasks struct{ s *Service }
 // starter returns the handler that starts tasks of the given kind.
 func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.TaskStartRequest) (protocol.Task, error) {
 	return func(ctx context.Context, q protocol.TaskStartRequest) (protocol.Task, error) {
-		if err := cmp.Or(k.s.host.Gate().Require(format.Tasks), checkTaskStart(kind, &q)); err != nil {
+		if err := checkTaskStart(kind, &q); err != nil {
 			return protocol.Task{}, err
 		}
 		r := task.Record{Task: protocol.Task{Kind: kind, Selector: q.Selector, Limit: q.Limit, Rate: q.Rate, Actor: q.Actor}}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/task"
@@ -63,9 +62,6 @@ func managerRPC[Q, R any](h *taskHost, verb string, method func(*task.Manager, c
 // forward returns a handler that sends req to the instance that runs the tasks.
 func forward[Q, R any](h *taskHost, req rpc[Q, R]) func(context.Context, Q) (R, error) {
 	return func(ctx context.Context, q Q) (none R, _ error) {
-		if err := h.host.Gate().Require(format.Tasks); err != nil {
-			return none, err
-		}
 		return shardhost.SendRequest(ctx, h.host, h.host.Name(0), req, q)
 	}
 }

@@ -4,11 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -67,30 +62,5 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	request[protocol.Task](t, m, protocol.SubjectTaskResume, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
 	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
 		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))
-	}
-}
-
-func TestTasks_NeedFormatLevel(t *testing.T) {
-	m := shardhosttest.Start(t)
-	js, err := jetstream.New(m.Conn)
-	if err != nil {
-		t.Fatal(err)
-	}
-	record, err := layout.Open(meshtest.Context(t), js, layout.Options{})
-	if err == nil {
-		record.Level = format.First
-		err = layout.Write(meshtest.Context(t), js, record)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	start(t, m, "one")
-	for subject, q := range map[string]any{
-		protocol.SubjectTaskDiscard: protocol.TaskStartRequest{All: true}, protocol.SubjectTasks: protocol.TasksRequest{},
-		protocol.SubjectTaskMove: protocol.BrokerMoveRequest{Pattern: "/**", To: "builtin"},
-	} {
-		if _, err := mesh.Request[protocol.Task](meshtest.Context(t), m.Conn, subject, q); protocol.CodeOf(err) != protocol.CodeUnsupported {
-			t.Errorf("%s: got %v, want UNSUPPORTED", subject, err)
-		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -14,9 +13,6 @@ import (
 // sources returns every store that may hold dead letters that match selector. It returns UNSUPPORTED
 // while the mesh may have instances that cannot evaluate selectors.
 func (s *Service) sources(selector protocol.DLQSelector) (triage.Sources, error) {
-	if err := s.host.Gate().Require(format.DLQTriage); err != nil {
-		return nil, err
-	}
 	sources := triage.Sources{}
 	for i := range s.host.Total() {
 		sources[s.host.Name(i)] = shardSource{s.host, s.host.Name(i)}

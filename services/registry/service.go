@@ -199,15 +199,15 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Subscriptions: func(ctx context.Context) []protocol.Subscription { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Gate: s.gate, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
+		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
 	})
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
 	s.executions = executions.New(executions.Options{
-		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Gate: s.gate, Logger: s.log,
+		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
 	})
-	s.status = &executions.StatusChecker{Manager: s.executions, Gate: s.gate, Progress: shards.Progress}
+	s.status = &executions.StatusChecker{Manager: s.executions, Progress: shards.Progress}
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
-	s.schedules = &schedules.Store{Bucket: bucket, Gate: s.gate, CheckJob: s.config.CheckJob, CheckOpen: s.executions.CheckOpen}
+	s.schedules = &schedules.Store{Bucket: bucket, CheckJob: s.config.CheckJob, CheckOpen: s.executions.CheckOpen}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
 	return nil
 }

@@ -11,7 +11,6 @@ import (
 	"go.opentelemetry.io/otel"
 
 	"github.com/waybill-mq/waybill/internal/cluster"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/latency"
 	"github.com/waybill-mq/waybill/internal/lease"
@@ -68,16 +67,14 @@ func (s *Service) wire(context.Context) error {
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
-		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload, Gate: s.gate,
+		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
 		ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definition: env.Definitions.Get, LeaseState: env.Leases.LeaseState,
 	})
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
 		Shards: h.reportShards, HeldShards: h.heldShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
 		StallThreshold: o.StallThreshold,
-		AcceptsFrames: func() bool {
-			return s.gate.Require(format.PublishFrames) == nil && env.Conn.MaxPayload() >= frame.MaxPublishesSize
-		},
+		AcceptsFrames:  func() bool { return env.Conn.MaxPayload() >= frame.MaxPublishesSize },
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{
@@ -207,7 +204,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.BroadcastEndpoint(s.mesh, "latencies", protocol.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
 			return s.host.env.Latencies.Report(), nil
 		}),
-		(&control.Coordinator{Conn: s.conn, Gate: s.gate, ShardCount: s.host.shardCount}).Serve(s.mesh),
+		(&control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount}).Serve(s.mesh),
 	)
 	if err != nil {
 		return err

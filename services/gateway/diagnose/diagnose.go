@@ -127,24 +127,23 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// pausedQueues returns the names of the paused queues. Routers of version 0.1.0 have none and refuse the
-// request.
+// pausedQueues returns the names of the paused queues.
 func pausedQueues(ctx context.Context, o Options) []string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	names, err := admin.New(o.NC).PausedQueues(ctx)
-	if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
+	if err != nil {
 		o.Logger.Warn("failed to list paused queues", "error", err)
 	}
 	return names
 }
 
-// stalledQueues returns the stalled queues. Routers of version 0.1.0 detect none and refuse the request.
+// stalledQueues returns the stalled queues.
 func stalledQueues(ctx context.Context, o Options) []admin.StalledQueue {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	all, err := admin.StalledQueues(ctx, admin.New(o.NC))
-	if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
+	if err != nil {
 		o.Logger.Warn("failed to list stalled queues", "error", err)
 	}
 	return all

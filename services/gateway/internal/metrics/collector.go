@@ -152,7 +152,6 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 }
 
 // gather concurrently requests the statistics and readiness of all instances, and the routers' histograms.
-// Routers of version 0.1.0 have no histograms and do not reply.
 func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, reports []latency.Report) {
 	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
 	defer cancel()

@@ -12,7 +12,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
@@ -30,7 +29,6 @@ type Options struct {
 	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
 	SecretsDir string
 	Targets    *egress.Policy // decides which hosts webhooks may call
-	Gate       *format.Gate   // decides which options the mesh's format level allows
 	Logger     *slog.Logger
 }
 
@@ -40,7 +38,6 @@ type Store struct {
 	bucket  bucket
 	secrets keyring
 	targets *egress.Policy
-	gate    *format.Gate
 	admin   *admin.Client
 	log     *slog.Logger
 }
@@ -51,7 +48,7 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, gate: o.Gate, admin: admin.New(nc), log: o.Logger}, nil
+	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
@@ -85,27 +82,11 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	now := time.Now().UTC()
 	d := &record{Webhook: protocol.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
 	d.setSecret(q.Secret, now)
-	if err := s.writeSpec(ctx, d); err != nil {
+	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
 	s.log.Info("webhook created", "webhook", d.Name, "revision", d.Revision)
 	return d.redacted(), nil
-}
-
-// writeSpec stores a record whose WebhookSpec is new. It returns UNSUPPORTED if the mesh may still have
-// gateways that would ignore one of its options.
-func (s *Store) writeSpec(ctx context.Context, d *record) error {
-	if d.BackoffType != "" || d.BackoffMaxMs != 0 || d.BackoffJitter != "" {
-		if err := d.Require(s.gate, format.BackoffOptions); err != nil {
-			return err
-		}
-	}
-	if d.RateLimits != (protocol.RateLimits{}) {
-		if err := d.Require(s.gate, format.RateLimits); err != nil {
-			return err
-		}
-	}
-	return s.bucket.write(ctx, d)
 }
 
 // checkTarget returns FORBIDDEN if this gateway would refuse to call a URL.
@@ -157,7 +138,7 @@ func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (prot
 		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s is at revision %d, not %d: read it and replace it again", q.Name, d.Revision, q.Revision)
 	}
 	d.WebhookSpec, d.UpdatedAt = q.WebhookSpec, time.Now().UTC()
-	if err := s.writeSpec(ctx, d); err != nil {
+	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
 	s.log.Info("webhook replaced", "webhook", d.Name, "revision", d.Revision)

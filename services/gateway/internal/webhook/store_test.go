@@ -11,7 +11,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
@@ -140,32 +139,6 @@ func TestStore_RefusesInvalidDefinitions(t *testing.T) {
 		change(&q)
 		_, err := s.Set(t.Context(), q)
 		wantCode(t, name, err, protocol.CodeInvalidArgs)
-	}
-}
-
-func TestStore_BackoffOptionsAndRateLimitsNeedLevel2(t *testing.T) {
-	s, _ := openStore(t)
-	s.gate = format.NewGate(format.Current())
-	for name, change := range map[string]func(*protocol.WebhookSetRequest){
-		"type":   func(q *protocol.WebhookSetRequest) { q.BackoffType = protocol.BackoffFixed },
-		"cap":    func(q *protocol.WebhookSetRequest) { q.BackoffMaxMs = 5000 },
-		"jitter": func(q *protocol.WebhookSetRequest) { q.BackoffJitter = protocol.JitterFull },
-		"rate":   func(q *protocol.WebhookSetRequest) { q.RateLimit = "1/1s" },
-	} {
-		s.gate.Set(1)
-		q := definition(name)
-		change(&q)
-		_, err := s.Set(t.Context(), q)
-		wantCode(t, "create with "+name, err, protocol.CodeUnsupported)
-		mustSet(t, s, definition(name))
-		q.Secret, q.Replace = "", true
-		_, err = s.Set(t.Context(), q)
-		wantCode(t, "replace with "+name, err, protocol.CodeUnsupported)
-		s.gate.Set(2)
-		mustSet(t, s, q)
-		if stored, err := s.get(t.Context(), name); err != nil || stored.MinWriter != 2 || stored.WebhookSpec != q.WebhookSpec {
-			t.Errorf("%s: got %+v and %v, want %+v at level 2", name, stored, err, q.WebhookSpec)
-		}
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -50,7 +49,6 @@ type Options struct {
 	Subscriptions Subscriptions
 	// Tombstone is how long a deleted execution keeps refusing publishes.
 	Tombstone time.Duration
-	Gate      *format.Gate
 	Logger    *slog.Logger
 }
 
@@ -60,7 +58,6 @@ type Manager struct {
 	shards        Shards
 	subscriptions Subscriptions
 	tombstone     time.Duration
-	gate          *format.Gate
 	log           *slog.Logger
 	closed        closedExecutions
 	cursor        *kv.Cursor // position of the watch that fills closed
@@ -69,7 +66,7 @@ type Manager struct {
 // New returns a manager. The caller must run Watch and RunFinalizer.
 func New(o Options) *Manager {
 	return &Manager{
-		bucket: o.Bucket, shards: o.Shards, subscriptions: o.Subscriptions, tombstone: o.Tombstone, gate: o.Gate, log: o.Logger,
+		bucket: o.Bucket, shards: o.Shards, subscriptions: o.Subscriptions, tombstone: o.Tombstone, log: o.Logger,
 		cursor: o.Bucket.NewCursor(executionKey + ">"),
 		closed: closedExecutions{docs: map[string]*executionDoc{}, locks: map[string]chan struct{}{}},
 	}
@@ -186,10 +183,8 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 			return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
 		}
 		open := openRequest(q.Execution)
-		if doc.Require(m.gate, format.ReopenFences) == nil {
-			open.ClosedAt, open.FailedReopens = doc.ClosedAt.UnixNano(), doc.FailedReopens
-			open.Until = time.Now().Add(fenceDuration).UnixNano()
-		}
+		open.ClosedAt, open.FailedReopens = doc.ClosedAt.UnixNano(), doc.FailedReopens
+		open.Until = time.Now().Add(fenceDuration).UnixNano()
 		return m.reopenRecord(ctx, doc, open)
 	})
 }

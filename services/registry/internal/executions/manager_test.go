@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -146,18 +145,14 @@ func TestClose_ReportsFenceIfClosedAgain(t *testing.T) {
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
 }
 
-func TestReopen_SendsFenceFromFormatLevel2(t *testing.T) {
+func TestReopen_SendsFence(t *testing.T) {
 	m, fake := newManager(t)
-	m.gate = format.NewGate(format.Current())
-	for level, fenced := range map[format.Level]bool{1: false, 2: true} {
-		m.gate.Set(level)
-		mustClose(t, m, "e", true)
-		closed := fake.last
-		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
-		registrytest.NoError(t, err)
-		if got := fake.last; (got.ClosedAt == closed.ClosedAt) != fenced || (got.Until > time.Now().UnixNano()) != fenced {
-			t.Errorf("level %d: got %+v after %+v, want fenced: %t", level, got, closed, fenced)
-		}
+	mustClose(t, m, "e", true)
+	closed := fake.last
+	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	registrytest.NoError(t, err)
+	if got := fake.last; got.ClosedAt != closed.ClosedAt || got.Until <= time.Now().UnixNano() {
+		t.Errorf("got %+v, want a fence for %+v", got, closed)
 	}
 }
 
@@ -179,8 +174,6 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 // The shards that did reopen have a fence, and may have confirmed new messages.
 func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
 	m, fake := newManager(t)
-	m.gate = format.NewGate(format.Current())
-	m.gate.Set(2)
 	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
 	mustClose(t, m, "e", true)
 	fake.fence, fake.err = fake.last, protocol.Errorf(protocol.CodeUnavailable, "no owner")
@@ -194,8 +187,6 @@ func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
 // A shard that missed the failed reopenings has no fence against the original purge yet.
 func TestReopen_FencesOriginalPurgeAfterFailedReopenings(t *testing.T) {
 	m, fake := newManager(t)
-	m.gate = format.NewGate(format.Current())
-	m.gate.Set(2)
 	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
 	mustClose(t, m, "e", true)
 	purge := fake.last

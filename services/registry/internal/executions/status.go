@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/progress"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -17,7 +16,6 @@ const roundTimeout = 10 * time.Second
 // StatusChecker determines whether executions have finished. All fields are required.
 type StatusChecker struct {
 	Manager *Manager
-	Gate    *format.Gate
 	// Progress returns the sum of the reports of all shards.
 	Progress func(ctx context.Context, execution string) progress.Report
 }
@@ -26,9 +24,6 @@ type StatusChecker struct {
 // and is not closed, because a caller that is ahead of the producer must not see it as finished.
 func (c *StatusChecker) Status(ctx context.Context, id string, _ protocol.Empty) (protocol.ExecutionStatus, error) {
 	if err := scope.CheckExecution(id); err != nil {
-		return protocol.ExecutionStatus{}, err
-	}
-	if err := c.Gate.Require(format.ExecutionWait); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	r := c.round(ctx, id)

@@ -4,20 +4,18 @@ import (
 	"context"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/progress"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
 // statusAfter returns the status of the execution e for the given rounds of reports.
-func statusAfter(t *testing.T, m *Manager, level format.Level, rounds ...progress.Report) (protocol.ExecutionStatus, error) {
+func statusAfter(t *testing.T, m *Manager, rounds ...progress.Report) (protocol.ExecutionStatus, error) {
 	t.Helper()
-	c := StatusChecker{Manager: m, Gate: format.NewGate(format.Current()), Progress: func(context.Context, string) (r progress.Report) {
+	c := StatusChecker{Manager: m, Progress: func(context.Context, string) (r progress.Report) {
 		r, rounds = rounds[0], rounds[1:]
 		return r
 	}}
-	c.Gate.Set(level)
 	return c.Status(t.Context(), "e", protocol.Empty{})
 }
 
@@ -41,7 +39,7 @@ func TestStatus_NeedsTwoEqualIdleRounds(t *testing.T) {
 		"first round partial":   {[]progress.Report{partial}, false},
 		"second round partial":  {[]progress.Report{idle, partial}, false},
 	} {
-		got, err := statusAfter(t, m, format.Newest, c.rounds...)
+		got, err := statusAfter(t, m, c.rounds...)
 		registrytest.NoError(t, err)
 		registrytest.Equal(t, "finished: "+name, got.Finished, c.want)
 	}
@@ -49,15 +47,10 @@ func TestStatus_NeedsTwoEqualIdleRounds(t *testing.T) {
 
 func TestStatus_RefusesUnusedExecutionUnlessClosed(t *testing.T) {
 	m, _ := newManager(t)
-	_, err := statusAfter(t, m, format.Newest, progress.Report{}, progress.Report{})
+	_, err := statusAfter(t, m, progress.Report{}, progress.Report{})
 	registrytest.WantError(t, err, protocol.CodeNotFound, "never had a message")
 	mustClose(t, m, "e", false)
-	got, err := statusAfter(t, m, format.Newest, progress.Report{}, progress.Report{})
+	got, err := statusAfter(t, m, progress.Report{}, progress.Report{})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "finished", got.Finished, true)
-}
-
-func TestStatus_NeedsLevel2(t *testing.T) {
-	_, err := statusAfter(t, nil, format.Oldest)
-	registrytest.WantError(t, err, protocol.CodeUnsupported, "upgrade finalize")
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -147,11 +146,10 @@ type fixture struct {
 func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		gate, bucket := format.NewGate(format.Current()), &fakeBucket{entries: map[string]fakeEntry{}}
-		gate.Set(format.Newest)
+		bucket := &fakeBucket{entries: map[string]fakeEntry{}}
 		checkJob := func(context.Context, string, []byte) error { return nil }
 		checkOpen := func(context.Context, string) error { return nil }
-		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, &Store{Bucket: bucket, Gate: gate, CheckJob: checkJob, CheckOpen: checkOpen}})
+		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen}})
 	})
 }
 

@@ -15,7 +15,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -116,7 +115,6 @@ func update(ctx context.Context, b Bucket, name string, change func(*record) (bo
 // Store serves the requests that add, list and remove schedules. It is safe for concurrent use.
 type Store struct {
 	Bucket Bucket
-	Gate   *format.Gate
 	// CheckJob returns NOT_FOUND if a named queue is not defined, and INVALID_ARGS if it would refuse the data.
 	CheckJob func(ctx context.Context, queue string, data []byte) error
 	// CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
@@ -172,9 +170,6 @@ func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) er
 
 // define applies a request to a record and reports whether the record has changed.
 func (s *Store) define(ctx context.Context, r *record, q *protocol.ScheduleAddRequest) (bool, error) {
-	if err := r.Require(s.Gate, format.Schedules); err != nil {
-		return false, err
-	}
 	now, keepsTicks := time.Now().UTC(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
 	switch {
 	case !r.exists():
@@ -205,9 +200,6 @@ func (s *Store) checkCapacity(ctx context.Context) error {
 
 func (s *Store) list(ctx context.Context, q protocol.SchedulesRequest) (protocol.SchedulesPage, error) {
 	page := protocol.SchedulesPage{Schedules: []protocol.Schedule{}}
-	if err := s.Gate.Require(format.Schedules); err != nil {
-		return page, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -37,16 +36,11 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 	})
 }
 
-func TestAdd_IsIdempotentAndNeedsLevel(t *testing.T) {
+func TestAdd_IsIdempotent(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		add := func(cron, queue string) (protocol.ScheduleAddReply, error) {
 			return f.store.add(t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: cron, Queue: queue}})
 		}
-		f.store.Gate.Set(format.First)
-		if _, err := add("0 3 * * *", "run/route"); protocol.CodeOf(err) != protocol.CodeUnsupported || len(f.bucket.entries) > 0 {
-			t.Errorf("at level 1: got %v, want UNSUPPORTED and no record", err)
-		}
-		f.store.Gate.Set(format.Newest)
 		if r, err := add("0 3 * * *", "run/route"); err != nil || !r.Changed || time.Until(r.Schedule.NextRun) != 3*time.Hour {
 			t.Errorf("got %+v and %v, want a new schedule that runs at 03:00", r, err)
 		}

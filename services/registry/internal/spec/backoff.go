@@ -3,7 +3,6 @@ package spec
 import (
 	"cmp"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -17,16 +16,6 @@ func applyBackoff(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) e
 		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have a backoff, because it has no retries: use kind %s instead", sub.Topic, protocol.KindObserve)
 	}
 	return protocol.CheckBackoff(sub.BackoffMs, sub.BackoffType, sub.BackoffMaxMs, sub.BackoffJitter)
-}
-
-// RequireBackoffOptions returns UNSUPPORTED if w sets a backoff option that the mesh's format level lacks.
-func RequireBackoffOptions(w *protocol.Worker, gate *format.Gate) error {
-	for i := range w.Subscriptions {
-		if usesBackoffOptions(&w.Subscriptions[i]) {
-			return gate.Require(format.BackoffOptions)
-		}
-	}
-	return nil
 }
 
 // usesBackoffOptions reports whether sub needs format.BackoffOptions. An observer's backoff type does not.

@@ -2,22 +2,11 @@ package workers
 
 import (
 	"fmt"
-	"slices"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
-
-// requireAllExecutions returns UNSUPPORTED if doc has a subscription to all executions and the mesh may
-// still have routers that would ignore it.
-func (d *Directory) requireAllExecutions(doc *workerDoc) error {
-	if !slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Execution == scope.AllExecutions }) {
-		return nil
-	}
-	return doc.Require(d.gate, format.AllExecutions)
-}
 
 // overrideWarnings returns a warning for each of w's subscriptions whose ordering differs between a route
 // in all executions and the same route in one execution.

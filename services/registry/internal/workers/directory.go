@@ -16,7 +16,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
@@ -38,7 +37,6 @@ type Options struct {
 	Shards *fanout.Client
 	Config *meshconfig.Manager
 	Users  *users.Store
-	Gate   *format.Gate
 	Logger *slog.Logger
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
 	KeepaliveTimeout time.Duration
@@ -52,7 +50,6 @@ type Directory struct {
 	shards *fanout.Client
 	config *meshconfig.Manager
 	users  *users.Store
-	gate   *format.Gate
 	log    *slog.Logger
 
 	cache     *workerCache
@@ -72,7 +69,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, gate: o.Gate, log: o.Logger,
+		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
 		cache: newWorkerCache(), cursor: o.Bucket.NewCursor(workerKey + ">"), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
@@ -29,7 +28,6 @@ type orderingReservation struct {
 type optionMerger struct {
 	store  *store
 	cache  *workerCache
-	gate   *format.Gate
 	worker *protocol.Worker
 }
 
@@ -119,11 +117,6 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 		return nil
 	}
 	doc.Options = sub.QueueOptions
-	if setsRateLimit(*sub) {
-		if err := doc.Require(m.gate, format.RateLimits); err != nil {
-			return err
-		}
-	}
 	return m.store.putPolicy(ctx, sub.Queue, doc, revision)
 }
 

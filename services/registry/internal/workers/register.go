@@ -10,7 +10,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -118,17 +117,6 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
-	if err := spec.RequireBackoffOptions(&next.Worker, d.gate); err != nil {
-		return nil, nil, err
-	}
-	if slices.ContainsFunc(next.Subscriptions, setsRateLimit) {
-		if err := next.Require(d.gate, format.RateLimits); err != nil {
-			return nil, nil, err
-		}
-	}
-	if err := d.requireAllExecutions(next); err != nil {
-		return nil, nil, err
-	}
 	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, protocol.LimitInFlightMiB)
 	for i := range next.Subscriptions {
 		if sub := &next.Subscriptions[i]; sub.TimeoutDefault {
@@ -145,11 +133,9 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	if err != nil {
 		return nil, nil, err
 	}
-	conflicts, err := optionMerger{store: d.store, cache: d.cache, gate: d.gate, worker: &next.Worker}.mergeAll(ctx, now)
+	conflicts, err := optionMerger{store: d.store, cache: d.cache, worker: &next.Worker}.mergeAll(ctx, now)
 	return next, append(refused, conflicts...), err
 }
-
-func setsRateLimit(sub protocol.Subscription) bool { return sub.RateLimits != protocol.RateLimits{} }
 
 // Deregister removes a worker of the requesting user. An unknown worker is not an error. Routers that
 // do not confirm the removal in time detect it later.

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -76,17 +75,6 @@ func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 		encoded, _ := json.Marshal(page)
 		shardtest.Equal(t, "reply fits", len(encoded) <= maxPayload, true)
 		shardtest.Equal(t, "messages, more and truncated", fmt.Sprintf("%d more=%t truncated=%t", len(page.Messages), page.More, page.Messages[0].Truncated), want)
-	}
-}
-
-func TestCoordinator_RefusesBeforeFinalize(t *testing.T) {
-	c := &Coordinator{Gate: format.NewGate(format.Current())}
-	_, pauseErr := c.pauseWith(VerbPause)(t.Context(), protocol.QueuePauseRequest{Execution: "e"})
-	_, purgeErr := c.purge(t.Context(), protocol.QueuePurgeRequest{Execution: "e"})
-	_, peekErr := c.peek(t.Context(), protocol.PeekRequest{Queue: "/queue/e/r"})
-	_, cancelErr := c.cancel(t.Context(), protocol.CancelRequest{})
-	for _, err := range []error{pauseErr, purgeErr, peekErr, cancelErr} {
-		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnsupported)
 	}
 }
 

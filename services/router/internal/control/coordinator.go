@@ -14,7 +14,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -34,7 +33,6 @@ const (
 // the selected queues, on any router, and merges their replies.
 type Coordinator struct {
 	Conn *nats.Conn
-	Gate *format.Gate
 	// ShardCount returns the number of router shards.
 	ShardCount func() int
 }
@@ -53,7 +51,7 @@ func (c *Coordinator) Serve(s *mesh.Service) error {
 func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
 	return func(ctx context.Context, r protocol.QueuePauseRequest) (sum protocol.QueuePauseReply, err error) {
 		selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-		if err := cmp.Or(c.Gate.Require(format.QueueControl), checkSelector(selector), checkActor(r.Actor)); err != nil {
+		if err := cmp.Or(checkSelector(selector), checkActor(r.Actor)); err != nil {
 			return sum, err
 		}
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -87,7 +85,7 @@ func (c *Coordinator) hasDeadLetters(ctx context.Context, queue string) bool {
 
 func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (sum protocol.QueuePurgeReply, err error) {
 	selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkSelector(selector), checkActor(r.Actor)); err != nil {
+	if err := cmp.Or(checkSelector(selector), checkActor(r.Actor)); err != nil {
 		return sum, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
@@ -122,7 +120,7 @@ func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpReq
 }
 
 func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
-	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkQueue(r.Queue)); err != nil {
+	if err := checkQueue(r.Queue); err != nil {
 		return protocol.PeekPage{}, err
 	}
 	if r.Limit < 0 || r.Limit > protocol.MaxPeekLimit {
@@ -136,7 +134,7 @@ func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protoco
 }
 
 func (c *Coordinator) cancel(ctx context.Context, r protocol.CancelRequest) (protocol.CancelReply, error) {
-	if err := cmp.Or(c.Gate.Require(format.QueueControl), checkActor(r.Actor)); err != nil {
+	if err := checkActor(r.Actor); err != nil {
 		return protocol.CancelReply{}, err
 	}
 	id, err := uuid.Parse(r.MessageID)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
@@ -83,11 +82,6 @@ func (h *handler) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) erro
 	if err := p.buildMessage(m, h.opts.MaxPayload); err != nil {
 		return err
 	}
-	if p.Unique != nil {
-		if err := h.opts.Gate.Require(format.UniqueKeys); err != nil {
-			return err
-		}
-	}
 	if p.Dedup == "" {
 		p.Dedup = stamp.GeneratedDedupID(m.Reply)
 	}
@@ -159,11 +153,6 @@ func (h *handler) submit(t *target, shard Shard, p *request) error {
 			err = p.setJobOrdering(definition, &h.document)
 		}
 		if err != nil {
-			return err
-		}
-	}
-	if p.expires {
-		if err := h.opts.Gate.Require(format.MessageExpiry); err != nil {
 			return err
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -37,7 +36,6 @@ type Shard interface {
 
 // Options configures an Ingress. All fields except Tracer are required.
 type Options struct {
-	Gate    *format.Gate
 	Conn    publish.Sender
 	Replier *publish.Replier
 	Log     *slog.Logger

@@ -20,7 +20,6 @@ type request struct {
 
 	*jobHeaders // nil unless the publish is a job
 
-	expires bool // the message has an expiry
 }
 
 // PayloadLimit holds the maximum payload sizes in bytes.
@@ -110,7 +109,7 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 	if len(h) > 0 {
 		p.Message.Headers = h
 	}
-	if p.expires = !expiry.IsZero(); p.expires {
+	if !expiry.IsZero() {
 		p.Message.SetExpiry(expiry)
 	}
 	return nil
