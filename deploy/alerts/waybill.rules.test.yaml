@@ -60,7 +60,7 @@ tests:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
               summary: 'At least one router instance is not ready.'
-              description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
+              description: '/readyz and `waybill mesh stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
               runbook: docs/how-to/runbooks.md#waybillservicenotready
   - name: WaybillServiceNotReady does not fire
     interval: 1m
@@ -295,7 +295,7 @@ tests:
           - exp_labels: {severity: warning, route: parse}
             exp_annotations:
               summary: 'parse has new dead letters.'
-              description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
+              description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill message history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
               runbook: docs/how-to/runbooks.md#waybilldeadletters
   - name: WaybillDeadLetters does not fire
     interval: 1m
@@ -338,7 +338,7 @@ tests:
           - exp_labels: {severity: warning, route: parse}
             exp_annotations:
               summary: 'More than 20% of deliveries on parse are failing.'
-              description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
+              description: 'Check the worker logs or `waybill message delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
               runbook: docs/how-to/runbooks.md#waybillhighfailurerate
   - name: WaybillHighFailureRate does not fire
     interval: 1m
@@ -381,7 +381,7 @@ tests:
           - exp_labels: {severity: critical, service: router}
             exp_annotations:
               summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
-              description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
+              description: 'The service logs identify the queue and message, or the ledger. Run `waybill mesh reconcile` to list the missing data.'
               runbook: docs/how-to/runbooks.md#waybilllost
   - name: WaybillLost does not fire
     interval: 1m
@@ -423,7 +423,7 @@ tests:
           - exp_labels: {severity: warning, service: dlq}
             exp_annotations:
               summary: 'Handovers from dlq are not completing.'
-              description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
+              description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill mesh stats`. The messages remain stored until the service recovers.'
               runbook: docs/how-to/runbooks.md#waybillhandoverstuck
   - name: WaybillHandoverStuck does not fire
     interval: 1m
@@ -564,7 +564,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Reconciliation found 1 mismatches between counters and stored messages.'
-              description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
+              description: '`waybill mesh reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
               runbook: docs/how-to/runbooks.md#waybillreconcilemismatch
   - name: WaybillReconcileMismatch does not fire
     interval: 1m
@@ -585,7 +585,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: '4 messages are missing from a broker.'
-              description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
+              description: '`waybill mesh reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill mesh reconcile --accept-loss`.'
               runbook: docs/how-to/runbooks.md#waybillmessagesmissing
       - eval_time: 9m
         alertname: WaybillMessagesMissing
@@ -601,7 +601,7 @@ tests:
           - exp_labels: {severity: info}
             exp_annotations:
               summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
-              description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
+              description: 'The gateway reconciles periodically; check its log for errors. Run `waybill mesh reconcile` to reconcile now.'
               runbook: docs/how-to/runbooks.md#waybillreconcilestale
   - name: WaybillReconcileStale does not fire
     interval: 1m

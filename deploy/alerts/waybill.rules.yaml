@@ -24,7 +24,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'At least one {{ $labels.service }} instance is not ready.'
-          description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
+          description: '/readyz and `waybill mesh stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
           runbook: docs/how-to/runbooks.md#waybillservicenotready
       - alert: WaybillReplicaUnhealthy
         expr: 'min by (node) (waybill_cluster_replica_current or waybill_cluster_node_online) == 0'
@@ -135,7 +135,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.route }} has new dead letters.'
-          description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
+          description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill message history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
           runbook: docs/how-to/runbooks.md#waybilldeadletters
       - alert: WaybillDeadLetterBacklog
         expr: 'waybill_route_messages_dead > 100'
@@ -151,7 +151,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'More than 20% of deliveries on {{ $labels.route }} are failing.'
-          description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
+          description: 'Check the worker logs or `waybill message delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
           runbook: docs/how-to/runbooks.md#waybillhighfailurerate
       - alert: WaybillSuperseded
         expr: 'increase(waybill_superseded_total[15m]) > 10'
@@ -165,7 +165,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
-          description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
+          description: 'The service logs identify the queue and message, or the ledger. Run `waybill mesh reconcile` to list the missing data.'
           runbook: docs/how-to/runbooks.md#waybilllost
       - alert: WaybillRetryOverdue
         expr: 'waybill_overdue_seconds{service="retry"} > 5'
@@ -180,7 +180,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Handovers from {{ $labels.service }} are not completing.'
-          description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
+          description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill mesh stats`. The messages remain stored until the service recovers.'
           runbook: docs/how-to/runbooks.md#waybillhandoverstuck
       - alert: WaybillFrequentFailovers
         expr: 'increase(waybill_failovers_total[15m]) > on (service) 3 * waybill_shards'
@@ -226,19 +226,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Reconciliation found {{ $value }} mismatches between counters and stored messages.'
-          description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
+          description: '`waybill mesh reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
           runbook: docs/how-to/runbooks.md#waybillreconcilemismatch
       - alert: WaybillMessagesMissing
         expr: 'waybill_reconcile_missing_messages > 0'
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} messages are missing from a broker.'
-          description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
+          description: '`waybill mesh reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill mesh reconcile --accept-loss`.'
           runbook: docs/how-to/runbooks.md#waybillmessagesmissing
       - alert: WaybillReconcileStale
         expr: 'time() - waybill_reconcile_timestamp_seconds > 3600 or waybill_reconcile_unchecked_shards > 0'
         labels: {severity: info}
         annotations:
           summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
-          description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
+          description: 'The gateway reconciles periodically; check its log for errors. Run `waybill mesh reconcile` to reconcile now.'
           runbook: docs/how-to/runbooks.md#waybillreconcilestale

@@ -52,7 +52,7 @@ services:
       WAYBILL_BROKER_SECRETS: /etc/waybill-broker
       NATS_URL: tls://localhost:4222 # for the health check
     healthcheck:
-      test: [CMD-SHELL, 'waybill ready --name "$$WAYBILL_NAME"']
+      test: [CMD-SHELL, 'waybill mesh ready --node "$$WAYBILL_NAME"']
     networks:
       default: {aliases: [nats, gateway]}
 
@@ -64,7 +64,7 @@ services:
     entrypoint: [sh, -ec]
     command:
       - |
-        waybill ready --wait 5m
+        waybill mesh ready --wait 5m
         test -f "$$USER_NAME.token" || waybill user add "$$USER_NAME" $$USER_FLAGS
         cp "$$NATS_CA" .
         chmod a+r ./*

@@ -15,7 +15,7 @@ x-use: &use
   extends: {file: base.yaml, service: admin}
   entrypoint: [sh, -ec]
   # The container stays up, because `up --wait` fails if one exits. It is healthy while the mesh uses the broker.
-  command: ["waybill ready --wait 5m; waybill config apply /broker.yaml; exec tail -f /dev/null"]
+  command: ["waybill mesh ready --wait 5m; waybill config apply /broker.yaml; exec tail -f /dev/null"]
   init: true
   healthcheck: {<<: *check, test: [CMD, waybill, config, diff, /broker.yaml]}
 

@@ -1,7 +1,7 @@
 # A secured mesh in one container. See docs/how-to/deploy-with-compose.md.
 #
 #   docker compose up --build --wait
-#   docker compose run --rm cli stats
+#   docker compose run --rm cli mesh stats
 name: waybill
 include: [setup.yaml, brokers.yaml, monitoring.yaml]
 

@@ -1,7 +1,7 @@
 # A secured mesh with one NATS server and a container per service. See docs/how-to/deploy-with-compose.md.
 #
 #   docker compose -f services.yaml up --build --wait --scale router=3
-#   docker compose -f services.yaml run --rm cli stats
+#   docker compose -f services.yaml run --rm cli mesh stats
 name: waybill-services
 include: [setup.yaml, brokers.yaml, monitoring.yaml]
 
@@ -19,7 +19,7 @@ services:
     extends: {file: base.yaml, service: server}
     command: [nats, --config, /etc/waybill/waybill.yaml, --data, /data, --listen, "0.0.0.0:4222"]
     healthcheck:
-      test: [CMD, waybill, ready, --nats-only]
+      test: [CMD, waybill, mesh, ready, --nats-only]
     ports: ["${BIND:-127.0.0.1}:${NATS_PORT:-4222}:4222"]
     volumes: ["data:/data"]
 

@@ -24,7 +24,7 @@ services:
   cli:
     extends: {file: base.yaml, service: admin}
     profiles: [cli]
-    command: [stats]
+    command: [mesh, stats]
 
 volumes:
   secrets:

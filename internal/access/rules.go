@@ -30,10 +30,6 @@ func (r Rule) Admits(role protocol.Role) bool {
 	return Includes(role, r.Role) || r.Viewers && role == viewer
 }
 
-// ActionConfigChange is the Rule.Action of a change to the configuration. A registry also records it
-// for a change that it makes at startup.
-const ActionConfigChange = "config.change"
-
 // Rules returns all rules.
 func Rules() []Rule { return slices.Clone(rules) }
 
@@ -55,8 +51,19 @@ const (
 	admin    = protocol.RoleAdmin
 )
 
-var rules = []Rule{
-	{Subject: protocol.SubjectShardInfo, Role: producer},
+// rules holds the rule of every operation that users may request, and those of the subjects that have parameters.
+var rules = append(operationRules(), patternRules...)
+
+func operationRules() (all []Rule) {
+	for _, op := range protocol.Operations() {
+		if op.Role != protocol.RoleService {
+			all = append(all, Rule{Subject: op.Subject, Role: op.Role, Action: op.Action})
+		}
+	}
+	return all
+}
+
+var patternRules = []Rule{
 	{Subject: protocol.SubjectPublishQueue + ">", Role: producer, confine: toExecutions},
 	{Subject: protocol.SubjectPublishTopic + ">", Role: producer, confine: toTopics},
 	{Subject: protocol.SubjectPublishJob + ">", Role: producer, confine: toJobs},
@@ -68,45 +75,10 @@ var rules = []Rule{
 	{Subject: inDefaultNamespace(protocol.FunctionEnqueue), Role: producer, confine: toNothing},
 	{Subject: inAllNamespaces(protocol.FunctionPublish), Role: producer, confine: toNothing},
 
-	{Subject: protocol.SubjectRegister, Role: worker},
-	{Subject: protocol.SubjectDeregister, Role: worker},
 	{Subject: protocol.SubjectKeepalive + "*", Role: worker},
 	{Subject: protocol.SubjectRevalidate + "*", Role: worker},
-	{Subject: protocol.SubjectDefine, Role: worker, Action: "queue.define"},
 	{Subject: inAllNamespaces(protocol.FunctionDefine), Role: worker, Action: "queue.define"},
 
-	{Subject: protocol.SubjectStats, Role: viewer},
-	{Subject: protocol.SubjectReady, Role: viewer},
-	{Subject: protocol.SubjectStorage, Role: viewer},
-	{Subject: protocol.SubjectClusterStatus, Role: viewer},
-	{Subject: protocol.SubjectUpgradeStatus, Role: viewer},
-	{Subject: protocol.SubjectWorkers, Role: viewer},
-	{Subject: protocol.SubjectSubscription, Role: viewer},
-	{Subject: protocol.SubjectFunctions, Role: viewer},
-	{Subject: protocol.SubjectPolicy, Role: viewer},
-	{Subject: protocol.SubjectObservers, Role: viewer},
-	{Subject: protocol.SubjectConfig, Role: viewer},
-	{Subject: protocol.SubjectConfigHistory, Role: viewer},
-	{Subject: protocol.SubjectDefinitions, Role: viewer},
-	{Subject: protocol.SubjectExecutions, Role: viewer},
-	{Subject: protocol.SubjectRouterExecutions, Role: viewer},
-	{Subject: protocol.SubjectRetryExecutions, Role: viewer},
-	{Subject: protocol.SubjectDLQExecutions, Role: viewer},
-	{Subject: protocol.SubjectQueues, Role: viewer},
-	{Subject: protocol.SubjectDelayedQueues, Role: viewer},
-	{Subject: protocol.SubjectDLQQueues, Role: viewer},
-	{Subject: protocol.SubjectQueuePeek, Role: viewer},
-	{Subject: protocol.SubjectBrokers, Role: viewer},
-	{Subject: protocol.SubjectDelayedList, Role: viewer},
-	{Subject: protocol.SubjectDLQList, Role: viewer},
-	{Subject: protocol.SubjectDLQShow, Role: viewer},
-	{Subject: protocol.SubjectDLQSearch, Role: viewer},
-	{Subject: protocol.SubjectDLQCauses, Role: viewer},
-	{Subject: protocol.SubjectTasks, Role: viewer},
-	{Subject: protocol.SubjectTaskShow, Role: viewer},
-	{Subject: protocol.SubjectSchedules, Role: viewer},
-	{Subject: protocol.SubjectWebhooks, Role: viewer},
-	{Subject: protocol.SubjectWebhookShow, Role: viewer},
 	{Subject: protocol.HistorySubject("router"), Role: viewer},
 	{Subject: protocol.HistorySubject("retry"), Role: viewer},
 	{Subject: protocol.HistorySubject("dlq"), Role: viewer},
@@ -122,49 +94,13 @@ var rules = []Rule{
 	{Subject: inDefaultNamespace(protocol.FunctionFunctionsInfo), Role: viewer},
 	{Subject: inDefaultNamespace(protocol.FunctionWorkersList), Role: viewer},
 
-	{Subject: protocol.SubjectAuditLog, Role: operator},
-	{Subject: protocol.SubjectClusterVerify, Role: operator},
-	{Subject: protocol.SubjectDLQRedrive, Role: operator, Action: "dlq.redrive"},
-	{Subject: protocol.SubjectDLQDiscard, Role: operator, Action: "dlq.discard"},
-	{Subject: protocol.SubjectDLQEdit, Role: operator, Action: "dlq.edit"},
-	{Subject: protocol.SubjectDLQImport, Role: operator, Action: "dlq.import"},
-	{Subject: protocol.SubjectDelayedRelease, Role: operator, Action: "delayed.release"},
-	{Subject: protocol.SubjectDelayedCancel, Role: operator, Action: "delayed.cancel"},
-	{Subject: protocol.SubjectTaskRedrive, Role: operator, Action: "dlq.redrive"},
-	{Subject: protocol.SubjectTaskDiscard, Role: operator, Action: "dlq.discard"},
-	{Subject: protocol.SubjectTaskPause, Role: operator, Action: "task.pause"},
-	{Subject: protocol.SubjectTaskResume, Role: operator, Action: "task.resume"}, // the endpoint requires admin for a move
-	{Subject: protocol.SubjectTaskCancel, Role: operator, Action: "task.cancel"},
-	{Subject: protocol.SubjectQueueRemove, Role: operator, Action: "queue.remove"},
-	{Subject: protocol.SubjectQueuePause, Role: operator, Action: "queue.pause"},
-	{Subject: protocol.SubjectQueueResume, Role: operator, Action: "queue.resume"},
-	{Subject: protocol.SubjectQueuePurge, Role: operator, Action: "queue.purge"},
-	{Subject: protocol.SubjectCancel, Role: operator, Action: "message.cancel"},
-	{Subject: protocol.SubjectObserverRemove, Role: operator, Action: "observer.remove"},
-	{Subject: protocol.SubjectExecutionClose, Role: operator, Action: "execution.close"},
-	{Subject: protocol.SubjectExecutionReopen, Role: operator, Action: "execution.reopen"},
-	{Subject: protocol.SubjectWebhookSet, Role: operator, Action: "webhook.set"},
-	{Subject: protocol.SubjectWebhookRotate, Role: operator, Action: "webhook.rotate"},
-	{Subject: protocol.SubjectWebhookRemove, Role: operator, Action: "webhook.remove"},
-	// A schedule may have any destination, so its role must be one that cannot be restricted.
-	{Subject: protocol.SubjectScheduleAdd, Role: operator, Action: "schedule.add"},
-	{Subject: protocol.SubjectScheduleRemove, Role: operator, Action: "schedule.remove"},
 	{Subject: protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss, Role: operator, Action: "reconcile.accept-loss"},
 	{Subject: inAllNamespaces(protocol.FunctionRedrive), Role: operator, Action: "dlq.redrive"},
 	{Subject: inAllNamespaces(protocol.FunctionRedriveMessage), Role: operator, Action: "dlq.redrive"},
 	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator, Action: "dlq.discard"},
 
-	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: ActionConfigChange},
-	{Subject: protocol.SubjectTaskMove, Role: admin, Action: "broker.move"},
 	{Subject: protocol.SubjectBackupBegin, Role: admin, Action: "backup.begin"},
 	{Subject: protocol.SubjectBackupRead, Role: admin},
-	{Subject: protocol.SubjectClusterRemove, Role: admin, Action: "cluster.remove"},
-	{Subject: protocol.SubjectUpgradeFinalize, Role: admin, Action: "upgrade.finalize"},
-	{Subject: protocol.SubjectUsers, Role: admin},
-	{Subject: protocol.SubjectUserAdd, Role: admin, Action: "user.add"},
-	{Subject: protocol.SubjectUserRotate, Role: admin, Action: "user.rotate"},
-	{Subject: protocol.SubjectUserLimits, Role: admin, Action: "user.limits"},
-	{Subject: protocol.SubjectUserRemove, Role: admin, Action: "user.remove"},
 }
 
 func inAllNamespaces(function string) string { return protocol.FunctionSubject("*", function) }

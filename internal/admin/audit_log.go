@@ -5,22 +5,19 @@ import (
 	"context"
 	"math"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// AuditLog returns one page of the log of administrative changes, newest first.
-func (c *Client) AuditLog(ctx context.Context, q protocol.AuditLogRequest) (protocol.AuditLogPage, error) {
-	return mesh.Query[protocol.AuditLogPage](ctx, c.nc, protocol.SubjectAuditLog, q)
-}
-
 // AuditLogEntries returns the newest q.Limit entries that match q, or all if q.Limit is 0. It reads
 // as many pages as necessary. The result's Next is not 0 if there are older matches.
-func (c *Client) AuditLogEntries(ctx context.Context, q protocol.AuditLogRequest) (protocol.AuditLogPage, error) {
+func AuditLogEntries(ctx context.Context, nc *nats.Conn, q protocol.AuditLogRequest) (protocol.AuditLogPage, error) {
 	all, limit := protocol.AuditLogPage{Entries: []protocol.AuditLogEntry{}}, cmp.Or(q.Limit, math.MaxInt)
 	for {
 		q.Limit = min(limit-len(all.Entries), protocol.MaxAuditLogPage)
-		page, err := c.AuditLog(ctx, q)
+		page, err := mesh.Call(ctx, nc, protocol.OpAuditLog, q)
 		if err != nil {
 			return protocol.AuditLogPage{}, err
 		}

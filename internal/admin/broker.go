@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -17,17 +19,10 @@ const slowReplyTimeout = 6 * time.Second
 // Brokers returns the brokers of the mesh sorted by name, with the builtin broker first. If count
 // is true, it includes message counts summed over the shards of all routers. If a shard does not
 // reply, no broker is reported as Counted.
-func (c *Client) Brokers(ctx context.Context, count bool) ([]protocol.BrokerInfo, error) {
-	timeout := time.Duration(0)
-	if count {
-		timeout = slowReplyTimeout
-	}
-	pages, err := mesh.GatherUntil(ctx, c.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: count}, timeout, protocol.AllShards[protocol.BrokersPage])
-	if err != nil {
-		return nil, err
-	}
-	if len(pages) == 0 {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "no router is available (run `waybill stats` to see which services are running)")
+func Brokers(ctx context.Context, nc *nats.Conn, count bool) ([]protocol.BrokerInfo, error) {
+	pages, missing, err := mesh.Gather(ctx, nc, protocol.OpBrokers.Subject, protocol.BrokersRequest{Count: count}, mesh.AllShards[protocol.BrokersPage](routerService, slowReplyTimeout))
+	if err != nil || len(pages) == 0 {
+		return nil, cmp.Or(err, missing.Err())
 	}
 	all := []protocol.BrokerInfo{}
 	for _, page := range pages {
@@ -35,7 +30,7 @@ func (c *Client) Brokers(ctx context.Context, count bool) ([]protocol.BrokerInfo
 			all = mergeBroker(all, &page.Brokers[i])
 		}
 	}
-	if !protocol.AllShards(pages) {
+	if len(missing) > 0 {
 		for i := range all {
 			all[i].Counted = false
 		}

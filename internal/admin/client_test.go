@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -17,10 +20,10 @@ import (
 func TestMain(m *testing.M) { meshtest.Main(m) }
 
 // newClient returns a client of an embedded NATS server that has no services.
-func newClient(t *testing.T) (context.Context, *Client) {
+func newClient(t *testing.T) (context.Context, *nats.Conn) {
 	t.Helper()
 	t.Parallel()
-	return meshtest.Context(t), New(meshtest.Connect(t, meshtest.Server(t)))
+	return meshtest.Context(t), meshtest.Connect(t, meshtest.Server(t))
 }
 
 func equal[T any](t *testing.T, what string, got, want T) {
@@ -47,14 +50,14 @@ func noError(t *testing.T, err error) {
 
 func TestDeadLetterOps_SendOneRequestPerSource(t *testing.T) {
 	ctx, c := newClient(t)
-	for subject, op := range map[string]func(context.Context, Selection) (protocol.DLQOpReply, error){
-		protocol.SubjectDLQRedrive: c.Redrive, protocol.SubjectDLQDiscard: c.Discard,
+	for subject, op := range map[string]func(context.Context, *nats.Conn, Selection) (protocol.DLQOpReply, error){
+		protocol.OpDLQRedrive.Subject: Redrive, protocol.OpDLQDiscard.Subject: Discard,
 	} {
-		requests := meshtest.Record[protocol.DLQOpRequest](t, c.nc, subject, protocol.DLQOpReply{Count: 2, Refused: 1})
-		sum, err := op(ctx, Selection{Sources: []Source{{Queue: "q"}, {Topic: "t"}, {Execution: "e"}}, MessageID: "m", Actor: "a"})
+		requests := meshtest.Record[protocol.DLQOpRequest](t, c, subject, protocol.DLQOpReply{Count: 2, Refused: 1})
+		sum, err := op(ctx, c, Selection{Sources: []Source{{Queue: "q"}, {Topic: "t"}, {Execution: "e"}}, MessageID: "m", Actor: "a"})
 		noError(t, err)
 		equal(t, subject, sum, protocol.DLQOpReply{Count: 6, Refused: 3})
-		_, err = op(ctx, Selection{All: true})
+		_, err = op(ctx, c, Selection{All: true})
 		noError(t, err)
 		if len(requests) != 4 {
 			t.Fatalf("%s: got %d requests, want 4", subject, len(requests))
@@ -69,16 +72,16 @@ func TestDeadLetterOps_SendOneRequestPerSource(t *testing.T) {
 
 func TestDelayedOps_StopAtFirstError(t *testing.T) {
 	ctx, c := newClient(t)
-	for subject, op := range map[string]func(context.Context, Selection) (protocol.DelayedOpReply, error){
-		protocol.SubjectDelayedRelease: c.ReleaseDelayed, protocol.SubjectDelayedCancel: c.CancelDelayed,
+	for subject, op := range map[string]func(context.Context, *nats.Conn, Selection) (protocol.DelayedOpReply, error){
+		protocol.OpDelayedRelease.Subject: ReleaseDelayed, protocol.OpDelayedCancel.Subject: CancelDelayed,
 	} {
-		meshtest.Respond(t, c.nc, subject, func(q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+		meshtest.Respond(t, c, subject, func(q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
 			if q.Queue == "bad" {
 				return protocol.DelayedOpReply{}, protocol.Errorf(protocol.CodeUnsupported, "%s by %s", subject, q.Actor)
 			}
 			return protocol.DelayedOpReply{Count: 2}, nil
 		})
-		sum, err := op(ctx, Selection{Sources: []Source{{Topic: "t"}, {Execution: "e"}, {Queue: "bad"}, {Queue: "q"}}, Actor: "me"})
+		sum, err := op(ctx, c, Selection{Sources: []Source{{Topic: "t"}, {Execution: "e"}, {Queue: "bad"}, {Queue: "q"}}, Actor: "me"})
 		wantError(t, err, protocol.CodeUnsupported, subject+" by me")
 		equal(t, "count before the error", sum.Count, 4)
 	}
@@ -86,7 +89,7 @@ func TestDelayedOps_StopAtFirstError(t *testing.T) {
 
 func TestDeadLetters_PageAcrossSources(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Respond(t, c.nc, protocol.SubjectDLQList, func(q protocol.DLQListRequest) (protocol.DLQPage, error) {
+	meshtest.Respond(t, c, protocol.OpDLQList.Subject, func(q protocol.DLQListRequest) (protocol.DLQPage, error) {
 		page := protocol.DLQPage{Total: 3, UnavailableBrokers: []string{"b"}}
 		for i := q.Offset; i < min(3, q.Offset+min(q.Limit, 2)); i++ { // at most two per page
 			id := q.Queue + strconv.Itoa(i)
@@ -107,7 +110,7 @@ func TestDeadLetters_PageAcrossSources(t *testing.T) {
 		"a0+ a1+ a2 b0":     {Limit: 4, Payloads: 20},
 	} {
 		q.Sources = []Source{{Queue: "a"}, {Queue: "b"}}
-		page, err := c.DeadLetters(ctx, q)
+		page, err := DeadLetters(ctx, c, q)
 		noError(t, err)
 		var ids []string
 		for _, l := range page.DeadLetters {
@@ -121,7 +124,7 @@ func TestDeadLetters_PageAcrossSources(t *testing.T) {
 
 func TestDelayedMessages_CountSourcesBeyondLimit(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Respond(t, c.nc, protocol.SubjectDelayedList, func(q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+	meshtest.Respond(t, c, protocol.OpDelayedList.Subject, func(q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
 		page := protocol.DelayedPage{Total: 2, Messages: []protocol.DelayedMessage{{MessageID: q.Queue + q.After}}}
 		if q.After == "" {
 			page.Next = "2"
@@ -129,7 +132,7 @@ func TestDelayedMessages_CountSourcesBeyondLimit(t *testing.T) {
 		return page, nil
 	})
 	for limit, want := range map[int]string{0: "a a2 b b2", 1: "a", 3: "a a2 b"} {
-		page, err := c.DelayedMessages(ctx, []Source{{Queue: "a"}, {Queue: "b"}}, limit)
+		page, err := DelayedMessages(ctx, c, []Source{{Queue: "a"}, {Queue: "b"}}, limit)
 		noError(t, err)
 		var ids []string
 		for _, m := range page.Messages {
@@ -142,28 +145,28 @@ func TestDelayedMessages_CountSourcesBeyondLimit(t *testing.T) {
 
 func TestListings_FollowAllPages(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Respond(t, c.nc, protocol.SubjectObservers, func(q protocol.ObserversRequest) (protocol.ObserversPage, error) {
+	meshtest.Respond(t, c, protocol.OpObservers.Subject, func(q protocol.ObserversRequest) (protocol.ObserversPage, error) {
 		if q.After == "" { // a filtered page can be empty without being the last
 			return protocol.ObserversPage{Next: "x"}, nil
 		}
 		return protocol.ObserversPage{Observers: make([]protocol.ObserverInfo, 2)}, nil
 	})
-	meshtest.Respond(t, c.nc, protocol.SubjectSubscription, func(q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
+	meshtest.Respond(t, c, protocol.OpSubscription.Subject, func(q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
 		return protocol.SubscriptionsPage{Subscriptions: make([]protocol.SubscriptionInfo, 2), More: q.Offset < 4}, nil
 	})
-	meshtest.Respond(t, c.nc, protocol.SubjectWebhooks, func(q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
+	meshtest.Respond(t, c, protocol.OpWebhooks.Subject, func(q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
 		return protocol.WebhooksPage{Webhooks: []protocol.Webhook{{Name: q.After + "w"}}, More: q.After != "ww"}, nil
 	})
-	observers, errObservers := c.AllObservers(ctx, protocol.ObserversRequest{})
-	subscriptions, errSubscriptions := c.AllSubscriptions(ctx, protocol.SubscriptionsRequest{})
-	webhooks, errWebhooks := c.AllWebhooks(ctx, protocol.WebhooksRequest{})
+	observers, errObservers := AllObservers(ctx, c, protocol.ObserversRequest{})
+	subscriptions, errSubscriptions := AllSubscriptions(ctx, c, protocol.SubscriptionsRequest{})
+	webhooks, errWebhooks := AllWebhooks(ctx, c, protocol.WebhooksRequest{})
 	noError(t, errors.Join(errObservers, errSubscriptions, errWebhooks))
 	equal(t, "observers, subscriptions and webhooks", []int{len(observers), len(subscriptions), len(webhooks)}, []int{2, 6, 3})
 }
 
 func TestBrokers_MergeRouters(t *testing.T) {
 	ctx, c := newClient(t)
-	_, err := c.Brokers(ctx, false)
+	_, err := Brokers(ctx, c, false)
 	wantError(t, err, protocol.CodeUnavailable, "no router")
 
 	early := time.Unix(100, 0).UTC()
@@ -177,34 +180,34 @@ func TestBrokers_MergeRouters(t *testing.T) {
 
 func TestBrokers_AreNotCountedIfShardIsMissing(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Reply(t, c.nc, protocol.SubjectBrokers, protocol.BrokersPage{
+	meshtest.Reply(t, c, protocol.OpBrokers.Subject, protocol.BrokersPage{
 		ShardCoverage: protocol.ShardCoverage{Shards: firstShard, Total: 2}, Brokers: []protocol.BrokerInfo{{ID: "b", Counted: true}},
 	})
-	all, err := c.Brokers(ctx, false) // waits only briefly for further replies
+	all, err := Brokers(ctx, c, false) // waits only briefly for further replies
 	noError(t, err)
 	equal(t, "brokers", all, []protocol.BrokerInfo{{ID: "b"}})
 }
 
 func TestStats_ReportUncoveredShards(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00", "router-01", "router-03"}, Total: 4}})
-	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "registry"})
-	all, missing, err := c.Stats(ctx)
+	meshtest.Reply(t, c, protocol.OpStats.Subject, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00", "router-01", "router-03"}, Total: 4}})
+	meshtest.Reply(t, c, protocol.OpStats.Subject, protocol.Stats{Service: "registry"})
+	all, missing, err := Stats(ctx, c)
 	noError(t, err)
 	equal(t, "first service", all[0].Service, "registry")
-	equal(t, "missing", missing, Missing{"the router service did not respond for 1 of its 4 shards"})
+	equal(t, "missing", missing, mesh.Missing{"the router service did not respond for 1 of its 4 shards"})
 	wantError(t, missing.Err(), protocol.CodeUnavailable, "1 of its 4 shards")
 }
 
 // A busy router replies long after the services that have little to count.
 func TestStats_WaitForSlowService(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "registry"})
-	meshtest.Respond(t, c.nc, protocol.SubjectStats, func(protocol.Empty) (protocol.Stats, error) {
-		<-time.After(idleTimeout * 3 / 2)
+	meshtest.Reply(t, c, protocol.OpStats.Subject, protocol.Stats{Service: "registry"})
+	meshtest.Respond(t, c, protocol.OpStats.Subject, func(protocol.Empty) (protocol.Stats, error) {
+		<-time.After(750 * time.Millisecond)
 		return protocol.Stats{Service: "router"}, nil
 	})
-	all, _, err := c.Stats(ctx)
+	all, _, err := Stats(ctx, c)
 	noError(t, err)
 	equal(t, "replies", len(all), 2)
 }

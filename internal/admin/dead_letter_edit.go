@@ -10,14 +10,11 @@ import (
 	"io"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// EditDeadLetter changes the payload of a dead letter and returns the result.
-func (c *Client) EditDeadLetter(ctx context.Context, q protocol.DLQEditRequest) (protocol.DeadLetter, error) {
-	return mesh.Request[protocol.DeadLetter](ctx, c.nc, protocol.SubjectDLQEdit, q)
-}
 
 // ImportResult counts the dead letters of an import.
 type ImportResult struct {
@@ -36,9 +33,9 @@ const (
 // ImportDeadLetters reads exported dead letters as JSON Lines and stores them in batches. It skips
 // empty lines and dead letters that the mesh already has. It stops at the first line that cannot be
 // stored, with an error that names the line and states what was stored before it.
-func (c *Client) ImportDeadLetters(ctx context.Context, r io.Reader, actor string) (ImportResult, error) {
-	maxRequest := int(c.nc.MaxPayload())
-	im := importer{client: c, request: protocol.DLQImportRequest{Actor: actor}, maxBytes: min(maxImportBytes, maxRequest/2)}
+func ImportDeadLetters(ctx context.Context, nc *nats.Conn, r io.Reader, actor string) (ImportResult, error) {
+	maxRequest := int(nc.MaxPayload())
+	im := importer{nc: nc, request: protocol.DLQImportRequest{Actor: actor}, maxBytes: min(maxImportBytes, maxRequest/2)}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxRequest)
 	line := 1
@@ -84,7 +81,7 @@ func decodeLine(line []byte) (letter protocol.DeadLetter, size int, err error) {
 
 // importer collects dead letters into requests.
 type importer struct {
-	client   *Client
+	nc       *nats.Conn
 	maxBytes int
 	result   ImportResult
 
@@ -110,7 +107,7 @@ func (im *importer) flush(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	reply, err := mesh.Request[protocol.DLQImportReply](ctx, im.client.nc, protocol.SubjectDLQImport, im.request)
+	reply, err := mesh.Call(ctx, im.nc, protocol.OpDLQImport, im.request)
 	if code := protocol.CodeOf(err); mesh.IsUndelivered(err) || code == protocol.CodeUnsupported || code == protocol.CodeForbidden {
 		return im.failure(im.lines[0], err, notStored)
 	}

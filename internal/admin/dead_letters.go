@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -19,11 +21,11 @@ type DeadLetterQuery struct {
 }
 
 // DeadLetters lists dead letters source by source, oldest first within each source.
-func (c *Client) DeadLetters(ctx context.Context, q DeadLetterQuery) (protocol.DLQPage, error) {
+func DeadLetters(ctx context.Context, nc *nats.Conn, q DeadLetterQuery) (protocol.DLQPage, error) {
 	all := protocol.DLQPage{DeadLetters: []protocol.DeadLetter{}}
 	for _, source := range orAll(q.Sources) {
 		precedingTotal := all.Total
-		if err := q.add(ctx, c, source, precedingTotal, &all); err != nil {
+		if err := q.add(ctx, nc, source, precedingTotal, &all); err != nil {
 			return all, err
 		}
 	}
@@ -41,16 +43,16 @@ func orAll(sources []Source) []Source {
 // add appends the dead letters of source to all, page by page. precedingTotal is the number of dead
 // letters in the earlier sources. A source outside the requested range only contributes to the
 // total.
-func (q *DeadLetterQuery) add(ctx context.Context, c *Client, source Source, precedingTotal int64, all *protocol.DLQPage) error {
+func (q *DeadLetterQuery) add(ctx context.Context, nc *nats.Conn, source Source, precedingTotal int64, all *protocol.DLQPage) error {
 	req := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: max(q.Offset-int(precedingTotal), 0)}
 	for {
 		pageSize := nextPageSize(q.Limit, len(all.DeadLetters))
 		req.Limit, req.Payloads = max(pageSize, 1), q.Payloads > 0
-		page, err := requestPage(ctx, c.DeadLetterPage, req)
+		page, err := requestPage(ctx, nc, protocol.OpDLQList, req)
 		if err != nil {
 			return err
 		}
-		all.Total, all.UnavailableBrokers = precedingTotal+page.Total, appendUnique(all.UnavailableBrokers, page.UnavailableBrokers)
+		all.Total, all.UnavailableBrokers = max(all.Total, precedingTotal+page.Total), appendUnique(all.UnavailableBrokers, page.UnavailableBrokers)
 		if pageSize == 0 {
 			return nil
 		}
@@ -58,8 +60,7 @@ func (q *DeadLetterQuery) add(ctx context.Context, c *Client, source Source, pre
 		for i := range page.DeadLetters {
 			q.Payloads -= page.DeadLetters[i].SizeBytes
 		}
-		req.Offset += len(page.DeadLetters)
-		if len(page.DeadLetters) == 0 || int64(req.Offset) >= page.Total || len(page.DeadLetters) == pageSize && pageSize < MaxPage {
+		if req.Offset, req.After = 0, page.Next; page.Next == "" || len(all.DeadLetters) == q.Limit {
 			return nil
 		}
 	}
@@ -84,31 +85,21 @@ func nextPageSize(limit, have int) int {
 	return min(limit-have, MaxPage)
 }
 
-// DeadLetterPage returns one page of dead letters, oldest first.
-func (c *Client) DeadLetterPage(ctx context.Context, q protocol.DLQListRequest) (protocol.DLQPage, error) {
-	return mesh.Query[protocol.DLQPage](ctx, c.nc, protocol.SubjectDLQList, q)
-}
-
-// DeadLetter returns a dead letter with its payload and headers, or NOT_FOUND.
-func (c *Client) DeadLetter(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
-	return mesh.Query[protocol.DeadLetter](ctx, c.nc, protocol.SubjectDLQShow, q)
-}
-
 // Redrive returns the selected dead letters to their queues and resets their attempts.
-func (c *Client) Redrive(ctx context.Context, s Selection) (protocol.DLQOpReply, error) {
-	return c.dlqOp(ctx, protocol.SubjectDLQRedrive, s)
+func Redrive(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
+	return dlqOp(ctx, nc, protocol.OpDLQRedrive.Subject, s)
 }
 
 // Discard permanently deletes the selected dead letters.
-func (c *Client) Discard(ctx context.Context, s Selection) (protocol.DLQOpReply, error) {
-	return c.dlqOp(ctx, protocol.SubjectDLQDiscard, s)
+func Discard(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
+	return dlqOp(ctx, nc, protocol.OpDLQDiscard.Subject, s)
 }
 
 // dlqOp sends one request per source and sums the replies. It stops at the first error.
-func (c *Client) dlqOp(ctx context.Context, subject string, s Selection) (protocol.DLQOpReply, error) {
+func dlqOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DLQOpReply, error) {
 	var sum protocol.DLQOpReply
 	for _, source := range orAll(s.Sources) {
-		reply, err := mesh.Request[protocol.DLQOpReply](ctx, c.nc, subject, protocol.DLQOpRequest{
+		reply, err := mesh.Request[protocol.DLQOpReply](ctx, nc, subject, protocol.DLQOpRequest{
 			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
 			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
 		})

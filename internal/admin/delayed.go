@@ -3,6 +3,8 @@ package admin
 import (
 	"context"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -10,11 +12,11 @@ import (
 // DelayedMessages lists up to limit delayed messages of the queues, topics or executions in
 // sources. They are grouped by source and sorted by due time within each. A limit of 0 means no
 // limit.
-func (c *Client) DelayedMessages(ctx context.Context, sources []Source, limit int) (protocol.DelayedPage, error) {
+func DelayedMessages(ctx context.Context, nc *nats.Conn, sources []Source, limit int) (protocol.DelayedPage, error) {
 	all := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
 	for _, source := range orAll(sources) {
 		req := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution}
-		if err := appendDelayed(ctx, c, req, limit, &all); err != nil {
+		if err := appendDelayed(ctx, nc, req, limit, &all); err != nil {
 			return all, err
 		}
 	}
@@ -23,12 +25,12 @@ func (c *Client) DelayedMessages(ctx context.Context, sources []Source, limit in
 
 // appendDelayed appends the delayed messages of one source to all, page by page. Once limit is
 // reached, a source only contributes to the total.
-func appendDelayed(ctx context.Context, c *Client, req protocol.DelayedListRequest, limit int, all *protocol.DelayedPage) error {
+func appendDelayed(ctx context.Context, nc *nats.Conn, req protocol.DelayedListRequest, limit int, all *protocol.DelayedPage) error {
 	precedingTotal := all.Total
 	for {
 		pageSize := nextPageSize(limit, len(all.Messages))
 		req.Limit = max(pageSize, 1)
-		page, err := requestPage(ctx, c.DelayedPage, req)
+		page, err := requestPage(ctx, nc, protocol.OpDelayedList, req)
 		if err != nil {
 			return err
 		}
@@ -44,26 +46,21 @@ func appendDelayed(ctx context.Context, c *Client, req protocol.DelayedListReque
 	}
 }
 
-// DelayedPage returns one page of delayed messages, sorted by due time.
-func (c *Client) DelayedPage(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
-	return mesh.Query[protocol.DelayedPage](ctx, c.nc, protocol.SubjectDelayedList, q)
-}
-
 // ReleaseDelayed makes the selected delayed messages due now, without consuming an attempt.
-func (c *Client) ReleaseDelayed(ctx context.Context, s Selection) (protocol.DelayedOpReply, error) {
-	return c.delayedOp(ctx, protocol.SubjectDelayedRelease, s)
+func ReleaseDelayed(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DelayedOpReply, error) {
+	return delayedOp(ctx, nc, protocol.OpDelayedRelease.Subject, s)
 }
 
 // CancelDelayed permanently deletes the selected delayed messages.
-func (c *Client) CancelDelayed(ctx context.Context, s Selection) (protocol.DelayedOpReply, error) {
-	return c.delayedOp(ctx, protocol.SubjectDelayedCancel, s)
+func CancelDelayed(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DelayedOpReply, error) {
+	return delayedOp(ctx, nc, protocol.OpDelayedCancel.Subject, s)
 }
 
 // delayedOp sends one request per source and sums the replies. It stops at the first error.
-func (c *Client) delayedOp(ctx context.Context, subject string, s Selection) (protocol.DelayedOpReply, error) {
+func delayedOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DelayedOpReply, error) {
 	var sum protocol.DelayedOpReply
 	for _, source := range orAll(s.Sources) {
-		reply, err := mesh.Request[protocol.DelayedOpReply](ctx, c.nc, subject, protocol.DelayedOpRequest{
+		reply, err := mesh.Request[protocol.DelayedOpReply](ctx, nc, subject, protocol.DelayedOpRequest{
 			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
 			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
 		})

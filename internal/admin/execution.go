@@ -5,6 +5,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -22,18 +24,21 @@ type ExecutionInfo struct {
 type ExecutionPage struct {
 	Executions []ExecutionInfo `json:"executions"`
 	More       bool            `json:"more,omitempty"`
-	Missing    Missing         `json:"missing,omitempty"` // shards that did not reply
+	Missing    mesh.Missing    `json:"missing,omitempty"` // shards that did not reply
 }
 
 // Executions returns the page of executions after q.After, including closed ones, with counts
 // summed over all services. It returns UNAVAILABLE if a service does not reply.
-func (c *Client) Executions(ctx context.Context, q protocol.ExecutionsRequest) (ExecutionPage, error) {
+func Executions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) (ExecutionPage, error) {
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := fetchAll(ctx, []source[ExecutionInfo]{
-		gatherSource(c, routerService, protocol.SubjectRouterExecutions, q, executionCountsPart),
-		gatherSource(c, retryService, protocol.SubjectRetryExecutions, q, executionCountsPart),
-		gatherSource(c, dlqService, protocol.SubjectDLQExecutions, q, executionCountsPart),
-		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closedPart(ctx, c, q) }},
+		gatherSource(nc, routerService, protocol.OpRouterExecutions.Subject, q, executionCountsPart),
+		gatherSource(nc, retryService, protocol.OpRetryExecutions.Subject, q, executionCountsPart),
+		gatherSource(nc, dlqService, protocol.OpDLQExecutions.Subject, q, executionCountsPart),
+		func(ctx context.Context) ([]part[ExecutionInfo], mesh.Missing, error) {
+			parts, err := closedPart(ctx, nc, q)
+			return parts, nil, err
+		},
 	})
 	if err != nil {
 		return ExecutionPage{}, err
@@ -44,10 +49,10 @@ func (c *Client) Executions(ctx context.Context, q protocol.ExecutionsRequest) (
 }
 
 // AllExecutions returns all executions as a single page.
-func (c *Client) AllExecutions(ctx context.Context) (ExecutionPage, error) {
+func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
 	all := ExecutionPage{Executions: []ExecutionInfo{}}
 	for q := (protocol.ExecutionsRequest{}); ; {
-		page, err := c.Executions(ctx, q)
+		page, err := Executions(ctx, nc, q)
 		if err != nil {
 			return all, err
 		}
@@ -61,8 +66,8 @@ func (c *Client) AllExecutions(ctx context.Context) (ExecutionPage, error) {
 }
 
 // ExecutionExists reports whether the execution has a queue or is recorded as closed.
-func (c *Client) ExecutionExists(ctx context.Context, id string) (bool, error) {
-	page, err := c.Executions(ctx, protocol.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
+func ExecutionExists(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
+	page, err := Executions(ctx, nc, protocol.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
 	known := len(page.Executions) > 0 && page.Executions[0].Execution == id
 	if !known && err == nil {
 		err = page.Missing.Err()
@@ -78,8 +83,8 @@ func cursorBefore(id string) string {
 
 // closedPart requests the closed executions from the registry, as one input to a merged page. They
 // have a state but no message counts.
-func closedPart(ctx context.Context, c *Client, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
-	page, err := c.ClosedExecutions(ctx, q)
+func closedPart(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
+	page, err := mesh.Call(ctx, nc, protocol.OpExecutions, q)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +98,7 @@ func closedPart(ctx context.Context, c *Client, q protocol.ExecutionsRequest) ([
 }
 
 func executionCountsPart(page protocol.ExecutionCountsPage) part[ExecutionInfo] {
-	p := part[ExecutionInfo]{ShardCoverage: page.ShardCoverage, more: page.More}
+	p := part[ExecutionInfo]{more: page.More}
 	for _, c := range page.Executions {
 		p.items = append(p.items, ExecutionInfo{ExecutionCounts: c, State: protocol.ExecutionOpen})
 	}
@@ -115,31 +120,14 @@ func addExecution(sum, e *ExecutionInfo) {
 	sum.Consumers += e.Consumers
 }
 
-// ClosedExecutions returns one page of the executions that the registry records as closed.
-func (c *Client) ClosedExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
-	return mesh.Query[protocol.ExecutionsPage](ctx, c.nc, protocol.SubjectExecutions, q)
-}
-
-// CloseExecution makes an execution refuse new messages. With q.Purge, it also discards the stored
-// ones.
-func (c *Client) CloseExecution(ctx context.Context, q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
-	return mesh.Request[protocol.Execution](ctx, c.nc, protocol.SubjectExecutionClose, q)
-}
-
-// ReopenExecution makes a closed execution accept messages again. It returns NOT_FOUND if the
-// execution is not closed.
-func (c *Client) ReopenExecution(ctx context.Context, q protocol.ExecutionReopenRequest) (protocol.Empty, error) {
-	return mesh.Request[protocol.Empty](ctx, c.nc, protocol.SubjectExecutionReopen, q)
-}
-
 // RouterExecutions returns the executions on the first page after q.After of each router. It
-// needs no other service and does not report routers that fail to reply. An execution appears once
+// needs no other service, and returns UNAVAILABLE with a partial result. An execution appears once
 // per router that stores it.
-func (c *Client) RouterExecutions(ctx context.Context, q protocol.ExecutionsRequest) ([]protocol.ExecutionCounts, error) {
-	pages, err := mesh.Gather[protocol.ExecutionCountsPage](ctx, c.nc, protocol.SubjectRouterExecutions, q, 0)
+func RouterExecutions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([]protocol.ExecutionCounts, error) {
+	pages, missing, err := mesh.Gather(ctx, nc, protocol.OpRouterExecutions.Subject, q, mesh.AllShards[protocol.ExecutionCountsPage](routerService, statsTimeout))
 	var all []protocol.ExecutionCounts
 	for i := range pages {
 		all = append(all, pages[i].Executions...)
 	}
-	return all, err
+	return all, cmp.Or(err, missing.Err())
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -20,11 +21,11 @@ import (
 // The export is complete if the error is nil. It fails with UNAVAILABLE if a broker cannot be read,
 // with PAYLOAD_TOO_LARGE if a payload cannot be read in full, and with NOT_FOUND if the selector consists
 // only of message ids and one of them has no dead letter.
-func (c *Client) ExportDeadLetters(ctx context.Context, selector protocol.DLQSelector, w io.Writer) (exported int64, err error) {
+func ExportDeadLetters(ctx context.Context, nc *nats.Conn, selector protocol.DLQSelector, w io.Writer) (exported int64, err error) {
 	missing := requiredIDs(selector)
 	var lines bytes.Buffer
 	for q := (protocol.DLQSearchRequest{Selector: selector, Limit: MaxPage, Full: true, Unordered: true}); ; {
-		page, err := c.SearchDeadLetters(ctx, q)
+		page, err := SearchDeadLetters(ctx, nc, q)
 		if err == nil {
 			lines.Reset()
 			err = encodePage(&lines, &page)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -48,13 +49,13 @@ var logServices = []string{routerService, retryService, dlqService}
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
 // of the message, UNAVAILABLE if there is none but a broker could not be searched, and INVALID_ARGS
 // if id is not a message ID.
-func (c *Client) History(ctx context.Context, id string) (MessageHistory, error) {
+func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, error) {
 	parsed, err := uuid.Parse(id)
 	if err != nil {
 		return MessageHistory{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message ID %.64q: use the ID returned by a publish, such as 0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10", id)
 	}
 	history := MessageHistory{MessageID: parsed.String(), Queues: []QueueHistory{}, Filtered: []protocol.FilteredSubscription{}, Unchecked: []string{}}
-	replies, err := searchLogs(ctx, c, history.MessageID, &history.Unchecked)
+	replies, err := searchLogs(ctx, nc, history.MessageID, &history.Unchecked)
 	if err != nil {
 		return history, err
 	}
@@ -70,12 +71,12 @@ func (c *Client) History(ctx context.Context, id string) (MessageHistory, error)
 			}
 		}
 	}
-	if err := history.searchBrokers(ctx, c, best); err != nil {
+	if err := history.searchBrokers(ctx, nc, best); err != nil {
 		return history, err
 	}
 	history.addFiltered(replies, best)
 	for _, t := range best {
-		history.Queues = append(history.Queues, newQueueHistory(ctx, c, t))
+		history.Queues = append(history.Queues, newQueueHistory(ctx, nc, t))
 	}
 	slices.SortFunc(history.Queues, func(a, b QueueHistory) int { return strings.Compare(a.Queue, b.Queue) })
 	if len(history.Queues) == 0 {
@@ -103,12 +104,13 @@ func (s *MessageHistory) addFiltered(replies []protocol.HistoryReply, reached ma
 
 // searchBrokers searches the remote brokers for the message and adds the results to best, which
 // holds the most recent history for each queue.
-func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[string]protocol.History) error {
-	storage, err := c.Storage(ctx, protocol.StorageRequest{})
+func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best map[string]protocol.History) error {
+	storage, err := mesh.Call(ctx, nc, protocol.OpStorage, protocol.StorageRequest{})
 	if err != nil {
 		return err
 	}
-	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(storage.Shards[routerService]), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
+	replies, missing, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, nc, shardhost.NewRouterShards(storage.Shards[routerService]), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
+	s.UnavailableBrokers = missing
 	if protocol.CodeOf(err) == protocol.CodeUnavailable { // still report the results from the logs
 		s.UnavailableBrokers, err = appendUnique(s.UnavailableBrokers, []string{protocol.AsError(err).Message}), nil
 	}
@@ -147,12 +149,12 @@ func unknownMessage(id uuid.UUID, since time.Time) error {
 	return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was never published to this mesh, matched no subscription of its topic, or was settled on a remote broker, which keeps no history", id)
 }
 
-func searchLogs(ctx context.Context, c *Client, id string, unchecked *[]string) ([]protocol.HistoryReply, error) {
+func searchLogs(ctx context.Context, nc *nats.Conn, id string, unchecked *[]string) ([]protocol.HistoryReply, error) {
 	replies, errs := make([]protocol.HistoryReply, len(logServices)), make([]error, len(logServices))
 	var wg sync.WaitGroup
 	for i, service := range logServices {
 		wg.Go(func() {
-			replies[i], errs[i] = mesh.Query[protocol.HistoryReply](ctx, c.nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
+			replies[i], errs[i] = mesh.Query[protocol.HistoryReply](ctx, nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
 		})
 	}
 	wg.Wait()
@@ -199,7 +201,7 @@ func lastChange(t protocol.History) time.Time {
 	return last
 }
 
-func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHistory {
+func newQueueHistory(ctx context.Context, nc *nats.Conn, t protocol.History) QueueHistory {
 	l := QueueHistory{History: t}
 	switch service := serviceOf(t.Ledger); {
 	case t.State != "":
@@ -213,16 +215,16 @@ func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHi
 	case service == dlqService:
 		l.State = protocol.StateDead
 	default:
-		l.queryShardState(ctx, c)
+		l.queryShardState(ctx, nc)
 	}
 	return l
 }
 
 // queryShardState requests the message's current state from the router that owns its shard. If the
 // request fails, the message is reported as ready.
-func (l *QueueHistory) queryShardState(ctx context.Context, c *Client) {
+func (l *QueueHistory) queryShardState(ctx context.Context, nc *nats.Conn) {
 	l.State = protocol.StateReady
-	state, err := mesh.Query[protocol.EntryState](ctx, c.nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
+	state, err := mesh.Query[protocol.EntryState](ctx, nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
 	if err != nil {
 		return
 	}

@@ -11,29 +11,29 @@ import (
 func TestHistory_PrefersNewestRecord(t *testing.T) {
 	ctx, c := newClient(t)
 	const id = "0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10"
-	_, err := c.History(ctx, "nonsense")
+	_, err := History(ctx, c, "nonsense")
 	wantError(t, err, protocol.CodeInvalidArgs, "invalid message ID")
-	_, err = c.History(ctx, id)
+	_, err = History(ctx, c, id)
 	wantError(t, err, protocol.CodeUnavailable, "")
 
-	meshtest.Reply(t, c.nc, protocol.SubjectStorage, protocol.Storage{})
-	meshtest.Reply(t, c.nc, protocol.HistorySubject("dlq"), protocol.HistoryReply{Since: time.Now()})
-	_, err = c.History(ctx, id)
+	meshtest.Reply(t, c, protocol.OpStorage.Subject, protocol.Storage{})
+	meshtest.Reply(t, c, protocol.HistorySubject("dlq"), protocol.HistoryReply{Since: time.Now()})
+	_, err = History(ctx, c, id)
 	wantError(t, err, protocol.CodeNotFound, "the logs only go back to")
 
-	meshtest.Reply(t, c.nc, protocol.HistorySubject("router"), protocol.HistoryReply{
+	meshtest.Reply(t, c, protocol.HistorySubject("router"), protocol.HistoryReply{
 		Histories: []protocol.History{{Queue: "a", Ledger: "router-00", Attempt: 2, Dest: "retry-00"}, {Queue: "b", Ledger: "router-00", Attempt: 1, Generation: 1}},
 		Filtered:  []protocol.FilteredSubscription{{Queue: "a", Subscription: "1"}, {Queue: "c", Subscription: "2"}},
 	})
-	history, err := c.History(ctx, id)
+	history, err := History(ctx, c, id)
 	noError(t, err)
 	equal(t, "unchecked", history.Unchecked, []string{"retry"})
 	equal(t, "state without the receiver's record", history.Queues[0].State, protocol.StateInHandover)
 
-	meshtest.Reply(t, c.nc, protocol.HistorySubject("retry"), protocol.HistoryReply{
+	meshtest.Reply(t, c, protocol.HistorySubject("retry"), protocol.HistoryReply{
 		Histories: []protocol.History{{Queue: "a", Ledger: "retry-00", Attempt: 2}, {Queue: "b", Ledger: "retry-00", Attempt: 3}},
 	})
-	history, err = c.History(ctx, id)
+	history, err = History(ctx, c, id)
 	noError(t, err)
 	equal(t, "states", []string{history.Queues[0].State, history.Queues[1].State}, []string{protocol.StateDelayed, protocol.StateReady})
 	if len(history.Filtered) != 1 || history.Filtered[0].Queue != "c" {

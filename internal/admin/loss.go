@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -32,7 +34,7 @@ const (
 // confirmed, and returns the newest audits. A shortfall means that a broker reports fewer messages
 // than expected. Broker counts can lag, so it stays pending for a confirmation window. awaitPending
 // does not wait for a window that outlasts ctx.
-func awaitPending(ctx context.Context, c *Client, ledgers []auditTarget, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []string, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	limit := time.Now().Add(time.Hour)
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = deadline.Add(-pendingMargin)
@@ -43,7 +45,7 @@ func awaitPending(ctx context.Context, c *Client, ledgers []auditTarget, audits 
 		limit = end // shortfalls that appear later do not extend the wait
 	}
 	for len(pending) > 0 && mesh.Sleep(ctx, pendingPoll) {
-		newer, err := audit(ctx, c, ledgers, pending)
+		newer, err := audit(ctx, nc, ledgers, pending)
 		if err != nil {
 			return nil, err
 		}
@@ -89,31 +91,31 @@ func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*
 // or for all queues. It reconciles first, and covers both missing messages and unverified ones
 // (absent, but possibly not lost). It returns NOT_FOUND if q.Queue has neither, and UNAVAILABLE,
 // without accepting anything, if a shard or broker could not be checked.
-func (c *Client) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+func AcceptLoss(ctx context.Context, nc *nats.Conn, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var sum protocol.AcceptLossReply
-	r, err := c.Reconcile(ctx)
+	r, err := Reconcile(ctx, nc)
 	if err != nil {
 		return sum, err
 	}
 	if err := r.incomplete(); err != nil {
 		return sum, err
 	}
-	ledgers, err := allLedgers(ctx, c)
+	ledgers, err := allLedgers(ctx, nc)
 	if err != nil {
 		return sum, err
 	}
 	for _, l := range ledgers {
-		if serviceOf(l.name) != routerService {
+		if serviceOf(l) != routerService {
 			continue
 		}
-		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, c.nc, protocol.SubjectRouterShard+l.name+"."+protocol.VerbAcceptLoss, q)
+		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, nc, protocol.SubjectRouterShard+l+"."+protocol.VerbAcceptLoss, q)
 		if err != nil {
 			return sum, err
 		}
 		sum.Missing, sum.Unverified = sum.Missing+reply.Missing, sum.Unverified+reply.Unverified
 	}
 	if q.Queue != "" && sum == (protocol.AcceptLossReply{}) {
-		return sum, protocol.Errorf(protocol.CodeNotFound, "queue %.300q has no confirmed loss (use a queue name that `waybill reconcile` reports)", q.Queue)
+		return sum, protocol.Errorf(protocol.CodeNotFound, "queue %.300q has no confirmed loss (use a queue name that `waybill mesh reconcile` reports)", q.Queue)
 	}
 	return sum, nil
 }

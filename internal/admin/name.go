@@ -57,6 +57,14 @@ func QueueName(s string) (string, error) {
 	return name, err
 }
 
+// DefinableName is like QueueName, but also accepts */ROUTE for a route in all executions.
+func DefinableName(s string) (string, error) {
+	if route, ok := strings.CutPrefix(strings.TrimPrefix(s, scope.QueuePrefix), scope.AllExecutions+"/"); ok {
+		return scope.ScopedName(scope.AllExecutions, route), scope.CheckRoute(route)
+	}
+	return QueueName(s)
+}
+
 // bareName returns the topic of a subscriber queue, the short name of a named queue, or the full
 // name of any other queue.
 func bareName(q *protocol.QueueInfo) string {

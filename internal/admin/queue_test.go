@@ -6,6 +6,9 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -18,9 +21,9 @@ var (
 
 // serveQueues fakes an instance that owns some of its service's two shards. It returns at most two
 // queues per page. queues must be sorted.
-func serveQueues(t *testing.T, c *Client, subject string, shards []string, queues ...protocol.QueueInfo) {
+func serveQueues(t *testing.T, c *nats.Conn, subject string, shards []string, queues ...protocol.QueueInfo) {
 	t.Helper()
-	meshtest.Respond(t, c.nc, subject, func(q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+	meshtest.Respond(t, c, subject, func(q protocol.QueuesRequest) (protocol.QueuesPage, error) {
 		page := protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: shards, Total: 2}}
 		for _, one := range queues {
 			if one.Queue <= q.After || q.Queue != "" && q.Queue != one.Queue || q.Topic != "" && q.Topic != one.Topic || q.Subscribers && one.Topic == "" {
@@ -36,48 +39,48 @@ func serveQueues(t *testing.T, c *Client, subject string, shards []string, queue
 }
 
 // serveMesh fakes complete services in which only the router has queues.
-func serveMesh(t *testing.T, c *Client, queues ...protocol.QueueInfo) {
+func serveMesh(t *testing.T, c *nats.Conn, queues ...protocol.QueueInfo) {
 	t.Helper()
-	serveQueues(t, c, protocol.SubjectQueues, bothShards, queues...)
-	serveQueues(t, c, protocol.SubjectDelayedQueues, bothShards)
-	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards)
+	serveQueues(t, c, protocol.OpQueues.Subject, bothShards, queues...)
+	serveQueues(t, c, protocol.OpDelayedQueues.Subject, bothShards)
+	serveQueues(t, c, protocol.OpDLQQueues.Subject, bothShards)
 }
 
 // serveExecutions fakes services that each count one message in the open execution run.
-func serveExecutions(t *testing.T, c *Client, closed ...protocol.Execution) {
+func serveExecutions(t *testing.T, c *nats.Conn, closed ...protocol.Execution) {
 	t.Helper()
 	for subject, counts := range map[string]protocol.ExecutionCounts{
-		protocol.SubjectRouterExecutions: {Execution: "run", Queues: 2, Ready: 1},
-		protocol.SubjectRetryExecutions:  {Execution: "run", Queues: 1, Delayed: 1},
-		protocol.SubjectDLQExecutions:    {Execution: "run", Queues: 1, Dead: 1},
+		protocol.OpRouterExecutions.Subject: {Execution: "run", Queues: 2, Ready: 1},
+		protocol.OpRetryExecutions.Subject:  {Execution: "run", Queues: 1, Delayed: 1},
+		protocol.OpDLQExecutions.Subject:    {Execution: "run", Queues: 1, Dead: 1},
 	} {
-		meshtest.Reply(t, c.nc, subject, protocol.ExecutionCountsPage{
+		meshtest.Reply(t, c, subject, protocol.ExecutionCountsPage{
 			Executions: []protocol.ExecutionCounts{counts}, ShardCoverage: protocol.ShardCoverage{Shards: firstShard, Total: 1},
 		})
 	}
-	meshtest.Reply(t, c.nc, protocol.SubjectExecutions, protocol.ExecutionsPage{Executions: closed})
+	meshtest.Reply(t, c, protocol.OpExecutions.Subject, protocol.ExecutionsPage{Executions: closed})
 }
 
 func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 	ctx, c := newClient(t)
 	type info = protocol.QueueInfo
-	serveQueues(t, c, protocol.SubjectQueues, firstShard, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
-	serveQueues(t, c, protocol.SubjectQueues, secondShard, info{Queue: "c", InFlight: 4})
-	serveQueues(t, c, protocol.SubjectDelayedQueues, bothShards, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
-	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards, info{Queue: "a", Dead: 6})
+	serveQueues(t, c, protocol.OpQueues.Subject, firstShard, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
+	serveQueues(t, c, protocol.OpQueues.Subject, secondShard, info{Queue: "c", InFlight: 4})
+	serveQueues(t, c, protocol.OpDelayedQueues.Subject, bothShards, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
+	serveQueues(t, c, protocol.OpDLQQueues.Subject, bothShards, info{Queue: "a", Dead: 6})
 
-	first, err := c.Queues(ctx, protocol.QueuesRequest{})
+	first, err := Queues(ctx, c, protocol.QueuesRequest{})
 	noError(t, err)
 	if len(first.Queues) != 2 || !first.More {
 		t.Errorf("first page: got %+v, want it to end where the truncated reply ends", first)
 	}
-	all, err := c.AllQueues(ctx, "")
+	all, err := AllQueues(ctx, c, "")
 	noError(t, err)
 	equal(t, "queues", all, QueuePage{Queues: []info{
 		{Queue: "a", Ready: 1, Dead: 6}, {Queue: "b", Ready: 2}, {Queue: "c", InFlight: 4},
 		{Queue: "d", Ready: 3, Delayed: 5, Counters: map[string]uint64{"n": 3}},
 	}})
-	limited, err := c.Queues(ctx, protocol.QueuesRequest{After: "b", Limit: 1})
+	limited, err := Queues(ctx, c, protocol.QueuesRequest{After: "b", Limit: 1})
 	noError(t, err)
 	equal(t, "limited page", limited.Queues, []info{{Queue: "c", InFlight: 4}})
 	equal(t, "more", limited.More, true)
@@ -85,30 +88,30 @@ func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 
 func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
 	ctx, c := newClient(t)
-	serveQueues(t, c, protocol.SubjectQueues, bothShards)
-	serveQueues(t, c, protocol.SubjectDLQQueues, bothShards)
-	_, err := c.Queues(ctx, protocol.QueuesRequest{})
+	serveQueues(t, c, protocol.OpQueues.Subject, bothShards)
+	serveQueues(t, c, protocol.OpDLQQueues.Subject, bothShards)
+	_, err := Queues(ctx, c, protocol.QueuesRequest{})
 	wantError(t, err, protocol.CodeUnavailable, "the retry service is unavailable")
 
-	serveQueues(t, c, protocol.SubjectDelayedQueues, firstShard)
+	serveQueues(t, c, protocol.OpDelayedQueues.Subject, firstShard)
 	var wg sync.WaitGroup // each call waits for slowReplyTimeout
 	wg.Go(func() {
-		page, err := c.Queues(ctx, protocol.QueuesRequest{})
+		page, err := Queues(ctx, c, protocol.QueuesRequest{})
 		wantError(t, err, "", "")
-		equal(t, "missing", page.Missing, Missing{"the retry service did not respond for 1 of its 2 shards"})
+		equal(t, "missing", page.Missing, mesh.Missing{"the retry service did not respond for 1 of its 2 shards"})
 	})
 	wg.Go(func() {
-		_, err := c.TopicStats(ctx, []Source{{Topic: "t"}})
+		_, err := TopicStats(ctx, c, []Source{{Topic: "t"}})
 		wantError(t, err, protocol.CodeUnavailable, "1 of its 2 shards")
 	})
-	wg.Go(func() { wantError(t, c.CheckExists(ctx, Source{Queue: "/jobs/on-the-missing-shard"}), "", "") })
+	wg.Go(func() { wantError(t, CheckExists(ctx, c, Source{Queue: "/jobs/on-the-missing-shard"}), "", "") })
 	wg.Wait()
 }
 
 func TestExecutions_MergeCountsWithRegistryState(t *testing.T) {
 	ctx, c := newClient(t)
 	serveExecutions(t, c, protocol.Execution{Execution: "run", State: protocol.ExecutionDeleted})
-	page, err := c.AllExecutions(ctx)
+	page, err := AllExecutions(ctx, c)
 	noError(t, err)
 	equal(t, "executions", page.Executions, []ExecutionInfo{{
 		ExecutionCounts: protocol.ExecutionCounts{Execution: "run", Queues: 2, Ready: 1, Delayed: 1, Dead: 1}, State: protocol.ExecutionDeleted,
@@ -117,7 +120,7 @@ func TestExecutions_MergeCountsWithRegistryState(t *testing.T) {
 
 func TestResolve_KeepsExistingSources(t *testing.T) {
 	ctx, c := newClient(t)
-	sources, err := c.Resolve(ctx, "mail")
+	sources, err := Resolve(ctx, c, "mail")
 	noError(t, err)
 	equal(t, "without services", sources, []Source{{Queue: "/jobs/mail"}, {Topic: "mail"}, {Execution: "mail"}})
 
@@ -126,13 +129,13 @@ func TestResolve_KeepsExistingSources(t *testing.T) {
 	for name, want := range map[string]Source{
 		"mail": {Queue: "/jobs/mail"}, "orders": {Topic: "orders"}, "run": {Execution: "run"}, "default": {Queue: "/jobs/default"},
 	} {
-		sources, err := c.Resolve(ctx, name)
+		sources, err := Resolve(ctx, c, name)
 		noError(t, err)
 		equal(t, name, sources, []Source{want})
 	}
-	_, err = c.Resolve(ctx, "mial")
+	_, err = Resolve(ctx, c, "mial")
 	wantError(t, err, protocol.CodeNotFound, "did you mean queue mail?")
-	wantError(t, c.CheckExists(ctx, Source{Topic: "unrelated"}), protocol.CodeNotFound, "waybill queue ls")
+	wantError(t, CheckExists(ctx, c, Source{Topic: "unrelated"}), protocol.CodeNotFound, "waybill queue ls")
 }
 
 func TestTopics_GroupQueuesByBareName(t *testing.T) {
@@ -144,13 +147,13 @@ func TestTopics_GroupQueuesByBareName(t *testing.T) {
 		protocol.QueueInfo{Queue: "orders::@b", Topic: "orders", InFlight: 4, InHandover: 8, Dead: 3},
 	)
 	kindOf := func(string) string { return "k" }
-	topics, err := c.Topics(ctx, kindOf)
+	topics, err := Topics(ctx, c, kindOf)
 	noError(t, err)
 	equal(t, "topics", topics, []protocol.TopicSummary{{Name: "mail", BrokerType: "k", Subscribers: 3}, {Name: "orders", BrokerType: "k", Subscribers: 1}})
-	dead, err := c.DeadTopics(ctx, kindOf)
+	dead, err := DeadTopics(ctx, c, kindOf)
 	noError(t, err)
 	equal(t, "dead topics", dead, []protocol.DLQTopic{{Topic: "/queue/run/parse", BrokerType: "k", Messages: 1}, {Topic: "orders", BrokerType: "k", Messages: 5}})
-	stats, err := c.TopicStats(ctx, []Source{{Topic: "orders"}})
+	stats, err := TopicStats(ctx, c, []Source{{Topic: "orders"}})
 	noError(t, err)
 	equal(t, "stats", stats, protocol.TopicStats{Depth: 15, Dead: 5})
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -91,31 +92,31 @@ const maxAudits = 4
 //
 // If a remote broker newly reports fewer messages than expected, Reconcile waits for the broker's
 // counts to catch up (normally 15 s), provided that ctx lasts long enough.
-func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
-	ledgers, err := allLedgers(ctx, c)
+func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
+	ledgers, err := allLedgers(ctx, nc)
 	if err != nil {
 		return Reconciliation{}, err
 	}
 	r := Reconciliation{At: time.Now().UTC(), Ledgers: len(ledgers), Gaps: []Gap{}, Unchecked: []string{}, Routes: []RouteBalance{}}
-	first, err := audit(ctx, c, ledgers, nil)
+	first, err := audit(ctx, nc, ledgers, nil)
 	if err != nil {
 		return r, err
 	}
-	storage, err := c.Storage(ctx, protocol.StorageRequest{Oldest: true})
+	storage, err := mesh.Call(ctx, nc, protocol.OpStorage, protocol.StorageRequest{Oldest: true})
 	if err != nil {
 		return r, err
 	}
-	second, err := audit(ctx, c, ledgers, first)
+	second, err := audit(ctx, nc, ledgers, first)
 	if err != nil {
 		return r, err
 	}
-	newest, err := awaitPending(ctx, c, ledgers, second)
+	newest, err := awaitPending(ctx, nc, ledgers, second)
 	if err != nil {
 		return r, err
 	}
 	for _, l := range ledgers {
-		if first[l.name] == nil || second[l.name] == nil {
-			r.Unchecked = append(r.Unchecked, l.name)
+		if first[l] == nil || second[l] == nil {
+			r.Unchecked = append(r.Unchecked, l)
 		}
 	}
 	r.checkLogs(storage.Oldest, second)
@@ -130,20 +131,14 @@ func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 	return r, nil
 }
 
-// auditTarget is a ledger and the subject of its audit endpoint.
-type auditTarget struct{ name, subject string }
-
-func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
-	storage, err := c.Storage(ctx, protocol.StorageRequest{})
+func allLedgers(ctx context.Context, nc *nats.Conn) ([]string, error) {
+	storage, err := mesh.Call(ctx, nc, protocol.OpStorage, protocol.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
-	var all []auditTarget
-	for _, of := range [][2]string{{routerService, protocol.SubjectRouterShard}, {retryService, protocol.SubjectRetryShard}, {dlqService, protocol.SubjectDLQShard}} {
-		for i := range storage.Shards[of[0]] {
-			name := shardmap.Name(of[0], i)
-			all = append(all, auditTarget{name, of[1] + name + "." + protocol.VerbAudit})
-		}
+	var all []string
+	for _, service := range logServices {
+		all = append(all, shardmap.Names(service, storage.Shards[service])...)
 	}
 	if len(all) == 0 {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "no router, retry or DLQ service has ever been started on this NATS server")
@@ -151,22 +146,23 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 	return all, nil
 }
 
-const auditRetryInterval = 250 * time.Millisecond
-
 // audit requests an audit of each ledger, retrying for ownerTimeout while a ledger has no owner. If
 // seen is not nil, only the ledgers in seen are audited.
-func audit(ctx context.Context, c *Client, ledgers []auditTarget, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+func audit(ctx context.Context, nc *nats.Conn, ledgers []string, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	replies := make([]*protocol.LedgerAudit, len(ledgers))
 	until := time.Now().Add(ownerTimeout)
+	retryable := func(err error) bool { return mesh.IsUnavailable(err) && time.Now().Before(until) }
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxAudits)
 	for i, l := range ledgers {
-		if seen != nil && seen[l.name] == nil {
+		if seen != nil && seen[l] == nil {
 			continue
 		}
 		group.Go(func() error {
-			a, err := auditOne(ctx, c, l, until)
-			if errors.Is(err, errNoOwner) {
+			a, err := mesh.AwaitOwner(ctx, l, retryable, func() (protocol.LedgerAudit, error) {
+				return mesh.Query[protocol.LedgerAudit](ctx, nc, protocol.OwnerSubject(l, protocol.VerbAudit), protocol.Empty{})
+			})
+			if mesh.IsUnavailable(err) && ctx.Err() == nil { // reported as unchecked
 				return nil
 			}
 			replies[i] = &a
@@ -177,7 +173,7 @@ func audit(ctx context.Context, c *Client, ledgers []auditTarget, seen map[strin
 	found := map[string]*protocol.LedgerAudit{}
 	for i, l := range ledgers {
 		if replies[i] != nil {
-			found[l.name] = replies[i]
+			found[l] = replies[i]
 		}
 	}
 	return found, err
@@ -185,32 +181,6 @@ func audit(ctx context.Context, c *Client, ledgers []auditTarget, seen map[strin
 
 // ownerTimeout is how long an audit waits for a ledger to get an owner.
 const ownerTimeout = 10 * time.Second
-
-// errNoOwner indicates that no owner replied for a ledger.
-var errNoOwner = errors.New("no service instance responded for the shard")
-
-func auditOne(ctx context.Context, c *Client, l auditTarget, until time.Time) (protocol.LedgerAudit, error) {
-	ticker := time.NewTicker(auditRetryInterval)
-	defer ticker.Stop()
-	for {
-		a, err := mesh.Query[protocol.LedgerAudit](ctx, c.nc, l.subject, protocol.Empty{})
-		switch {
-		case err == nil:
-			return a, nil
-		case ctx.Err() != nil:
-			return a, err
-		case protocol.CodeOf(err) != protocol.CodeUnavailable:
-			return a, err
-		case time.Now().After(until):
-			return a, errNoOwner
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return a, err
-		}
-	}
-}
 
 // maxGaps limits the number of gaps that a reconciliation lists.
 const maxGaps = 1000

@@ -17,16 +17,16 @@ type auditsByLedger = map[string]*protocol.LedgerAudit
 
 func TestReconcile_AuditsEveryLedger(t *testing.T) {
 	ctx, c := newClient(t)
-	_, err := c.Reconcile(ctx)
+	_, err := Reconcile(ctx, c)
 	wantError(t, err, protocol.CodeUnavailable, "no responders")
-	service, err := mesh.NewService(c.nc, mesh.ServiceOptions{Name: "dlq"})
+	service, err := mesh.NewService(c, mesh.ServiceOptions{Name: "dlq"})
 	noError(t, err)
 	defer func() { noError(t, service.Stop(ctx)) }()
 	noError(t, jslog.ServeStorage(service))
-	_, err = c.Reconcile(ctx)
+	_, err = Reconcile(ctx, c)
 	wantError(t, err, protocol.CodeUnavailable, "has ever been started")
 
-	js, err := jetstream.New(c.nc)
+	js, err := jetstream.New(c)
 	noError(t, err)
 	_, err = layout.Open(ctx, js, layout.Options{Service: "router", Shards: 2, Memory: true})
 	noError(t, err)
@@ -34,12 +34,12 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 		name := shardmap.Name("router", i)
 		ack, err := js.Publish(ctx, shardmap.Subject("router", name), nil)
 		noError(t, err)
-		meshtest.Reply(t, c.nc, protocol.SubjectRouterShard+name+"."+protocol.VerbAudit, protocol.LedgerAudit{
+		meshtest.Reply(t, c, protocol.SubjectRouterShard+name+"."+protocol.VerbAudit, protocol.LedgerAudit{
 			Queues: 1, Entries: 3, LowWatermark: ack.Sequence,
 			Routes: map[string]protocol.AuditRoute{"r": {Owned: 3, Counters: map[string]uint64{protocol.CountPublished: 5, protocol.CountAcknowledged: 2}}},
 		})
 	}
-	r, err := c.Reconcile(ctx)
+	r, err := Reconcile(ctx, c)
 	noError(t, err)
 	equal(t, "result", r, Reconciliation{
 		Balanced: true, At: r.At, Ledgers: 2, Queues: 2, Messages: 6, Gaps: []Gap{}, Unchecked: []string{},
@@ -49,14 +49,14 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 	stream, err := js.Stream(ctx, shardmap.StreamName("router", 1))
 	noError(t, err)
 	noError(t, stream.Purge(ctx))
-	r, err = c.Reconcile(ctx)
+	r, err = Reconcile(ctx, c)
 	noError(t, err)
 	if r.Balanced || len(r.Gaps) != 1 || r.Gaps[0].Location != "router-01" {
 		t.Errorf("after a purge of the second stream: got %+v, want a gap for its ledger", r)
 	}
 
 	noError(t, js.DeleteStream(ctx, shardmap.StreamName("router", 0)))
-	r, err = c.Reconcile(ctx)
+	r, err = Reconcile(ctx, c)
 	noError(t, err)
 	if r.Balanced || len(r.Gaps) != 2 {
 		t.Errorf("after also deleting the first stream: got %+v, want one gap per ledger", r)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -18,41 +20,41 @@ const maxSuggestions = 5
 // execution ID. For a bare name it omits the sources that do not exist, and returns NOT_FOUND with
 // suggestions if none does. It keeps a source whose existence cannot be checked because a service
 // is unavailable.
-func (c *Client) Resolve(ctx context.Context, name string) ([]Source, error) {
+func Resolve(ctx context.Context, nc *nats.Conn, name string) ([]Source, error) {
 	sources, err := Sources(name)
 	if err != nil || scope.CheckExecution(name) != nil {
 		return sources, err
 	}
-	sources = slices.DeleteFunc(append(sources, Source{Execution: name}), func(s Source) bool { return s.isUnknown(ctx, c) })
+	sources = slices.DeleteFunc(append(sources, Source{Execution: name}), func(s Source) bool { return s.isUnknown(ctx, nc) })
 	if len(sources) == 0 {
-		return nil, unknownName(ctx, c, "execution, queue or topic", name)
+		return nil, unknownName(ctx, nc, "execution, queue or topic", name)
 	}
 	return sources, nil
 }
 
 // CheckExists returns NOT_FOUND with suggestions if it is certain that none of the sources
 // exists. Call it after an empty result, to distinguish an empty queue from a mistyped name.
-func (c *Client) CheckExists(ctx context.Context, sources ...Source) error {
-	if len(sources) == 0 || slices.ContainsFunc(sources, func(s Source) bool { return !s.isUnknown(ctx, c) }) {
+func CheckExists(ctx context.Context, nc *nats.Conn, sources ...Source) error {
+	if len(sources) == 0 || slices.ContainsFunc(sources, func(s Source) bool { return !s.isUnknown(ctx, nc) }) {
 		return nil
 	}
 	kind, name := sources[0].describe()
 	if len(sources) > 1 {
 		kind = "queue or topic"
 	}
-	return unknownName(ctx, c, kind, name)
+	return unknownName(ctx, nc, kind, name)
 }
 
 // isUnknown reports whether all shards replied and none knows s.
-func (s Source) isUnknown(ctx context.Context, c *Client) bool {
+func (s Source) isUnknown(ctx context.Context, nc *nats.Conn) bool {
 	switch {
 	case s == Source{}, s.Queue == scope.JobsQueue(protocol.DefaultQueue):
 		return false
 	case s.Queue == "" && s.Topic == "":
-		known, err := c.ExecutionExists(ctx, s.Execution)
+		known, err := ExecutionExists(ctx, nc, s.Execution)
 		return err == nil && !known
 	}
-	page, err := c.Queues(ctx, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Limit: 1})
+	page, err := Queues(ctx, nc, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Limit: 1})
 	return err == nil && len(page.Missing) == 0 && len(page.Queues) == 0
 }
 
@@ -67,9 +69,9 @@ func (s Source) describe() (kind, name string) {
 	return "execution", s.Execution
 }
 
-func unknownName(ctx context.Context, c *Client, kind, name string) error {
+func unknownName(ctx context.Context, nc *nats.Conn, kind, name string) error {
 	remedy := "run `waybill queue ls` to list the queues"
-	page, _ := c.Queues(ctx, protocol.QueuesRequest{}) // best effort; one page bounds the cost of a typo
+	page, _ := Queues(ctx, nc, protocol.QueuesRequest{}) // best effort; one page bounds the cost of a typo
 	if similar := suggest(name, page.Queues); len(similar) > 0 {
 		remedy = "did you mean " + strings.Join(similar, ", or ") + "?"
 	}

@@ -1,7 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -14,16 +17,16 @@ type StalledQueue struct {
 }
 
 // StalledQueues returns up to MaxPage stalled queues, sorted by name.
-func StalledQueues(ctx context.Context, c *Client) (all []StalledQueue, err error) {
-	parts, err := gatherSource(c, routerService, protocol.SubjectQueues, protocol.QueuesRequest{Stalled: true}, queuesOf).fetch(ctx)
-	queues, _ := mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, MaxPage)
+func StalledQueues(ctx context.Context, nc *nats.Conn) (all []StalledQueue, err error) {
+	parts, missing, err := gatherSource(nc, routerService, protocol.OpQueues.Subject, protocol.QueuesRequest{Stalled: true}, queuesOf)(ctx)
+	queues, _ := mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, (*protocol.QueueInfo).Add, MaxPage)
 	addRemedies(queues)
 	for i := range queues {
 		if q := &queues[i]; q.Stall != nil {
 			all = append(all, StalledQueue{Queue: q.Queue, QueueStall: *q.Stall})
 		}
 	}
-	return all, err
+	return all, cmp.Or(err, missing.Err())
 }
 
 // addRemedies adds the remedy to each stall, because routers omit it.

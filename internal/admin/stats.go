@@ -1,80 +1,44 @@
 package admin
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// statsTimeout is how long to wait for further replies while some shards are not covered, or a
-// required service has not replied.
-const statsTimeout = 2 * time.Second
+// These timeouts limit the wait for a required service or a shard that has not replied. A readiness probe commonly
+// times out after one second.
+const (
+	statsTimeout = 2 * time.Second
+	readyTimeout = 750 * time.Millisecond
+)
 
-// idleTimeout is how long to wait for further replies once all shards are covered. The registry
-// and the gateway have no shards, so their number of instances is unknown.
-const idleTimeout = 250 * time.Millisecond
+// Stats returns the statistics of every service instance, sorted by service and instance. See gatherInstances.
+func Stats(ctx context.Context, nc *nats.Conn) ([]protocol.Stats, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, protocol.OpStats.Subject, statsTimeout, func(s protocol.Stats) []string { return []string{s.Service, s.Instance} })
+}
 
-// Stats returns the statistics of every service instance, sorted by service and instance. A service
-// with no replying instance is not reported in Missing.
-func (c *Client) Stats(ctx context.Context) ([]protocol.Stats, Missing, error) {
-	var missing Missing
-	all, err := mesh.GatherWhile(ctx, c.nc, protocol.SubjectStats, protocol.Empty{}, func(all []protocol.Stats) time.Duration {
-		if missing = missingStats(all); len(missing) > 0 || !coversRequiredServices(all) {
-			return statsTimeout
+// Ready is like Stats for the readiness of the instances.
+func Ready(ctx context.Context, nc *nats.Conn) ([]protocol.Ready, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, protocol.OpReady.Subject, readyTimeout, func(r protocol.Ready) []string { return []string{r.Service, r.Instance} })
+}
+
+// gatherInstances waits for every required service and all of its shards, and reports those that are missing. identify
+// returns the service and instance of a reply.
+func gatherInstances[R protocol.ShardReply](ctx context.Context, nc *nats.Conn, subject string, timeout time.Duration, identify func(R) []string) ([]R, mesh.Missing, error) {
+	members := mesh.Members[R]{Timeout: timeout, Linger: mesh.Linger, Missing: func(all []R) (missing mesh.Missing) {
+		for _, service := range requiredServices {
+			own := slices.DeleteFunc(slices.Clone(all), func(r R) bool { return identify(r)[0] != service })
+			missing = append(missing, mesh.AllShards[R](service, timeout).Missing(own)...)
 		}
-		return idleTimeout
-	})
-	slices.SortFunc(all, func(a, b protocol.Stats) int {
-		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
-	})
+		return missing
+	}}
+	all, missing, err := mesh.Gather(ctx, nc, subject, protocol.Empty{}, members)
+	slices.SortFunc(all, func(a, b R) int { return slices.Compare(identify(a), identify(b)) })
 	return all, missing, err
-}
-
-// Ready returns the readiness of every service instance, sorted by service and instance. It stops
-// waiting when no reply has arrived for idle; 0 selects 250 ms.
-func (c *Client) Ready(ctx context.Context, idle time.Duration) ([]protocol.Ready, error) {
-	all, err := mesh.Gather[protocol.Ready](ctx, c.nc, protocol.SubjectReady, protocol.Empty{}, idle)
-	slices.SortFunc(all, func(a, b protocol.Ready) int {
-		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
-	})
-	return all, err
-}
-
-// coversRequiredServices reports whether each required service has replied. A service's shards are
-// unknown until its first reply, so missingStats cannot detect a service that is slower than the others.
-func coversRequiredServices(all []protocol.Stats) bool {
-	for _, service := range requiredServices {
-		if !slices.ContainsFunc(all, func(s protocol.Stats) bool { return s.Service == service }) {
-			return false
-		}
-	}
-	return true
-}
-
-// missingStats describes the shards that no reply covers.
-func missingStats(all []protocol.Stats) (missing Missing) {
-	services := map[string][]protocol.ShardCoverage{}
-	for i := range all {
-		services[all[i].Service] = append(services[all[i].Service], all[i].ShardCoverage)
-	}
-	for _, service := range slices.Sorted(maps.Keys(services)) {
-		missing = append(missing, missingFrom(service, services[service])...)
-	}
-	return missing
-}
-
-// missingFrom describes how many of a service's shards the replies do not cover. It
-// returns nil if they cover all.
-func missingFrom[R protocol.ShardReply](service string, replies []R) Missing {
-	n, total := protocol.MissingShards(replies)
-	if n == 0 {
-		return nil
-	}
-	return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, total)}
 }

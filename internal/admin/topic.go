@@ -7,18 +7,20 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Topics returns the topics that have subscriber queues and the named queues (job queues) that are
 // in use, sorted by name. kindOf returns the type of the broker that stores a queue.
-func (c *Client) Topics(ctx context.Context, kindOf func(queue string) string) ([]protocol.TopicSummary, error) {
-	subscribers, err := completeQueues(ctx, c, protocol.QueuesRequest{Subscribers: true}, nil)
+func Topics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string) ([]protocol.TopicSummary, error) {
+	subscribers, err := completeQueues(ctx, nc, protocol.QueuesRequest{Subscribers: true}, nil)
 	if err != nil {
 		return nil, err
 	}
-	named, err := completeQueues(ctx, c, protocol.QueuesRequest{After: scope.JobsPrefix}, func(q *protocol.QueueInfo) bool {
+	named, err := completeQueues(ctx, nc, protocol.QueuesRequest{After: scope.JobsPrefix}, func(q *protocol.QueueInfo) bool {
 		return strings.HasPrefix(q.Queue, scope.JobsPrefix)
 	})
 	if err != nil {
@@ -47,8 +49,8 @@ func (c *Client) Topics(ctx context.Context, kindOf func(queue string) string) (
 
 // DeadTopics returns the topics, named queues and execution queues that have dead letters, sorted
 // by name. kindOf returns the type of the broker that stores a queue.
-func (c *Client) DeadTopics(ctx context.Context, kindOf func(queue string) string) ([]protocol.DLQTopic, error) {
-	queues, err := completeQueues(ctx, c, protocol.QueuesRequest{}, nil)
+func DeadTopics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string) ([]protocol.DLQTopic, error) {
+	queues, err := completeQueues(ctx, nc, protocol.QueuesRequest{}, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -74,10 +76,10 @@ func (c *Client) DeadTopics(ctx context.Context, kindOf func(queue string) strin
 }
 
 // TopicStats sums the counts of all queues in sources. A source that does not exist counts as zero.
-func (c *Client) TopicStats(ctx context.Context, sources []Source) (protocol.TopicStats, error) {
+func TopicStats(ctx context.Context, nc *nats.Conn, sources []Source) (protocol.TopicStats, error) {
 	var stats protocol.TopicStats
 	for _, source := range sources {
-		queues, err := completeQueues(ctx, c, protocol.QueuesRequest{Queue: source.Queue, Topic: source.Topic}, nil)
+		queues, err := completeQueues(ctx, nc, protocol.QueuesRequest{Queue: source.Queue, Topic: source.Topic}, nil)
 		if err != nil {
 			return stats, err
 		}

@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -31,41 +32,34 @@ func SourceOf(s protocol.DLQSelector) Source {
 
 // DeadLetterCauses groups all dead letters that match a selector by cause. If the selector has an
 // error text, a search text or a filter, the services read the dead letters in several requests.
-func (c *Client) DeadLetterCauses(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+func DeadLetterCauses(ctx context.Context, nc *nats.Conn, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
 	reply, err := triage.CollectCauses(ctx, q, func(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-		return queryTriage[protocol.DLQCausesReply](ctx, c, protocol.SubjectDLQCauses, q)
+		return requestPage(ctx, nc, protocol.OpDLQCauses, q)
 	})
 	if err == nil && reply.Total == 0 && len(reply.UnavailableBrokers) == 0 {
-		err = c.CheckExists(ctx, SourceOf(q.Selector))
+		err = CheckExists(ctx, nc, SourceOf(q.Selector))
 	}
 	return reply, err
 }
 
 // SearchDeadLetters returns one page of the dead letters that match a selector, oldest first. The page
 // may be empty although more dead letters match; the search is complete when its Next is empty.
-func (c *Client) SearchDeadLetters(ctx context.Context, q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
-	page, err := queryTriage[protocol.DLQSearchPage](ctx, c, protocol.SubjectDLQSearch, q)
+func SearchDeadLetters(ctx context.Context, nc *nats.Conn, q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
+	page, err := requestPage(ctx, nc, protocol.OpDLQSearch, q)
 	if err == nil && q.After+page.Next == "" && len(page.DeadLetters)+len(page.UnavailableBrokers) == 0 {
-		err = c.CheckExists(ctx, SourceOf(q.Selector))
+		err = CheckExists(ctx, nc, SourceOf(q.Selector))
 	}
 	return page, err
 }
 
-// queryTriage sends one search or causes request, within the time limit of a page.
-func queryTriage[R any](ctx context.Context, c *Client, subject string, q any) (R, error) {
-	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
-	defer cancel()
-	return mesh.Query[R](ctx, c.nc, subject, q)
-}
-
 // SelectedDeadLetters is like DeadLetters for the dead letters that match a selector. It skips offset
 // of them and returns at most limit, or all if limit is 0.
-func (c *Client) SelectedDeadLetters(ctx context.Context, selector protocol.DLQSelector, offset, limit int) (protocol.DLQPage, error) {
+func SelectedDeadLetters(ctx context.Context, nc *nats.Conn, selector protocol.DLQSelector, offset, limit int) (protocol.DLQPage, error) {
 	all := protocol.DLQPage{DeadLetters: []protocol.DeadLetter{}}
 	for q := (protocol.DLQSearchRequest{Selector: selector}); ; {
 		skip := max(offset-int(all.Total), 0)
 		q.Limit = min(min(skip, MaxPage)+nextPageSize(limit, len(all.DeadLetters)), MaxPage)
-		page, err := c.SearchDeadLetters(ctx, q)
+		page, err := SearchDeadLetters(ctx, nc, q)
 		if err != nil {
 			return all, err
 		}
@@ -76,7 +70,7 @@ func (c *Client) SelectedDeadLetters(ctx context.Context, selector protocol.DLQS
 			return all, nil
 		}
 		if limit > 0 && len(all.DeadLetters) >= limit {
-			counted, err := c.DeadLetterCauses(ctx, protocol.DLQCausesRequest{Selector: selector, Limit: 1})
+			counted, err := DeadLetterCauses(ctx, nc, protocol.DLQCausesRequest{Selector: selector, Limit: 1})
 			all.Total, all.UnavailableBrokers = max(all.Total, counted.Total), appendUnique(all.UnavailableBrokers, counted.UnavailableBrokers)
 			return all, err
 		}

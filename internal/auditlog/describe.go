@@ -13,66 +13,32 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// unknownTarget is the target of a request type that targetOf does not list.
+// unknownTarget is the target of a request type without audit tags that targetOf does not list.
 const unknownTarget = "unknown"
 
 // StartupEdit is the Operation.Request of a configuration change that a registry made when it
 // started, from its flags or its configuration file. Its reply is a protocol.ConfigEditReply.
 type StartupEdit struct{}
 
-// targetOf describes what a request selects. It lists the recorded fields one by one, because other
+// targetOf describes what a request selects. It records only tagged or listed fields, because other
 // fields hold secrets: configuration values, webhook URLs, signing secrets and token hashes.
 func targetOf(request any) string {
 	switch q := request.(type) {
-	case protocol.DefineRequest:
-		return pairs("queue", q.Queue)
-	case protocol.QueueRemoveRequest:
-		return pairs("queue", q.Queue, "purge", q.Purge)
-	case protocol.DLQOpRequest:
-		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
 	case protocol.DLQEditRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "patch", len(q.Patch) > 0, "redrive", q.Redrive)
 	case protocol.DLQImportRequest:
 		return pairs("dead_letters", strconv.Itoa(len(q.DeadLetters)))
-	case protocol.DelayedOpRequest:
-		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
 	case protocol.TaskStartRequest:
 		return describeTaskStart(&q)
-	case protocol.BrokerMoveRequest:
-		return pairs("pattern", q.Pattern, "to", q.To, "rate", q.Rate)
-	case protocol.TaskRequest:
-		return pairs("task", q.ID)
-	case protocol.TaskResumeRequest:
-		return pairs("task", q.ID, "rate", q.Rate, "max_failed_percent", q.MaxFailedPercent)
-	case protocol.TargetRequest:
-		return pairs("queue", q.Queue, "topic", q.Topic)
 	case protocol.MessageRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic)
-	case protocol.QueuePauseRequest:
-		return pairs("queue", q.Queue, "topic", q.Topic, "execution", q.Execution)
-	case protocol.QueuePurgeRequest:
-		return pairs("queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "delayed", q.Delayed)
-	case protocol.CancelRequest:
-		return pairs("message", q.MessageID, "queue", q.Queue)
-	case protocol.ObserverRemoveRequest:
-		return pairs("queue", q.Queue)
 	case protocol.AcceptLossRequest:
 		return pairs("queue", q.Queue, "all", q.Queue == "")
-	case protocol.ExecutionCloseRequest:
-		return pairs("execution", q.Execution, "purge", q.Purge)
-	case protocol.ExecutionReopenRequest:
-		return pairs("execution", q.Execution)
 	case protocol.WebhookSetRequest:
 		return pairs("webhook", q.Name, "execution", q.Execution, "route", q.Route, "topic", q.Topic, "replace", q.Replace)
-	case protocol.WebhookRotateRequest:
-		return pairs("webhook", q.Name)
-	case protocol.WebhookRequest:
-		return pairs("webhook", q.Name)
 	case protocol.ScheduleAddRequest:
 		return pairs("schedule", q.Name, "queue", q.Queue, "topic", q.Topic, "function", q.Function, "namespace", q.Namespace,
 			"cron", q.Cron, "time_zone", q.TimeZone, "replace", q.Replace)
-	case protocol.ScheduleRemoveRequest:
-		return pairs("schedule", q.Name)
 	case protocol.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
 	case protocol.BackupRequest:
@@ -87,13 +53,10 @@ func targetOf(request any) string {
 			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","), "limits", describeLimits(q.Limits))
 	case protocol.UserLimitsRequest:
 		return pairs("user", q.Name, "limits", describeLimits(q.Limits))
-	case protocol.UserRotateRequest:
-		return pairs("user", q.Name, "grace_ms", q.GraceMs)
-	case protocol.NodeRemoveRequest:
-		return pairs("node", q.Node)
-	case protocol.UserRemoveRequest:
-		return pairs("user", q.Name)
 	default:
+		if fields := tagged(request); fields != nil {
+			return pairs(fields...)
+		}
 		return unknownTarget
 	}
 }
@@ -118,40 +81,8 @@ func describeLimits(limits protocol.Limits) string {
 // outcomeOf summarizes a successful reply. It returns "" if the reply adds nothing to the target.
 func outcomeOf(reply any) string {
 	switch r := reply.(type) {
-	case protocol.DefineReply:
-		return pairs("revision", r.Revision)
-	case protocol.QueueRemoveReply:
-		return pairs("removed", strconv.FormatBool(r.Removed), "discarded", r.Discarded)
-	case protocol.DLQOpReply:
-		return pairs("count", strconv.FormatInt(r.Count, 10), "refused", r.Refused)
-	case protocol.DeadLetter:
-		return pairs("queue", r.Queue, "edits", r.Edits)
 	case protocol.DLQImportReply:
 		return pairs("imported", strconv.FormatInt(r.Imported, 10), "skipped", r.Skipped, "refused", r.Refusal != nil)
-	case protocol.DelayedOpReply:
-		return pairs("count", strconv.FormatInt(r.Count, 10))
-	case protocol.Task:
-		return pairs("task", r.ID, "state", r.State, "total", strconv.FormatInt(r.Total, 10), "done", r.Done)
-	case protocol.RedriveReply:
-		return pairs("count", strconv.FormatInt(r.Redriven, 10))
-	case protocol.MessageReply:
-		return pairs("count", strconv.FormatInt(r.Redriven, 10))
-	case protocol.QueuePauseReply:
-		return pairs("queues", r.Queues, "changed", strconv.Itoa(r.Changed))
-	case protocol.QueuePurgeReply:
-		return pairs("queues", r.Queues, "ready", strconv.FormatInt(r.Ready, 10), "delayed", r.Delayed)
-	case protocol.CancelReply:
-		return pairs("ready", r.Ready, "delayed", r.Delayed, "running", r.Running)
-	case protocol.ObserverRemoveReply:
-		return pairs("discarded", r.Discarded, "dead_letters", r.DeadLetters)
-	case protocol.AcceptLossReply:
-		return pairs("missing", r.Missing, "unverified", r.Unverified)
-	case protocol.FinalizeReply:
-		return pairs("previous_level", r.PreviousLevel, "level", r.Level)
-	case protocol.Execution:
-		return pairs("state", r.State, "remaining", r.Remaining)
-	case protocol.Webhook:
-		return pairs("revision", r.Revision)
 	case protocol.ConfigEditReply:
 		keys := make([]string, len(r.Differences))
 		for i := range r.Differences {
@@ -159,7 +90,7 @@ func outcomeOf(reply any) string {
 		}
 		return pairs("revision", r.Revision, "keys", strings.Join(keys, ","))
 	default:
-		return ""
+		return pairs(tagged(reply)...)
 	}
 }
 
@@ -201,6 +132,23 @@ func isNoOp(request, reply any) bool {
 	default:
 		return false
 	}
+}
+
+// tagged returns the arguments of pairs for the fields of a struct that have the tag audit:"key". With
+// audit:"key,always", a zero value is recorded too.
+func tagged(document any) (keysAndValues []any) {
+	v := reflect.ValueOf(document)
+	if v.Kind() != reflect.Struct {
+		return nil
+	}
+	for field, value := range v.Fields() {
+		if key, always := strings.CutSuffix(field.Tag.Get("audit"), ",always"); always {
+			keysAndValues = append(keysAndValues, key, fmt.Sprint(value))
+		} else if key != "" {
+			keysAndValues = append(keysAndValues, key, value.Interface())
+		}
+	}
+	return keysAndValues
 }
 
 // pairs formats alternating keys and values as key=value pairs. It omits zero values, and quotes a

@@ -52,7 +52,7 @@ func newFixture(t *testing.T) *fixture {
 			t.Error(err)
 		}
 	})
-	serve(f, protocol.SubjectAuditLog, f.log.List)
+	serve(f, protocol.OpAuditLog.Subject, f.log.List)
 	return f
 }
 
@@ -82,7 +82,7 @@ func (f *fixture) await(sequence uint64) (entries []protocol.AuditLogEntry) {
 }
 
 func (f *fixture) list(q protocol.AuditLogRequest) protocol.AuditLogPage {
-	return must(admin.New(f.nc).AuditLogEntries(meshtest.Context(f.t), q))
+	return must(admin.AuditLogEntries(meshtest.Context(f.t), f.nc, q))
 }
 
 func (f *fixture) config() jetstream.StreamConfig {
@@ -204,12 +204,12 @@ func TestEndpoint_RepliesDuringElectionAndStoresEntryOnce(t *testing.T) {
 	nc := must(nats.Connect("", nats.InProcessServer(s), nats.Timeout(meshtest.Timeout)))
 	t.Cleanup(nc.Close)
 	f := &fixture{t: t, nc: nc, js: must(jetstream.New(nc)), service: must(mesh.NewService(nc, mesh.ServiceOptions{Name: "dlq"}))}
-	serve(f, protocol.SubjectDLQDiscard, func(context.Context, protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+	serve(f, protocol.OpDLQDiscard.Subject, func(context.Context, protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 		return protocol.DLQOpReply{Count: 2}, nil
 	})
 	ctx, attempts := meshtest.Context(t), must(nc.SubscribeSync("wb.audit.*"))
 
-	must(mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: "a"}))
+	must(mesh.Request[protocol.Empty](ctx, nc, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: "a"}))
 	first := must(attempts.NextMsgWithContext(ctx))
 	stream := must(f.js.CreateStream(ctx, jetstream.StreamConfig{Name: auditlog.StreamName, Subjects: []string{"wb.audit.*"}}))
 	if err := f.service.Stop(ctx); err != nil {
@@ -226,24 +226,24 @@ func TestEndpoint_RepliesDuringElectionAndStoresEntryOnce(t *testing.T) {
 func TestEndpoint_RecordsEachOperationOnceUnderItsUser(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	serve(f, protocol.SubjectDLQDiscard, func(_ context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+	serve(f, protocol.OpDLQDiscard.Subject, func(_ context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 		if q.All {
 			return protocol.DLQOpReply{}, protocol.Errorf(protocol.CodeConflict, "refused")
 		}
 		return protocol.DLQOpReply{Count: 2}, nil
 	})
-	serve(f, protocol.SubjectObserverRemove, func(ctx context.Context, q protocol.ObserverRemoveRequest) (protocol.ObserverRemoveReply, error) {
-		reply, err := mesh.Request[protocol.DLQOpReply](ctx, f.nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: q.Queue})
+	serve(f, protocol.OpObserverRemove.Subject, func(ctx context.Context, q protocol.ObserverRemoveRequest) (protocol.ObserverRemoveReply, error) {
+		reply, err := mesh.Request[protocol.DLQOpReply](ctx, f.nc, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: q.Queue})
 		return protocol.ObserverRemoveReply{DeadLetters: reply.Count}, err
 	})
 	ctx := meshtest.Context(t)
 	alice := must(nats.Connect(f.server.URL(), nats.CustomInboxPrefix(protocol.InboxPrefix+"alice"), nats.Timeout(meshtest.Timeout)))
 	defer alice.Close()
 
-	must(mesh.Request[protocol.Empty](ctx, f.nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: "a", Actor: "me"}))
-	must(mesh.Request[protocol.Empty](mesh.WithUser(ctx, "bob"), f.nc, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: "b"}))
+	must(mesh.Request[protocol.Empty](ctx, f.nc, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: "a", Actor: "me"}))
+	must(mesh.Request[protocol.Empty](mesh.WithUser(ctx, "bob"), f.nc, protocol.OpObserverRemove.Subject, protocol.ObserverRemoveRequest{Queue: "b"}))
 	must(alice.RequestMsgWithContext(ctx, &nats.Msg{
-		Subject: protocol.UserSubject("alice", protocol.SubjectDLQDiscard), Data: []byte(`{"all":true,"actor":"bob"}`),
+		Subject: protocol.UserSubject("alice", protocol.OpDLQDiscard.Subject), Data: []byte(`{"all":true,"actor":"bob"}`),
 		Header: nats.Header{"Waybill-Audited": {"1"}, protocol.HeaderUser: {"bob"}},
 	}))
 

@@ -102,12 +102,12 @@ type reportRequest struct {
 func gatherReports(ctx context.Context, nc *nats.Conn, q reportRequest) []report {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	reports, _ := mesh.GatherWhile(ctx, nc, subjectReport, q, func(reports []report) time.Duration {
+	reports, _, _ := mesh.Gather(ctx, nc, subjectReport, q, mesh.Members[report]{Timeout: replyTimeout, Missing: func(reports []report) mesh.Missing {
 		if isReportMissing(reports) {
-			return replyTimeout
+			return mesh.Missing{"a connected node"} // callers treat a node without a report as offline
 		}
-		return 0
-	})
+		return nil
+	}})
 	return reports
 }
 

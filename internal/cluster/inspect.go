@@ -188,11 +188,9 @@ func (i *Inspector) awaitFollowers(ctx context.Context, first []report) []report
 // gatherInstances returns the service instances that respond. An instance that fails is omitted,
 // which shows as shards without an owner.
 func (i *Inspector) gatherInstances(ctx context.Context, stores []protocol.ClusterStore) []protocol.Ready {
-	replies, _ := mesh.GatherWhile(ctx, i.nc, protocol.SubjectReady, protocol.Empty{}, func(replies []protocol.Ready) time.Duration {
-		if len(unownedShards(stores, replies)) > 0 {
-			return replyTimeout
-		}
-		return idleTimeout
+	replies, _, _ := mesh.Gather(ctx, i.nc, protocol.OpReady.Subject, protocol.Empty{}, mesh.Members[protocol.Ready]{
+		Timeout: replyTimeout, Linger: idleTimeout,
+		Missing: func(replies []protocol.Ready) mesh.Missing { return unownedShards(stores, replies) },
 	})
 	return replies
 }

@@ -17,7 +17,7 @@ func newObservation() *observation {
 	o := &observation{
 		stores:  []protocol.ClusterStore{{Name: "S", Service: "router", Shards: 2, WantReplicas: 3}},
 		streams: []*streamInfo{info}, connected: protocol.ClusterNode{Name: "n1", State: protocol.NodeOnline}, hasMetaLeader: true,
-		instances: []protocol.Ready{{Service: "router", Instance: "n1", Ready: true, Shards: []string{"router-00", "router-01"}}},
+		instances: []protocol.Ready{{Service: "router", Instance: "n1", Ready: true, ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00", "router-01"}}}},
 	}
 	for _, name := range names {
 		o.agents = append(o.agents, report{

@@ -172,12 +172,7 @@ func (a *Agent) CompareOwn(ctx context.Context) {
 func gatherDigests(ctx context.Context, nc *nats.Conn, q protocol.VerifyRequest, nodes int) (intact []digestReply, problems []string) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
-	replies, _ := mesh.GatherWhile(ctx, nc, subjectDigest, q, func(replies []digestReply) time.Duration { // the caller counts the replies
-		if len(replies) >= nodes {
-			return 0
-		}
-		return digestTimeout
-	})
+	replies, _, _ := mesh.Gather(ctx, nc, subjectDigest, q, mesh.AtLeast[digestReply](nodes, digestTimeout)) // the caller counts the replies
 	slices.SortFunc(replies, func(a, b digestReply) int { return cmp.Compare(a.Node, b.Node) })
 	for _, r := range replies {
 		switch {

@@ -36,12 +36,7 @@ func (a *Agent) Poll(ctx context.Context) *View {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	connected := a.server.Membership().Connected
-	reports, _ := mesh.GatherWhile(ctx, a.nc, subjectReport, reportRequest{}, func(reports []report) time.Duration {
-		if len(reports) > connected {
-			return 0
-		}
-		return replyTimeout
-	})
+	reports, _, _ := mesh.Gather(ctx, a.nc, subjectReport, reportRequest{}, mesh.AtLeast[report](connected+1, replyTimeout)) // next counts them
 	self := a.node
 	self.State = a.State()
 	v := a.view.Load().next(self, reports, connected, time.Now())

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -206,56 +205,6 @@ func TestParse_ReportsInvalidKeys(t *testing.T) {
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), "f.yaml") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
-	}
-}
-
-// The queue_configs keys have the same defaults and accept the same values as
-// protocol.ParseQueueDefinition.
-func TestQueueKeys_MatchProtocol(t *testing.T) {
-	keys := config.Keys()
-	queue := keys[slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == "queue_configs" })].Keys
-	defaults, err := json.Marshal(protocol.DefaultQueueDefinition())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defaultDoc, err := config.ParseDocument(defaults)
-	if err != nil {
-		t.Fatal(err)
-	}
-	known := map[string]bool{}
-	for _, k := range queue {
-		known[k.Name] = true
-		if is, want := fmt.Sprint(k.Default), fmt.Sprint(defaultDoc[k.Name]); is != want {
-			t.Errorf("default of %s: got %s, want the protocol's %s", k.Name, is, want)
-		}
-		for _, value := range []any{-1, 0, 1, 2, 255, 256, 65536, 65537, 1000000, 1000001, 31536000000, 31536000001, true, "x", "fifo", "standard", "concurrent", "block", "divert", "continue", strings.Repeat("x", 257), 1.5, []any{}} {
-			checkAgreesWithProtocol(t, k.Name, value)
-		}
-	}
-	checkAgreesWithProtocol(t, "frob", 1)
-	for field := range reflect.TypeFor[protocol.QueueDefinition]().Fields() {
-		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); !known[name] {
-			t.Errorf("missing key for field %s", name)
-		}
-	}
-}
-
-func checkAgreesWithProtocol(t *testing.T, key string, value any) {
-	t.Helper()
-	body, err := json.Marshal(map[string]any{key: value})
-	if err != nil {
-		t.Fatal(err)
-	}
-	want, parseErr := protocol.ParseQueueDefinition(body)
-	document, err := config.ParseDocument([]byte(`{"queue_configs":{"q":` + string(body) + `}}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := config.Check(document)
-	if (r.Err() == nil) != (parseErr == nil) {
-		t.Errorf("%s: got error %v, but the protocol returns %v", body, r.Err(), parseErr)
-	} else if got := r.Config.QueueConfigs["q"]; parseErr == nil && got != want {
-		t.Errorf("%s: got %+v, want the protocol's %+v", body, got, want)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 func externalConsumersKey() Key {
 	return Key{
 		Name: "external_consumers", Kind: Flag,
-		Doc: "Declares that other programs remove messages from Waybill's queues on this broker. waybill reconcile then reports absent messages as inconclusive instead of missing. Default false.",
+		Doc: "Declares that other programs remove messages from Waybill's queues on this broker. waybill mesh reconcile then reports absent messages as inconclusive instead of missing. Default false.",
 	}
 }
 

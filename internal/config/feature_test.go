@@ -16,7 +16,7 @@ func TestRequireFeatures_RefusesNewKeyUntilFinalized(t *testing.T) {
 		t.Errorf("default value: got %v, want no error", err)
 	}
 	err := set.RequireFeatures(gate, unset)
-	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "limits.rate") || !strings.Contains(err.Error(), "waybill upgrade finalize") {
+	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "limits.rate") || !strings.Contains(err.Error(), "waybill mesh upgrade finalize") {
 		t.Errorf("at level 1: got %v, want UNSUPPORTED with the key and the command", err)
 	}
 	if err := set.RequireFeatures(gate, set); err != nil {

@@ -156,8 +156,10 @@ func queueKeys() []Key {
 	d := protocol.DefaultQueueDefinition()
 	return []Key{
 		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
-		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Required for fifo queues."},
-		{Name: "concurrency", Kind: Number, Default: int64(d.Concurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh."},
+		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Required for fifo queues, unless serial is set."},
+		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
+		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},
+		{Name: "concurrency", Kind: Number, Default: int64(d.QueueConcurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh."},
 		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
 		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds."},
 		{

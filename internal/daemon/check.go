@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,10 +30,8 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 	}
 	defer nc.Close()
 	isChecked := func(a protocol.Ready) bool { return a.Service == service && (f.Name == "" || a.Instance == f.Name) }
-	replies, err := mesh.GatherUntil(ctx, nc, protocol.SubjectReady, protocol.Empty{}, checkIdleTimeout, func(all []protocol.Ready) bool {
-		last := all[len(all)-1]
-		return isChecked(last) && (last.Ready || f.Name != "")
-	})
+	replies, _, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{},
+		anyInstance(checkIdleTimeout, func(r protocol.Ready) bool { return isChecked(r) && (r.Ready || f.Name != "") }))
 	detail := ""
 	for _, a := range replies {
 		if !isChecked(a) {
@@ -50,4 +49,14 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 		return err
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "no %s is ready%s", strings.TrimSpace(service+" "+f.Name), detail)
+}
+
+// anyInstance expects one reply that matches.
+func anyInstance(timeout time.Duration, matches func(protocol.Ready) bool) mesh.Members[protocol.Ready] {
+	return mesh.Members[protocol.Ready]{Timeout: timeout, Missing: func(replies []protocol.Ready) mesh.Missing {
+		if slices.ContainsFunc(replies, matches) {
+			return nil
+		}
+		return mesh.Missing{"the instance did not respond"}
+	}}
 }

@@ -14,7 +14,7 @@ import (
 func TestCheckReady_WaitsForBusyInstance(t *testing.T) {
 	server := meshtest.Server(t)
 	nc := meshtest.Connect(t, server)
-	_, err := nc.Subscribe(protocol.SubjectReady, func(m *nats.Msg) {
+	_, err := nc.Subscribe(protocol.OpReady.Subject, func(m *nats.Msg) {
 		_ = m.Respond([]byte(`{"service":"dlq","instance":"idle","ready":true}`))
 		mesh.Sleep(t.Context(), 300*time.Millisecond) // longer than the default idle timeout of mesh.Gather
 		_ = m.Respond([]byte(`{"service":"dlq","instance":"busy","ready":true}`))

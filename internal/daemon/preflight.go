@@ -88,11 +88,10 @@ func isNameTaken(ctx context.Context, nc *nats.Conn, self protocol.Ready) (bool,
 	const attemptTimeout = 3 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 0)
-	for _, a := range replies {
-		if a.Service == self.Service && a.Instance == self.Instance {
-			return true, nil
-		}
+	_, missing, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{},
+		anyInstance(mesh.Linger, func(r protocol.Ready) bool { return r.Service == self.Service && r.Instance == self.Instance }))
+	if len(missing) == 0 {
+		return true, nil
 	}
 	timedOut := ctx.Err() != nil // without a reply, assume that the name is still in use
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {

@@ -1,5 +1,5 @@
 // Package format defines the format level: one number that describes everything that Waybill's
-// services store or exchange. A mesh (one deployment) stores its level, and only `waybill upgrade
+// services store or exchange. A mesh (one deployment) stores its level, and only `waybill mesh upgrade
 // finalize` raises it. Until then, a newer build writes nothing that the previous one cannot read.
 package format
 
@@ -25,7 +25,7 @@ type Requirement struct {
 	Feature Feature
 	// Level is the lowest mesh level at which the feature may be used.
 	Level Level
-	// Summary is one line for `waybill upgrade status`.
+	// Summary is one line for `waybill mesh upgrade status`.
 	Summary string
 }
 
@@ -47,10 +47,10 @@ func (b Build) Check(subject string, level Level) error {
 			"run the newer version; a finalized upgrade cannot be rolled back", subject, level, b.Newest)
 	case level < b.Oldest && level <= OldestBackup:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, which this version cannot use, and was not changed: "+
-			"run `waybill upgrade finalize` and `waybill backup` with a version of level %d, then `waybill restore` with this version", subject, level, OldestBackup)
+			"run `waybill mesh upgrade finalize` and `waybill backup` with a version of level %d, then `waybill restore` with this version", subject, level, OldestBackup)
 	case level < b.Oldest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d: "+
-			"upgrade one release at a time, and run `waybill upgrade finalize` after each", subject, level, b.Oldest)
+			"upgrade one release at a time, and run `waybill mesh upgrade finalize` after each", subject, level, b.Oldest)
 	default:
 		return nil
 	}
@@ -101,7 +101,7 @@ func (g *Gate) Require(f Feature) error {
 		return protocol.Errorf(protocol.CodeInternal, "feature %s is missing from the table of format levels", f)
 	}
 	if level := g.Level(); level < table[i].Level {
-		return protocol.Errorf(protocol.CodeUnsupported, "feature %s needs format level %d, but the mesh is at level %d: upgrade every instance, then run `waybill upgrade finalize`", f, table[i].Level, level)
+		return protocol.Errorf(protocol.CodeUnsupported, "feature %s needs format level %d, but the mesh is at level %d: upgrade every instance, then run `waybill mesh upgrade finalize`", f, table[i].Level, level)
 	}
 	return nil
 }

@@ -17,8 +17,8 @@ func TestGate_RequiresFinalize(t *testing.T) {
 			t.Errorf("%q: got %v, want code %q", feature, err, want)
 		}
 	}
-	if err := g.Require("new"); err == nil || !strings.Contains(err.Error(), "waybill upgrade finalize") {
-		t.Errorf("got %v, want an error that names waybill upgrade finalize", err)
+	if err := g.Require("new"); err == nil || !strings.Contains(err.Error(), "waybill mesh upgrade finalize") {
+		t.Errorf("got %v, want an error that names waybill mesh upgrade finalize", err)
 	}
 	g.Set(3)
 	if err := g.Require("new"); err != nil {

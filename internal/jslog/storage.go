@@ -13,12 +13,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// storageTimeout limits the JetStream requests for one reply on protocol.SubjectStorage.
+// storageTimeout limits the JetStream requests for one reply on protocol.OpStorage.Subject.
 const storageTimeout = 20 * time.Second
 
-// ServeStorage adds the endpoint protocol.SubjectStorage to a service.
+// ServeStorage adds the endpoint protocol.OpStorage.Subject to a service.
 func ServeStorage(service *mesh.Service) error {
-	return mesh.BroadcastEndpoint(service, "storage", protocol.SubjectStorage, func(ctx context.Context, q protocol.StorageRequest) (protocol.Storage, error) {
+	return mesh.Handle(service, protocol.OpStorage, func(ctx context.Context, q protocol.StorageRequest) (protocol.Storage, error) {
 		ctx, cancel := context.WithTimeout(ctx, storageTimeout)
 		defer cancel()
 		storage, err := readStorage(ctx, service.Conn(), q)

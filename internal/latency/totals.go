@@ -5,10 +5,13 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Report is a router's reply on protocol.SubjectLatencies.
 type Report struct {
+	protocol.ShardCoverage
 	// Recorder identifies the router's process. The counts of one recorder never decrease.
 	Recorder string                       `json:"recorder"`
 	UptimeMs int64                        `json:"uptime_ms"`

@@ -41,9 +41,9 @@ type Record struct {
 	// StorageID identifies the NATS deployment that stores the mesh. Unlike ID, it differs between a
 	// mesh and a copy that was restored from its backup.
 	StorageID string `json:"storage_id"`
-	// Level is the format level at which the instances write. Only `waybill upgrade finalize` raises it.
+	// Level is the format level at which the instances write. Only `waybill mesh upgrade finalize` raises it.
 	Level format.Level `json:"level"`
-	// Finalizing is the level that `waybill upgrade finalize` is about to set, or 0. An instance that does
+	// Finalizing is the level that `waybill mesh upgrade finalize` is about to set, or 0. An instance that does
 	// not support that level resets it to 0.
 	Finalizing format.Level `json:"finalizing,omitempty"`
 	// Replicas is the number of NATS servers that hold a copy of each store.

@@ -435,3 +435,8 @@ func (m *Manager) Ready() (ok bool, reasons []string) {
 	}
 	return len(reasons)+len(m.orphans) == 0, append(reasons, m.orphans...)
 }
+
+// Coverage names the shards that this instance owns, for a reply that covers all of them.
+func (m *Manager) Coverage() protocol.ShardCoverage {
+	return protocol.ShardCoverage{Shards: m.Owned(), Total: m.Total()}
+}

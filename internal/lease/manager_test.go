@@ -514,7 +514,7 @@ func TestManager_RenewsWhileStreamIsUnavailable(t *testing.T) {
 	f.until("the first instance has renewed and owns all ledgers", func() bool { return len(a.Owned()) == 8 })
 }
 
-// An instance that was frozen during `waybill upgrade finalize` may renew before it reads the new level.
+// An instance that was frozen during `waybill mesh upgrade finalize` may renew before it reads the new level.
 func TestManager_CannotLeaseAfterLevelWasRaised(t *testing.T) {
 	nc := connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	o := lease.Options{Conn: nc, Service: "dlq", Ledgers: 2, Instance: "new", Lease: longLease, Open: newFakes(t).Open, Gate: format.NewGate(format.Current())}

@@ -181,7 +181,7 @@ func decodeKnownFields(body []byte, into any) error {
 	}
 	if field, unknown := strings.CutPrefix(err.Error(), unknownFieldPrefix); unknown {
 		return protocol.Errorf(protocol.CodeUnsupported, "the request has the field %.100s, which this version of Waybill does not know, and nothing was changed: "+
-			"check its spelling, remove it, or upgrade the mesh (see `waybill upgrade status`)", field)
+			"check its spelling, remove it, or upgrade the mesh (see `waybill mesh upgrade status`)", field)
 	}
 	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -13,8 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// defaultIdleTimeout is much longer than the usual gap between replies within one site.
-const defaultIdleTimeout = 250 * time.Millisecond
+// Linger is the usual Members.Linger. It is much longer than the gap between replies within one site.
+const Linger = 250 * time.Millisecond
 
 // replyCheckInterval is how often an unanswered request is checked for whether to send it again.
 const replyCheckInterval = 250 * time.Millisecond
@@ -22,31 +23,61 @@ const replyCheckInterval = 250 * time.Millisecond
 // resendDelay is how long a request on a cluster waits for a reply before it is first sent again.
 const resendDelay = 2 * time.Second
 
-// Gather sends a request to every instance and collects replies until ctx ends or none has arrived
-// for idleTimeout (default 250 ms). If there are no responders, it returns no replies and no error.
-// Error replies are joined into the returned error, alongside the successful replies. If ctx
-// expires before the first reply, the error is TIMEOUT. The request must be idempotent, because it is
-// sent again like that of Query until the first reply arrives.
-func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration) ([]R, error) {
-	return GatherUntil(ctx, nc, subject, q, idleTimeout, func([]R) bool { return false })
+// Members describes the replies that Gather expects.
+type Members[R any] struct {
+	// Missing describes the known members that the replies do not include. It is required.
+	Missing func(replies []R) Missing
+	// Timeout is how long to wait for the next reply while a member is missing.
+	Timeout time.Duration
+	// Linger is how long to wait for the next reply once no member is missing. It is for instances that are in no
+	// list, such as registries and gateways.
+	Linger time.Duration
 }
 
-// GatherUntil is like Gather but returns as soon as enough reports true.
-func GatherUntil[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration, enough func([]R) bool) ([]R, error) {
-	if idleTimeout <= 0 {
-		idleTimeout = defaultIdleTimeout
+// Missing describes the members that did not reply in time. Their contents are neither listed nor counted.
+type Missing []string
+
+// Err returns UNAVAILABLE if any member is missing.
+func (m Missing) Err() error {
+	if len(m) == 0 {
+		return nil
 	}
-	return GatherWhile(ctx, nc, subject, q, func(replies []R) time.Duration {
-		if enough(replies) {
-			return 0
-		}
-		return idleTimeout
-	})
+	return protocol.Errorf(protocol.CodeUnavailable, "%s (try again, or run `waybill mesh stats` to see which services are running)", strings.Join(m, "; "))
 }
 
-// GatherWhile is like Gather but calls wait after each reply to get the timeout for the next. It
-// returns when wait returns 0.
-func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q any, wait func([]R) time.Duration) ([]R, error) {
+// AllShards expects replies that cover every shard of a service.
+func AllShards[R protocol.ShardReply](service string, timeout time.Duration) Members[R] {
+	return Members[R]{Timeout: timeout, Missing: func(replies []R) Missing {
+		switch n, total := protocol.MissingShards(replies); {
+		case len(replies) == 0:
+			return Missing{"the " + service + " service is unavailable"}
+		case n > 0:
+			return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, total)}
+		}
+		return nil
+	}}
+}
+
+// AtLeast expects n replies.
+func AtLeast[R any](n int, timeout time.Duration) Members[R] {
+	return Members[R]{Timeout: timeout, Missing: func(replies []R) Missing {
+		if len(replies) < n {
+			return Missing{fmt.Sprintf("%d of %d instances did not respond", n-len(replies), n)}
+		}
+		return nil
+	}}
+}
+
+// Gather sends a request to every instance, and returns the replies and the members that are missing from them. If
+// there are no responders, every member is missing and the error is nil. If ctx expires before the first reply, the
+// error is TIMEOUT. Error replies are joined into the error, alongside the other replies. The request must be
+// idempotent, because it is sent again like that of Query until the first reply arrives.
+func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, members Members[R]) ([]R, Missing, error) {
+	replies, err := gather(ctx, nc, subject, q, members)
+	return replies, members.Missing(replies), err
+}
+
+func gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, members Members[R]) ([]R, error) {
 	body, err := json.Marshal(q)
 	if err != nil {
 		return nil, fmt.Errorf("failed to encode request to %s: %w", subject, err)
@@ -69,24 +100,30 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 	case err != nil:
 		return nil, requestError(subject, err)
 	}
-	return collect(ctx, sub, first, wait)
+	return collect(ctx, sub, first, members)
 }
 
 // collect decodes first and the later replies to the same copy of the request.
-func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg, wait func([]R) time.Duration) ([]R, error) {
+func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg, members Members[R]) ([]R, error) {
 	var (
 		replies []R
 		errs    []error
 	)
-	for msg, idleTimeout := first, defaultIdleTimeout; msg != nil && !isNoRespondersStatus(msg); {
+	for msg := first; msg != nil && !isNoRespondersStatus(msg); {
 		var r R
 		if err := decodeReply(msg, &r); err != nil {
 			errs = append(errs, err)
 		} else {
 			replies = append(replies, r)
-			if idleTimeout = wait(replies); idleTimeout <= 0 {
-				break
-			}
+		}
+		idleTimeout := members.Timeout
+		if len(members.Missing(replies)) == 0 {
+			idleTimeout = members.Linger
+		} else if len(errs) > 0 { // the failed member stays missing
+			idleTimeout = min(idleTimeout, Linger)
+		}
+		if idleTimeout <= 0 {
+			break
 		}
 		msg, _ = nextReply(ctx, sub, idleTimeout) // any error ends the replies
 		for msg != nil && msg.Subject != first.Subject {

@@ -15,7 +15,7 @@ import (
 func TestGather_CollectsFromAllInstances(t *testing.T) {
 	server := meshtest.Server(t)
 	requester := meshtest.Connect(t, server)
-	if got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 0 {
+	if got, err := meshtest.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 0 {
 		t.Errorf("no responders: got %v, %v, want no replies and no error", got, err)
 	}
 	for _, name := range []string{"a", "b", "c"} {
@@ -31,7 +31,7 @@ func TestGather_CollectsFromAllInstances(t *testing.T) {
 		}
 		mustFlush(t, s)
 	}
-	got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, time.Second)
+	got, err := meshtest.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, time.Second)
 	if len(got) != 2 || got[0].From == got[1].From {
 		t.Errorf("got %v, want one reply each from a and b", got)
 	}

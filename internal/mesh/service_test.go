@@ -144,7 +144,7 @@ func TestGather_ResendsAfterReconnect(t *testing.T) {
 	if err := errors.Join(err, responder.Flush()); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 1 {
+	if got, err := meshtest.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 1 {
 		t.Errorf("got %v, %v, want one reply", got, err)
 	}
 }
@@ -170,7 +170,7 @@ func TestGather_ResendsOnCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := mesh.GatherUntil(meshtest.Context(t), nc, "wb.test.who", nil, meshtest.Timeout, func(all []testReply) bool { return len(all) == 2 })
+	got, err := meshtest.GatherUntil(meshtest.Context(t), nc, "wb.test.who", nil, meshtest.Timeout, func(all []testReply) bool { return len(all) == 2 })
 	if want := []testReply{{N: 1}, {N: 2}}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
@@ -407,8 +407,8 @@ func TestEndpoint_RefusesUnknownFieldOnlyFromUsers(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	s := mustService(t, nc, "router")
 	for subject, want := range map[string]protocol.Code{
-		protocol.SubjectDLQDiscard: protocol.CodeUnsupported, protocol.SubjectRegister: protocol.CodeUnsupported,
-		protocol.SubjectDeregister: "", protocol.SubjectRevalidate + "router-00": "", protocol.SubjectDecide: "",
+		protocol.OpDLQDiscard.Subject: protocol.CodeUnsupported, protocol.SubjectRegister: protocol.CodeUnsupported,
+		protocol.SubjectDeregister: "", protocol.SubjectRevalidate + "router-00": "", protocol.OpDecide.Subject: "",
 	} {
 		if err := mesh.Endpoint(s, subject, subject, double); err != nil {
 			t.Fatal(err)

@@ -26,19 +26,19 @@ func TestEndpoint_BindsActorToUserInSubject(t *testing.T) {
 	}
 	t.Cleanup(alice.Close)
 	ctx := meshtest.Context(t)
-	if err := errors.Join(mesh.Endpoint(s, "edit", protocol.SubjectConfigEdit, echo), mesh.Endpoint(s, "decide", protocol.SubjectDecide, echo), s.Flush(ctx)); err != nil {
+	if err := errors.Join(mesh.Endpoint(s, "edit", protocol.OpConfigEdit.Subject, echo), mesh.Endpoint(s, "decide", protocol.OpDecide.Subject, echo), s.Flush(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
 		nc           *nats.Conn
 		header, want string
 	}{{nc, "", "claimed"}, {nc, "bob", "bob"}, {alice, "", "alice"}, {alice, "bob", "alice"}} {
-		got, err := mesh.Request[actorRequest](mesh.WithUser(ctx, c.header), c.nc, protocol.SubjectConfigEdit, actorRequest{"claimed"})
+		got, err := mesh.Request[actorRequest](mesh.WithUser(ctx, c.header), c.nc, protocol.OpConfigEdit.Subject, actorRequest{"claimed"})
 		if err != nil || got.Actor != c.want {
 			t.Errorf("header %q: got actor %q, %v, want %q", c.header, got.Actor, err, c.want)
 		}
 	}
-	if _, err := mesh.Request[actorRequest](ctx, alice, protocol.SubjectDecide, nil); !mesh.IsNoResponders(err) {
+	if _, err := mesh.Request[actorRequest](ctx, alice, protocol.OpDecide.Subject, nil); !mesh.IsNoResponders(err) {
 		t.Errorf("user form of an endpoint without a rule: got %v, want no responders", err)
 	}
 }

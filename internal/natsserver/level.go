@@ -42,7 +42,7 @@ func writeLevel(dir string, level format.Level) error {
 	return filestore.ReplaceFile(dir, levelFile, fmt.Appendf(nil, "%d\n", level))
 }
 
-// followLevel makes this server appear in `waybill upgrade status`, and copies the mesh's format level
+// followLevel makes this server appear in `waybill mesh upgrade status`, and copies the mesh's format level
 // to the store directory whenever it differs from the level that is recorded there.
 func (s *Server) followLevel(o Options, recorded format.Level) (err error) {
 	s.level, err = upgrade.Start(s.conn, upgrade.Options{

@@ -98,9 +98,9 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 // seedOperation describes a change by the users file for the audit log.
 func seedOperation(change users.Change) *auditlog.Operation {
 	u := change.Entry
-	subject, request := protocol.SubjectUserAdd, any(protocol.UserAddRequest{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions})
+	subject, request := protocol.OpUserAdd.Subject, any(protocol.UserAddRequest{Name: u.Name, Role: u.Role, Restrictions: u.Restrictions})
 	if change.IsRotation {
-		subject, request = protocol.SubjectUserRotate, protocol.UserRotateRequest{Name: u.Name}
+		subject, request = protocol.OpUserRotate.Subject, protocol.UserRotateRequest{Name: u.Name}
 	}
 	rule, _ := access.RuleFor(subject)
 	return &auditlog.Operation{Action: rule.Action, SelfReported: "users file", Request: request}

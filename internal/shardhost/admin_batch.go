@@ -5,9 +5,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/google/uuid"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -83,16 +83,13 @@ func (b *BatchTracker) Committed() {
 // refused messages. It ignores messages that reach a shard after its first batch, so it always
 // terminates.
 func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, AdminBatch, AdminBatchResult], first AdminBatch) (done AdminBatchResult, err error) {
-	results := make([]AdminBatchResult, h.Total())
-	var group errgroup.Group
-	for i := range h.Total() {
-		group.Go(func() error { return runBatches(ctx, h, h.Name(i), req, first, &results[i]) })
-	}
-	err = group.Wait()
+	results, err := mesh.FanOut(h.Names(), func(name string) (sum AdminBatchResult, err error) {
+		err = runBatches(ctx, h, name, req, first, &sum)
+		return sum, err
+	})
 	for _, r := range results {
 		done.Count += r.Count
 		done.Refused += r.Refused
-		done.KeyHeld += r.KeyHeld
 	}
 	if err != nil {
 		return done, protocol.Errorf(protocol.AsError(err).Code,
@@ -109,7 +106,7 @@ func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Re
 		}
 		sum.Count += done.Count
 		if !done.More {
-			sum.Refused, sum.KeyHeld = done.Refused, done.KeyHeld
+			sum.Refused = done.Refused
 			return nil
 		}
 		next.Until = done.Until

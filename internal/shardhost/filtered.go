@@ -35,7 +35,7 @@ func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger
 	var out []protocol.FilteredSubscription
 	wanted := map[string]bool{} // queues with a subscription that matches the message
 	for offset := 0; ; {
-		page, err := mesh.Query[protocol.SubscriptionsPage](ctx, conn, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Topic: topic, Offset: offset})
+		page, err := mesh.Call(ctx, conn, protocol.OpSubscription, protocol.SubscriptionsRequest{Topic: topic, Offset: offset})
 		if err != nil {
 			return nil
 		}

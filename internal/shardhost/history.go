@@ -45,7 +45,7 @@ func (t *HistorySearcher) Find(ctx context.Context, q protocol.HistoryRequest) (
 		return reply, ctx.Err()
 	}
 	found, since, err := ledger.Search(ctx, t.conn, t.streams, id)
-	reply.Since = timeOf(since)
+	reply.Since = TimeOf(since)
 	for _, one := range found {
 		reply.Histories = append(reply.Histories, HistoryOf(one))
 	}
@@ -55,22 +55,15 @@ func (t *HistorySearcher) Find(ctx context.Context, q protocol.HistoryRequest) (
 	return reply, err
 }
 
-func timeOf(ns int64) time.Time {
-	if ns == 0 {
-		return time.Time{}
-	}
-	return time.Unix(0, ns).UTC()
-}
-
 // HistoryOf converts the history of a message in one shard's log to its wire form.
 func HistoryOf(t *ledger.EntryHistory) protocol.History {
 	m, meta := t.Message, &t.Meta
 	result := protocol.History{
-		Ledger: t.Ledger, Key: uint64(t.Key), Queue: meta.Queue, PublishedAt: timeOf(m.PublishedAt), Publisher: protocol.PublisherName(m.Publisher), SizeBytes: len(m.Body),
-		Group: m.Group, Priority: m.Priority, ExpiresAt: timeOf(m.Expiry()), UniqueKey: meta.UniqueKey().Key, Attempt: meta.Attempt, Generation: meta.Generation,
-		WorkerLost: meta.WorkerLost, Incomplete: meta.Incomplete, Due: timeOf(meta.Due), LastFailure: timeOf(meta.LastFailure),
+		Ledger: t.Ledger, Key: uint64(t.Key), Queue: meta.Queue, PublishedAt: TimeOf(m.PublishedAt), Publisher: protocol.PublisherName(m.Publisher), SizeBytes: len(m.Body),
+		Group: m.Group, Priority: m.Priority, ExpiresAt: TimeOf(m.Expiry()), UniqueKey: meta.UniqueKey().Key, Attempt: meta.Attempt, Generation: meta.Generation,
+		WorkerLost: meta.WorkerLost, Incomplete: meta.Incomplete, Due: TimeOf(meta.Due), LastFailure: TimeOf(meta.LastFailure),
 		Reason: meta.Reason, Error: meta.Error, Subscription: meta.Source,
-		AcceptedAt: timeOf(t.AcceptedAt), Dest: t.Dest, DecidedAt: timeOf(t.DecidedAt), EndedAt: timeOf(t.EndedAt),
+		AcceptedAt: TimeOf(t.AcceptedAt), Dest: t.Dest, DecidedAt: TimeOf(t.DecidedAt), EndedAt: TimeOf(t.EndedAt),
 	}
 	if t.FinalState != 0 {
 		result.FinalState = t.FinalState.String()
@@ -111,9 +104,9 @@ var eventKinds = map[message.EventKind]string{
 
 func eventOf(e *message.Event) protocol.HistoryEvent {
 	result := protocol.HistoryEvent{
-		Kind: eventKinds[e.Kind], At: timeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
+		Kind: eventKinds[e.Kind], At: TimeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
 		TookMs: time.Duration(e.Duration).Milliseconds(), Worker: e.Worker, WorkerID: e.WorkerID, Subscription: e.Subscription,
-		Error: e.Error, Due: timeOf(e.Due), Actor: e.Actor, Reason: e.Reason,
+		Error: e.Error, Due: TimeOf(e.Due), Actor: e.Actor, Reason: e.Reason,
 	}
 	const traceID, spanID = 16, 8
 	if len(e.Trace) >= traceID+spanID {

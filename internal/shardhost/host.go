@@ -27,9 +27,8 @@ import (
 
 const roundTripTimeout = 5 * time.Second // bounds a flush, or the cleanup after a failed start
 
-// HostOptions configures a Host. The function fields supply the service-specific behavior.
-type HostOptions[O Owner[O]] struct {
-	Service  string // retry or dlq
+// Options configures an instance of the retry or dlq service.
+type Options struct {
 	Mesh     mesh.ConnectOptions
 	Instance string // a single subject token; random by default
 	Version  string
@@ -50,28 +49,29 @@ type HostOptions[O Owner[O]] struct {
 	// InMemory creates the streams with memory storage at the service's first start. All messages
 	// are then lost when NATS stops.
 	InMemory bool
+}
+
+// HostOptions configures a Host. The function fields supply the service-specific behavior.
+type HostOptions[O Owner[O]] struct {
+	Options
+	Service string // retry or dlq
 
 	// NewOwner returns the service logic for a shard whose ledger (log and state) is about to be
 	// opened.
 	NewOwner func() O
-	// ShardSubject is the subject prefix of requests to a shard's owner. It is followed by
-	// <shard>.<verb>.
-	ShardSubject string
-	// Serve adds the endpoints of an open shard. They are removed when the shard closes.
-	Serve func(shard *Shard[O]) ([]*mesh.Subscription, error)
+	// Requests returns the requests that each open shard serves.
+	Requests func() []Endpoint[O]
 	// Attach, if not nil, starts background work for a shard that has opened. The returned function,
 	// which may be nil, must end that work and wait for it. It is called before a planned close, and
 	// again with an ended context after any close.
 	Attach func(shard *Shard[O]) (detach func(ctx context.Context))
-	// QueuesSubject is the subject that lists queues.
-	QueuesSubject string
-	// ExecutionsSubject is the subject that sums queues by execution (pipeline run).
-	//
+	// Queues and Executions are the service's operations that list its queues, and sum them by execution.
+	Queues     protocol.Operation[protocol.QueuesRequest, protocol.QueuesPage]
+	Executions protocol.Operation[protocol.ExecutionsRequest, protocol.ExecutionCountsPage]
 	// Fill is called for each queue in the queue and execution listings. It stores idle, the number
 	// of messages that are not being transferred to another service, in the field of info that this
 	// service reports, such as Delayed or Dead.
-	ExecutionsSubject string
-	Fill              func(info *protocol.QueueInfo, idle int64)
+	Fill func(info *protocol.QueueInfo, idle int64)
 	// Gauge is the name of the gauge that counts the service's messages in protocol.Stats.
 	Gauge string
 	// Overdue returns how long the owner's oldest message has been past its due time. It is nil for
@@ -103,10 +103,6 @@ type Host[O Owner[O]] struct {
 	started  chan struct{} // closed when Start has returned; nil before Start
 	cancel   context.CancelFunc
 	stopping bool
-
-	end  sync.Once
-	done chan struct{}
-	err  error
 }
 
 // NewHost returns a host that is idle until Start. It returns INVALID_NAME or INVALID_ARGS if the
@@ -128,7 +124,7 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, o.Logger)
-	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
+	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter()}, nil
 }
 
 // Gate returns the mesh's format level as this instance knows it.
@@ -160,10 +156,10 @@ func (h *Host[O]) Start(ctx context.Context, endpoints func() error) error {
 }
 
 func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error) {
-	if h.Conn, err = h.connect(ctx, h.o.Mesh); err != nil {
+	if h.Conn, err = h.stop.Connect(ctx, h.o.Mesh); err != nil {
 		return err
 	}
-	conn, err := h.connect(ctx, ledgerConnOptions(h.o.Mesh))
+	conn, err := h.stop.Connect(ctx, ledgerConnOptions(h.o.Mesh))
 	if err != nil {
 		return err
 	}
@@ -172,7 +168,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 		return err
 	}
 	member, err := upgrade.Join(ctx, h.Conn, upgrade.Options{
-		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Gate: h.gate, OnUnsupported: h.finish, AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Gate: h.gate, OnUnsupported: h.stop.End, AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 	})
 	if err != nil {
 		return err
@@ -189,7 +185,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	_ = h.Routers.lookup(ctx, js) // so that the first requests cover remote brokers; repeated in the background
 	h.startBackground(js)
 	h.stop.Add("endpoints", h.Mesh.Stop)
-	err = mesh.BroadcastEndpoint(h.Mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {
+	err = mesh.Handle(h.Mesh, protocol.OpReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {
 		return h.ready(), nil
 	})
 	if err != nil {
@@ -224,24 +220,15 @@ func (h *Host[O]) Stop(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	err := h.stop.Stop(ctx)
-	h.finish(err)
-	return err
-}
-
-func (h *Host[O]) finish(err error) {
-	h.end.Do(func() {
-		h.err = err
-		close(h.done)
-	})
+	return h.stop.Stop(ctx)
 }
 
 // Done returns a channel that is closed when the host has stopped, or must be stopped because the mesh's
 // format level was raised beyond this version's.
-func (h *Host[O]) Done() <-chan struct{} { return h.done }
+func (h *Host[O]) Done() <-chan struct{} { return h.stop.Done() }
 
 // Err returns the error with which Done was closed. It must only be called after Done is closed.
-func (h *Host[O]) Err() error { return h.err }
+func (h *Host[O]) Err() error { return h.stop.Err() }
 
 // Total returns the number of the service's shards across all instances.
 func (h *Host[O]) Total() int { return h.leases.Total() }
@@ -249,26 +236,7 @@ func (h *Host[O]) Total() int { return h.leases.Total() }
 // Go calls run in a goroutine, with a context that ends when the host stops. Stop waits for run to
 // return. Go must only be called from the function that is passed to Start.
 func (h *Host[O]) Go(name string, run func(ctx context.Context, log *slog.Logger)) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { run(ctx, h.o.Logger) })
-	h.stop.Add(name, func(context.Context) error {
-		cancel()
-		running.Wait()
-		return nil
-	})
-}
-
-func (h *Host[O]) connect(ctx context.Context, o mesh.ConnectOptions) (*nats.Conn, error) {
-	conn, err := mesh.Connect(ctx, o)
-	if err != nil {
-		return nil, err
-	}
-	h.stop.Add("connection", func(context.Context) error {
-		conn.Close()
-		return nil
-	})
-	return conn, nil
+	h.stop.Go(name, func(ctx context.Context) { run(ctx, h.o.Logger) })
 }
 
 // ledgerConnOptions returns the options for the ledgers' connection. It disables the reconnect
@@ -302,25 +270,18 @@ func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 // startBackground starts the goroutines that discover the router shards and report load. They run
 // until the host stops.
 func (h *Host[O]) startBackground(js jetstream.JetStream) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var tasks sync.WaitGroup
-	tasks.Go(func() {
+	h.stop.Go("discovery", func(ctx context.Context) {
 		if err := h.Routers.Discover(ctx, js); err == nil {
 			h.Owned.Wake()
 		}
 	})
-	tasks.Go(func() {
+	h.stop.Go("load reports", func(ctx context.Context) {
 		load := protocol.Load{Service: h.o.Service, Instance: h.o.Instance, MemoryLimit: quota.MemoryLimit()}
 		h.loads.Run(ctx, h.Conn, h.o.Logger, func() {
 			if err := reportLoad(ctx, &h.Owned, h.Conn, load); err != nil {
 				h.o.Logger.Debug("failed to report load", "error", err)
 			}
 		})
-	})
-	h.stop.Add("background", func(context.Context) error {
-		cancel()
-		tasks.Wait()
-		return nil
 	})
 }
 
@@ -334,14 +295,14 @@ func (h *Host[O]) closeLedgers(ctx context.Context) error {
 func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
 		jslog.ServeStorage(h.Mesh),
-		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
+		mesh.Handle(h.Mesh, protocol.OpStats, h.stats),
 		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service, h.leases.Total()).Find),
-		mesh.BroadcastEndpoint(h.Mesh, "executions", h.o.ExecutionsSubject, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+		mesh.Handle(h.Mesh, h.o.Executions, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
 			page, err := Executions(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
 		}),
-		mesh.BroadcastEndpoint(h.Mesh, "queues", h.o.QueuesSubject, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+		mesh.Handle(h.Mesh, h.o.Queues, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
 			page, err := Queues(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
@@ -356,7 +317,7 @@ func (h *Host[O]) ready() protocol.Ready {
 	}
 	return protocol.Ready{
 		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,
-		Version: h.o.Version, Shards: h.leases.Owned(),
+		Version: h.o.Version, ShardCoverage: h.leases.Coverage(),
 	}
 }
 

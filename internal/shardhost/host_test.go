@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -69,15 +68,11 @@ func must(t *testing.T, err error) {
 func startHost(t *testing.T, m *shardhosttest.Mesh) (h *host) {
 	t.Helper()
 	h, err := shardhost.NewHost(shardhost.HostOptions[*owner]{
-		Service: "dlq", Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true, Gauge: "messages_dead",
-		ShardSubject: protocol.SubjectDLQShard, QueuesSubject: protocol.SubjectDLQQueues, ExecutionsSubject: protocol.SubjectDLQExecutions,
+		Service: "dlq", Options: shardhost.Options{Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true}, Gauge: "messages_dead",
+		Queues: protocol.OpDLQQueues, Executions: protocol.OpDLQExecutions,
 		NewOwner: func() *owner { return &owner{} },
 		Fill:     func(info *protocol.QueueInfo, idle int64) { info.Dead = idle },
-		Serve: func(s *shard) ([]*mesh.Subscription, error) {
-			var served shardhost.Subscriptions
-			served.Add(shardhost.Serve(h, s, nameRequest))
-			return served.All, served.Err()
-		},
+		Requests: func() []shardhost.Endpoint[*owner] { return []shardhost.Endpoint[*owner]{nameRequest} },
 	})
 	must(t, err)
 	must(t, h.Start(meshtest.Context(t), func() error { return nil }))
@@ -135,12 +130,12 @@ func TestHost_ReportsSumOfShards(t *testing.T) {
 	store(t, shards[0], "/queue/e/a", "12")
 	store(t, shards[1], "/queue/e/a", "123")
 
-	page := request[protocol.QueuesPage](t, m, protocol.SubjectDLQQueues, protocol.QueuesRequest{Limit: 1})
+	page := request[protocol.QueuesPage](t, m, protocol.OpDLQQueues.Subject, protocol.QueuesRequest{Limit: 1})
 	wantEqual(t, "queues", page.Queues, []protocol.QueueInfo{
 		{Queue: "/queue/e/a", Execution: "e", Route: "a", Dead: 2, Bytes: 5, Counters: map[string]uint64{protocol.CountPublished: 2}},
 	})
 	wantEqual(t, "More", page.More, true)
-	stats := request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{})
+	stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
 	wantEqual(t, "gauges", stats.Gauges, map[string]float64{
 		"messages_dead": 3, "messages_in_handover": 0, "stored_bytes": 6, "queues": 3, "shards": 2, "overdue_seconds": 0,
 	})
@@ -163,10 +158,10 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 	store(t, stale, "/queue/e/a", "1")
 
 	held := protocol.ShardCoverage{Shards: []string{"dlq-00", "dlq-01"}, Total: 2}
-	queues := request[protocol.QueuesPage](t, m, protocol.SubjectDLQQueues, protocol.QueuesRequest{})
+	queues := request[protocol.QueuesPage](t, m, protocol.OpDLQQueues.Subject, protocol.QueuesRequest{})
 	wantEqual(t, "coverage of queues", queues.ShardCoverage, held)
 	wantEqual(t, "queues", len(queues.Queues), 0)
-	executions := request[protocol.ExecutionCountsPage](t, m, protocol.SubjectDLQExecutions, protocol.ExecutionsRequest{})
+	executions := request[protocol.ExecutionCountsPage](t, m, protocol.OpDLQExecutions.Subject, protocol.ExecutionsRequest{})
 	wantEqual(t, "coverage of executions", executions.ShardCoverage, held)
 	for _, verb := range []string{nameRequest.Verb, protocol.VerbAudit} {
 		_, err := mesh.Request[json.RawMessage](ctx, m.Conn, protocol.SubjectDLQShard+name+"."+verb, protocol.Empty{})
@@ -182,7 +177,7 @@ func TestHost_IsReadyOnceRouterHasStarted(t *testing.T) {
 	t.Parallel()
 	m := shardhosttest.Start(t)
 	h := startHost(t, m)
-	ready := func() bool { return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready }
+	ready := func() bool { return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready }
 	wantEqual(t, "readiness without a router", ready(), false)
 	m.StartRouter(2)
 	meshtest.Eventually(t, "ready", ready)
@@ -226,7 +221,7 @@ func TestHistorySearcher_ListsFilteredSubscriptions(t *testing.T) {
 		return s
 	}
 	early, late := time.Unix(1, 0), time.Now().Add(time.Hour)
-	serve(t, m, protocol.SubjectSubscription, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
+	serve(t, m, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
 		subscription("reached", 2, early), subscription("filtered", 2, early), subscription("late", 2, late),
 		subscription("mixed", 2, early), subscription("mixed", 1, early),
 	}})
@@ -236,20 +231,14 @@ func TestHistorySearcher_ListsFilteredSubscriptions(t *testing.T) {
 	}
 }
 
-func TestQueryRouterShards_ReportsBrokersOfUnownedShard(t *testing.T) {
+func TestQueryRouterShards_ReportsUnownedShard(t *testing.T) {
 	t.Parallel()
 	m := shardhosttest.Start(t)
-	query := func() []protocol.BrokerDLQPage {
-		replies, err := shardhost.QueryRouterShards[protocol.BrokerDLQPage](meshtest.Context(t), m.Conn, shardhost.NewRouterShards(2), "", "list", protocol.Empty{})
-		must(t, err)
-		return replies
-	}
-	serve(t, m, protocol.SubjectRouterShard+"router-01.list", protocol.BrokerDLQPage{Total: 3})
-	wantEqual(t, "replies without a registry", query(), []protocol.BrokerDLQPage{{Total: 3}})
-	serve(t, m, protocol.SubjectConfig, protocol.StoredConfig{Placement: protocol.Placement{Brokers: []protocol.PlacedBroker{{Name: "rabbit"}}}})
-	if got := query(); len(got) != 2 || !strings.Contains(fmt.Sprint(got[1].UnavailableBrokers), "rabbit") {
-		t.Errorf("got %+v, want a second reply that lists rabbit as unavailable", got)
-	}
+	serve(t, m, protocol.SubjectRouterShard+"router-01.list", protocol.DLQPage{Total: 3})
+	replies, missing, err := shardhost.QueryRouterShards[protocol.DLQPage](meshtest.Context(t), m.Conn, shardhost.NewRouterShards(2), "", "list", protocol.Empty{})
+	must(t, err)
+	wantEqual(t, "replies", replies, []protocol.DLQPage{{}, {Total: 3}})
+	wantEqual(t, "code", protocol.CodeOf(missing.Err()), protocol.CodeUnavailable)
 }
 
 // Host.Stop stops the endpoints before the lease manager, so the manager may still open a shard in

@@ -42,47 +42,27 @@ func Queues[O Owner[O]](ctx context.Context, shards []*Shard[O], q protocol.Queu
 	if err != nil {
 		return page, err
 	}
-	// Sort here to avoid blocking the shards' goroutines.
-	page.Shards, page.Queues = covered, slices.Concat(found...)
-	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
-	page.Queues = mergeQueueInfos(page.Queues)
-	limit := q.Limit
-	if limit <= 0 {
-		limit = defaultQueues
-	}
-	if len(page.Queues) > limit {
-		page.Queues, page.More = page.Queues[:limit:limit], true
-	}
-	for i := range page.Queues {
-		info := &page.Queues[i]
-		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
-		info.Topic = scope.SubscribedTopic(info.Queue)
-	}
+	page = PageOfQueues(slices.Concat(found...), q.Limit)
+	page.Shards = covered
 	return page, nil
 }
 
-// mergeQueueInfos merges adjacent entries for the same queue. infos must be sorted by queue.
-func mergeQueueInfos(infos []protocol.QueueInfo) []protocol.QueueInfo {
-	folded := infos[:0]
+// PageOfQueues sorts and merges the queues of an instance's shards, and returns the first limit of them.
+func PageOfQueues(infos []protocol.QueueInfo, limit int) (page protocol.QueuesPage) {
+	slices.SortFunc(infos, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
 	for _, info := range infos {
-		last := len(folded) - 1
-		if last < 0 || folded[last].Queue != info.Queue {
-			folded = append(folded, info)
+		if n := len(page.Queues); n > 0 && page.Queues[n-1].Queue == info.Queue {
+			page.Queues[n-1].Add(&info)
 			continue
 		}
-		sum := &folded[last]
-		sum.Delayed += info.Delayed
-		sum.Dead += info.Dead
-		sum.InHandover += info.InHandover
-		sum.Bytes += info.Bytes
-		for name, n := range info.Counters {
-			if sum.Counters == nil {
-				sum.Counters = map[string]uint64{}
-			}
-			sum.Counters[name] += n
+		if page.More = len(page.Queues) == cmp.Or(max(limit, 0), defaultQueues); page.More {
+			break
 		}
+		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
+		info.Topic = scope.SubscribedTopic(info.Queue)
+		page.Queues = append(page.Queues, info)
 	}
-	return folded
+	return page
 }
 
 func queuesOf[O Owner[O]](owner O, req protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) []protocol.QueueInfo {

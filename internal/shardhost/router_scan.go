@@ -16,7 +16,7 @@ import (
 )
 
 // Verbs under protocol.SubjectRouterShard for the methods of triage.Source. They cover the dead letters
-// that the shard's queues have on remote brokers, and need the feature format.DLQTriage.
+// that the shard's queues have on remote brokers.
 const (
 	VerbDLQSearch = "dlq-search"
 	VerbDLQCauses = "dlq-causes"
@@ -29,10 +29,16 @@ const DLQScanTimeout = 20 * time.Second
 // ScanRouterShard sends one request to the owner of a router shard. It returns TIMEOUT if the request
 // may have taken effect although there is no reply.
 //
+// A direct request has no budget; see protocol.DLQSearchRequest.
+//
 // If the shard has no owner, it returns the zero reply and a reason for each remote broker of the mesh.
 // A mesh without remote brokers therefore needs no router.
-func ScanRouterShard[R any](ctx context.Context, conn *nats.Conn, shard, verb string, q any) (reply R, unavailable []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, DLQScanTimeout)
+func ScanRouterShard[R any](ctx context.Context, conn *nats.Conn, shard, verb string, direct bool, q any) (reply R, unavailable []string, err error) {
+	timeout := DLQScanTimeout
+	if direct {
+		timeout = BrokerRequestTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	reply, err = mesh.Request[R](ctx, conn, protocol.SubjectRouterShard+shard+"."+verb, q)
 	if !mesh.IsNoResponders(err) {

@@ -1,6 +1,7 @@
 package shardhost
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -27,16 +29,12 @@ func NewRouterShards(total int) *RouterShards {
 
 // Discover blocks until the number of router shards is known or ctx ends.
 func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) error {
-	ticker := time.NewTicker(discoverInterval)
-	defer ticker.Stop()
 	for {
 		err := l.lookup(ctx, js)
 		if l.Known() {
 			return nil
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !mesh.Sleep(ctx, discoverInterval) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}
@@ -55,12 +53,14 @@ func (l *RouterShards) lookup(ctx context.Context, js jetstream.JetStream) error
 func (l *RouterShards) Known() bool { return l.total.Load() > 0 }
 
 // All returns the names of all router shards. It is empty until their number is known.
-func (l *RouterShards) All() []string {
-	all := make([]string, l.total.Load())
-	for i := range all {
-		all[i] = shardmap.Name("router", i)
+func (l *RouterShards) All() []string { return shardmap.Names("router", int(l.total.Load())) }
+
+// Select returns the shard of a queue, or else that of a topic, or else all shards.
+func (l *RouterShards) Select(queue, topic string) []string {
+	if queue+topic == "" || !l.Known() {
+		return l.All()
 	}
-	return all
+	return []string{l.ForQueue(cmp.Or(queue, topic+"::"))}
 }
 
 // ForQueue returns the name of the queue's router shard. Known must be true.

@@ -76,3 +76,12 @@ func ServiceOf(ledger string) string {
 	}
 	return ledger
 }
+
+// Names returns the names of all shards of a service that has total shards.
+func Names(service string, total int) []string {
+	names := make([]string, total)
+	for i := range names {
+		names[i] = Name(service, i)
+	}
+	return names
+}

@@ -1,6 +1,7 @@
 package triage
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -8,8 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -65,6 +65,9 @@ func (s Sources) Search(ctx context.Context, q protocol.DLQSearchRequest) (proto
 	if err == nil {
 		q.Limit, err = checkLimit(q.Limit, DefaultPage, MaxPage)
 	}
+	if sel := q.Selector; q.Direct && (len(sel.MessageIDs) > 1 || sel.Cause+sel.Error+sel.Search+sel.Task != "" || len(sel.Filter) > 0 || !sel.Since.IsZero() || !sel.Until.IsZero()) {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "a direct search selects only by queue, topic, execution and one message id: omit direct")
+	}
 	if err != nil {
 		return protocol.DLQSearchPage{}, err
 	}
@@ -81,7 +84,7 @@ func (s Sources) Search(ctx context.Context, q protocol.DLQSearchRequest) (proto
 		return searchNext(ctx, at, search)
 	}
 	names := at.names()
-	pages, err := fanOut(ctx, names, search)
+	pages, err := mesh.FanOut(names, func(name string) (Page, error) { return search(ctx, name) })
 	if err != nil {
 		return protocol.DLQSearchPage{}, err
 	}
@@ -123,6 +126,7 @@ func mergePages(pages []Page, limit int) (merged protocol.DLQSearchPage, used []
 	merged.DeadLetters, used = []protocol.DeadLetter{}, make([]int, len(pages))
 	for i := range pages {
 		merged.UnavailableBrokers = union(merged.UnavailableBrokers, pages[i].UnavailableBrokers)
+		merged.Total, merged.Unsupported = merged.Total+pages[i].Total, cmp.Or(merged.Unsupported, pages[i].Unsupported)
 	}
 	for remaining := MaxPageBytes; len(merged.DeadLetters) < limit; {
 		oldest, oldestAt := -1, time.Time{}
@@ -168,7 +172,7 @@ func (s Sources) Causes(ctx context.Context, q protocol.DLQCausesRequest) (proto
 		return protocol.DLQCausesReply{}, err
 	}
 	names := at.names()
-	parts, err := fanOut(ctx, names, func(ctx context.Context, name string) (protocol.DLQCausesReply, error) {
+	parts, err := mesh.FanOut(names, func(name string) (protocol.DLQCausesReply, error) {
 		return s[name].Causes(ctx, protocol.DLQCausesRequest{Selector: q.Selector, After: at[name], Limit: MaxCauses})
 	})
 	if err != nil {
@@ -264,19 +268,6 @@ func (c cursor) String() string {
 	}
 	raw, _ := json.Marshal(map[string]string(c)) //nolint:errchkjson // a map of strings always encodes
 	return base64.RawURLEncoding.EncodeToString(raw)
-}
-
-// fanOut calls request concurrently for each name and returns the replies in the same order.
-func fanOut[R any](ctx context.Context, names []string, request func(context.Context, string) (R, error)) ([]R, error) {
-	replies := make([]R, len(names))
-	group, ctx := errgroup.WithContext(ctx)
-	for i, name := range names {
-		group.Go(func() (err error) {
-			replies[i], err = request(ctx, name)
-			return err
-		})
-	}
-	return replies, group.Wait()
 }
 
 // EncodedSize returns the number of bytes that a dead letter adds to a reply.

@@ -86,7 +86,7 @@ func (c *Coordinator) Finalize(ctx context.Context, _ protocol.FinalizeRequest) 
 			return reply, unavailable(err)
 		case r.Level == target:
 			// An instance that misses this request reads the level within refreshInterval.
-			_, _ = mesh.GatherUntil(ctx, c.js.Conn(), subjectReport, reportRequest{Level: target}, c.known, func(all []report) bool { return len(all) >= len(s.Instances) })
+			_, _, _ = mesh.Gather(ctx, c.js.Conn(), subjectReport, reportRequest{Level: target}, mesh.AtLeast[report](len(s.Instances), c.known))
 			return reply, nil
 		}
 	}
@@ -104,12 +104,13 @@ func (c *Coordinator) survey(ctx context.Context) (*layout.Record, protocol.Upgr
 			return nil, protocol.UpgradeStatus{}, unavailable(err)
 		}
 	}
-	reports, err := mesh.GatherWhile(ctx, c.js.Conn(), subjectReport, reportRequest{Level: r.Level}, func(reports []report) time.Duration {
-		if len(unresponsive(leased, reports)) > 0 {
-			return c.known
+	members := mesh.Members[report]{Timeout: c.known, Linger: c.idle, Missing: func(reports []report) (missing mesh.Missing) {
+		for _, i := range unresponsive(leased, reports) {
+			missing = append(missing, i.Instance)
 		}
-		return c.idle
-	})
+		return missing
+	}}
+	reports, _, err := mesh.Gather(ctx, c.js.Conn(), subjectReport, reportRequest{Level: r.Level}, members)
 	if err := cmp.Or(err, ctx.Err()); err != nil { // the list may be incomplete
 		return nil, protocol.UpgradeStatus{}, unavailable(err)
 	}
@@ -178,9 +179,9 @@ func newStatus(level int, reports []report, missing []protocol.UpgradeInstance) 
 func nextStep(s *protocol.UpgradeStatus, isMixed bool) string {
 	switch {
 	case len(s.Blockers) > 0:
-		return "upgrade the remaining instances, then run `waybill upgrade finalize`"
+		return "upgrade the remaining instances, then run `waybill mesh upgrade finalize`"
 	case s.TargetLevel > s.Level:
-		return fmt.Sprintf("run `waybill upgrade finalize` to raise the level to %d; a rollback is not possible afterwards", s.TargetLevel)
+		return fmt.Sprintf("run `waybill mesh upgrade finalize` to raise the level to %d; a rollback is not possible afterwards", s.TargetLevel)
 	case isMixed:
 		return "nothing to finalize; the instances run different versions, and none supports a higher level"
 	default:

@@ -65,7 +65,7 @@ type Options struct {
 	Logger     *slog.Logger // nil discards logs
 }
 
-// Member reports an instance's version to `waybill upgrade status`, and keeps the instance's format.Gate at
+// Member reports an instance's version to `waybill mesh upgrade status`, and keeps the instance's format.Gate at
 // the mesh's format level.
 type Member struct {
 	o      Options

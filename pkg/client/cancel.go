@@ -15,7 +15,7 @@ import (
 )
 
 // ErrMessageCancelled is wrapped by the context.Cause of a handler's context when an operator cancels
-// the message with `waybill cancel`. The message is then neither retried nor dead-lettered, whatever the
+// the message with `waybill message cancel`. The message is then neither retried nor dead-lettered, whatever the
 // handler returns.
 var ErrMessageCancelled = errors.New("the message was cancelled")
 

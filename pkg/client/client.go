@@ -374,7 +374,7 @@ func requestError(ctx context.Context, subject string, err error) error {
 	case protocol.CodeOf(err) != "":
 		return err
 	case errors.Is(err, nats.ErrNoResponders):
-		return protocol.Errorf(protocol.CodeUnavailable, "no service is available for %s (check `waybill stats` or run `waybill up`)", subject)
+		return protocol.Errorf(protocol.CodeUnavailable, "no service is available for %s (check `waybill mesh stats` or run `waybill up`)", subject)
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case errors.Is(err, nats.ErrTimeout), errors.Is(err, context.DeadlineExceeded):

@@ -250,7 +250,7 @@ func ExampleClient_Enqueue() {
 	}
 	defer c.Close(ctx)
 
-	if _, err := c.Define(ctx, "mail", client.QueueConfig{Concurrency: 4, MaxRetries: 5}); err != nil {
+	if _, err := c.Define(ctx, "mail", client.QueueConcurrency(4), client.MaxRetries(5)); err != nil {
 		log.Fatal(err)
 	}
 	if _, err := c.Enqueue(ctx, "mail", "mail::send", []byte(`{"to":"ada"}`)); err != nil {

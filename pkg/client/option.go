@@ -41,27 +41,13 @@ type options struct {
 type workOptions struct {
 	name        string
 	concurrency *int // nil uses the mesh's default
-	maxRetries  int
-	backoff     time.Duration
-	timeout     time.Duration
-
-	backoffType   protocol.BackoffType
-	backoffMax    time.Duration
-	backoffJitter protocol.Jitter
-
-	kind         protocol.QueueType
-	concurrent   bool
-	onDeadLetter protocol.OnDeadLetter
-	maxPriority  uint8
-	limits       protocol.RateLimits
+	queue       []QueueOption
 
 	// Options of topic subscriptions.
 	execution  string
 	observerID string
 	group      string
 	filters    json.RawMessage
-	config     queueConfig
-	retention  protocol.Retention
 }
 
 type handleOptions struct {
@@ -81,7 +67,7 @@ type NameOption string
 
 // Name sets the name shown in listings. With Connect it names the client (default host/program),
 // and with Work the subscription (default the route). If a client has an explicit name, each
-// message that it publishes carries the name, and `waybill history` shows it as the publisher.
+// message that it publishes carries the name, and `waybill message history` shows it as the publisher.
 func Name(name string) NameOption { return NameOption(name) }
 
 func (n NameOption) connect(o *options) error {
@@ -165,43 +151,4 @@ func (n ConcurrencyOption) handle(o *handleOptions) error {
 	}
 	o.concurrency = int(n)
 	return nil
-}
-
-// MaxRetries sets the number of failed attempts after which a message is dead-lettered. It includes
-// the first attempt, so n must be at least 1. The default is protocol.DefaultMaxRetries, unless the
-// queue's broker is configured with another default.
-func MaxRetries(n int) WorkOption {
-	return workFunc(func(o *workOptions) error {
-		if n < 1 || n > protocol.MaxMaxRetries {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid max_retries %d: must be 1 to %d (it includes the first attempt)", n, protocol.MaxMaxRetries)
-		}
-		o.maxRetries = n
-		return nil
-	})
-}
-
-// durationOption returns an option that calls set, or fails if d is below the protocol's resolution of one
-// millisecond. name describes the option in the error.
-func durationOption(name string, d time.Duration, set func(*workOptions)) WorkOption {
-	return workFunc(func(o *workOptions) error {
-		if d < time.Millisecond {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %v: must be at least 1ms", name, d)
-		}
-		set(o)
-		return nil
-	})
-}
-
-// Backoff sets the delay before the second attempt. BackoffType, BackoffMax and BackoffJitter
-// determine the later delays, which double by default. The resolution and minimum are one
-// millisecond. The default is protocol.DefaultBackoffMs.
-func Backoff(d time.Duration) WorkOption {
-	return durationOption("backoff", d, func(o *workOptions) { o.backoff = d })
-}
-
-// Timeout limits the duration of an attempt, measured from when the mesh sends the delivery. On
-// expiry, the handler's context is canceled and the attempt fails. The resolution and minimum are
-// one millisecond. The default is protocol.DefaultTimeoutMs.
-func Timeout(d time.Duration) WorkOption {
-	return durationOption("timeout", d, func(o *workOptions) { o.timeout = d })
 }

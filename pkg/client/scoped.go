@@ -40,11 +40,11 @@ func (c *Client) SubscribeTo(ctx context.Context, name string, identity scope.Su
 		return c.Work(ctx, execution, route, h, opts...)
 	}
 	opts = append([]WorkOption{InExecution(identity.Execution)}, opts...)
-	spec, err := newSpec(h, opts)
-	if err != nil {
-		return nil, err
+	var o workOptions
+	for _, opt := range opts {
+		_ = opt.work(&o) // Observe and Listen report an invalid option
 	}
-	if spec.ObserverID != "" || spec.Group != "" {
+	if o.observerID != "" || o.group != "" {
 		return c.Observe(ctx, name, h, opts...)
 	}
 	return c.Listen(ctx, name, h, opts...)

@@ -301,6 +301,7 @@ func (p *session) start() error {
 		p.subject(protocol.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
 		p.subject(protocol.VerbInFlight): p.onInFlightRequest,
 		p.subject(protocol.VerbCancel):   p.onCancelSignal,
+		p.subject(protocol.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)

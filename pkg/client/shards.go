@@ -19,7 +19,7 @@ const shardInfoTTL = 10 * time.Minute
 // pollTimeout limits a request for the routers' state, which delays the publish that sends it.
 const pollTimeout = 250 * time.Millisecond
 
-var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill stats` or run `waybill up`)")
+var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill mesh stats` or run `waybill up`)")
 
 // shardInfo holds the shard count and clock reading from a router, and the local time at which they
 // arrived.
@@ -80,7 +80,7 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 	if info := s.cached(); info != nil {
 		return info, nil
 	}
-	const timedOut = "no router replied in time; the message was not sent (check `waybill stats`)"
+	const timedOut = "no router replied in time; the message was not sent (check `waybill mesh stats`)"
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	select {

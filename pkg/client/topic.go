@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -105,7 +106,7 @@ func (e inactiveError) Error() string {
 }
 
 func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
-	spec, err := newSpec(h, opts)
+	spec, err := newSpec(kind, h, opts)
 	if err != nil {
 		return spec, err
 	}
@@ -113,15 +114,10 @@ func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (
 	if spec.Topic, err = scope.Topic(topic); err != nil {
 		return spec, err
 	}
-	if err := rejectObserverOptions(&spec); kind == protocol.KindListen && err != nil {
-		return spec, err
+	if kind == protocol.KindListen && (spec.MaxRetries != 0 || spec.ObserverID+spec.Group != "") {
+		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, ObserverID and ConsumerGroup do not apply to Listen, which is not durable: omit them or use Observe")
 	}
-	hasBackoff := spec.BackoffMs != 0 || spec.BackoffType != "" || spec.BackoffMaxMs != 0 || spec.BackoffJitter != ""
-	if kind == protocol.KindListen && (spec.MaxRetries != 0 || hasBackoff || spec.ObserverID+spec.Group != "") {
-		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, the Backoff options, ObserverID and ConsumerGroup do not apply to Listen, which is not durable: omit them or use Observe")
-	}
-	err = moveBackoffType(&spec)
-	return spec, err
+	return spec, nil
 }
 
 // ObserverID sets the id of an observer's durable queue. Only one worker can hold an id at a time.
@@ -161,3 +157,17 @@ func (w *Worker) ObserverID() string { return w.spec.ObserverID }
 // Dispose is an alias for Stop. No messages are delivered after it returns. An observer's id is
 // released, and its queue remains and keeps receiving the topic for the retention period.
 func (w *Worker) Dispose(ctx context.Context) error { return w.Stop(ctx) }
+
+// Filter delivers only the messages that match f to an observer; see package filter for the syntax.
+// Other messages are acknowledged without calling the handler. By default all messages are
+// delivered.
+func Filter(f string) WorkOption {
+	return workFunc(func(o *workOptions) error {
+		compiled, err := filter.Compile([]byte(f))
+		if err != nil || compiled.MatchesAll() {
+			return err
+		}
+		o.filters, err = compiled.MarshalJSON()
+		return err
+	})
+}

@@ -89,19 +89,18 @@ func workSpec(execution, route string, h Handler, opts []WorkOption) (protocol.S
 
 // routeSpec is like newSpec, but rejects the options that apply only to topics.
 func routeSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
-	spec, err := newSpec(h, opts)
+	spec, err := newSpec(protocol.KindWork, h, opts)
 	if err != nil {
 		return spec, err
 	}
 	if spec.ObserverID+spec.Group+spec.Execution != "" {
 		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "ObserverID, ConsumerGroup and InExecution apply only to topic subscriptions: omit them from Work")
 	}
-	err = rejectObserverOptions(&spec)
-	return spec, err
+	return spec, nil
 }
 
 // newSpec validates h and converts opts to a subscription spec.
-func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
+func newSpec(kind protocol.Kind, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 	none := protocol.SubscriptionSpec{}
 	if h == nil {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "the handler is nil")
@@ -112,37 +111,20 @@ func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 			return none, err
 		}
 	}
-	if o.concurrent {
-		if o.kind == protocol.TypeFIFO {
-			return none, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
-		}
-		o.kind = protocol.TypeConcurrent
+	if o.filters != nil && kind != protocol.KindObserve {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "Filter applies only to Observe: omit it")
 	}
-	if err := protocol.CheckBackoff(o.backoff.Milliseconds(), o.backoffType, o.backoffMax.Milliseconds(), o.backoffJitter); err != nil {
-		return none, err
-	}
+	queue, err := subscriptionOptions(kind, o.queue)
 	return protocol.SubscriptionSpec{
 		Name: o.name, Execution: o.execution, ObserverID: o.observerID, Group: o.group,
-		Concurrency: o.concurrency, MaxRetries: o.maxRetries,
-		BackoffMs: o.backoff.Milliseconds(), TimeoutMs: o.timeout.Milliseconds(),
-		BackoffType: o.backoffType, BackoffMaxMs: o.backoffMax.Milliseconds(), BackoffJitter: o.backoffJitter,
-		Type: o.kind, OnDeadLetter: o.onDeadLetter, MaxPriority: o.maxPriority, RateLimits: o.limits,
-		Filters: o.filters, QueueConfig: o.config.raw(), Retention: o.retention,
-	}, nil
+		Concurrency: o.concurrency, Filters: o.filters, QueueOptions: queue,
+	}, err
 }
 
 // isFIFO reports whether the worker requested FIFO order or inherited it from its queue.
 func (w *Worker) isFIFO() bool { return w.spec.Type == protocol.TypeFIFO || w.fifo.Load() }
 
-// rejectObserverOptions returns INVALID_ARGS if spec has options that only Observe supports.
-func rejectObserverOptions(spec *protocol.SubscriptionSpec) error {
-	if spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, InitialDelay, VisibilityTimeout and Retention apply only to Observe: omit them")
-	}
-	return nil
-}
-
-// ID returns the subscription id, as shown by `waybill subscription ls`.
+// ID returns the subscription id, as shown by `waybill worker subscriptions`.
 func (w *Worker) ID() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()

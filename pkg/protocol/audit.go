@@ -89,8 +89,8 @@ type AcceptLossRequest struct {
 
 // AcceptLossReply gives the numbers of messages that were accepted.
 type AcceptLossReply struct {
-	Missing    int64 `json:"missing"`
-	Unverified int64 `json:"unverified"`
+	Missing    int64 `json:"missing" audit:"missing"`
+	Unverified int64 `json:"unverified" audit:"unverified"`
 }
 
 // Difference returns In - Out - Stored. A positive result is a shortfall, and a negative result is

@@ -2,9 +2,6 @@ package protocol
 
 import "time"
 
-// SubjectAuditLog lists administrative changes: AuditLogRequest → AuditLogPage. The registry serves it.
-const SubjectAuditLog = Prefix + "registry.audit"
-
 // AuditLogRequest lists audit log entries, newest first. An entry must match every filter that is set.
 type AuditLogRequest struct {
 	// User selects the entries whose Actor is this user, or LocalUser.

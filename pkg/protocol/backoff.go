@@ -1,5 +1,16 @@
 package protocol
 
+// BackoffType determines how the retry delay grows.
+type BackoffType string
+
+// Backoff types. The first delay is backoff_ms, and no delay exceeds backoff_max_ms, which
+// defaults to the larger of one hour and backoff_ms.
+const (
+	BackoffExponential BackoffType = "exponential" // doubles after each failure (the default)
+	BackoffLinear      BackoffType = "linear"      // grows by backoff_ms after each failure
+	BackoffFixed       BackoffType = "fixed"       // stays constant
+)
+
 // Jitter selects how a retry delay is shortened at random, so that messages that failed together
 // are not retried together.
 type Jitter string
@@ -14,22 +25,3 @@ const (
 // JitterSteps is the number of values that a jittered delay can take. It is small because RabbitMQ
 // needs one holding queue for each distinct delay.
 const JitterSteps = 8
-
-// CheckBackoff returns INVALID_ARGS unless the backoff options of one subscription or queue definition
-// are valid. A zero value means that the option is unset.
-func CheckBackoff(baseMs int64, kind BackoffType, maxMs int64, jitter Jitter) error {
-	switch kind {
-	case "", BackoffExponential, BackoffLinear, BackoffFixed:
-	default:
-		return Errorf(CodeInvalidArgs, "invalid backoff_type %.64q: must be %s, %s or %s", kind, BackoffExponential, BackoffLinear, BackoffFixed)
-	}
-	switch jitter {
-	case "", JitterNone, JitterEqual, JitterFull:
-	default:
-		return Errorf(CodeInvalidArgs, "invalid backoff_jitter %.64q: must be %s, %s or %s", jitter, JitterNone, JitterEqual, JitterFull)
-	}
-	if low := max(baseMs, 1); maxMs != 0 && (maxMs < low || maxMs > maxSettingMs) {
-		return Errorf(CodeInvalidArgs, "invalid backoff_max_ms %d: must be from %d to %d, and not less than backoff_ms", maxMs, low, maxSettingMs)
-	}
-	return nil
-}

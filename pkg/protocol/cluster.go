@@ -2,21 +2,9 @@ package protocol
 
 import "time"
 
-const (
-	// SubjectClusterStatus reports the nodes, stores and shard owners: Empty → ClusterStatus. Every
-	// registry replies, so that a hung instance cannot delay the result. Use the first reply.
-	SubjectClusterStatus = Prefix + "cluster.status"
-	// SubjectClusterRemove permanently removes a stopped node from the cluster:
-	// NodeRemoveRequest → Empty. The registry serves it.
-	SubjectClusterRemove = Prefix + "cluster.remove"
-	// SubjectClusterVerify reads and compares the next part of all replicas: VerifyRequest → VerifyReply. The
-	// registry serves it.
-	SubjectClusterVerify = Prefix + "cluster.verify"
-)
-
 // NodeRemoveRequest names the node to remove, as ClusterStatus lists it.
 type NodeRemoveRequest struct {
-	Node string `json:"node"`
+	Node string `json:"node" audit:"node"`
 }
 
 // VerifyRequest is the position of a verification. The zero value starts one.

@@ -2,13 +2,6 @@ package protocol
 
 import "time"
 
-// Subjects for cron schedules, which the registry serves.
-const (
-	SubjectScheduleAdd    = Prefix + "registry.schedule.add"    // ScheduleAddRequest → ScheduleAddReply
-	SubjectSchedules      = Prefix + "registry.schedules"       // SchedulesRequest → SchedulesPage
-	SubjectScheduleRemove = Prefix + "registry.schedule.remove" // ScheduleRemoveRequest → Empty
-)
-
 // Headers of the messages that a cron schedule publishes. They are not reserved, so any publisher can
 // set them.
 const (
@@ -85,7 +78,7 @@ type ScheduleAddReply struct {
 
 // ScheduleRemoveRequest removes a schedule. Its published messages remain.
 type ScheduleRemoveRequest struct {
-	Name  string `json:"name"`
+	Name  string `json:"name" audit:"schedule"`
 	Actor string `json:"actor,omitempty"`
 }
 

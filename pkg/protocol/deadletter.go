@@ -8,18 +8,20 @@ type DLQListRequest struct {
 	Queue     string `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
-	Offset    int    `json:"offset,omitempty"`
-	Limit     int    `json:"limit,omitempty"` // default 50, at most 1,000
+	After     string `json:"after,omitempty"`  // DLQPage.Next of the previous page
+	Offset    int    `json:"offset,omitempty"` // the number of dead letters to skip; the cost grows with it
+	Limit     int    `json:"limit,omitempty"`  // default 50, at most 1,000
 	// Payloads includes payloads in the reply.
 	Payloads bool `json:"payloads,omitempty"`
 }
 
 // DLQPage is the reply to DLQListRequest. It omits headers, and omits payloads unless they were
 // requested; DLQShowRequest returns both. To stay below 1 MiB, a page may hold fewer than Limit
-// dead letters. The next page starts at Offset + len(DeadLetters).
+// dead letters.
 type DLQPage struct {
 	DeadLetters []DeadLetter `json:"dead_letters"`
-	Total       int64        `json:"total"`
+	Total       int64        `json:"total"`          // 0 if After was set
+	Next        string       `json:"next,omitempty"` // empty on the last page
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Their
 	// dead letters are neither listed nor counted.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
@@ -34,7 +36,7 @@ type DLQShowRequest struct {
 // clock of the router that observed the failure.
 type DeadLetter struct {
 	MessageID    string    `json:"message_id"`
-	Queue        string    `json:"queue"`
+	Queue        string    `json:"queue" audit:"queue"`
 	Execution    string    `json:"execution,omitempty"`
 	Route        string    `json:"route,omitempty"`
 	Topic        string    `json:"topic,omitempty"`
@@ -62,7 +64,7 @@ type DeadLetter struct {
 	// Cause is the ID of the dead letter's DLQCause.
 	Cause string `json:"cause,omitempty"`
 	// Edits is the number of times that the payload was edited.
-	Edits uint32 `json:"edits,omitempty"`
+	Edits uint32 `json:"edits,omitempty" audit:"edits"`
 	// OriginalPayload is the payload before the first edit. It is included whenever Headers is.
 	OriginalPayload []byte `json:"original_payload,omitempty"`
 }
@@ -89,11 +91,11 @@ type DLQExistsReply struct {
 // a topic, an execution, or all. Exactly one selector must be set, except that Queue or Topic may
 // narrow MessageID. Dead letters that arrive after the request are not affected.
 type DLQOpRequest struct {
-	MessageID string `json:"message_id,omitempty"`
-	Queue     string `json:"queue,omitempty"`
-	Topic     string `json:"topic,omitempty"`
-	Execution string `json:"execution,omitempty"`
-	All       bool   `json:"all,omitempty"`
+	MessageID string `json:"message_id,omitempty" audit:"message"`
+	Queue     string `json:"queue,omitempty" audit:"queue"`
+	Topic     string `json:"topic,omitempty" audit:"topic"`
+	Execution string `json:"execution,omitempty" audit:"execution"`
+	All       bool   `json:"all,omitempty" audit:"all"`
 	// Actor identifies the requester in the history of redriven messages. It is limited to 128
 	// bytes.
 	Actor string `json:"actor,omitempty"`
@@ -102,10 +104,10 @@ type DLQOpRequest struct {
 // DLQOpReply gives the number of dead letters that were redriven or discarded. A count of 0 is not
 // an error.
 type DLQOpReply struct {
-	Count int64 `json:"count"`
+	Count int64 `json:"count" audit:"count,always"`
 	// Refused is the number of dead letters that were not redriven because their executions are closed or
 	// their unique keys are held. They remain dead letters.
-	Refused int64 `json:"refused,omitempty"`
+	Refused int64 `json:"refused,omitempty" audit:"refused"`
 	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
 	KeyHeld int64 `json:"key_held,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Only

@@ -54,18 +54,18 @@ type DelayedMessage struct {
 // subscribers of a topic, an execution, or all. Exactly one selector must be set. Messages that
 // arrive after the request are not affected.
 type DelayedOpRequest struct {
-	MessageID string `json:"message_id,omitempty"`
-	Queue     string `json:"queue,omitempty"`
-	Topic     string `json:"topic,omitempty"`
-	Execution string `json:"execution,omitempty"`
-	All       bool   `json:"all,omitempty"`
+	MessageID string `json:"message_id,omitempty" audit:"message"`
+	Queue     string `json:"queue,omitempty" audit:"queue"`
+	Topic     string `json:"topic,omitempty" audit:"topic"`
+	Execution string `json:"execution,omitempty" audit:"execution"`
+	All       bool   `json:"all,omitempty" audit:"all"`
 	Actor     string `json:"actor,omitempty"` // identifies the requester in message histories
 }
 
 // DelayedOpReply gives the number of messages that were released or canceled. A count of 0 is not
 // an error.
 type DelayedOpReply struct {
-	Count int64 `json:"count"`
+	Count int64 `json:"count" audit:"count,always"`
 	// InHandover is set when a single message is cancelled. It counts the copies that were skipped
 	// because they are being transferred back to their queues.
 	InHandover int64 `json:"in_handover,omitempty"`

@@ -2,12 +2,6 @@ package protocol
 
 import "encoding/json"
 
-// Subjects of the requests that store dead letters.
-const (
-	SubjectDLQEdit   = Prefix + "dlq.edit"   // DLQEditRequest → DeadLetter
-	SubjectDLQImport = Prefix + "dlq.import" // DLQImportRequest → DLQImportReply
-)
-
 // DLQEditRequest changes the payload of one dead letter. The message keeps its ID, headers, history
 // and original payload. Exactly one of Payload and Patch must be set. The reply is the edited dead
 // letter.

@@ -41,6 +41,12 @@ type DLQSearchRequest struct {
 	// Unordered reads one shard after another instead of merging them by failure time, which is faster
 	// for reading all matches. It must be the same for every page.
 	Unordered bool `json:"unordered,omitempty"`
+	// Direct reads remote brokers from the start of each queue, in the broker's order, instead of indexing the queue
+	// first. It is fast for the first pages of a long queue, and ends after 10,000 dead letters. The selector may
+	// have only a queue, topic or execution, and one message id.
+	Direct bool `json:"direct,omitempty"`
+	// Recent limits a direct search for one message to the remote queues in which a router has recently seen it.
+	Recent bool `json:"recent,omitempty"`
 }
 
 // DLQSearchPage is the reply to DLQSearchRequest. The work and size of one page are bounded, so a
@@ -49,6 +55,10 @@ type DLQSearchRequest struct {
 type DLQSearchPage struct {
 	DeadLetters []DeadLetter `json:"dead_letters"`
 	Next        string       `json:"next,omitempty"`
+	// Total is the number of dead letters in the selected queues. It is set on the first page of a direct search.
+	Total int64 `json:"total,omitempty"`
+	// Unsupported is set if a direct search selects a queue or topic whose broker has no dead letters.
+	Unsupported *Error `json:"unsupported,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be searched, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
@@ -100,6 +110,8 @@ type DLQApplyRequest struct {
 	After    string      `json:"after,omitempty"` // DLQApplyReply.Next of the previous batch
 	Limit    int         `json:"limit"`           // maximum number of dead letters to affect
 	Actor    string      `json:"actor,omitempty"`
+	// Direct is like DLQSearchRequest.Direct, for a selector with one message id.
+	Direct bool `json:"direct,omitempty"`
 	// FailedBefore makes a router skip the dead letters that last failed at or after this time. Unlike
 	// Selector.Until, it does not exclude external messages without a timestamp.
 	FailedBefore time.Time `json:"failed_before,omitzero"`

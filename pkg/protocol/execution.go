@@ -25,26 +25,26 @@ const TombstoneTime = 24 * time.Hour
 // ExecutionCloseRequest closes an execution. With Purge it also discards the execution's messages,
 // even if the execution is already closed. The request is idempotent.
 type ExecutionCloseRequest struct {
-	Execution string `json:"execution"`
-	Purge     bool   `json:"purge,omitempty"`
+	Execution string `json:"execution" audit:"execution"`
+	Purge     bool   `json:"purge,omitempty" audit:"purge"`
 }
 
 // ExecutionReopenRequest makes a closed execution accept publishes again. Discarded messages are
 // not restored.
 type ExecutionReopenRequest struct {
-	Execution string `json:"execution"`
+	Execution string `json:"execution" audit:"execution"`
 }
 
 // Execution describes a closed execution. Once a close request has returned, no shard accepts
 // publishes for it.
 type Execution struct {
 	Execution string         `json:"execution"`
-	State     ExecutionState `json:"state"`
+	State     ExecutionState `json:"state" audit:"state"`
 	ClosedAt  time.Time      `json:"closed_at"`
 	Until     time.Time      `json:"until,omitzero"` // for ExecutionDeleted, when the ID can be reused
 	// Remaining is the number of messages left in all services. It is set only in the reply to a
 	// close request.
-	Remaining int64 `json:"remaining,omitempty"`
+	Remaining int64 `json:"remaining,omitempty" audit:"remaining"`
 	// PartialReason, if set, explains why Remaining may be too low: a broker that holds messages is
 	// unavailable.
 	PartialReason string `json:"partial_reason,omitempty"`

@@ -102,8 +102,8 @@ var reservedFunctions = func() map[string]string {
 // /jobs/NAME and /topic/NAME select only one of the two. A subscriber's queue name or
 // /queue/EXECUTION/ROUTE selects that queue.
 type TargetRequest struct {
-	Queue string `json:"queue,omitempty"`
-	Topic string `json:"topic,omitempty"`
+	Queue string `json:"queue,omitempty" audit:"queue"`
+	Topic string `json:"topic,omitempty" audit:"topic"`
 }
 
 // Target returns the selected name. It returns INVALID_ARGS unless exactly one of Queue and Topic
@@ -124,7 +124,7 @@ type DataRequest struct {
 // RedriveReply gives the number of redriven dead letters. Queue is the requested target.
 type RedriveReply struct {
 	Queue    string `json:"queue"`
-	Redriven int64  `json:"redriven"`
+	Redriven int64  `json:"redriven" audit:"count,always"`
 }
 
 // MessageRequest selects one dead letter of a queue or topic.
@@ -138,7 +138,7 @@ type MessageRequest struct {
 type MessageReply struct {
 	Queue     string `json:"queue"`
 	MessageID string `json:"message_id"`
-	Redriven  int64  `json:"redriven"`
+	Redriven  int64  `json:"redriven" audit:"count,always"`
 }
 
 // TopicSummary describes a named queue or a topic that has subscribers.

@@ -46,10 +46,15 @@ type EnqueueReply struct {
 	ReceiptID string `json:"messageReceiptId"` //nolint:tagliatelle // the field name is part of the function's public contract
 }
 
-// DefineRequest creates or updates a named queue. Config is a partial QueueDefinition; omitted
-// fields take their defaults.
+// DefineRequest sets options of a queue, and creates it if it is a named queue. An omitted option keeps its value,
+// and null resets it.
 type DefineRequest struct {
-	Queue  string          `json:"queue"`
+	// Queue is NAME for a named queue, EXECUTION/ROUTE, */ROUTE for a route in all executions, TOPIC::observer:ID or
+	// TOPIC::@GROUP.
+	Queue string `json:"queue" audit:"queue"`
+	// Options maps the JSON names of QueueOptions to values.
+	Options map[string]json.RawMessage `json:"options,omitempty"`
+	// Config can replace Options for a named queue. It has the keys of an entry of queue_configs in the configuration.
 	Config json.RawMessage `json:"config,omitempty"`
 }
 
@@ -59,7 +64,7 @@ type DefineReply struct {
 	// Changed is false if the queue already had this definition.
 	Changed bool `json:"changed"`
 	// Revision is the configuration revision that contains the definition.
-	Revision uint64 `json:"revision,omitempty"`
+	Revision uint64 `json:"revision,omitempty" audit:"revision"`
 	// Warnings describe fields that have no effect.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -67,15 +72,15 @@ type DefineReply struct {
 // QueueRemoveRequest removes the definition of a named queue. It fails with CONFLICT if the queue
 // holds jobs, including delayed ones, unless Purge is set to discard them.
 type QueueRemoveRequest struct {
-	Queue string `json:"queue"`
-	Purge bool   `json:"purge,omitempty"`
+	Queue string `json:"queue" audit:"queue"`
+	Purge bool   `json:"purge,omitempty" audit:"purge"`
 }
 
 // QueueRemoveReply is the reply to QueueRemoveRequest.
 type QueueRemoveReply struct {
 	Queue     string `json:"queue"`
-	Removed   bool   `json:"removed"` // false if the queue was not defined
-	Discarded int64  `json:"discarded,omitempty"`
+	Removed   bool   `json:"removed" audit:"removed,always"` // false if the queue was not defined
+	Discarded int64  `json:"discarded,omitempty" audit:"discarded"`
 	Revision  uint64 `json:"revision,omitempty"`
 }
 
@@ -99,8 +104,8 @@ type DefinitionsPage struct {
 
 // DefinedQueue is a named queue and its definition.
 type DefinedQueue struct {
-	Queue  string          `json:"queue"`
-	Config QueueDefinition `json:"config"`
+	Queue   string       `json:"queue"`
+	Options QueueOptions `json:"options"`
 	// Effective is set if it was requested and a router provided it.
 	Effective *EffectivePolicy `json:"effective,omitempty"`
 }
@@ -114,10 +119,10 @@ type ConfigChanged struct {
 // replies with ShardDefineReply after applying it.
 type ShardDefineRequest struct {
 	Queue string `json:"queue"`
-	// Config is nil if the definition was removed. The shard then rejects new jobs for the queue
+	// Options is nil if the definition was removed. The shard then rejects new jobs for the queue
 	// and, if Purge is set, discards the stored ones.
-	Config *QueueDefinition `json:"config,omitempty"`
-	Purge  bool             `json:"purge,omitempty"`
+	Options *QueueOptions `json:"options,omitempty"`
+	Purge   bool          `json:"purge,omitempty"`
 	// Check returns the reply without changing anything.
 	Check bool `json:"check,omitempty"`
 	// Revision orders definitions. It is 0 for a definition that is not stored.

@@ -63,15 +63,15 @@ type ObserverOwner struct {
 // messages. It fails with CONFLICT if a worker is still subscribed, and with NOT_FOUND if the
 // observer does not exist.
 type ObserverRemoveRequest struct {
-	Queue string `json:"queue"` // full name: <topic>::observer:<id> or <topic>::@<group>
+	Queue string `json:"queue" audit:"queue"` // full name: <topic>::observer:<id> or <topic>::@<group>
 	Actor string `json:"actor,omitempty"`
 }
 
 // ObserverRemoveReply gives the numbers of messages that were deleted with an observer.
 type ObserverRemoveReply struct {
 	Queue       string `json:"queue"`
-	Discarded   int64  `json:"discarded"`    // ready and delayed messages
-	DeadLetters int64  `json:"dead_letters"` // not included in Discarded
+	Discarded   int64  `json:"discarded" audit:"discarded"`       // ready and delayed messages
+	DeadLetters int64  `json:"dead_letters" audit:"dead_letters"` // not included in Discarded
 }
 
 // DeleteQueueRequest deletes an observer's queue that has no consumers and discards its messages.

@@ -2,107 +2,171 @@ package protocol
 
 import (
 	"cmp"
+	"encoding/json"
+	"iter"
+	"math"
+	"strings"
 	"time"
 )
 
-// Retention is how long the queue of an offline observer (durable topic subscriber) or consumer
-// group keeps receiving its topic: RetentionForever, or a duration such as "0s", "90s" or "24h".
-// The empty value means unset.
-type Retention string
+// MaxDurationMs is one year, the limit for durations that have no tighter one.
+const MaxDurationMs = int64(365 * 24 * time.Hour / time.Millisecond)
 
-// RetentionForever keeps a queue subscribed until an operator removes it.
-const RetentionForever Retention = "forever"
-
-// Duration returns the retention period. It reports false if r is unset, invalid or RetentionForever.
-func (r Retention) Duration() (time.Duration, bool) {
-	d, err := time.ParseDuration(string(r))
-	return d, err == nil
-}
-
-// Validate returns INVALID_ARGS unless r is unset, RetentionForever or a duration from zero to one year.
-func (r Retention) Validate() error {
-	if d, ok := r.Duration(); r == "" || r == RetentionForever || ok && d >= 0 && d <= ms(maxSettingMs) {
-		return nil
-	}
-	return Errorf(CodeInvalidArgs, "invalid retention %.64q: use a duration from 0s to 8760h, or %q", r, RetentionForever)
-}
-
-// Ordering holds the options that determine a queue's delivery order. Zero values mean unset.
-type Ordering struct {
-	// Type is TypeConcurrent or TypeFIFO. Serial treats all messages as one FIFO group, and
-	// GroupField names the payload field that holds the group. When Merge sets Type, it replaces
-	// both.
-	Type         QueueType    `json:"type,omitempty"`
-	Serial       bool         `json:"serial,omitempty"`
-	GroupField   string       `json:"group_field,omitempty"`
-	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
-	MaxPriority  uint8        `json:"max_priority,omitempty"`
-}
-
-// Merge returns o updated with the options that requested sets.
-func (o Ordering) Merge(requested Ordering) Ordering {
-	if requested.Type != "" || requested.GroupField != "" {
-		o.Type, o.Serial, o.GroupField = cmp.Or(requested.Type, o.Type), requested.Serial, requested.GroupField
-	}
-	o.OnDeadLetter = cmp.Or(requested.OnDeadLetter, o.OnDeadLetter)
-	o.MaxPriority = cmp.Or(requested.MaxPriority, o.MaxPriority)
-	return o
-}
-
-// Conflicts reports whether o and other set an option to different values.
-func (o Ordering) Conflicts(other Ordering) bool { return o.Merge(other) != other.Merge(o) }
-
-// Ordering returns the ordering options that the subscription sets explicitly.
-func (s *Subscription) Ordering() Ordering {
-	return Ordering{Type: s.Type, Serial: s.Serial, GroupField: s.GroupField, OnDeadLetter: s.OnDeadLetter, MaxPriority: s.MaxPriority}
-}
-
-// QueueOptions holds the last explicit value of each option that a queue's subscribers share. The
-// values outlive the subscribers. Zero values mean unset, in which case the router uses the
-// defaults of the queue's broker.
+// QueueOptions configures a queue: a route of an execution, a named queue, or the queue of an observer or consumer
+// group. A zero field is unset. It keeps the value that the queue has stored, or else the default, which the
+// configuration of the queue's broker can change. docs/reference/queue-options.md describes each option.
 type QueueOptions struct {
-	Ordering
-	RateLimits
-	MaxRetries  int         `json:"max_retries,omitempty"`
-	BackoffMs   int64       `json:"backoff_ms,omitempty"`
+	// Type is TypeConcurrent (the default) or TypeFIFO.
+	Type QueueType `json:"type,omitempty"`
+	// GroupField names the field of a JSON payload that holds the message's group in a FIFO queue. The value must
+	// be a non-empty string or a number. Without one, a named queue refuses the job, and other queues use the
+	// publisher's group.
+	GroupField string `json:"group_field,omitempty"`
+	// Serial applies to a FIFO queue without a GroupField. If it is true, all messages form one group. If it is
+	// false, the publishers' groups apply. The default is true for an observer and false for a route; a named
+	// queue has no default.
+	Serial Optional[bool] `json:"serial,omitzero"`
+	// OnDeadLetter sets how a FIFO group proceeds after a dead letter. The default is DeadLetterContinue.
+	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
+	// MaxPriority enables priorities up to this value. FIFO queues ignore priorities.
+	MaxPriority uint8 `json:"max_priority,omitempty"`
+	// PriorityField names the field of a JSON payload that holds the message's priority. Observers cannot have
+	// it, because all subscribers of a topic share a message's priority.
+	PriorityField string `json:"priority_field,omitempty"`
+
+	// QueueConcurrency limits the deliveries in flight across all workers. Each worker has its own limit too. The
+	// default is DefaultConcurrency for a named queue, and otherwise no limit.
+	QueueConcurrency int `json:"queue_concurrency,omitempty"`
+	// RateLimit limits the deliveries that start across all workers, and GroupRateLimit those of each FIFO group.
+	RateLimit      RateLimit `json:"rate_limit,omitempty"`
+	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
+	// DelayMs is the minimum time between a publish and its first delivery.
+	DelayMs Optional[int64] `json:"delay_ms,omitzero"`
+	// TimeoutMs limits one attempt. The default is the mesh's activation_timeout_ms for an observer, and otherwise
+	// DefaultTimeoutMs. A subscriber's value applies only to its own deliveries.
+	TimeoutMs int64 `json:"timeout_ms,omitempty"`
+
+	// MaxRetries is the number of failed attempts, including the first, after which a message is dead-lettered.
+	// The default is DefaultMaxRetries.
+	MaxRetries int `json:"max_retries,omitempty"`
+	// BackoffMs is the delay before the second attempt. The default is DefaultBackoffMs.
+	BackoffMs int64 `json:"backoff_ms,omitempty"`
+	// BackoffType sets how the delay grows. The default is BackoffExponential.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
-	DelayMs     int64       `json:"delay_ms,omitempty"`
-	Retention   Retention   `json:"retention,omitempty"`
-	// BackoffMaxMs and BackoffJitter are described in Tuning.
-	BackoffMaxMs  int64  `json:"backoff_max_ms,omitempty"`
+	// BackoffMaxMs caps the delay. The default is the larger of one hour and BackoffMs.
+	BackoffMaxMs int64 `json:"backoff_max_ms,omitempty"`
+	// BackoffJitter shortens each delay at random. The default is JitterNone.
 	BackoffJitter Jitter `json:"backoff_jitter,omitempty"`
-	// UpdatedAt strictly increases with each change, so it identifies the newer of two copies.
-	UpdatedAt time.Time `json:"updated_at,omitzero"`
+
+	// Retention is how long an offline observer's queue keeps receiving its topic. The default is the mesh's
+	// subscriber_retention_ms on the builtin broker, and RetentionForever on other durable brokers.
+	Retention Retention `json:"retention,omitempty"`
 }
 
-// Merge returns o updated with the options that sub sets explicitly. It does not change UpdatedAt.
-func (o QueueOptions) Merge(sub *Subscription) QueueOptions {
-	o.Ordering = o.Ordering.Merge(sub.Ordering())
-	o.RateLimits = mergeRateLimits(o.RateLimits, sub.RateLimits)
-	o.MaxRetries = cmp.Or(sub.MaxRetries, o.MaxRetries)
-	o.BackoffMs = cmp.Or(sub.BackoffMs, o.BackoffMs)
-	o.BackoffType = cmp.Or(sub.BackoffType, o.BackoffType)
-	o.BackoffMaxMs = cmp.Or(sub.BackoffMaxMs, o.BackoffMaxMs)
-	o.BackoffJitter = cmp.Or(sub.BackoffJitter, o.BackoffJitter)
-	o.Retention = cmp.Or(sub.Retention, o.Retention)
-	if sub.DelayMs > 0 || sub.NoDelay {
-		o.DelayMs = sub.DelayMs
+// fields describes each field of o.
+func (o *QueueOptions) fields() []optionField {
+	return []optionField{
+		enumField("type", &o.Type, TypeConcurrent, TypeStandard, TypeFIFO),
+		payloadField("group_field", &o.GroupField),
+		{"serial", &o.Serial, "true or false", func() bool { return true }},
+		enumField("on_dead_letter", &o.OnDeadLetter, DeadLetterContinue, DeadLetterBlock, DeadLetterDivert),
+		numberField("max_priority", &o.MaxPriority, 1, math.MaxUint8),
+		payloadField("priority_field", &o.PriorityField),
+		numberField("queue_concurrency", &o.QueueConcurrency, 1, MaxConcurrency),
+		rateField("rate_limit", &o.RateLimit),
+		rateField("group_rate_limit", &o.GroupRateLimit),
+		numberField("delay_ms", &o.DelayMs.Value, 0, MaxDurationMs).storedIn(&o.DelayMs),
+		numberField("timeout_ms", &o.TimeoutMs, 1, MaxDurationMs),
+		numberField("max_retries", &o.MaxRetries, 1, MaxMaxRetries),
+		numberField("backoff_ms", &o.BackoffMs, 1, MaxDurationMs),
+		enumField("backoff_type", &o.BackoffType, BackoffExponential, BackoffLinear, BackoffFixed),
+		numberField("backoff_max_ms", &o.BackoffMaxMs, 1, MaxDurationMs),
+		enumField("backoff_jitter", &o.BackoffJitter, JitterNone, JitterEqual, JitterFull),
+		{"retention", &o.Retention, `a duration from 0s to 8760h, or "forever"`, func() bool { return o.Retention.isValid() }},
 	}
+}
+
+// Merge returns o with the options that other sets. Type, GroupField and Serial are replaced together.
+func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
+	if other.Type != "" || other.GroupField != "" {
+		o.Type, o.GroupField, o.Serial = cmp.Or(other.Type, o.Type), other.GroupField, other.Serial
+	}
+	o.OnDeadLetter = cmp.Or(other.OnDeadLetter, o.OnDeadLetter)
+	o.MaxPriority = cmp.Or(other.MaxPriority, o.MaxPriority)
+	o.PriorityField = cmp.Or(other.PriorityField, o.PriorityField)
+	o.QueueConcurrency = cmp.Or(other.QueueConcurrency, o.QueueConcurrency)
+	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
+	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
+	o.DelayMs = cmp.Or(other.DelayMs, o.DelayMs)
+	o.TimeoutMs = cmp.Or(other.TimeoutMs, o.TimeoutMs)
+	o.MaxRetries = cmp.Or(other.MaxRetries, o.MaxRetries)
+	o.BackoffMs = cmp.Or(other.BackoffMs, o.BackoffMs)
+	o.BackoffType = cmp.Or(other.BackoffType, o.BackoffType)
+	o.BackoffMaxMs = cmp.Or(other.BackoffMaxMs, o.BackoffMaxMs)
+	o.BackoffJitter = cmp.Or(other.BackoffJitter, o.BackoffJitter)
+	o.Retention = cmp.Or(other.Retention, o.Retention)
 	return o
 }
 
-// Newer returns other if it was updated after o, and o otherwise.
-func (o QueueOptions) Newer(other QueueOptions) QueueOptions {
-	if other.UpdatedAt.After(o.UpdatedAt) {
-		return other
+// Set sets the option with the given JSON name to a JSON value, or unsets it if the value is null. It returns
+// INVALID_ARGS, with the valid names or values, if either is invalid. o must not be used after an error.
+func (o *QueueOptions) Set(name string, value json.RawMessage) error {
+	var names []string
+	for _, f := range o.fields() {
+		if f.name == name {
+			return f.set(value)
+		}
+		names = append(names, f.name)
 	}
-	return o
+	return Errorf(CodeInvalidArgs, "unknown queue option %.64q: valid options are %s", name, strings.Join(names, ", "))
 }
 
-// Tuning returns the options of o that a Subscription holds in its Tuning.
-func (o QueueOptions) Tuning() Tuning {
-	return Tuning{
-		BackoffType: o.BackoffType, BackoffMaxMs: o.BackoffMaxMs, BackoffJitter: o.BackoffJitter,
-		DelayMs: o.DelayMs, Serial: o.Serial, GroupField: o.GroupField,
+// Validate returns INVALID_ARGS, naming the option, unless o is valid for a queue that subscriptions of the given
+// kind consume. Named queues count as KindWork.
+func (o QueueOptions) Validate(kind Kind) error {
+	for _, f := range o.fields() {
+		if f.isSet() && !f.isValid() {
+			return f.invalid(f.encode())
+		}
 	}
+	listener := QueueOptions{Type: o.Type, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority, TimeoutMs: o.TimeoutMs, MaxRetries: min(o.MaxRetries, 1)}
+	switch fifo := o.Type == TypeFIFO; {
+	case kind == KindListen && o != listener:
+		return Errorf(CodeInvalidArgs, "a listener is not durable and has no retries, so it cannot have (%s): set only type, on_dead_letter, max_priority and timeout_ms, or use an observer", o.Describe())
+	case kind != KindObserve && o.Retention != "":
+		return Errorf(CodeInvalidArgs, "retention applies only to an observer of a topic: omit it")
+	case kind == KindObserve && o.PriorityField != "":
+		return Errorf(CodeInvalidArgs, "priority_field does not apply to an observer, because all subscribers of a topic share a message's priority: set the priority when publishing")
+	case kind == KindObserve && o.TimeoutMs > MaxObserverTimeoutMs:
+		return Errorf(CodeInvalidArgs, "invalid timeout_ms %d: must be from 1 to %d for an observer", o.TimeoutMs, MaxObserverTimeoutMs)
+	case o.BackoffMaxMs != 0 && o.BackoffMaxMs < o.BackoffMs:
+		return Errorf(CodeInvalidArgs, "invalid backoff_max_ms %d: must not be less than backoff_ms %d", o.BackoffMaxMs, o.BackoffMs)
+	case o.Serial.Value && (!fifo || o.GroupField != ""):
+		return Errorf(CodeInvalidArgs, "serial requires type %s and no group_field", TypeFIFO)
+	case !fifo && o.OnDeadLetter != "" && o.OnDeadLetter != DeadLetterContinue:
+		return Errorf(CodeInvalidArgs, "on_dead_letter %s requires type %s", o.OnDeadLetter, TypeFIFO)
+	case !fifo && o.GroupRateLimit.IsLimited():
+		return Errorf(CodeInvalidArgs, "group_rate_limit %s requires type %s, because only FIFO queues have message groups: set the type, or set the limit to %q", o.GroupRateLimit, TypeFIFO, RateLimitNone)
+	}
+	return nil
+}
+
+// All yields the JSON name and the value, as text, of each option that is set.
+func (o QueueOptions) All() iter.Seq2[string, string] {
+	return func(yield func(string, string) bool) {
+		for _, f := range o.fields() {
+			if f.isSet() && !yield(f.name, strings.Trim(string(f.encode()), `"`)) {
+				return
+			}
+		}
+	}
+}
+
+// Describe lists the options that are set, such as "type fifo, max_retries 5".
+func (o QueueOptions) Describe() string {
+	var parts []string
+	for name, value := range o.All() {
+		parts = append(parts, name+" "+value)
+	}
+	return strings.Join(parts, ", ")
 }

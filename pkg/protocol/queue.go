@@ -1,6 +1,10 @@
 package protocol
 
-import "time"
+import (
+	"cmp"
+	"maps"
+	"time"
+)
 
 // QueuesRequest lists up to Limit queues (default 1,000) in name order, starting after After. It
 // can select an execution, the subscribers of one Topic, the Subscribers of all topics, or one
@@ -71,8 +75,8 @@ type QueueInfo struct {
 	BlockedGroups int `json:"blocked_groups,omitempty"`
 	// RateLimits holds the limits that are in effect. A limit that was removed is empty.
 	RateLimits
-	// Effective holds the retry options that are in effect. It is set only if the request names this one
-	// queue. It is nil for a named queue, whose DefinedQueue has the options, and for a listener's queue.
+	// Effective holds the options that are in effect. It is set only if the request names this one
+	// queue. It is nil for a listener's queue.
 	Effective *EffectivePolicy `json:"effective,omitempty"`
 	// Named is the short name of a job queue, without /jobs/. Unserved lists up to 100 functions
 	// that have jobs but no worker, those with the most jobs first.
@@ -120,7 +124,7 @@ const (
 // a rebalance. It appears in Stats but not in QueueInfo.
 const CountFailovers = "failovers"
 
-// Stats is one instance's reply on SubjectStats.
+// Stats is one instance's reply on OpStats.
 type Stats struct {
 	ShardCoverage
 	Service  string             `json:"service"`
@@ -173,15 +177,15 @@ const (
 	OtherRoutes = "(other)"
 )
 
-// Ready is one instance's reply on SubjectReady.
+// Ready is one instance's reply on OpReady.
 type Ready struct {
-	Service  string   `json:"service"`
-	Instance string   `json:"instance"`
-	Ready    bool     `json:"ready"`
-	NotReady []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
-	Warnings []string `json:"warnings,omitempty"`  // problems that do not affect readiness
-	Version  string   `json:"version,omitempty"`
-	Shards   []string `json:"shards,omitempty"` // the shards that the instance owns
+	Service       string   `json:"service"`
+	Instance      string   `json:"instance"`
+	Ready         bool     `json:"ready"`
+	NotReady      []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
+	Warnings      []string `json:"warnings,omitempty"`  // problems that do not affect readiness
+	Version       string   `json:"version,omitempty"`
+	ShardCoverage          // the shards that the instance owns
 }
 
 // DiskSpace describes the storage of NATS. Sizes are in bytes.
@@ -225,4 +229,48 @@ type Load struct {
 	MemoryLimit int64 `json:"memory_limit,omitempty"`
 	// Shards holds the shards that the instance owns, by name.
 	Shards map[string]ShardLoad `json:"shards,omitempty"`
+}
+
+// Add adds another shard's view of the same queue to sum.
+func (sum *QueueInfo) Add(q *QueueInfo) {
+	sum.Topic = cmp.Or(sum.Topic, q.Topic)
+	if sum.DetachedAt.IsZero() {
+		sum.DetachedAt = q.DetachedAt
+	}
+	sum.Receiving = sum.Receiving || q.Receiving
+	if q.Retention != "" {
+		sum.Retention, sum.RetentionDefault = q.Retention, q.RetentionDefault
+	}
+	if sum.RetainedUntil.IsZero() {
+		sum.RetainedUntil = q.RetainedUntil
+	}
+	sum.Ready += q.Ready
+	sum.InFlight += q.InFlight
+	sum.Delayed += q.Delayed
+	sum.Dead += q.Dead
+	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
+	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
+	sum.InHandover += q.InHandover
+	sum.Bytes += q.Bytes
+	sum.Consumers += q.Consumers
+	if q.Paused {
+		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
+	}
+	sum.Stall = cmp.Or(sum.Stall, q.Stall)
+	sum.Type = cmp.Or(sum.Type, q.Type)
+	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
+	sum.Effective = cmp.Or(sum.Effective, q.Effective)
+	sum.Groups += q.Groups
+	sum.HeldGroups += q.HeldGroups
+	sum.BlockedGroups += q.BlockedGroups
+	sum.Named = cmp.Or(sum.Named, q.Named)
+	sum.Unserved = append(sum.Unserved, q.Unserved...)
+	counters := maps.Clone(sum.Counters)
+	for name, n := range q.Counters {
+		if counters == nil {
+			counters = map[string]uint64{}
+		}
+		counters[name] += n
+	}
+	sum.Counters = counters
 }

@@ -2,15 +2,6 @@ package protocol
 
 import "time"
 
-// Subjects of the queue controls. One router handles each request.
-const (
-	SubjectQueuePause  = Prefix + "router.queue.pause"  // QueuePauseRequest → QueuePauseReply
-	SubjectQueueResume = Prefix + "router.queue.resume" // QueuePauseRequest → QueuePauseReply
-	SubjectQueuePurge  = Prefix + "router.queue.purge"  // QueuePurgeRequest → QueuePurgeReply
-	SubjectQueuePeek   = Prefix + "router.queue.peek"   // PeekRequest → PeekPage
-	SubjectCancel      = Prefix + "router.cancel"       // CancelRequest → CancelReply
-)
-
 // VerbCancel is the verb under SubjectWorker on which a worker receives a CancelSignal. The worker
 // does not reply, and need not subscribe.
 const VerbCancel = "cancel"
@@ -19,33 +10,33 @@ const VerbCancel = "cancel"
 // subscribers, or those of an execution. Exactly one selector must be set. Queues that are created
 // later are not affected. If no queue matches, the reply is NOT_FOUND.
 type QueuePauseRequest struct {
-	Queue     string `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
-	Topic     string `json:"topic,omitempty"`
-	Execution string `json:"execution,omitempty"`
+	Queue     string `json:"queue,omitempty" audit:"queue"` // full name, such as /queue/<execution>/<route>
+	Topic     string `json:"topic,omitempty" audit:"topic"`
+	Execution string `json:"execution,omitempty" audit:"execution"`
 	Actor     string `json:"actor,omitempty"` // identifies the requester in QueueInfo.PausedBy
 }
 
 // QueuePauseReply is the reply to QueuePauseRequest. It is sent once the change is durable.
 type QueuePauseReply struct {
-	Queues  int `json:"queues"`  // number of selected queues
-	Changed int `json:"changed"` // those that were not in the requested state yet
+	Queues  int `json:"queues" audit:"queues"`          // number of selected queues
+	Changed int `json:"changed" audit:"changed,always"` // those that were not in the requested state yet
 }
 
 // QueuePurgeRequest deletes the ready messages of the queues that it selects like a
 // QueuePauseRequest. In-flight messages and dead letters are not affected.
 type QueuePurgeRequest struct {
-	Queue     string `json:"queue,omitempty"`
-	Topic     string `json:"topic,omitempty"`
-	Execution string `json:"execution,omitempty"`
-	Delayed   bool   `json:"delayed,omitempty"` // also delete the delayed messages
+	Queue     string `json:"queue,omitempty" audit:"queue"`
+	Topic     string `json:"topic,omitempty" audit:"topic"`
+	Execution string `json:"execution,omitempty" audit:"execution"`
+	Delayed   bool   `json:"delayed,omitempty" audit:"delayed"` // also delete the delayed messages
 	Actor     string `json:"actor,omitempty"`
 }
 
 // QueuePurgeReply gives the numbers of deleted messages, which are counted as discarded.
 type QueuePurgeReply struct {
-	Queues  int   `json:"queues"` // number of selected queues
-	Ready   int64 `json:"ready"`
-	Delayed int64 `json:"delayed"`
+	Queues  int   `json:"queues" audit:"queues"` // number of selected queues
+	Ready   int64 `json:"ready" audit:"ready,always"`
+	Delayed int64 `json:"delayed" audit:"delayed"`
 }
 
 // Limits of PeekRequest.Limit.
@@ -96,17 +87,17 @@ type ReadyMessage struct {
 // is cancelled for every subscriber, unless Queue selects one. If there is no such message, the reply
 // is NOT_FOUND, or UNSUPPORTED if it may be inside a remote broker that cannot remove it.
 type CancelRequest struct {
-	MessageID string `json:"message_id"`
-	Queue     string `json:"queue,omitempty"` // full name
-	Actor     string `json:"actor,omitempty"` // identifies the requester in the message's history
+	MessageID string `json:"message_id" audit:"message"`
+	Queue     string `json:"queue,omitempty" audit:"queue"` // full name
+	Actor     string `json:"actor,omitempty"`               // identifies the requester in the message's history
 }
 
 // CancelReply gives the numbers of cancelled copies of a message by their state. They are counted as
 // discarded.
 type CancelReply struct {
-	Ready   int64 `json:"ready"`
-	Delayed int64 `json:"delayed"`
-	Running int64 `json:"running"`
+	Ready   int64 `json:"ready" audit:"ready"`
+	Delayed int64 `json:"delayed" audit:"delayed"`
+	Running int64 `json:"running" audit:"running"`
 	// Unchecked explains, for each place that could not be searched, why a copy may remain there.
 	Unchecked []string `json:"unchecked,omitempty"`
 }

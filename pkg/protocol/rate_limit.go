@@ -1,7 +1,6 @@
 package protocol
 
 import (
-	"cmp"
 	"regexp"
 	"strconv"
 	"time"
@@ -56,24 +55,4 @@ type RateLimits struct {
 	RateLimit RateLimit `json:"rate_limit,omitempty"`
 	// GroupRateLimit limits the deliveries of each message group. It requires a FIFO queue.
 	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
-}
-
-// RateLimits returns the definition's rate limits.
-func (d *QueueDefinition) RateLimits() RateLimits { return RateLimits{d.RateLimit, d.GroupRateLimit} }
-
-// mergeRateLimits returns l updated with the limits that requested sets.
-func mergeRateLimits(l, requested RateLimits) RateLimits {
-	return RateLimits{cmp.Or(requested.RateLimit, l.RateLimit), cmp.Or(requested.GroupRateLimit, l.GroupRateLimit)}
-}
-
-// ValidateRateLimits returns INVALID_ARGS if a limit is invalid or does not apply to a queue of the given type.
-func ValidateRateLimits(l RateLimits, kind QueueType) error {
-	if err := cmp.Or(l.RateLimit.Validate(), l.GroupRateLimit.Validate()); err != nil {
-		return err
-	}
-	if l.GroupRateLimit.IsLimited() && kind != TypeFIFO {
-		return Errorf(CodeInvalidArgs, "group_rate_limit %s requires type %s, because only FIFO queues have message groups: set the type, or set the limit to %q",
-			l.GroupRateLimit, TypeFIFO, RateLimitNone)
-	}
-	return nil
 }

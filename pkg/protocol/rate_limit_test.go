@@ -1,6 +1,7 @@
 package protocol_test
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 	"time"
@@ -32,7 +33,11 @@ func TestRateLimit_InQueueDefinition(t *testing.T) {
 		`{"rate_limit": 100}`:                                                      "COUNT/PERIOD",
 		`{"rate_limit": "fast"}`:                                                   "COUNT/PERIOD",
 	} {
-		_, err := protocol.ParseQueueDefinition([]byte(definition))
+		var d protocol.QueueDefinition
+		err := json.Unmarshal([]byte(definition), &d)
+		if err == nil {
+			err = d.Validate()
+		}
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", definition, err, want)
 		}

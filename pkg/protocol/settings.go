@@ -46,6 +46,3 @@ func (s *Settings) ObserverGrace() time.Duration { return ms(s.Observers.Observe
 func (s *Settings) SubscriberRetention() time.Duration { return ms(s.SubscriberRetentionMs) }
 
 func ms(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
-
-// maxSettingMs is one year, the limit for durations that have no tighter one.
-const maxSettingMs = int64(365 * 24 * time.Hour / time.Millisecond)

@@ -114,7 +114,7 @@ func (s PublishStamp) GeneratedDedupID(reply string) string {
 // IsGeneratedDedupID reports whether id is a result of PublishStamp.GeneratedDedupID.
 func IsGeneratedDedupID(id string) bool { return strings.HasPrefix(id, generatedDedupPrefix) }
 
-// StorageRequest is the request on SubjectStorage.
+// StorageRequest is the request on OpStorage.
 type StorageRequest struct {
 	Oldest bool `json:"oldest,omitempty"` // also report Storage.Oldest
 }

@@ -52,15 +52,15 @@ var stallRemedies = map[StallCause]string{
 	StallExternalConsumer:   "Find the other consumer with the broker's tools, and disconnect it.",
 	StallPrefetchFull:       "Unblock the first messages of the queue, or give the mesh more disk space or a higher quota.",
 	StallMigrationWaiting:   "Restore the previous broker, or stop the consumers that hold its messages (`waybill broker ls`).",
-	StallRetryUnavailable:   "Start the retry service (`waybill stats` lists the running services).",
+	StallRetryUnavailable:   "Start the retry service (`waybill mesh stats` lists the running services).",
 	StallGroupBlocked:       "Redrive or discard the dead letters that block the groups (`waybill dlq ls`).",
-	StallHandlerOverdue:     "Restart the worker whose handler ignores its timeout (`waybill subscription ls`).",
+	StallHandlerOverdue:     "Restart the worker whose handler ignores its timeout (`waybill worker subscriptions`).",
 	StallFunctionUnserved:   "Start a worker for the function, or cancel its jobs (`waybill queue show`).",
 	StallQueueUndefined:     "Define the named queue again (`waybill queue define`).",
-	StallMessageUnreadable:  "Find the message's id in the router's log, and delete the message with `waybill cancel`.",
+	StallMessageUnreadable:  "Find the message's id in the router's log, and delete the message with `waybill message cancel`.",
 	StallUserLimit:          "Let the user's running deliveries finish, or raise in_flight_mib with `waybill user limits`.",
-	StallWorkerRefusing:     "Check the logs and NATS permissions of the queue's workers, and restart them (`waybill subscription ls`).",
-	StallUnknown:            "Check the logs of the router and the broker, and run `waybill diagnose`. Restarting the router rebuilds the queue's state.",
+	StallWorkerRefusing:     "Check the logs and NATS permissions of the queue's workers, and restart them (`waybill worker subscriptions`).",
+	StallUnknown:            "Check the logs of the router and the broker, and run `waybill mesh diagnose`. Restarting the router rebuilds the queue's state.",
 }
 
 // StallCauses returns the causes that this version reports, sorted by name.

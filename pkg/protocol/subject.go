@@ -68,65 +68,20 @@ const (
 	// VerbInFlight requests the worker's running and recently completed deliveries for one shard:
 	// InFlightRequest → InFlightReport.
 	VerbInFlight = "inflight"
+	// VerbWarn carries one line of text for the worker's log. The worker does not reply, and need not subscribe.
+	VerbWarn = "warn"
 )
 
 // Subjects of the services. One instance of the service handles each request, except where the
 // comment specifies every instance.
 const (
-	SubjectRegister     = Prefix + "registry.register"      // RegisterRequest → RegisterReply
-	SubjectDeregister   = Prefix + "registry.deregister"    // DeregisterRequest → Empty
-	SubjectWorkers      = Prefix + "registry.workers"       // WorkersRequest → WorkersPage
-	SubjectSubscription = Prefix + "registry.subscriptions" // SubscriptionsRequest → SubscriptionsPage
-	SubjectFunctions    = Prefix + "registry.functions"     // FunctionsRequest → FunctionsPage
-	SubjectPolicy       = Prefix + "registry.policy"        // PolicyRequest → Policy
+	SubjectRegister   = Prefix + "registry.register"   // RegisterRequest → RegisterReply
+	SubjectDeregister = Prefix + "registry.deregister" // DeregisterRequest → Empty
 
-	SubjectObservers      = Prefix + "registry.observers"       // ObserversRequest → ObserversPage
-	SubjectObserverRemove = Prefix + "registry.observer.remove" // ObserverRemoveRequest → ObserverRemoveReply
-
-	SubjectConfig        = Prefix + "registry.config"         // ConfigRequest → StoredConfig
-	SubjectConfigEdit    = Prefix + "registry.config.change"  // ConfigEdit → ConfigEditReply
-	SubjectConfigHistory = Prefix + "registry.config.history" // ConfigHistoryRequest → ConfigHistory
-
-	SubjectDefine      = Prefix + "registry.define"       // DefineRequest → DefineReply
-	SubjectDefinitions = Prefix + "registry.definitions"  // DefinitionsRequest → DefinitionsPage
-	SubjectQueueRemove = Prefix + "registry.queue.remove" // QueueRemoveRequest → QueueRemoveReply
-
-	SubjectExecutions      = Prefix + "registry.executions"       // ExecutionsRequest → ExecutionsPage of closed executions
-	SubjectExecutionClose  = Prefix + "registry.execution.close"  // ExecutionCloseRequest → Execution
-	SubjectExecutionReopen = Prefix + "registry.execution.reopen" // ExecutionReopenRequest → Empty
-
-	SubjectRouterExecutions = Prefix + "router.executions" // every router: ExecutionsRequest → ExecutionCountsPage
-	SubjectRetryExecutions  = Prefix + "retry.executions"  // every retry instance: ExecutionsRequest → ExecutionCountsPage
-	SubjectDLQExecutions    = Prefix + "dlq.executions"    // every DLQ instance: ExecutionsRequest → ExecutionCountsPage
-
-	SubjectQueues = Prefix + "router.queues" // every router: QueuesRequest → QueuesPage
-
-	SubjectPrepare = Prefix + "router.prepare" // every router: Placement → PrepareReply
-	SubjectBrokers = Prefix + "router.brokers" // every router: BrokersRequest → BrokersPage
+	SubjectDefine = Prefix + "registry.define" // DefineRequest → DefineReply
 
 	// SubjectLatencies returns every router's latency histograms to a gateway. The replies are internal.
 	SubjectLatencies = Prefix + "router.latencies"
-
-	SubjectDecide        = Prefix + "retry.decide" // DecideRequest → DecideReply
-	SubjectDelayedQueues = Prefix + "retry.queues" // every retry instance: QueuesRequest → QueuesPage with Delayed counts
-
-	SubjectDelayedList    = Prefix + "retry.list"    // DelayedListRequest → DelayedPage
-	SubjectDelayedRelease = Prefix + "retry.release" // DelayedOpRequest → DelayedOpReply; makes messages due now
-	SubjectDelayedCancel  = Prefix + "retry.cancel"  // DelayedOpRequest → DelayedOpReply; discards messages
-
-	SubjectDLQQueues  = Prefix + "dlq.queues"  // every DLQ instance: QueuesRequest → QueuesPage with Dead counts
-	SubjectDLQList    = Prefix + "dlq.list"    // DLQListRequest → DLQPage
-	SubjectDLQShow    = Prefix + "dlq.show"    // DLQShowRequest → DeadLetter
-	SubjectDLQSearch  = Prefix + "dlq.search"  // DLQSearchRequest → DLQSearchPage
-	SubjectDLQCauses  = Prefix + "dlq.causes"  // DLQCausesRequest → DLQCausesReply
-	SubjectDLQRedrive = Prefix + "dlq.redrive" // DLQOpRequest → DLQOpReply
-	SubjectDLQDiscard = Prefix + "dlq.discard" // DLQOpRequest → DLQOpReply
-
-	SubjectStats = Prefix + "stats" // every instance of every service: Empty → Stats
-	SubjectReady = Prefix + "ready" // every instance of every service: Empty → Ready
-	// SubjectStorage is served by every instance of every service, so that it works while some are
-	// stopped or frozen. The first reply is sufficient: StorageRequest → Storage.
-	SubjectStorage = Prefix + "storage"
 )
 
 // Internal subjects and verbs, used only between services.
@@ -234,3 +189,9 @@ func DLQExistsSubject(ledger string) string {
 // VerbExists checks which of a list of dead letters a DLQ shard holds: DLQExistsRequest →
 // DLQExistsReply.
 const VerbExists = "exists"
+
+// OwnerSubject returns the subject on which the owner of a shard, such as router-03, serves a verb.
+func OwnerSubject(shard, verb string) string {
+	service, _, _ := strings.Cut(shard, "-")
+	return Prefix + service + ".shard." + shard + "." + verb
+}

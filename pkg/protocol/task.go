@@ -2,18 +2,6 @@ package protocol
 
 import "time"
 
-// Subjects for tasks, which the dlq service serves.
-const (
-	SubjectTaskRedrive = Prefix + "task.start.redrive" // TaskStartRequest → Task
-	SubjectTaskDiscard = Prefix + "task.start.discard" // TaskStartRequest → Task
-	SubjectTaskMove    = Prefix + "task.start.move"    // BrokerMoveRequest → Task
-	SubjectTasks       = Prefix + "task.list"          // TasksRequest → TasksPage
-	SubjectTaskShow    = Prefix + "task.show"          // TaskRequest → Task
-	SubjectTaskPause   = Prefix + "task.pause"         // TaskRequest → Task
-	SubjectTaskResume  = Prefix + "task.resume"        // TaskResumeRequest → Task
-	SubjectTaskCancel  = Prefix + "task.cancel"        // TaskRequest → Task
-)
-
 // The kinds of tasks.
 const (
 	TaskRedrive = "redrive"
@@ -42,9 +30,9 @@ func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCancel
 // Task is a bulk operation that runs in the mesh, independently of the client that started it, and
 // that survives restarts.
 type Task struct {
-	ID    string    `json:"id"`
+	ID    string    `json:"id" audit:"task"`
 	Kind  string    `json:"kind"` // "redrive", "discard" or "move"
-	State TaskState `json:"state"`
+	State TaskState `json:"state" audit:"state"`
 	// Reason explains why the task is paused or failed, or why a running task makes no progress.
 	Reason string `json:"reason,omitempty"`
 	// Selector selects the dead letters of a redrive or discard.
@@ -58,9 +46,9 @@ type Task struct {
 	// pauses. With 100, the task never pauses.
 	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
 	// Total is the number of messages that matched when the task started, at most Limit.
-	Total int64 `json:"total"`
+	Total int64 `json:"total" audit:"total,always"`
 	// Done is the number of messages processed so far.
-	Done int64 `json:"done"`
+	Done int64 `json:"done" audit:"done"`
 	// Unconfirmed is the number of further messages that may have been processed, in batches whose
 	// results were lost in a crash or timeout. They count against Limit.
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
@@ -103,10 +91,10 @@ type TaskStartRequest struct {
 // to which the queues are routed.
 type BrokerMoveRequest struct {
 	// Pattern selects the queues. It has the syntax of Route.Pattern.
-	Pattern string `json:"pattern"`
+	Pattern string `json:"pattern" audit:"pattern"`
 	// To is the name of the target broker. The routes must send all selected queues to it.
-	To   string  `json:"to"`
-	Rate float64 `json:"rate,omitempty"` // messages per second; 0 is unlimited
+	To   string  `json:"to" audit:"to"`
+	Rate float64 `json:"rate,omitempty" audit:"rate"` // messages per second; 0 is unlimited
 	// DryRun only counts the messages. The reply is a completed Task without an ID.
 	DryRun bool `json:"dry_run,omitempty"`
 	// Actor identifies the requester in the task. It is limited to 100 bytes.
@@ -115,16 +103,16 @@ type BrokerMoveRequest struct {
 
 // TaskRequest reads, pauses or cancels a task.
 type TaskRequest struct {
-	ID    string `json:"id"`
+	ID    string `json:"id" audit:"task"`
 	Actor string `json:"actor,omitempty"`
 }
 
 // TaskResumeRequest resumes a paused task, or changes the settings of a running one. A setting of 0
 // keeps its current value.
 type TaskResumeRequest struct {
-	ID               string  `json:"id"`
-	Rate             float64 `json:"rate,omitempty"`
-	MaxFailedPercent int     `json:"max_failed_percent,omitempty"`
+	ID               string  `json:"id" audit:"task"`
+	Rate             float64 `json:"rate,omitempty" audit:"rate"`
+	MaxFailedPercent int     `json:"max_failed_percent,omitempty" audit:"max_failed_percent"`
 	Actor            string  `json:"actor,omitempty"`
 }
 

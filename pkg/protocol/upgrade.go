@@ -1,14 +1,5 @@
 package protocol
 
-// Subjects for upgrades. The registry serves them.
-const (
-	// SubjectUpgradeStatus lists the instances with their versions: Empty → UpgradeStatus.
-	SubjectUpgradeStatus = Prefix + "upgrade.status"
-	// SubjectUpgradeFinalize raises the mesh's format level to UpgradeStatus.TargetLevel:
-	// FinalizeRequest → FinalizeReply. It fails with CONFLICT while the status has Blockers.
-	SubjectUpgradeFinalize = Prefix + "upgrade.finalize"
-)
-
 // UpgradeStatus describes the progress of an upgrade. A format level is a number that describes
 // everything that the services store or exchange.
 type UpgradeStatus struct {
@@ -47,7 +38,7 @@ type UpgradeFeature struct {
 	Summary string `json:"summary"`
 }
 
-// FinalizeRequest is the request on SubjectUpgradeFinalize.
+// FinalizeRequest is the request on OpUpgradeFinalize.
 type FinalizeRequest struct {
 	// Actor names the operator in the audit log of a mesh without authentication.
 	Actor string `json:"actor,omitempty"`
@@ -56,6 +47,6 @@ type FinalizeRequest struct {
 // FinalizeReply gives the mesh's format level before and after the request. They are equal if there
 // was nothing to finalize.
 type FinalizeReply struct {
-	PreviousLevel int `json:"previous_level"`
-	Level         int `json:"level"`
+	PreviousLevel int `json:"previous_level" audit:"previous_level"`
+	Level         int `json:"level" audit:"level"`
 }

@@ -78,15 +78,6 @@ func WorkerReplySubject(worker, inbox string) string {
 	return inbox
 }
 
-// Subjects for managing users. The registry serves them.
-const (
-	SubjectUsers      = Prefix + "registry.users"       // Empty → UserList
-	SubjectUserAdd    = Prefix + "registry.user.add"    // UserAddRequest → User
-	SubjectUserRotate = Prefix + "registry.user.rotate" // UserRotateRequest → User
-	SubjectUserLimits = Prefix + "registry.user.limits" // UserLimitsRequest → User
-	SubjectUserRemove = Prefix + "registry.user.remove" // UserRemoveRequest → Empty
-)
-
 // Role is a set of permitted operations.
 type Role string
 
@@ -171,7 +162,7 @@ type Credential struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// UserList is the reply on SubjectUsers. Users are ordered by name.
+// UserList is the reply on OpUsers. Users are ordered by name.
 type UserList struct {
 	Users []User `json:"users"`
 }
@@ -195,12 +186,12 @@ type UserLimitsRequest struct {
 // UserRotateRequest replaces a user's credentials. The previous ones keep working for GraceMs
 // milliseconds; with 0 they are revoked immediately.
 type UserRotateRequest struct {
-	Name       string     `json:"name"`
+	Name       string     `json:"name" audit:"user"`
 	Credential Credential `json:"credential"`
-	GraceMs    int64      `json:"grace_ms,omitempty"`
+	GraceMs    int64      `json:"grace_ms,omitempty" audit:"grace_ms"`
 }
 
 // UserRemoveRequest deletes a user, revokes its credentials and deregisters its workers.
 type UserRemoveRequest struct {
-	Name string `json:"name"`
+	Name string `json:"name" audit:"user"`
 }

@@ -27,17 +27,10 @@ type ValidateReply struct {
 // EffectivePolicy holds the options that apply to a subscription or named queue on its current
 // broker. They can differ from the requested options, because brokers differ in their capabilities.
 type EffectivePolicy struct {
-	Broker      string    `json:"broker,omitempty"` // configured name; empty for the builtin broker
-	Type        QueueType `json:"type,omitempty"`   // empty for TypeConcurrent
-	Concurrency int       `json:"concurrency,omitempty"`
-	MaxRetries  int       `json:"max_retries"`
-	BackoffMs   int64     `json:"backoff_ms"` // 0 if the broker does not delay retries
-	// BackoffType is how the retry delay grows. Empty means BackoffExponential.
-	BackoffType BackoffType `json:"backoff_type,omitempty"`
-	// BackoffMaxMs caps the retry delay; 0 means the larger of one hour and BackoffMs. An empty
-	// BackoffJitter means JitterNone.
-	BackoffMaxMs  int64  `json:"backoff_max_ms,omitempty"`
-	BackoffJitter Jitter `json:"backoff_jitter,omitempty"`
+	Broker      string `json:"broker,omitempty"` // configured name; empty for the builtin broker
+	Concurrency int    `json:"concurrency,omitempty"`
+	// QueueOptions has an empty Type for TypeConcurrent, and a BackoffMs of 0 if the broker does not delay retries.
+	QueueOptions
 	// Unsupported describes options that were accepted on a previous broker and that the current
 	// broker would reject.
 	Unsupported string `json:"unsupported,omitempty"`

@@ -2,15 +2,6 @@ package protocol
 
 import "time"
 
-// Subjects of the gateway. One instance handles each request.
-const (
-	SubjectWebhookSet    = Prefix + "gateway.webhook.set"    // WebhookSetRequest → Webhook
-	SubjectWebhookShow   = Prefix + "gateway.webhook.show"   // WebhookRequest → Webhook
-	SubjectWebhookRemove = Prefix + "gateway.webhook.remove" // WebhookRequest → Empty
-	SubjectWebhookRotate = Prefix + "gateway.webhook.rotate" // WebhookRotateRequest → Webhook
-	SubjectWebhooks      = Prefix + "gateway.webhooks"       // WebhooksRequest → WebhooksPage
-)
-
 // DefaultWebhookTimeoutMs is the time limit of one call of a webhook.
 const DefaultWebhookTimeoutMs = 30000
 
@@ -31,19 +22,9 @@ type WebhookSpec struct {
 	ObserverID string `json:"observer_id,omitempty"`
 	Group      string `json:"group,omitempty"`
 	// Concurrency is the maximum number of concurrent calls per gateway.
-	Concurrency int       `json:"concurrency,omitempty"`
-	MaxRetries  int       `json:"max_retries,omitempty"`
-	BackoffMs   int64     `json:"backoff_ms,omitempty"`
-	TimeoutMs   int64     `json:"timeout_ms,omitempty"` // default DefaultWebhookTimeoutMs
-	Type        QueueType `json:"type,omitempty"`       // delivery order: concurrent or fifo
-	// Retention is how long a topic's queue keeps receiving while no gateway runs the webhook.
-	Retention Retention `json:"retention,omitempty"`
-	// BackoffType, BackoffMaxMs and BackoffJitter are described in Tuning.
-	BackoffType   BackoffType `json:"backoff_type,omitempty"`
-	BackoffMaxMs  int64       `json:"backoff_max_ms,omitempty"`
-	BackoffJitter Jitter      `json:"backoff_jitter,omitempty"`
-	// RateLimits apply across all gateways and any other subscribers of the queue.
-	RateLimits
+	Concurrency int `json:"concurrency,omitempty"`
+	// QueueOptions.TimeoutMs defaults to DefaultWebhookTimeoutMs.
+	QueueOptions
 }
 
 // Webhook is a handler that is called over HTTP. It never includes the signing secrets.
@@ -53,7 +34,7 @@ type Webhook struct {
 	// SecretRef is the reference to the signing secret. It is empty if the mesh stores the secret. A
 	// gateway that cannot resolve the reference does not run the webhook.
 	SecretRef string    `json:"secret_ref,omitempty"`
-	Revision  uint64    `json:"revision"` // increases with each change
+	Revision  uint64    `json:"revision" audit:"revision"` // increases with each change
 	CreatedAt time.Time `json:"created_at"`
 	UpdatedAt time.Time `json:"updated_at"`
 }
@@ -75,13 +56,13 @@ type WebhookSetRequest struct {
 
 // WebhookRequest names a webhook.
 type WebhookRequest struct {
-	Name string `json:"name"`
+	Name string `json:"name" audit:"webhook"`
 }
 
 // WebhookRotateRequest sets a new signing secret, given as in WebhookSetRequest. Calls are signed
 // with both secrets for WebhookOverlap.
 type WebhookRotateRequest struct {
-	Name   string `json:"name"`
+	Name   string `json:"name" audit:"webhook"`
 	Secret string `json:"secret"`
 }
 

@@ -69,39 +69,20 @@ type SubscriptionSpec struct {
 	// namespace defaults to the worker's.
 	Target *FunctionSpec `json:"target,omitempty"`
 	// Filters selects the messages that an observer receives (see package filter). Other messages
-	// are settled without delivery. QueueConfig tunes the observer's queue; equivalent fields such
-	// as MaxRetries and BackoffMs override it.
+	// are settled without delivery. QueueConfig sets options of the observer's queue in the spelling of
+	// FunctionOnMessage. QueueOptions and Concurrency override it.
 	Filters     json.RawMessage `json:"filters,omitempty"`
 	QueueConfig json.RawMessage `json:"queue_config,omitempty"`
 	// FunctionID and Args are an alternative way to observe a topic. FunctionID is
 	// FunctionOnMessage, and Args is an object with topic (or queue), group, max_retries (or
 	// maxRetries), backoff_ms (or backoffDelayMs) and queue_config. They replace Kind and the
 	// fields with those names.
-	FunctionID  string          `json:"function_id,omitempty"`
-	Args        json.RawMessage `json:"args,omitempty"`
-	Name        string          `json:"name,omitempty"` // display name; defaults to the route
-	Concurrency *int            `json:"concurrency,omitempty"`
-	MaxRetries  int             `json:"max_retries,omitempty"`
-	BackoffMs   int64           `json:"backoff_ms,omitempty"`
-	TimeoutMs   int64           `json:"timeout_ms,omitempty"`
-	// BackoffType, BackoffMaxMs and BackoffJitter are described in Tuning.
-	BackoffType   BackoffType `json:"backoff_type,omitempty"`
-	BackoffMaxMs  int64       `json:"backoff_max_ms,omitempty"`
-	BackoffJitter Jitter      `json:"backoff_jitter,omitempty"`
-	// Type is the queue's ordering. The default is TypeConcurrent.
-	Type QueueType `json:"type,omitempty"`
-	// OnDeadLetter sets what happens to the rest of a FIFO group when one of its messages is
-	// dead-lettered. The default is DeadLetterContinue.
-	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
-	// MaxPriority enables priorities. Messages with higher priority are delivered first, and values
-	// above MaxPriority count as MaxPriority. FIFO queues ignore priorities.
-	MaxPriority uint8 `json:"max_priority,omitempty"`
-	// Retention is how long an offline observer's queue keeps receiving its topic. The default is
-	// Settings.SubscriberRetentionMs on the builtin broker and RetentionForever on other durable
-	// brokers.
-	Retention Retention `json:"retention,omitempty"`
-	// RateLimits are stored with the queue. KindListen does not accept them.
-	RateLimits
+	FunctionID string          `json:"function_id,omitempty"`
+	Args       json.RawMessage `json:"args,omitempty"`
+	Name       string          `json:"name,omitempty"` // display name; defaults to the route
+	// Concurrency limits this subscription's deliveries in flight. The default is DefaultConcurrency.
+	Concurrency *int `json:"concurrency,omitempty"`
+	QueueOptions
 	// Draining stops new deliveries without affecting those in flight.
 	Draining bool `json:"draining,omitempty"`
 }
@@ -230,7 +211,7 @@ type Worker struct {
 }
 
 // Subscription is a worker's consumer of a queue, in the form that routers use for dispatch.
-// Options that the worker left unset are zero, except for TimeoutMs.
+// Options that the worker left unset are zero.
 type Subscription struct {
 	ID     string `json:"id"`
 	Ref    string `json:"ref"`
@@ -253,24 +234,12 @@ type Subscription struct {
 	Filters     json.RawMessage `json:"filters,omitempty"` // as in SubscriptionSpec
 	Deliver     string          `json:"deliver"`
 	Concurrency int             `json:"concurrency"`
-	MaxRetries  int             `json:"max_retries"`
-	BackoffMs   int64           `json:"backoff_ms"`
-	TimeoutMs   int64           `json:"timeout_ms"`
-	// TimeoutDefault reports that TimeoutMs was copied from the activation_timeout_ms setting at
-	// registration. The effective timeout follows later changes of that setting.
-	TimeoutDefault bool `json:"timeout_default,omitempty"`
 	// ConcurrencyDefault distinguishes an unset Concurrency from 0, which pauses.
 	ConcurrencyDefault bool `json:"concurrency_default,omitempty"`
-
-	Type         QueueType    `json:"type,omitempty"`
-	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
-	MaxPriority  uint8        `json:"max_priority,omitempty"`
-	Draining     bool         `json:"draining,omitempty"`
-	Retention    Retention    `json:"retention,omitempty"`
-	RateLimits
-	Tuning
-	// QueueOptions is a copy of the queue's options after this subscription's were merged in.
-	QueueOptions QueueOptions `json:"queue_options,omitzero"`
+	Draining           bool `json:"draining,omitempty"`
+	QueueOptions
+	// Stored is a copy of the queue's options after this subscription's were merged in.
+	Stored StoredOptions `json:"queue_options,omitzero"`
 	// Since is the time of registration or of the last policy change.
 	Since time.Time `json:"since"`
 }
@@ -324,24 +293,10 @@ type SubscriptionInfo struct {
 	Effective *EffectivePolicy `json:"effective,omitempty"`
 }
 
-// PolicyRequest reads the Policy of a queue.
+// PolicyRequest reads the QueueOptions that a new subscriber of a queue inherits. The defaults are missing if no
+// router is available to resolve them.
 type PolicyRequest struct {
 	Queue string `json:"queue"` // as in Subscription
-}
-
-// Policy describes the options that a new subscriber of a queue inherits. Unset
-// options are zero if no router is available to resolve them. TimeoutMs is the default
-// for the kind of queue, or the limit in a named queue's definition.
-type Policy struct {
-	MaxRetries int   `json:"max_retries"`
-	BackoffMs  int64 `json:"backoff_ms"`
-	TimeoutMs  int64 `json:"timeout_ms"`
-	// The remaining fields are described in SubscriptionSpec and Tuning.
-	Type         QueueType    `json:"type,omitempty"`
-	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
-	MaxPriority  uint8        `json:"max_priority,omitempty"`
-	RateLimits
-	Tuning
 }
 
 // FunctionsRequest lists functions, optionally of one namespace.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -39,7 +40,7 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 	if s.needsLog() {
 		var causes triage.Causes
 		next, err := s.run(ctx, math.MaxInt, func(item *scanItem) bool {
-			causes.Add(describe(item.letter, item.message, item.meta))
+			causes.Add(listEntry(item.letter, item.message, item.meta, nil))
 			return true
 		})
 		reply := causes.Reply(q.Limit)
@@ -106,7 +107,8 @@ func (c *causeSummary) findQueues(since, until int64) []string {
 			names = append(names, q.Name)
 		}
 	}
-	names = distinct(names)
+	slices.Sort(names)
+	names = slices.Compact(names)
 	return names[:min(len(names), triage.MaxCauseQueues)]
 }
 
@@ -118,28 +120,25 @@ func hasCause(q *ledger.Queue, cause triage.CauseID, since, until int64) bool {
 // describe reads a sample of each cause from the log. complete is false if the sample of a cause with
 // other dead letters was removed in the meantime, so that the summaries must be computed again.
 func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*dlqShard]) (reply protocol.DLQCausesReply, complete bool, err error) {
-	keys := make([]ledger.Key, len(s.causes))
-	for i := range s.causes {
-		keys[i] = s.causes[i].newest.key
-	}
 	reply = protocol.DLQCausesReply{Total: s.total, OmittedCauses: s.omitted}
-	for done := 0; done < len(keys); {
-		request := readRequest{Keys: keys[done:]}
-		samples, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func([]*protocol.DeadLetter)) { d.read(request, respond) })
-		if err != nil {
-			return reply, false, err
-		}
-		for _, sample := range samples {
-			summary := &s.causes[done]
-			done++
-			switch {
-			case sample != nil:
-				reply.Causes = append(reply.Causes, summary.describe(sample))
-			case summary.count == 1:
-				reply.Total--
-			default:
-				return reply, false, nil
+	for i := range s.causes {
+		summary := &s.causes[i]
+		sample, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(*protocol.DeadLetter)) {
+			if summary.newest.removed {
+				respond(nil)
+				return
 			}
+			d.load([]*deadLetter{summary.newest}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
+				respond(listEntry(l, m, meta, err))
+			})
+		})
+		switch {
+		case sample != nil:
+			reply.Causes = append(reply.Causes, summary.describe(sample))
+		case err != nil, summary.count > 1:
+			return reply, false, err
+		default:
+			reply.Total--
 		}
 	}
 	return reply, true, nil
@@ -149,6 +148,6 @@ func (c *causeSummary) describe(sample *protocol.DeadLetter) protocol.DLQCause {
 	cause := triage.NewCause(sample)
 	cause.ID, cause.Sample.Cause = sample.Cause, sample.Cause // differs if the sample is unreadable
 	cause.Count, cause.Queues = int64(c.count), c.queues
-	cause.FirstSeen, cause.LastSeen = unixTime(c.oldest.failedAt), unixTime(c.newest.failedAt)
+	cause.FirstSeen, cause.LastSeen = shardhost.TimeOf(c.oldest.failedAt), shardhost.TimeOf(c.newest.failedAt)
 	return cause
 }

@@ -31,12 +31,12 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 		t.Errorf("execution has %d dead letters, want 20", left)
 	}
 	for _, q := range []protocol.DLQOpRequest{{Queue: queueOf(1)}, {MessageID: letters[1].Message.ID.String()}} {
-		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.SubjectDLQRedrive, q)
+		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.OpDLQRedrive.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
 			t.Errorf("redriving %+v: got %v, want EXECUTION_CLOSED", q, err)
 		}
 	}
-	all := request[protocol.DLQOpReply](t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true})
+	all := request[protocol.DLQOpReply](t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true})
 	if all.Count != 40 || all.Refused != 20 {
 		t.Errorf("redriving all: got %+v, want 40, and 20 refused", all)
 	}
@@ -45,7 +45,7 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 		t.Errorf("%d dead letters remain, want 20", len(got))
 	}
 	sendClose(t, m, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionOpen})
-	if n := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true}); n != 20 {
+	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true}); n != 20 {
 		t.Errorf("reopened: redrove %d, want 20", n)
 	}
 	m.Await(60)
@@ -63,6 +63,6 @@ func TestPurge_DropsDeadLetters(t *testing.T) {
 		t.Errorf("got %d dead letters, want the 21 of other executions", got)
 	}
 	meshtest.Eventually(t, "discards are counted", func() bool {
-		return request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{}).Counters[protocol.CountDiscarded] == 11
+		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Counters[protocol.CountDiscarded] == 11
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/triage"
@@ -100,8 +101,8 @@ func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest
 		return "", nil, notFoundError(q.MessageID)
 	}
 	// Brokers are searched first, so that a dead letter that is moving to a shard is not missed.
-	pages, remoteErr := shardhost.QueryRouterShards[protocol.BrokerDLQPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDLQList,
-		protocol.BrokerDLQListRequest{MessageID: q.MessageID, Queue: q.Queue})
+	selector := protocol.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue}
+	found, remoteErr := find(ctx, s.routerSources(selector), selector, true)
 	shards, err := s.locate(ctx, id)
 	if err != nil {
 		return "", nil, err
@@ -110,11 +111,8 @@ func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest
 	for at := range shards {
 		queues[at.Queue] = nil
 	}
-	for _, page := range pages {
-		remoteErr = cmp.Or(remoteErr, shardhost.BrokersUnavailableError(page.UnavailableBrokers))
-		for i := range page.DeadLetters {
-			queues[page.DeadLetters[i].Queue] = &page.DeadLetters[i]
-		}
+	for i := range found {
+		queues[found[i].Queue] = &found[i]
 	}
 	maps.DeleteFunc(queues, func(queue string, _ *protocol.DeadLetter) bool { return q.Queue != "" && queue != q.Queue })
 	names := slices.Sorted(maps.Keys(queues))
@@ -132,10 +130,10 @@ func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest
 
 // transfer moves a dead letter from its remote broker to its DLQ shard, unless it is gone.
 func (s *Service) transfer(ctx context.Context, ref protocol.DeadLetterRef) error {
-	replies, err := shardhost.QueryRouterShards[protocol.DLQOpReply](ctx, s.host.Conn, &s.host.Routers, ref.Queue, shardhost.VerbDLQTransfer, ref)
-	for _, reply := range replies {
-		err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
-	}
+	ctx, cancel := context.WithTimeout(ctx, shardhost.BrokerRequestTimeout)
+	defer cancel()
+	reply, err := mesh.RequestOwner[protocol.DLQOpReply](ctx, s.host.Conn, s.host.Routers.ForQueue(ref.Queue), shardhost.VerbDLQTransfer, ref)
+	err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
 	if e := protocol.AsError(err); e != nil {
 		return protocol.Errorf(e.Code, "failed to move the dead letter from its broker, and its payload was not changed: %s", e.Message)
 	}
@@ -307,7 +305,11 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 			return
 		}
 		batch := shardhost.AdminBatch{Action: redrive, ID: old.ID, Queue: q.Queue, Actor: q.Actor}
-		d.applyBatch(batch, old.keys, by, func(done shardhost.AdminBatchResult) {
+		var letters []*deadLetter
+		if l := d.find(location{old.ID, q.Queue}); l != nil {
+			letters = append(letters, l)
+		}
+		d.applyTo(letters, batch, old.keys, by, func(done shardhost.AdminBatchResult) {
 			if done.KeyHeld > 0 {
 				respond(protocol.Errorf(protocol.CodeConflict, "the dead letter was edited but not redriven, because another message took its unique key: redrive it when that message has finished"))
 				return

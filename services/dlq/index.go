@@ -82,13 +82,6 @@ func (o *index) compact() {
 // total returns the number of items that have not been removed.
 func (o *index) total() int { return len(o.items) - o.removed }
 
-// since returns the number of dead letters that failed before from, and the remaining dead letters.
-func (o *index) since(from int64) (before int, rest []*deadLetter) {
-	o.compact()
-	before = sort.Search(len(o.items), func(i int) bool { return o.items[i].failedAt >= from })
-	return before, o.items[before:]
-}
-
 // between returns the items that failed in the range [since, until), including removed ones.
 func (o *index) between(since, until int64) []*deadLetter {
 	items := o.items[:sort.Search(len(o.items), func(i int) bool { return o.items[i].failedAt >= until })]
@@ -107,19 +100,4 @@ func (o *index) summarize(since, until int64) (n int, oldest, newest *deadLetter
 		return 0, nil, nil
 	}
 	return len(items) - o.removed, items[0], items[len(items)-1]
-}
-
-// first returns the oldest dead letters whose key is at most until and for which skip is false, up
-// to limit. It also reports whether more match.
-func (o *index) first(until ledger.Key, limit int, skip func(l *deadLetter) bool) (found []*deadLetter, more bool) {
-	for _, l := range o.items {
-		if l.removed || l.entry.Key > until || skip(l) {
-			continue
-		}
-		if len(found) == limit {
-			return found, true
-		}
-		found = append(found, l)
-	}
-	return found, false
 }

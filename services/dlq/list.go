@@ -1,182 +1,85 @@
 package dlq
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"math"
-	"slices"
 
-	"golang.org/x/sync/errgroup"
+	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-const (
-	defaultLimit = 50
-	maxLimit     = 1000
-	// maxLinearOffset is the largest offset that is skipped item by item. Larger offsets use a
-	// binary search.
-	maxLinearOffset = 1000
-)
-
-// deadLetterRef identifies a dead letter and the shard that stores it.
-type deadLetterRef struct {
-	sortKey
-	ledger int
-	remote *protocol.DeadLetter // set instead if the dead letter is on a remote broker
-}
-
-// list returns one page of dead letters from all shards, ordered by last failure and id.
-func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (protocol.DLQPage, error) {
-	if q.Queue != "" && q.Topic != "" || q.Execution != "" && q.Queue+q.Topic != "" {
-		return protocol.DLQPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue, topic and execution are mutually exclusive: set at most one")
+// list returns one page of the dead letters of a queue, topic or execution, and their number.
+func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (list protocol.DLQPage, err error) {
+	if q.Offset < 0 || q.Limit < 0 || q.Limit > triage.MaxPage {
+		return list, protocol.Errorf(protocol.CodeInvalidArgs,
+			"invalid offset %d or limit %d: neither may be negative, and limit must be at most %d", q.Offset, q.Limit, triage.MaxPage)
 	}
-	if q.Offset < 0 || q.Limit < 0 || q.Limit > maxLimit {
-		return protocol.DLQPage{}, protocol.Errorf(protocol.CodeInvalidArgs,
-			"invalid offset %d or limit %d: neither may be negative, and limit must be at most %d", q.Offset, q.Limit, maxLimit)
-	}
-	q.Limit = cmp.Or(q.Limit, defaultLimit)
-	remote, remoteErr := s.readRemote(ctx, q, 0)
-	switch {
-	case remoteErr != nil && protocol.CodeOf(remoteErr) != protocol.CodeUnsupported:
-		return protocol.DLQPage{}, remoteErr
-	case remote.total > 0:
-		return s.listMerged(ctx, q)
-	}
-	refs, total, err := s.findRefs(ctx, q)
-	if err == nil && total == 0 {
-		err = remoteErr // keep UNSUPPORTED: the broker has no DLQ, and the DLQ shards hold no older dead letters
-	}
-	if err != nil {
-		return protocol.DLQPage{}, err
-	}
-	letters, err := s.readRefs(ctx, refs, q.Payloads)
-	return protocol.DLQPage{DeadLetters: letters, Total: total, UnavailableBrokers: remote.unavailable}, err
-}
-
-// findRefs returns references to the dead letters of a page, and the total number of matches.
-func (s *Service) findRefs(ctx context.Context, q protocol.DLQListRequest) ([]deadLetterRef, int64, error) {
-	from, skip := int64(math.MinInt64), q.Offset
-	if q.Offset > maxLinearOffset {
-		var err error
-		if from, skip, err = s.search(ctx, q); err != nil {
-			return nil, 0, err
-		}
-	}
-	replies, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: skip + q.Limit})
-	if err != nil {
-		return nil, 0, err
-	}
-	var refs []deadLetterRef
-	total, before := 0, 0
-	for i, reply := range replies {
-		total += reply.Total
-		before += reply.Before
-		for _, h := range reply.Keys {
-			refs = append(refs, deadLetterRef{sortKey: h, ledger: i})
-		}
-	}
-	slices.SortFunc(refs, func(a, b deadLetterRef) int {
-		return cmp.Or(cmp.Compare(a.FailedAt, b.FailedAt), bytes.Compare(a.ID[:], b.ID[:]), cmp.Compare(a.ledger, b.ledger))
-	})
-	begin := min(max(q.Offset-before, 0), len(refs))
-	return refs[begin:min(begin+q.Limit, len(refs))], int64(total), nil
-}
-
-// search returns the latest time before which at most q.Offset dead letters failed, and the number
-// to skip from that time on. The binary search fetches only counts from each shard instead of
-// q.Offset sort keys.
-func (s *Service) search(ctx context.Context, q protocol.DLQListRequest) (from int64, skip int, err error) {
-	all, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
-	if err != nil {
-		return 0, 0, err
-	}
-	low, high := bounds(all)
-	before := 0
-	for low < high {
-		middle := low + (high-low+1)/2
-		replies, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
+	list.DeadLetters, list.Next = []protocol.DeadLetter{}, q.After
+	search := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Direct: true}
+	for skip, more := q.Offset, true; more; more = list.Next != "" && len(list.DeadLetters) == 0 {
+		search.After, search.Limit, search.Full = list.Next, cmp.Or(min(skip, triage.MaxPage), q.Limit), q.Payloads && skip == 0
+		page, err := s.searchDeadLetters(ctx, search)
 		if err != nil {
-			return 0, 0, err
+			return list, err
 		}
-		n := 0
-		for _, reply := range replies {
-			n += reply.Before
+		if page.Total == 0 && page.Unsupported != nil { // otherwise the dead letters predate a migration to that broker
+			return list, page.Unsupported
 		}
-		if n > q.Offset {
-			high = middle - 1
+		list.Total, list.Next = max(list.Total, page.Total), page.Next
+		if len(page.UnavailableBrokers) > 0 {
+			list.UnavailableBrokers = page.UnavailableBrokers
+		}
+		if skip > 0 {
+			skip -= len(page.DeadLetters)
 			continue
 		}
-		low, before = middle, n
-	}
-	return low, q.Offset - before, nil
-}
-
-// bounds returns the earliest and latest failure times in replies, or zeros if they are all empty.
-func bounds(replies []sortKeysReply) (first, last int64) {
-	first, last = math.MaxInt64, math.MinInt64
-	for _, reply := range replies {
-		if reply.Total > 0 {
-			first, last = min(first, reply.First), max(last, reply.Last)
+		for _, l := range page.DeadLetters {
+			l.Headers, l.HeadersBase64, l.OriginalPayload = nil, nil, nil
+			list.DeadLetters = append(list.DeadLetters, l)
 		}
 	}
-	if first > last {
-		return 0, 0
-	}
-	return first, last
+	return list, nil
 }
 
-// readRefs reads the referenced dead letters in order. It omits those removed in the meantime and
-// stops when the page is full.
-func (s *Service) readRefs(ctx context.Context, refs []deadLetterRef, payloads bool) ([]protocol.DeadLetter, error) {
-	keys := make([][]ledger.Key, s.host.Total())
-	for _, p := range refs {
-		if p.remote == nil {
-			keys[p.ledger] = append(keys[p.ledger], p.Key)
-		}
-	}
-	read := make([]readReply, len(keys))
-	group, ctx := errgroup.WithContext(ctx)
-	for i := range keys {
-		if len(keys[i]) == 0 {
-			continue
-		}
-		group.Go(func() (err error) {
-			read[i], err = shardhost.SendRequest(ctx, s.host, s.host.Name(i), readRPC, readRequest{Keys: keys[i], Payloads: payloads})
-			return err
-		})
-	}
-	if err := group.Wait(); err != nil {
-		return nil, err
-	}
-	return merge(refs, read), nil
-}
-
-// merge arranges the shards' replies in the order of refs. It stops when the page is full, or when
-// the next dead letter was cut from its shard's reply by the size limit.
-func merge(refs []deadLetterRef, read []readReply) []protocol.DeadLetter {
-	page := []protocol.DeadLetter{}
-	remaining := maxPageBytes
-	for _, p := range refs {
-		letter := p.remote
-		if letter == nil {
-			row := &read[p.ledger]
-			if len(row.Letters) == 0 {
-				return page
+// find returns the dead letters of the one message that selector names, oldest first. If a broker is unavailable, it
+// returns UNAVAILABLE together with the dead letters that it has found.
+func find(ctx context.Context, sources triage.Sources, selector protocol.DLQSelector, full bool) (found []protocol.DeadLetter, err error) {
+	// A search of all remote queues may read every dead letter, so it comes second.
+	for _, recent := range []bool{true, false} {
+		found, err = nil, nil
+		q := protocol.DLQSearchRequest{Selector: selector, Full: full, Direct: true, Recent: recent}
+		for more := true; more; more = q.After != "" {
+			page, searchErr := sources.Search(ctx, q)
+			if searchErr != nil {
+				return nil, searchErr
 			}
-			letter = row.Letters[0]
-			row.Letters = row.Letters[1:]
+			found, q.After = append(found, page.DeadLetters...), page.Next
+			err = cmp.Or(err, shardhost.BrokersUnavailableError(page.UnavailableBrokers))
 		}
-		if letter == nil {
-			continue
+		if len(found) > 0 && (found[0].Topic == "" || selector.Queue != "") { // only a topic's message can be in several queues
+			break
 		}
-		if remaining -= sizeOf(letter); remaining < 0 && len(page) > 0 {
-			return page
-		}
-		page = append(page, *letter)
 	}
-	return page
+	return found, err
+}
+
+// show returns a dead letter with its headers and payload. If the message was dead-lettered in several queues, show
+// returns the most recent failure.
+func (s *Service) show(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
+	if id, err := uuid.Parse(q.MessageID); err != nil || id == uuid.Nil {
+		return protocol.DeadLetter{}, notFoundError(q.MessageID)
+	}
+	selector := protocol.DLQSelector{MessageIDs: []string{q.MessageID}}
+	found, err := find(ctx, s.sources(selector), selector, true)
+	if len(found) == 0 {
+		return protocol.DeadLetter{}, cmp.Or(err, notFoundError(q.MessageID))
+	}
+	return found[len(found)-1], nil
+}
+
+func notFoundError(id string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "dead letter %.64q not found: it was redriven, discarded or never dead-lettered (see waybill dlq ls)", id)
 }

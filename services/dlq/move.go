@@ -3,7 +3,6 @@ package dlq
 import (
 	"context"
 	"fmt"
-	"math"
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -129,12 +128,15 @@ func (d *dlqShard) nextToMove(matches func(string) bool, c deadLetterCursor, lim
 	if next == nil {
 		return nil
 	}
-	letters, _ = stateOf(next).index.first(math.MaxInt64, max(limit, 1), isVisited)
 	size := 0
-	for i, l := range letters {
-		if size += int(l.entry.Size); i > 0 && size > maxMoveBytes {
-			return letters[:i]
+	for _, l := range stateOf(next).index.items {
+		if l.removed || isVisited(l) {
+			continue
 		}
+		if size += int(l.entry.Size); len(letters) > 0 && (len(letters) >= limit || size > maxMoveBytes) {
+			break
+		}
+		letters = append(letters, l)
 	}
 	return letters
 }

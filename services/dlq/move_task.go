@@ -80,7 +80,7 @@ func (k moveTasks) count(ctx context.Context, step shardhost.MoveStep) (total in
 
 func (k moveTasks) routerShards() ([]string, error) {
 	if !k.s.host.Routers.Known() {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "the dlq service has not found a router yet: check the routers with `waybill stats`")
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the dlq service has not found a router yet: check the routers with `waybill mesh stats`")
 	}
 	return k.s.host.Routers.All(), nil
 }
@@ -91,7 +91,7 @@ func requestRouter[R any](ctx context.Context, s *Service, shard, verb string, q
 	defer cancel()
 	reply, err := mesh.Request[R](ctx, s.host.Conn, protocol.SubjectRouterShard+shard+"."+verb, q)
 	if mesh.IsUndelivered(err) {
-		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns shard %s: check the routers with `waybill stats`", shard)
+		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns shard %s: check the routers with `waybill mesh stats`", shard)
 	}
 	return reply, err
 }

@@ -31,7 +31,7 @@ func TestMove_KeepsDeadLettersUntilRouterStoresThem(t *testing.T) {
 		return shardhost.DLQMoveReply{Stored: true}, nil
 	})
 
-	task := request[protocol.Task](t, m, protocol.SubjectTaskMove, protocol.BrokerMoveRequest{Pattern: queueOf(1), To: "remote"})
+	task := request[protocol.Task](t, m, protocol.OpTaskMove.Subject, protocol.BrokerMoveRequest{Pattern: queueOf(1), To: "remote"})
 	awaitTask(t, m, task.ID, func(now protocol.Task) bool { return now.Reason == "waiting: the broker is full" })
 	meshtest.Eventually(t, "the refused dead letters to be listed again", func() bool { return count(t, m) == n })
 	accepts.Store(true)
@@ -64,20 +64,20 @@ func TestMove_OnlyAdminResumesIt(t *testing.T) {
 	})
 	m.HandOver(newTestDeadLetters(2, 1)...)
 	meshtest.Eventually(t, "the dead letters", func() bool { return count(t, m) == 2 })
-	move := request[protocol.Task](t, m, protocol.SubjectTaskMove, protocol.BrokerMoveRequest{Pattern: "/**", To: "remote"})
-	discard := request[protocol.Task](t, m, protocol.SubjectTaskDiscard, protocol.TaskStartRequest{All: true, Rate: 0.001})
+	move := request[protocol.Task](t, m, protocol.OpTaskMove.Subject, protocol.BrokerMoveRequest{Pattern: "/**", To: "remote"})
+	discard := request[protocol.Task](t, m, protocol.OpTaskDiscard.Subject, protocol.TaskStartRequest{All: true, Rate: 0.001})
 	for _, c := range []struct {
 		user, subject string
 		task          protocol.Task
 		isForbidden   bool
 	}{
-		{"operator", protocol.SubjectTaskResume, move, true}, // it could change the rate
-		{"operator", protocol.SubjectTaskPause, move, false},
-		{"operator", protocol.SubjectTaskResume, move, true},
-		{"admin", protocol.SubjectTaskResume, move, false},
-		{"", protocol.SubjectTaskResume, move, false},
-		{"operator", protocol.SubjectTaskCancel, move, false},
-		{"operator", protocol.SubjectTaskResume, discard, false},
+		{"operator", protocol.OpTaskResume.Subject, move, true}, // it could change the rate
+		{"operator", protocol.OpTaskPause.Subject, move, false},
+		{"operator", protocol.OpTaskResume.Subject, move, true},
+		{"admin", protocol.OpTaskResume.Subject, move, false},
+		{"", protocol.OpTaskResume.Subject, move, false},
+		{"operator", protocol.OpTaskCancel.Subject, move, false},
+		{"operator", protocol.OpTaskResume.Subject, discard, false},
 	} {
 		_, err := mesh.Request[protocol.Task](mesh.WithUser(ctx, c.user), m.Conn, c.subject, protocol.TaskRequest{ID: c.task.ID})
 		if (err != nil) != c.isForbidden || c.isForbidden && protocol.CodeOf(err) != protocol.CodeForbidden {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -14,26 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
-
-// batchSize is the maximum number of dead letters processed in one batch. It allows large commits
-// while letting list and show requests run between batches.
-const batchSize = 8192
-
-// applyBatch redrives or discards one batch. A dead letter leaves the index as soon as its
-// operation is staged (added to the shard's next ledger commit), so only one of several concurrent
-// operations applies to it.
-func (d *dlqShard) applyBatch(s shardhost.AdminBatch, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
-	if s.Until == 0 {
-		s.Until = d.newest
-	}
-	letters, skipped := d.selectBatch(s, keys)
-	d.applyTo(letters, s, keys, by, func(done shardhost.AdminBatchResult) {
-		done.More = skipped.More
-		done.Refused += skipped.Refused
-		done.KeyHeld += skipped.KeyHeld
-		respond(done)
-	})
-}
 
 // refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
 // redriven if its execution is closed or its unique key is held.
@@ -49,30 +28,6 @@ func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result 
 	}
 	result.Refused++
 	return true
-}
-
-// selectBatch returns the dead letters of a batch. The result counts those that are refused, and reports whether more match.
-func (d *dlqShard) selectBatch(s shardhost.AdminBatch, keys *keyCheck) (letters []*deadLetter, result shardhost.AdminBatchResult) {
-	skip := func(l *deadLetter) bool {
-		if s.ID != uuid.Nil && !shardhost.MatchesScope(l.entry.Queue.Name, s.Queue, s.Topic, s.Execution) {
-			return true
-		}
-		return d.refuses(s.Action, l, keys, &result)
-	}
-	if s.ID == uuid.Nil {
-		idx := d.findIndex(s.Queue, s.Topic, s.Execution)
-		if idx == nil {
-			return nil, result
-		}
-		letters, result.More = idx.first(s.Until, min(max(s.Limit, 1), batchSize), skip)
-		return letters, result
-	}
-	for l := d.byID[s.ID]; l != nil; l = l.next {
-		if !skip(l) {
-			letters = append(letters, l)
-		}
-	}
-	return letters, result
 }
 
 // stageOp adds the redrive or discard of a dead letter to the next ledger commit and reports
@@ -108,18 +63,7 @@ func checkAction(action string) error {
 	return nil
 }
 
-func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if err := checkAction(s.Action); err != nil {
-		return shardhost.AdminBatchResult{}, err
-	}
-	by := trace.SpanContextFromContext(ctx)
-	var keys keyCheck
-	return keys.run(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
-		d.writes.afterEdit(s.ID, func() { d.applyBatch(s, &keys, by, respond) })
-	})
-}
-
-// maxApplyBatch is the maximum number of dead letters in a batch of a task. It is below batchSize, so
+// maxApplyBatch is the maximum number of dead letters in a batch. It is small, so
 // that the commits of a long task do not delay other queues.
 const maxApplyBatch = 1024
 
@@ -185,33 +129,73 @@ func (d *dlqShard) applyTo(letters []*deadLetter, s shardhost.AdminBatch, keys *
 // applyOp redrives or discards the selected dead letters on all shards and remote brokers.
 func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
-	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
-	if err == nil && !known {
-		err = s.checkDLQSupport(ctx, q.Queue, q.Topic)
-	}
-	if err != nil || !known {
+	_, known, err := target.FirstBatch(op, q.Actor, maxApplyBatch)
+	if err != nil {
 		return protocol.DLQOpReply{}, err
 	}
-	if op == redrive && !s.host.Routers.Known() {
-		return protocol.DLQOpReply{}, errNoRouter
-	}
+	var done protocol.DLQOpReply
+	batch := protocol.DLQApplyRequest{Action: op, Selector: protocol.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Limit: maxApplyBatch, Actor: q.Actor}
 	ctx, span := s.tracer.StartAdmin(ctx, op)
-	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
-	if err == nil {
-		var remote protocol.DLQOpReply
-		remote, err = s.applyRemote(ctx, op, q)
-		done.Count += remote.Count
-		done.Refused += remote.Refused
-		if done.Count+done.Refused > 0 && protocol.CodeOf(err) == protocol.CodeUnsupported {
-			err = nil // The dead letters predate the queue's migration to a broker without a DLQ.
+	if q.MessageID == "" {
+		err = s.applyToExisting(ctx, batch, &done)
+	} else if known {
+		batch.Selector.MessageIDs = []string{q.MessageID}
+		err = s.applyToMessage(ctx, batch, &done)
+	}
+	if err == nil && done.Count+done.Refused == 0 && q.Queue+q.Topic != "" {
+		if _, listErr := s.list(ctx, protocol.DLQListRequest{Queue: q.Queue, Topic: q.Topic, Limit: 1}); protocol.CodeOf(listErr) == protocol.CodeUnsupported {
+			err = listErr
 		}
 	}
-	if done.Count > 0 && protocol.CodeOf(err) == protocol.CodeUnavailable {
-		err = protocol.Errorf(protocol.CodeUnavailable, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, protocol.AsError(err).Message)
+	if done.Count > 0 && err != nil {
+		err = protocol.Errorf(protocol.AsError(err).Code, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, protocol.AsError(err).Message)
 	}
 	tracing.EndAdmin(span, done.Count, err)
 	if err == nil && done.Count == 0 && done.Refused > 0 {
 		err = triage.RefusalError(done.Refused, done.KeyHeld)
 	}
-	return protocol.DLQOpReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld}, err
+	return done, err
+}
+
+// applyToExisting applies q to the dead letters that exist now, so it ends even if they fail again.
+func (s *Service) applyToExisting(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) (err error) {
+	if q.After, err = (deadLetterTasks{s}).firstCursor(ctx, q.Selector); err != nil {
+		return err
+	}
+	q.FailedBefore = time.Now()
+	return s.applyAll(ctx, q, done)
+}
+
+// applyToMessage applies q, which selects one message, in each queue that has it. An unavailable broker is an error only
+// if the message is not found elsewhere.
+func (s *Service) applyToMessage(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) error {
+	found, err := find(ctx, s.sources(q.Selector), q.Selector, false)
+	if len(found) == 0 {
+		return err
+	}
+	queues := map[string]bool{}
+	for i := range found {
+		queues[found[i].Queue] = true
+	}
+	for queue := range queues {
+		q.Direct, q.Selector = true, protocol.DLQSelector{MessageIDs: q.Selector.MessageIDs, Queue: queue}
+		before := done.Count + done.Refused
+		if err := s.applyAll(ctx, q, done); err != nil && done.Count+done.Refused == before {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyAll runs the batches of q and adds their results to done.
+func (s *Service) applyAll(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) error {
+	for {
+		reply, err := s.apply(ctx, q)
+		done.Count += reply.Count
+		done.Refused += reply.Refused
+		done.KeyHeld += reply.KeyHeld
+		if q.After = reply.Next; err != nil || q.After == "" {
+			return err
+		}
+	}
 }

@@ -67,14 +67,15 @@ func (r retention) sweep(ctx context.Context, limits protocol.DLQRetention) erro
 	defer cancel()
 	err := r.expire(limits, func() ([]shardhost.DLQExpireReply, error) { return shardhost.Broadcast(ctx, r.host, expireRPC, q) })
 	return cmp.Or(err, r.expire(limits, func() ([]shardhost.DLQExpireReply, error) {
-		return shardhost.QueryRouterShards[shardhost.DLQExpireReply](ctx, r.host.Conn, &r.host.Routers, "", shardhost.VerbDLQExpire, q)
+		replies, missing, err := shardhost.QueryRouterShards[shardhost.DLQExpireReply](ctx, r.host.Conn, &r.host.Routers, "", shardhost.VerbDLQExpire, q)
+		return replies, cmp.Or(err, missing.Err())
 	}))
 }
 
 func (r retention) readLimits(ctx context.Context) (protocol.DLQRetention, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
-	stored, err := mesh.Query[protocol.StoredConfig](ctx, r.host.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Call(ctx, r.host.Conn, protocol.OpConfig, protocol.ConfigRequest{})
 	return stored.Config.DeadLetters, err
 }
 

@@ -11,16 +11,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// addRouterSources adds the router shards whose remote brokers may hold dead letters that match
-// selector.
-func (s *Service) addRouterSources(sources triage.Sources, selector protocol.DLQSelector) {
-	shards := s.host.Routers.All()
-	if selector.Queue != "" && len(shards) > 0 {
-		shards = []string{s.host.Routers.ForQueue(selector.Queue)}
-	}
-	for _, name := range shards {
+// routerSources returns the router shards whose remote brokers may hold dead letters that match selector.
+func (s *Service) routerSources(selector protocol.DLQSelector) triage.Sources {
+	sources := triage.Sources{}
+	for _, name := range s.host.Routers.Select(selector.Queue, "") {
 		sources[name] = routerSource{s.host.Conn, name}
 	}
+	return sources
 }
 
 // routerSource implements triage.Source with requests to the owner of a router shard.
@@ -30,18 +27,18 @@ type routerSource struct {
 }
 
 func (s routerSource) Search(ctx context.Context, q protocol.DLQSearchRequest) (triage.Page, error) {
-	page, unavailable, err := shardhost.ScanRouterShard[triage.Page](ctx, s.conn, s.name, shardhost.VerbDLQSearch, q)
+	page, unavailable, err := shardhost.ScanRouterShard[triage.Page](ctx, s.conn, s.name, shardhost.VerbDLQSearch, q.Direct, q)
 	page.UnavailableBrokers = append(page.UnavailableBrokers, unavailable...)
 	return page, err
 }
 
 func (s routerSource) Causes(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-	reply, unavailable, err := shardhost.ScanRouterShard[protocol.DLQCausesReply](ctx, s.conn, s.name, shardhost.VerbDLQCauses, q)
+	reply, unavailable, err := shardhost.ScanRouterShard[protocol.DLQCausesReply](ctx, s.conn, s.name, shardhost.VerbDLQCauses, false, q)
 	reply.UnavailableBrokers = append(reply.UnavailableBrokers, unavailable...)
 	return reply, err
 }
 
 func (s routerSource) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
-	reply, unavailable, err := shardhost.ScanRouterShard[protocol.DLQApplyReply](ctx, s.conn, s.name, shardhost.VerbDLQApply, q)
+	reply, unavailable, err := shardhost.ScanRouterShard[protocol.DLQApplyReply](ctx, s.conn, s.name, shardhost.VerbDLQApply, q.Direct, q)
 	return reply, cmp.Or(err, shardhost.BrokersUnavailableError(unavailable))
 }

@@ -71,6 +71,7 @@ type scan struct {
 	// existingOnly excludes dead letters that arrive after the first step, even if their failure times
 	// are older. That includes the new version of an edited dead letter.
 	existingOnly bool
+	total        int // see scanStep
 }
 
 // scanItem is a dead letter in a scan. Outside the shard's goroutine, only the sort key and the cause
@@ -87,6 +88,7 @@ type scanStep struct {
 	items []scanItem
 	end   scanCursor
 	more  bool
+	total int // dead letters in the scan's index
 }
 
 func newScan(shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector, after string) (*scan, error) {
@@ -117,7 +119,7 @@ func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (
 		if err != nil {
 			return "", err
 		}
-		s.cursor.lastFailure, s.cursor.lastKey = step.end.lastFailure, step.end.lastKey
+		s.cursor.lastFailure, s.cursor.lastKey, s.total = step.end.lastFailure, step.end.lastKey, step.total
 		for i := range step.items {
 			item := &step.items[i]
 			matches, err := s.matches(item)
@@ -162,7 +164,7 @@ func (item *scanItem) readError() error {
 // step selects the next candidates, at most size of them, and reads them if necessary.
 func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 	read := s.read || s.needsLog()
-	result := scanStep{end: s.cursor}
+	result := scanStep{end: s.cursor, total: s.scopeIndex(d).total()}
 	var letters []*deadLetter
 	bytes := 0
 	for i, l := range s.remaining(d, &result.end) {
@@ -259,6 +261,19 @@ func (d *dlqShard) loadItems(letters []*deadLetter, done func([]scanItem)) {
 	})
 }
 
+// handleBounds returns a cursor that covers only the dead letters that the shard holds now.
+func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector) (string, error) {
+	return shardhost.Query(ctx, shard, func(d *dlqShard) string {
+		// A last key of 0 would mean that the bounds are not set. No dead letter has the key 1 and the
+		// lowest failure time.
+		c := scanCursor{after: sortKey{FailedAt: math.MinInt64}, lastFailure: math.MinInt64, lastKey: 1}
+		if idx := d.findIndex(q.Queue, q.Topic, q.Execution); idx != nil && idx.total() > 0 {
+			c.lastFailure, c.lastKey = idx.items[len(idx.items)-1].failedAt, d.newest
+		}
+		return c.String()
+	})
+}
+
 // handleSearch returns the next page of a shard's dead letters that match a selector.
 func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSearchRequest) (triage.Page, error) {
 	var page triage.Page
@@ -282,8 +297,11 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 		page.DeadLetters, page.Cursors = append(page.DeadLetters, *letter), append(page.Cursors, cursor.String())
 		return true
 	})
+	if q.Direct && q.After == "" {
+		page.Total = int64(s.total)
+	}
 	if s.cursor.after.FailedAt > 0 {
-		page.Reached = unixTime(s.cursor.after.FailedAt)
+		page.Reached = shardhost.TimeOf(s.cursor.after.FailedAt)
 	}
 	return page, cmp.Or(err, describeErr)
 }
@@ -293,7 +311,7 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 func (item *scanItem) describe(full bool) (*protocol.DeadLetter, error) {
 	switch {
 	case !full:
-		return listEntry(item.letter, item.message, item.meta, false, item.err), nil
+		return listEntry(item.letter, item.message, item.meta, item.err), nil
 	case item.err != nil:
 		return nil, item.readError()
 	default:

@@ -280,24 +280,3 @@ func (d *dlqShard) lookup(key ledger.Key) *deadLetter {
 	}
 	return l
 }
-
-// sortKeys returns the sort keys of the requested dead letters, in order.
-func (d *dlqShard) sortKeys(q sortKeysRequest) sortKeysReply {
-	idx := d.findIndex(q.Queue, q.Topic, q.Execution)
-	if idx == nil || idx.total() == 0 {
-		return sortKeysReply{}
-	}
-	before, rest := idx.since(q.From)
-	reply := sortKeysReply{
-		Total: len(idx.items), Before: before, Newest: d.newest,
-		First: idx.items[0].failedAt, Last: idx.items[len(idx.items)-1].failedAt,
-	}
-	for _, l := range rest[:min(max(q.Limit, 0), len(rest))] {
-		reply.Keys = append(reply.Keys, l.sortKey())
-	}
-	return reply
-}
-
-func handleSortKeys(ctx context.Context, shard *shardhost.Shard[*dlqShard], q sortKeysRequest) (sortKeysReply, error) {
-	return shardhost.Query(ctx, shard, func(d *dlqShard) sortKeysReply { return d.sortKeys(q) })
-}

@@ -3,7 +3,6 @@ package dlq
 import (
 	"cmp"
 	"context"
-	"math"
 	"time"
 	"unicode/utf8"
 
@@ -81,25 +80,15 @@ func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
 // firstCursor returns a cursor that covers only the dead letters that the DLQ shards hold now. It does
 // not depend on clocks, because a shard's keys increase in the order of arrival.
 func (k deadLetterTasks) firstCursor(ctx context.Context, selector protocol.DLQSelector) (string, error) {
-	sources, err := k.s.sources(selector)
-	if err != nil {
-		return "", err
-	}
-	shards, err := shardhost.Broadcast(ctx, k.s.host, sortKeysRPC, sortKeysRequest{Queue: selector.Queue, Topic: selector.Topic, Execution: selector.Execution})
+	shards, err := shardhost.Broadcast(ctx, k.s.host, boundsRPC, selector)
 	if err != nil {
 		return "", err
 	}
 	cursors := map[string]string{}
-	for i, shard := range shards {
-		// A last key of 0 would mean that the bounds are not set. No dead letter has the key 1 and the
-		// lowest failure time.
-		c := scanCursor{after: sortKey{FailedAt: math.MinInt64}, lastFailure: math.MinInt64, lastKey: 1}
-		if shard.Total > 0 {
-			c.lastFailure, c.lastKey = shard.Last, shard.Newest
-		}
-		cursors[k.s.host.Name(i)] = c.String()
+	for i, cursor := range shards {
+		cursors[k.s.host.Name(i)] = cursor
 	}
-	return sources.Cursor(cursors), nil
+	return k.s.sources(selector).Cursor(cursors), nil
 }
 
 // count returns the number of dead letters that match selector, or UNAVAILABLE if a shard or broker
@@ -111,9 +100,11 @@ func (k deadLetterTasks) count(ctx context.Context, selector protocol.DLQSelecto
 
 // Step redrives or discards one batch.
 func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor string, limit int) (task.Result, error) {
+	ctx, span := k.s.tracer.StartAdmin(ctx, t.Kind)
 	reply, err := k.s.apply(ctx, protocol.DLQApplyRequest{
-		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID),
-	}, t.CreatedAt)
+		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID), FailedBefore: t.CreatedAt,
+	})
+	tracing.EndAdmin(span, reply.Count, err)
 	return task.Result{Count: reply.Count, Refused: reply.Refused, KeyHeld: reply.KeyHeld, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
 }
 
@@ -121,19 +112,4 @@ func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor stri
 func (k deadLetterTasks) Check(ctx context.Context, t *protocol.Task) (int64, error) {
 	s := &t.Selector
 	return k.count(ctx, protocol.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID})
-}
-
-// failedBefore limits the Apply method of a source to the dead letters that last failed before a time.
-type failedBefore struct {
-	triage.Source
-
-	until time.Time
-}
-
-func (s failedBefore) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
-	if !q.Selector.Since.Before(s.until) {
-		return protocol.DLQApplyReply{}, nil
-	}
-	q.FailedBefore = s.until
-	return s.Source.Apply(ctx, q)
 }

@@ -70,11 +70,11 @@ func forward[Q, R any](h *taskHost, req rpc[Q, R]) func(context.Context, Q) (R, 
 func (h *taskHost) addEndpoints() error {
 	m := h.host.Mesh
 	return errors.Join(
-		mesh.Endpoint(m, "task-list", protocol.SubjectTasks, forward(h, h.list)),
-		mesh.Endpoint(m, "task-show", protocol.SubjectTaskShow, forward(h, h.show)),
-		mesh.Endpoint(m, "task-pause", protocol.SubjectTaskPause, forward(h, h.pause)),
-		mesh.Endpoint(m, "task-resume", protocol.SubjectTaskResume, h.resumeTask),
-		mesh.Endpoint(m, "task-cancel", protocol.SubjectTaskCancel, forward(h, h.cancel)),
+		mesh.Handle(m, protocol.OpTasks, forward(h, h.list)),
+		mesh.Handle(m, protocol.OpTaskShow, forward(h, h.show)),
+		mesh.Handle(m, protocol.OpTaskPause, forward(h, h.pause)),
+		mesh.Handle(m, protocol.OpTaskResume, h.resumeTask),
+		mesh.Handle(m, protocol.OpTaskCancel, forward(h, h.cancel)),
 	)
 }
 
@@ -105,19 +105,6 @@ func (h *taskHost) requireAdmin(ctx context.Context) error {
 	}
 	_, err = store.Sender(ctx, protocol.RoleAdmin)
 	return err
-}
-
-// serve subscribes to the forwarded requests if shard holds the tasks.
-func (h *taskHost) serve(shard *shardhost.Shard[*dlqShard], served *shardhost.Subscriptions) {
-	if shard.Name() != h.host.Name(0) {
-		return
-	}
-	served.Add(shardhost.Serve(h.host, shard, h.add))
-	served.Add(shardhost.Serve(h.host, shard, h.list))
-	served.Add(shardhost.Serve(h.host, shard, h.show))
-	served.Add(shardhost.Serve(h.host, shard, h.pause))
-	served.Add(shardhost.Serve(h.host, shard, h.resume))
-	served.Add(shardhost.Serve(h.host, shard, h.cancel))
 }
 
 // attach starts a task manager if shard holds the tasks. It implements shardhost.HostOptions.Attach.

@@ -12,7 +12,7 @@ import (
 func awaitTask(t *testing.T, m *shardhosttest.Mesh, id string, is func(protocol.Task) bool) (task protocol.Task) {
 	t.Helper()
 	meshtest.Eventually(t, "the task to make progress", func() bool {
-		task = request[protocol.Task](t, m, protocol.SubjectTaskShow, protocol.TaskRequest{ID: id})
+		task = request[protocol.Task](t, m, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: id})
 		return is(task)
 	})
 	return task
@@ -25,7 +25,7 @@ func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
 	in := startIncident(t, n)
 	var tasks []protocol.Task
 	for _, selector := range []protocol.DLQSelector{{}, {Error: "503"}, {Queue: queueOf(1)}, {}} {
-		tasks = append(tasks, request[protocol.Task](t, in.Mesh, protocol.SubjectTaskRedrive, protocol.TaskStartRequest{Selector: selector, All: true, Rate: 1000}))
+		tasks = append(tasks, request[protocol.Task](t, in.Mesh, protocol.OpTaskRedrive.Subject, protocol.TaskStartRequest{Selector: selector, All: true, Rate: 1000}))
 	}
 	var done int64
 	for _, task := range tasks {
@@ -47,7 +47,7 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m.StartRouter(4)
 	first := start(t, m, "one")
 	m.HandOver(newTestDeadLetters(10, 2)...)
-	task := request[protocol.Task](t, m, protocol.SubjectTaskDiscard, protocol.TaskStartRequest{All: true, Rate: 0.001})
+	task := request[protocol.Task](t, m, protocol.OpTaskDiscard.Subject, protocol.TaskStartRequest{All: true, Rate: 0.001})
 	awaitTask(t, m, task.ID, func(now protocol.Task) bool { return now.Done == 1 })
 	var later []shardhosttest.TestMessage
 	for i := range 20 {
@@ -56,10 +56,10 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m.HandOver(later...)
 	stop(t, first)
 	start(t, m, "two")
-	if got := request[protocol.Task](t, m, protocol.SubjectTaskShow, protocol.TaskRequest{ID: task.ID}); got.State != protocol.TaskRunning {
+	if got := request[protocol.Task](t, m, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: task.ID}); got.State != protocol.TaskRunning {
 		t.Errorf("got %+v after the failover, want a running task", got)
 	}
-	request[protocol.Task](t, m, protocol.SubjectTaskResume, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
+	request[protocol.Task](t, m, protocol.OpTaskResume.Subject, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
 	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
 		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))
 	}

@@ -42,7 +42,7 @@ func startIncident(t *testing.T, n int) *incident {
 	in.StartRouter(4)
 	in.service = start(t, in.Mesh, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, in.Mesh, protocol.SubjectReady, protocol.Empty{}).Ready
+		return request[protocol.Ready](t, in.Mesh, protocol.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	for i := range in.letters {
 		l := &in.letters[i]
@@ -58,7 +58,7 @@ func (in *incident) causes(selector protocol.DLQSelector) protocol.DLQCausesRepl
 	in.t.Helper()
 	reply, err := triage.CollectCauses(meshtest.Context(in.t), protocol.DLQCausesRequest{Selector: selector},
 		func(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-			return mesh.Request[protocol.DLQCausesReply](ctx, in.Conn, protocol.SubjectDLQCauses, q)
+			return mesh.Request[protocol.DLQCausesReply](ctx, in.Conn, protocol.OpDLQCauses.Subject, q)
 		})
 	if err != nil {
 		in.t.Fatal(err)
@@ -70,7 +70,7 @@ func (in *incident) causes(selector protocol.DLQSelector) protocol.DLQCausesRepl
 func (in *incident) search(q protocol.DLQSearchRequest, afterPage func([]protocol.DeadLetter)) (all []protocol.DeadLetter) {
 	in.t.Helper()
 	for {
-		page := request[protocol.DLQSearchPage](in.t, in.Mesh, protocol.SubjectDLQSearch, q)
+		page := request[protocol.DLQSearchPage](in.t, in.Mesh, protocol.OpDLQSearch.Subject, q)
 		all = append(all, page.DeadLetters...)
 		if afterPage != nil {
 			afterPage(page.DeadLetters)
@@ -302,7 +302,7 @@ func TestSearch_RejectsInvalidRequests(t *testing.T) {
 		{q: protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: "503"}}},
 		{protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Filter: []byte(`[]`)}}, protocol.CodeInvalidFilter},
 	} {
-		_, err := mesh.Request[protocol.DLQSearchPage](meshtest.Context(t), in.Conn, protocol.SubjectDLQSearch, test.q)
+		_, err := mesh.Request[protocol.DLQSearchPage](meshtest.Context(t), in.Conn, protocol.OpDLQSearch.Subject, test.q)
 		if want := cmp.Or(test.code, protocol.CodeInvalidArgs); protocol.CodeOf(err) != want {
 			t.Errorf("%+v: got %v, want %s", test.q, err, want)
 		}

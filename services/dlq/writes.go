@@ -184,7 +184,7 @@ func (s *Service) locate(ctx context.Context, ids ...protocol.MessageID) (map[lo
 // admit sends q to the router shard of its queue. It returns the router's refusal, or UNAVAILABLE if
 // that shard or one of the queue's brokers cannot be queried.
 func (s *Service) admit(ctx context.Context, q shardhost.DLQAdmitRequest) (shardhost.DLQAdmitReply, error) {
-	replies, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
+	replies, _, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
 	if err == nil && len(replies) == 0 {
 		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns the shard of queue %s: start a router, or retry after the failover", q.Queue)
 	}

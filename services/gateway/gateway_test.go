@@ -101,11 +101,11 @@ func startFakeService(t *testing.T, server *natsserver.Server, service string) *
 			t.Error(err)
 		}
 	})
-	err = mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) { return *s.ready.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "ready", protocol.OpReady.Subject, func(context.Context, protocol.Empty) (protocol.Ready, error) { return *s.ready.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, func(context.Context, protocol.Empty) (protocol.Stats, error) { return *s.stats.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "stats", protocol.OpStats.Subject, func(context.Context, protocol.Empty) (protocol.Stats, error) { return *s.stats.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -118,14 +117,10 @@ type Service struct {
 	address string
 
 	stop mesh.Lifecycle
-	done chan struct{}
-	once sync.Once
-	err  error
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, INVALID_ARGS if Listen, AllowedHosts or MetricsRoutes is invalid, and FORBIDDEN if
-// subject token, INVALID_ARGS if Listen, AllowedHosts or TraceURL is malformed, and FORBIDDEN if
+// subject token, INVALID_ARGS if Listen, AllowedHosts, MetricsRoutes or TraceURL is invalid, and FORBIDDEN if
 // Listen is not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
@@ -163,7 +158,7 @@ func New(o Options) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, hosts: hosts, targets: targets, done: make(chan struct{})}, nil
+	return &Service{o: o, log: log, hosts: hosts, targets: targets}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -178,17 +173,16 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (s *Service) start(ctx context.Context) error {
-	nc, err := mesh.Connect(ctx, s.o.Mesh)
+	nc, err := s.stop.Connect(ctx, s.o.Mesh)
 	if err != nil {
 		return err
 	}
-	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
 	if err := s.o.checkAuth(nc, s.log); err != nil {
 		return err
 	}
 	gate := format.NewGate(format.Current())
 	member, err := upgrade.Join(ctx, nc, upgrade.Options{
-		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: gate, OnUnsupported: s.finish, Logger: s.log,
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: gate, OnUnsupported: s.stop.End, Logger: s.log,
 	})
 	if err != nil {
 		return err
@@ -219,12 +213,12 @@ func (s *Service) start(ctx context.Context) error {
 	if cmp.Or(os.Getenv("HTTPS_PROXY"), os.Getenv("https_proxy"), os.Getenv("HTTP_PROXY"), os.Getenv("http_proxy")) != "" {
 		s.log.Info("webhooks do not use HTTP_PROXY or HTTPS_PROXY, because their target addresses are checked when connecting")
 	}
-	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
+	reconciler := metrics.NewReconciler(func(ctx context.Context) (admin.Reconciliation, error) { return admin.Reconcile(ctx, nc) }, s.log)
 	collector := metrics.NewCollector(nc, reconciler, s.o.MetricsRoutes, s.log)
 	collector.TLS = s.o.TLS
 	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
 
-	s.background("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain
+	s.stop.Go("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain
 	if err := s.addEndpoints(endpoints, webhooks, monitor); err != nil {
 		return err
 	}
@@ -237,9 +231,9 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	monitor.Refresh(ctx)
-	s.background("diagnostic targets", monitor.Run)
+	s.stop.Go("diagnostic targets", monitor.Run)
 	if s.o.Reconcile > 0 {
-		s.background("reconciliation", func(ctx context.Context) { reconciler.Run(ctx, s.o.Reconcile) })
+		s.stop.Go("reconciliation", func(ctx context.Context) { reconciler.Run(ctx, s.o.Reconcile) })
 	}
 	return endpoints.Flush(ctx)
 }
@@ -275,30 +269,15 @@ func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor
 	_, errWorkers := m.Raw("workers", protocol.SubjectWorkerChanged, "", invalidate)
 	return errors.Join(
 		errConfig, errWorkers,
-		mesh.BroadcastEndpoint(m, "stats", protocol.SubjectStats, s.stats),
-		mesh.BroadcastEndpoint(m, "ready", protocol.SubjectReady, s.ready),
+		mesh.Handle(m, protocol.OpStats, s.stats),
+		mesh.Handle(m, protocol.OpReady, s.ready),
 		jslog.ServeStorage(m),
-		mesh.Endpoint(m, "webhook-set", protocol.SubjectWebhookSet, webhooks.Set),
-		mesh.Endpoint(m, "webhook-show", protocol.SubjectWebhookShow, webhooks.Show),
-		mesh.Endpoint(m, "webhook-remove", protocol.SubjectWebhookRemove, webhooks.Remove),
-		mesh.Endpoint(m, "webhook-rotate", protocol.SubjectWebhookRotate, webhooks.Rotate),
-		mesh.Endpoint(m, "webhooks", protocol.SubjectWebhooks, webhooks.List),
+		mesh.Handle(m, protocol.OpWebhookSet, webhooks.Set),
+		mesh.Handle(m, protocol.OpWebhookShow, webhooks.Show),
+		mesh.Handle(m, protocol.OpWebhookRemove, webhooks.Remove),
+		mesh.Handle(m, protocol.OpWebhookRotate, webhooks.Rotate),
+		mesh.Handle(m, protocol.OpWebhooks, webhooks.List),
 	)
-}
-
-// background runs work in a goroutine that Stop cancels and waits for.
-func (s *Service) background(name string, work func(context.Context)) {
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		work(ctx)
-	}()
-	s.stop.Add(name, func(context.Context) error {
-		cancel()
-		<-ended
-		return nil
-	})
 }
 
 // connectClient returns a new SDK client with the gateway's connection options. Like every service
@@ -334,7 +313,7 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 	go func() {
 		defer close(served)
 		if err := serve(l); !errors.Is(err, http.ErrServerClosed) {
-			s.finish(fmt.Errorf("serving HTTP on %s: %w", s.address, err))
+			s.stop.End(fmt.Errorf("serving HTTP on %s: %w", s.address, err))
 		}
 	}()
 	s.stop.Add("HTTP", func(ctx context.Context) error {
@@ -354,24 +333,15 @@ func (s *Service) Address() string { return s.address }
 // Stop finishes active requests and disconnects. It waits at most until ctx ends. Repeated calls
 // wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
-	err := s.stop.Stop(ctx)
-	s.finish(err)
-	return err
-}
-
-func (s *Service) finish(err error) {
-	s.once.Do(func() {
-		s.err = err
-		close(s.done)
-	})
+	return s.stop.Stop(ctx)
 }
 
 // Done returns a channel that is closed after Stop, when the HTTP server fails, or when the mesh's format
 // level was raised beyond this version's.
-func (s *Service) Done() <-chan struct{} { return s.done }
+func (s *Service) Done() <-chan struct{} { return s.stop.Done() }
 
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.
-func (s *Service) Err() error { return s.err }
+func (s *Service) Err() error { return s.stop.Err() }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
 	return protocol.Stats{

@@ -36,7 +36,7 @@ func TestAllExecutions_ValidatesAndMergesOptions(t *testing.T) {
 	register(t, nc, allExecutionsRequest("a", func(s *protocol.SubscriptionSpec) { s.Type = protocol.TypeFIFO }))
 	register(t, nc, allExecutionsRequest("b", func(*protocol.SubscriptionSpec) {}))
 	sub := workers(t, nc)[1].Subscriptions[0]
-	if sub.Queue != "/queue/*/parse" || sub.Concurrency != protocol.DefaultConcurrency || sub.QueueOptions.Type != protocol.TypeFIFO {
+	if sub.Queue != "/queue/*/parse" || sub.Concurrency != protocol.DefaultConcurrency || sub.Stored.Type != protocol.TypeFIFO {
 		t.Errorf("got %+v, want /queue/*/parse with the default concurrency and inherited FIFO order", sub)
 	}
 	reply := register(t, nc, allExecutionsRequest("c", func(s *protocol.SubscriptionSpec) { s.Type = protocol.TypeConcurrent }))

@@ -19,7 +19,7 @@ func TestAuditLog_RecordsStartupChangesAndBuiltinFunctionsOnce(t *testing.T) {
 	mustStop(t, mustStart(t, server, o))
 	mustStart(t, server, o) // changes nothing
 	nc := meshtest.Connect(t, server)
-	meshtest.Reply(t, nc, protocol.SubjectDLQRedrive, protocol.DLQOpReply{})
+	meshtest.Reply(t, nc, protocol.OpDLQRedrive.Subject, protocol.DLQOpReply{})
 	subject := protocol.FunctionSubject("app", protocol.FunctionRedrive)
 	if _, err := mesh.Request[protocol.RedriveReply](mesh.WithUser(meshtest.Context(t), "alice"), nc, subject, protocol.TargetRequest{Queue: "mail"}); err != nil {
 		t.Fatal(err)
@@ -27,7 +27,7 @@ func TestAuditLog_RecordsStartupChangesAndBuiltinFunctionsOnce(t *testing.T) {
 	var got [][5]string
 	meshtest.Eventually(t, "the function call's entry", func() bool {
 		got = nil
-		for _, e := range request[protocol.AuditLogPage](t, nc, protocol.SubjectAuditLog, protocol.AuditLogRequest{}).Entries {
+		for _, e := range request[protocol.AuditLogPage](t, nc, protocol.OpAuditLog.Subject, protocol.AuditLogRequest{}).Entries {
 			got = append(got, [5]string{e.Actor, e.SelfReported, e.Action, e.Target, e.Detail})
 		}
 		return len(got) > 0 && got[0][0] == "alice"

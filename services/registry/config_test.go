@@ -50,12 +50,12 @@ func (l *fakeRouter) respond(m *nats.Msg, record func()) {
 
 func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
 	t.Helper()
-	return request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.Empty{})
+	return request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.Empty{})
 }
 
 func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
 	t.Helper()
-	return mesh.Request[protocol.ConfigEditReply](meshtest.Context(t), nc, protocol.SubjectConfigEdit, e)
+	return mesh.Request[protocol.ConfigEditReply](meshtest.Context(t), nc, protocol.OpConfigEdit.Subject, e)
 }
 
 func mustEdit(t *testing.T, nc *nats.Conn, change string) protocol.ConfigEditReply {
@@ -86,14 +86,14 @@ func TestConfig_SeedEditAndRollback(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	begun := configOf(t, nc)
 	if begun.Actor != "waybill up" || begun.Config.SubscriberRetentionMs != 1000 || begun.Config.QueueConfigs["mail"].MaxRetries != 7 ||
-		begun.Config.QueueConfigs["mail"].Concurrency != protocol.DefaultConcurrency || begun.Config.QueueConfigs["default"].TimeoutMs != protocol.DefaultTimeoutMs {
+		begun.Config.QueueConfigs["mail"].QueueConcurrency != protocol.DefaultConcurrency || begun.Config.QueueConfigs["default"].TimeoutMs != protocol.DefaultTimeoutMs {
 		t.Fatalf("initial configuration: %+v", begun)
 	}
 	edited := mustEdit(t, nc, `{"subscriber_retention_ms":2000,"queue_configs":{"mail":{"concurrency":2}}}`)
 	if edited.Revision <= begun.Revision || len(edited.Differences) != 2 || edited.Actor != "ops" || len(edited.Warnings) != 1 {
 		t.Errorf("edit reply: %+v", edited)
 	}
-	if definition := l.lastDefined(); l.lastConfigured() != edited.Revision || definition.Queue != "mail" || definition.Config.Concurrency != 2 || definition.Config.MaxRetries != 7 || definition.Revision != edited.Revision {
+	if definition := l.lastDefined(); l.lastConfigured() != edited.Revision || definition.Queue != "mail" || definition.Options.QueueConcurrency != 2 || definition.Options.MaxRetries != 7 || definition.Revision != edited.Revision {
 		t.Errorf("edit returned before the shards applied it: %+v", definition)
 	}
 	mustStop(t, r)
@@ -111,11 +111,11 @@ func TestConfig_SeedEditAndRollback(t *testing.T) {
 	if now := configOf(t, nc); !cmp.Equal(now.Config, begun.Config) {
 		t.Errorf("configuration after rollback (-want +got): %s", cmp.Diff(begun.Config, now.Config))
 	}
-	history := request[protocol.ConfigHistory](t, nc, protocol.SubjectConfigHistory, protocol.Empty{})
+	history := request[protocol.ConfigHistory](t, nc, protocol.OpConfigHistory.Subject, protocol.Empty{})
 	if len(history.Revisions) != 3 || history.Revisions[0].Revision != restored.Revision || len(history.Revisions[2].Differences) != 4 {
 		t.Errorf("history: %+v", history)
 	}
-	if then := request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{Revision: edited.Revision}); then.Config.SubscriberRetentionMs != 2000 {
+	if then := request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{Revision: edited.Revision}); then.Config.SubscriberRetentionMs != 2000 {
 		t.Errorf("revision %d: %+v", edited.Revision, then)
 	}
 }
@@ -213,7 +213,7 @@ func TestListDefinitions_ReadsConfigOnce(t *testing.T) {
 	}
 	var names []string
 	for after, more := "", true; more; {
-		page := request[protocol.DefinitionsPage](t, nc, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after, Limit: 1})
+		page := request[protocol.DefinitionsPage](t, nc, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{After: after, Limit: 1})
 		if len(page.Queues) != 1 || page.Revision != edited.Revision {
 			t.Fatalf("page after %q: %+v", after, page)
 		}
@@ -247,7 +247,7 @@ func TestConfigEdit_Concurrent(t *testing.T) {
 		go func() {
 			change := func(key string, expect *uint64) error {
 				body, _ := json.Marshal(map[string]any{"queue_configs": map[string]any{key: map[string]any{"max_retries": i + 1}}})
-				_, err := mesh.Request[protocol.ConfigEditReply](t.Context(), nc, protocol.SubjectConfigEdit, protocol.ConfigEdit{Change: body, IfRevision: expect})
+				_, err := mesh.Request[protocol.ConfigEditReply](t.Context(), nc, protocol.OpConfigEdit.Subject, protocol.ConfigEdit{Change: body, IfRevision: expect})
 				return err
 			}
 			shared := change("shared", &base)

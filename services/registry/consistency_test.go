@@ -25,7 +25,7 @@ func TestRegistries_ListConfirmedRegistrations(t *testing.T) {
 			q.Functions = append(q.Functions, protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: "n", ID: "f" + strconv.Itoa(f)}})
 		}
 		register(t, nc, q)
-		page := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: id})
+		page := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: id})
 		if got := len(page.Subscriptions); got != 1 {
 			t.Fatalf("registration %d: got %d subscriptions, want 1", i+1, got)
 		}

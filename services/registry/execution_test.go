@@ -9,7 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -25,7 +24,7 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	subscriptions := func() []float64 {
 		var all []float64
-		stats, err := mesh.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.SubjectStats, nil, 0)
+		stats, err := meshtest.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.OpStats.Subject, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -36,7 +35,7 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	}
 	closed := func() (states []protocol.ExecutionState) {
 		for range 4 { // either registry may respond
-			for _, e := range request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{}).Executions {
+			for _, e := range request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{}).Executions {
 				states = append(states, e.State)
 			}
 		}
@@ -46,14 +45,14 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	register(t, nc, routeRequest("w2", "other", "a"))
 	meshtest.Eventually(t, "both registries have two subscriptions", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	for _, purge := range []bool{false, true} { // repeating it has no effect
-		got := request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+		got := request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 		if got.State != protocol.ExecutionDeleted || got.ClosedAt.IsZero() || time.Until(got.Until) < 23*time.Hour {
 			t.Errorf("closing: got %+v", got)
 		}
 	}
 	meshtest.Eventually(t, "both registries report the execution as deleted", func() bool { return slices.Equal(closed(), []protocol.ExecutionState{protocol.ExecutionDeleted}) })
 	meshtest.Eventually(t, "the subscription is suspended", func() bool { return slices.Equal(subscriptions(), []float64{1, 1}) })
-	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: execution})
+	request[protocol.Empty](t, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: execution})
 	meshtest.Eventually(t, "the subscription is restored", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	meshtest.Eventually(t, "none is closed", func() bool { return len(closed()) == 0 })
 }
@@ -65,10 +64,10 @@ func TestTombstone_Expires(t *testing.T) {
 	mustStart(t, server, registry.Options{KeepaliveTimeout: time.Minute, Tombstone: 500 * time.Millisecond})
 	nc := meshtest.Connect(t, server)
 	register(t, nc, routeRequest("w1", execution, "a"))
-	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution})
+	request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution})
 	meshtest.Eventually(t, "the execution is open and subscribed again", func() bool {
-		page := request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{})
-		subs := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution})
+		page := request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{})
+		subs := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
 		return len(page.Executions) == 0 && len(subs.Subscriptions) == 1
 	})
 }
@@ -102,7 +101,7 @@ func TestFinalize_RetriesUntilQueuesAreDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	nc := meshtest.Connect(t, server)
-	closed := request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution})
+	closed := request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution})
 	if closed.State != protocol.ExecutionDeleted {
 		t.Errorf("closed: %+v", closed)
 	}

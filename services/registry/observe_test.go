@@ -92,7 +92,7 @@ func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	if sub := w.Subscriptions[0]; sub.Inactive || sub.Draining || sub.Target == nil || sub.Target.Namespace != "mine" {
 		t.Errorf("with its function: %+v", sub)
 	}
-	all := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{}).Subscriptions
+	all := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{}).Subscriptions
 	if w.Namespace != "mine" || len(all) != 1 || all[0].Namespace != "mine" {
 		t.Errorf("namespace: %+v, %+v", w, all)
 	}

@@ -35,14 +35,14 @@ func groupMember(worker, group, config string) protocol.RegisterRequest {
 func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 	t.Parallel()
 	nc := startRegistries(t, 1)
-	want := protocol.Policy{
+	want := protocol.QueueOptions{
 		MaxRetries: 7, BackoffMs: 50, TimeoutMs: 30000, Type: protocol.TypeFIFO, OnDeadLetter: protocol.DeadLetterBlock, MaxPriority: 4,
-		Tuning: protocol.Tuning{BackoffType: protocol.BackoffFixed, DelayMs: 2000, GroupField: "user"},
+		BackoffType: protocol.BackoffFixed, DelayMs: protocol.Some[int64](2000), GroupField: "user",
 	}
 	join := func(worker, config string) string {
 		t.Helper()
 		r := register(t, nc, groupMember(worker, "g", config))
-		if got := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: "news::@g"}); got != want {
+		if got := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: "news::@g"}); got != want {
 			t.Errorf("after %s: got %+v, want %+v", config, got, want)
 		}
 		return strings.Join(r.Warnings, "\n")
@@ -60,7 +60,8 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 	join("first", all) // a repeated registration is not a change
 	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "first"})
 	join("later", `{}`)
-	want.Type, want.OnDeadLetter, want.Tuning = protocol.TypeConcurrent, protocol.DeadLetterContinue, protocol.Tuning{BackoffType: protocol.BackoffExponential}
+	want.Type, want.OnDeadLetter, want.BackoffType = protocol.TypeConcurrent, protocol.DeadLetterContinue, protocol.BackoffExponential
+	want.GroupField, want.DelayMs = "", protocol.Some[int64](0)
 	join("reset", `{"type":"standard","on_dead_letter":"continue","backoff_type":"exponential","delay_seconds":0}`)
 }
 

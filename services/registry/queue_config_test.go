@@ -27,16 +27,11 @@ func TestQueueConfig_Parse(t *testing.T) {
 	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	type policy struct {
-		Retries     int
-		Backoff     int64
 		Concurrency int
-		Type        protocol.QueueType
-		Dead        protocol.OnDeadLetter
-		Priority    uint8
-		protocol.Tuning
+		protocol.QueueOptions
 	}
 	const unset = -1
-	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, Type: protocol.TypeConcurrent}
+	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}}
 	with := func(change func(p *policy)) policy {
 		p := plain
 		change(&p)
@@ -44,35 +39,34 @@ func TestQueueConfig_Parse(t *testing.T) {
 	}
 	for config, want := range map[string]policy{
 		`null`: plain, `{}`: plain, `{"type":"concurrent"}`: concurrent, `{"type":"standard","concurrency":null}`: concurrent,
-		`{"maxRetries":7,"backoffDelayMs":9}`:    with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
-		`{"max_retries":7,"backoff_ms":9}`:       with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
+		`{"maxRetries":7,"backoffDelayMs":9}`:    with(func(p *policy) { p.MaxRetries, p.BackoffMs = 7, 9 }),
+		`{"max_retries":7,"backoff_ms":9}`:       with(func(p *policy) { p.MaxRetries, p.BackoffMs = 7, 9 }),
 		`{"concurrency":0}`:                      with(func(p *policy) { p.Concurrency = 0 }),
 		`{"concurrency":25}`:                     with(func(p *policy) { p.Concurrency = 25 }),
-		`{"type":"fifo"}`:                        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, true }),
-		`{"type":"fifo","concurrency":0}`:        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, true }),
-		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = 2000 }),
-		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = 250 }),
-		`{"delaySeconds":0}`:                     with(func(p *policy) { p.NoDelay = true }),
-		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.VisibilityMs = 5000 }),
+		`{"type":"fifo"}`:                        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, protocol.Some(true) }),
+		`{"type":"fifo","concurrency":0}`:        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, protocol.Some(true) }),
+		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](2000) }),
+		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = protocol.Some[int64](250) }),
+		`{"delaySeconds":0}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](0) }),
+		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.TimeoutMs = 5000 }),
 		`{"backoffType":"fixed"}`:                with(func(p *policy) { p.BackoffType = protocol.BackoffFixed }),
 		`{"backoff_type":"linear"}`:              with(func(p *policy) { p.BackoffType = protocol.BackoffLinear }),
 		`{"backoffType":"exponential"}`:          with(func(p *policy) { p.BackoffType = protocol.BackoffExponential }),
-		`{"maxPriority":1}`:                      with(func(p *policy) { p.Priority = 1 }),
-		`{"max_priority":255,"maxPriority":255}`: with(func(p *policy) { p.Priority = 255 }),
+		`{"maxPriority":1}`:                      with(func(p *policy) { p.MaxPriority = 1 }),
+		`{"max_priority":255,"maxPriority":255}`: with(func(p *policy) { p.MaxPriority = 255 }),
 		`{"type":"fifo","message_group_field":"account","concurrency":4,"on_dead_letter":"block"}`: with(func(p *policy) {
-			p.Type, p.GroupField, p.Concurrency, p.Dead = protocol.TypeFIFO, "account", 4, protocol.DeadLetterBlock
+			p.Type, p.GroupField, p.Concurrency, p.OnDeadLetter = protocol.TypeFIFO, "account", 4, protocol.DeadLetterBlock
 		}),
 	} {
 		sub := registerObserver(t, nc, withQueueConfig(config, freshID))
 		if sub.ConcurrencyDefault {
 			sub.Concurrency = unset
 		}
-		got := policy{sub.MaxRetries, sub.BackoffMs, sub.Concurrency, sub.Type, sub.OnDeadLetter, sub.MaxPriority, sub.Tuning}
+		got := policy{sub.Concurrency, sub.QueueOptions}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("%s: %s", config, diff)
 		}
-		want.NoDelay, want.VisibilityMs = false, 0 // these belong to the subscription, not to the queue
-		if kept := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: sub.Queue}); kept.Tuning != want.Tuning || kept.Type != want.Type {
+		if kept := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: sub.Queue}); kept.Merge(sub.Shared()) != kept || kept.Type != want.Type {
 			t.Errorf("%s is stored as %+v", config, kept)
 		}
 	}

@@ -34,7 +34,7 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	all.Wait()
 	var ids []string
 	for q := (protocol.WorkersRequest{Limit: 300}); ; {
-		page := request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, q)
+		page := request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, q)
 		for _, w := range page.Workers {
 			ids = append(ids, w.ID)
 		}
@@ -48,7 +48,7 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	}
 	var subs []string
 	for q := (protocol.SubscriptionsRequest{Limit: 400}); ; q.Offset += 400 {
-		page := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, q)
+		page := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, q)
 		for _, s := range page.Subscriptions {
 			subs = append(subs, s.ID)
 		}
@@ -61,7 +61,7 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 		t.Errorf("%d subscriptions in pages", len(subs))
 	}
 	for _, q := range []any{protocol.WorkersRequest{Limit: -1}, protocol.WorkersRequest{Limit: 1 << 20}} {
-		if _, err := mesh.Request[protocol.WorkersPage](meshtest.Context(t), nc, protocol.SubjectWorkers, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		if _, err := mesh.Request[protocol.WorkersPage](meshtest.Context(t), nc, protocol.OpWorkers.Subject, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}

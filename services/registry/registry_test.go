@@ -68,7 +68,7 @@ func register(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.
 
 func workers(t *testing.T, nc *nats.Conn) []protocol.Worker {
 	t.Helper()
-	return request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{}).Workers
+	return request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, protocol.WorkersRequest{}).Workers
 }
 
 // watchWorkers returns a function that waits for the next worker change.
@@ -132,14 +132,14 @@ func TestRegister_StoresRecord(t *testing.T) {
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].KVRevision != changed.KVRevision {
 		t.Errorf("workers: %+v", listed)
 	}
-	subs := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution})
+	subs := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
 	if len(subs.Subscriptions) != 1 || subs.Subscriptions[0].Name != "web-scraper:019ce6d0" || subs.Subscriptions[0].WorkerName != "host/w1" {
 		t.Errorf("subscriptions: %+v", subs)
 	}
-	if none := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: "other"}); len(none.Subscriptions) != 0 {
+	if none := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: "other"}); len(none.Subscriptions) != 0 {
 		t.Errorf("another execution lists %+v, want none", none)
 	}
-	fns := request[protocol.FunctionsPage](t, nc, protocol.SubjectFunctions, protocol.FunctionsRequest{})
+	fns := request[protocol.FunctionsPage](t, nc, protocol.OpFunctions.Subject, protocol.FunctionsRequest{})
 	if len(fns.Functions) != 1 || fns.Functions[0].ID != "math::add" || !slices.Equal(fns.Functions[0].Workers, []string{"w1"}) {
 		t.Errorf("functions: %+v", fns)
 	}
@@ -507,7 +507,7 @@ func TestRegistries_ShareState(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	counts := func() []float64 {
 		var all []float64
-		stats, err := mesh.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.SubjectStats, nil, 0)
+		stats, err := meshtest.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.OpStats.Subject, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -524,7 +524,7 @@ func TestRegistries_ShareState(t *testing.T) {
 	var ready []protocol.Ready
 	meshtest.Eventually(t, "both registries report readiness", func() bool { // Gather does not wait for a slow instance
 		var err error
-		if ready, err = mesh.Gather[protocol.Ready](meshtest.Context(t), nc, protocol.SubjectReady, nil, 0); err != nil {
+		if ready, err = meshtest.Gather[protocol.Ready](meshtest.Context(t), nc, protocol.OpReady.Subject, nil, 0); err != nil {
 			t.Fatal(err)
 		}
 		return len(ready) == 2
@@ -679,7 +679,7 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	h := topicRequest("w1", "/topic/news", "")
 	h.Subscriptions = append(h.Subscriptions,
-		protocol.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", MaxRetries: 5},
+		protocol.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", QueueOptions: protocol.QueueOptions{MaxRetries: 5}},
 		protocol.SubscriptionSpec{Ref: "l", Kind: protocol.KindListen, Topic: "news"})
 	got := register(t, nc, h)
 	subs := workers(t, nc)[0].Subscriptions
@@ -697,8 +697,8 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	if got.Subscriptions[1].Queue != group.Queue {
 		t.Errorf("registered: %+v", got)
 	}
-	policy := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: group.Queue})
-	other := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: "news::@other"})
+	policy := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: group.Queue})
+	other := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: "news::@other"})
 	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 30000 {
 		t.Errorf("policies: %+v, %+v", policy, other)
 	}
@@ -828,8 +828,8 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 		register(t, nc, left)
 	}
 	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
-	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: "open"})
-	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "open"})
+	request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: "open"})
+	request[protocol.Empty](t, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: "open"})
 	// Copy only the streams, because the running server replaces its high-water file at any time.
 	if err := os.CopyFS(filepath.Join(crashed, "jetstream", "$G"), os.DirFS(filepath.Join(dir, "jetstream", "$G"))); err != nil {
 		t.Fatal(err)
@@ -848,7 +848,7 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].ID != "stays" {
 		t.Errorf("unexpected workers after the crash: %+v", listed)
 	}
-	if page := request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{}); len(page.Executions) > 0 {
+	if page := request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{}); len(page.Executions) > 0 {
 		t.Errorf("closed executions after the crash: %+v, want none", page.Executions)
 	}
 }

@@ -155,7 +155,7 @@ func TestObserverGrace_RestartsAfterNATSOutage(t *testing.T) {
 	second, back := mustRestart(t, first, dir, grace+time.Second)
 	fresh := meshtest.Connect(t, second)
 	meshtest.Eventually(t, "the registry has reconnected", func() bool {
-		_, err := mesh.Request[protocol.StoredConfig](meshtest.Context(t), fresh, protocol.SubjectConfig, protocol.Empty{})
+		_, err := mesh.Request[protocol.StoredConfig](meshtest.Context(t), fresh, protocol.OpConfig.Subject, protocol.Empty{})
 		return err == nil
 	})
 	other := namedObserver("w3", "other", "")

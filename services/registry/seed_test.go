@@ -34,7 +34,7 @@ func TestSeed_ReplaceableUntilRouterStarts(t *testing.T) {
 		s, err := registry.New(registry.Options{Mesh: mesh.ConnectOptions{URL: server.URL()}, Logger: logger, Config: registry.ConfigOptions{Seed: seed}})
 		check(err)
 		check(s.Start(ctx))
-		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, nil)
+		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.OpConfig.Subject, nil)
 		check(s.Stop(ctx))
 		check(err)
 		if got := stored.Placement.Brokers; len(got) != 1 || !strings.Contains(got[0].Address, want) {

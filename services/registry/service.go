@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -101,9 +100,6 @@ type Service struct {
 	gate       *format.Gate
 
 	stop mesh.Lifecycle
-	done chan struct{}
-	once sync.Once
-	err  error
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
@@ -126,7 +122,7 @@ func New(o Options) (*Service, error) {
 	if err := checked.Err(); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, gate: format.NewGate(format.Current()), done: make(chan struct{})}, nil
+	return &Service{o: o, log: log, gate: format.NewGate(format.Current())}, nil
 }
 
 // Start connects to NATS, reads all records and begins serving requests. If NATS is not reachable
@@ -140,13 +136,12 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (s *Service) start(ctx context.Context) error {
-	nc, err := mesh.Connect(ctx, s.o.Mesh)
+	nc, err := s.stop.Connect(ctx, s.o.Mesh)
 	if err != nil {
 		return err
 	}
-	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
 	member, err := upgrade.Join(ctx, nc, upgrade.Options{
-		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: s.gate, OnUnsupported: s.finish, Logger: s.log,
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: s.gate, OnUnsupported: s.stop.End, Logger: s.log,
 	})
 	if err != nil {
 		return err
@@ -196,7 +191,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline, Gate: s.gate,
-		Subscriptions: func(ctx context.Context) []protocol.Subscription { return s.workers.Subscriptions(ctx) }, // s.workers is set below
+		Subscriptions: func(ctx context.Context) ([]protocol.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
@@ -216,21 +211,15 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 // been read.
 func (s *Service) startBackground(ctx context.Context) error {
 	background, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	s.stop.Add("watch", func(context.Context) error {
+	read := s.workers.Start(background)
+	s.stop.Add("workers", func(context.Context) error {
 		cancel()
-		wg.Wait()
 		s.workers.Wait()
 		return nil
 	})
-	read := s.workers.Start(background)
-	wg.Go(func() { s.executions.Watch(background) })
-	wg.Go(func() { s.executions.RunFinalizer(background) })
-	wg.Go(func() { s.config.Watch(background) })
-	wg.Go(func() { s.cluster.Prepare(background) })
-	wg.Go(func() { s.config.RetireReplaced(background) })
+	s.stop.Go("watches", s.executions.Watch, s.executions.RunFinalizer, s.config.Watch, s.cluster.Prepare, s.config.RetireReplaced)
 	if !s.o.Offline {
-		wg.Go(func() { s.cron.Run(background) })
+		s.stop.Go("schedules", s.cron.Run)
 	}
 	select {
 	case <-read:
@@ -244,32 +233,32 @@ func (s *Service) serve(service *mesh.Service) error {
 	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
 	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
 	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
-		mesh.Endpoint(service, "register", protocol.SubjectRegister, s.workers.Register),
-		mesh.Endpoint(service, "deregister", protocol.SubjectDeregister, s.workers.Deregister),
-		mesh.Endpoint(service, "workers", protocol.SubjectWorkers, s.workers.ListWorkers),
-		mesh.Endpoint(service, "subscriptions", protocol.SubjectSubscription, s.workers.ListSubscriptions),
-		mesh.Endpoint(service, "functions", protocol.SubjectFunctions, s.workers.ListFunctions),
-		mesh.Endpoint(service, "policy", protocol.SubjectPolicy, s.workers.Policy),
-		mesh.Endpoint(service, "observers", protocol.SubjectObservers, s.workers.ListObservers),
-		mesh.Endpoint(service, "observer-remove", protocol.SubjectObserverRemove, s.workers.RemoveObserver),
-		mesh.Endpoint(service, "config", protocol.SubjectConfig, s.config.Get),
-		mesh.Endpoint(service, "config-change", protocol.SubjectConfigEdit, s.config.Edit),
-		mesh.Endpoint(service, "config-history", protocol.SubjectConfigHistory, s.config.History),
-		mesh.Endpoint(service, "define", protocol.SubjectDefine, s.config.Define),
-		mesh.Endpoint(service, "definitions", protocol.SubjectDefinitions, s.config.ListDefinitions),
-		mesh.Endpoint(service, "queue-remove", protocol.SubjectQueueRemove, s.config.RemoveQueue),
-		mesh.Endpoint(service, "executions", protocol.SubjectExecutions, s.executions.List),
-		mesh.Endpoint(service, "execution-close", protocol.SubjectExecutionClose, s.executions.Close),
-		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
+		mesh.Handle(service, protocol.OpRegister, s.workers.Register),
+		mesh.Handle(service, protocol.OpDeregister, s.workers.Deregister),
+		mesh.Handle(service, protocol.OpWorkers, s.workers.ListWorkers),
+		mesh.Handle(service, protocol.OpSubscription, s.workers.ListSubscriptions),
+		mesh.Handle(service, protocol.OpFunctions, s.workers.ListFunctions),
+		mesh.Handle(service, protocol.OpPolicy, s.workers.Policy),
+		mesh.Handle(service, protocol.OpObservers, s.workers.ListObservers),
+		mesh.Handle(service, protocol.OpObserverRemove, s.workers.RemoveObserver),
+		mesh.Handle(service, protocol.OpConfig, s.config.Get),
+		mesh.Handle(service, protocol.OpConfigEdit, s.config.Edit),
+		mesh.Handle(service, protocol.OpConfigHistory, s.config.History),
+		mesh.Handle(service, protocol.OpDefine, s.define),
+		mesh.Handle(service, protocol.OpDefinitions, s.config.ListDefinitions),
+		mesh.Handle(service, protocol.OpQueueRemove, s.config.RemoveQueue),
+		mesh.Handle(service, protocol.OpExecutions, s.executions.List),
+		mesh.Handle(service, protocol.OpExecutionClose, s.executions.Close),
+		mesh.Handle(service, protocol.OpExecutionReopen, s.executions.Reopen),
 		mesh.NamedEndpoint(service, "execution-status", protocol.SubjectExecutionStatus, s.status.Status),
-		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
-		mesh.Endpoint(service, "cluster-verify", protocol.SubjectClusterVerify, s.cluster.Verify),
-		mesh.Endpoint(service, "cluster-remove", protocol.SubjectClusterRemove, s.cluster.Remove),
-		mesh.Endpoint(service, "upgrade-status", protocol.SubjectUpgradeStatus, s.upgrades.Status),
-		mesh.Endpoint(service, "upgrade-finalize", protocol.SubjectUpgradeFinalize, s.upgrades.Finalize),
-		mesh.BroadcastEndpoint(service, "cluster-status", protocol.SubjectClusterStatus, s.cluster.Status),
-		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
-		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		mesh.Handle(service, protocol.OpAuditLog, s.auditLog.List),
+		mesh.Handle(service, protocol.OpClusterVerify, s.cluster.Verify),
+		mesh.Handle(service, protocol.OpClusterRemove, s.cluster.Remove),
+		mesh.Handle(service, protocol.OpUpgradeStatus, s.upgrades.Status),
+		mesh.Handle(service, protocol.OpUpgradeFinalize, s.upgrades.Finalize),
+		mesh.Handle(service, protocol.OpClusterStatus, s.cluster.Status),
+		mesh.Handle(service, protocol.OpStats, s.stats),
+		mesh.Handle(service, protocol.OpReady, s.ready),
 		backup.Serve(service, s.o.Version),
 		jslog.ServeStorage(service),
 	)
@@ -278,24 +267,15 @@ func (s *Service) serve(service *mesh.Service) error {
 // Stop finishes pending requests and disconnects. It waits at most until ctx ends. Repeated calls
 // wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
-	err := s.stop.Stop(ctx)
-	s.finish(err)
-	return err
-}
-
-func (s *Service) finish(err error) {
-	s.once.Do(func() {
-		s.err = err
-		close(s.done)
-	})
+	return s.stop.Stop(ctx)
 }
 
 // Done returns a channel that is closed when the service has stopped, or must be stopped because the
 // mesh's format level was raised beyond this version's.
-func (s *Service) Done() <-chan struct{} { return s.done }
+func (s *Service) Done() <-chan struct{} { return s.stop.Done() }
 
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.
-func (s *Service) Err() error { return s.err }
+func (s *Service) Err() error { return s.stop.Err() }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
 	registered, subscriptions, served := s.workers.Size()

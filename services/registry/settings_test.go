@@ -15,7 +15,7 @@ import (
 // settingsOf returns the cached settings of a registry, as the routers read them.
 func settingsOf(t *testing.T, nc *nats.Conn) protocol.Settings {
 	t.Helper()
-	page := request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{})
+	page := request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, protocol.WorkersRequest{})
 	if page.Settings == nil {
 		t.Fatal("the workers page does not include the settings")
 	}

@@ -23,7 +23,7 @@ func startMesh(t *testing.T) *shardhosttest.Mesh {
 	m.StartRouter(4)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready
+		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	return m
 }
@@ -44,7 +44,7 @@ func listAll(t *testing.T, m *shardhosttest.Mesh, q protocol.DelayedListRequest)
 	t.Helper()
 	var all []protocol.DelayedMessage
 	for {
-		page := request[protocol.DelayedPage](t, m, protocol.SubjectDelayedList, q)
+		page := request[protocol.DelayedPage](t, m, protocol.OpDelayedList.Subject, q)
 		all = append(all, page.Messages...)
 		if page.Next == "" {
 			if int(page.Total) != len(all) {
@@ -142,24 +142,24 @@ func TestRelease_BySelector(t *testing.T) {
 	messages := newDelayedMessages(60, 3)
 	m.HandOver(messages...)
 	item := messages[4] // in queue 1
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 1 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 1 {
 		t.Errorf("released %d, want 1", n)
 	}
 	got := m.Await(1)[0]
 	if got.Message.ID != item.Message.ID || got.Meta.Attempt != 2 || got.Meta.WorkerLost != 3 || got.Meta.Due != 0 {
 		t.Errorf("got %s %+v, want the released message at attempt 2 with no due time", got.Message.ID, got.Meta)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 19 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 19 {
 		t.Errorf("release by queue: got %d, want 19", n)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{Execution: "e2"}); n != 20 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: "e2"}); n != 20 {
 		t.Errorf("release by execution: got %d, want 20", n)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{All: true}); n != 20 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 20 {
 		t.Errorf("release all: got %d, want 20", n)
 	}
 	m.Await(60)
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 0 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 0 {
 		t.Errorf("repeated release: got %d, want 0", n)
 	}
 }
@@ -169,13 +169,13 @@ func TestCancel_DiscardsAndCounts(t *testing.T) {
 	messages := newDelayedMessages(40, 2)
 	soon := newDelayedMessage("retry-00", queueOf(9), 700*time.Millisecond)
 	m.HandOver(append(messages, soon)...)
-	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{MessageID: messages[0].Message.ID.String()}); n != 1 {
+	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{MessageID: messages[0].Message.ID.String()}); n != 1 {
 		t.Errorf("canceled %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 20 {
+	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 20 {
 		t.Errorf("cancel by queue: got %d, want 20", n)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queueOf(0)}); n != 19 {
+	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(0)}); n != 19 {
 		t.Errorf("cancel by queue: got %d, want 19", n)
 	}
 	if left := listAll(t, m, protocol.DelayedListRequest{Execution: "e0"}); len(left) != 0 {
@@ -185,7 +185,7 @@ func TestCancel_DiscardsAndCounts(t *testing.T) {
 		t.Errorf("got message %s, want the one that was not canceled", got[0].Message.ID)
 	}
 	meshtest.Eventually(t, "discards are counted", func() bool {
-		return request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{}).Counters[protocol.CountDiscarded] == 40
+		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Counters[protocol.CountDiscarded] == 40
 	})
 }
 
@@ -200,7 +200,7 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 	m.HandOver(messages...)
 	var counts [4]int64
 	var operators sync.WaitGroup
-	for i, subject := range []string{protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel, protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel} {
+	for i, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject, protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
 		operators.Go(func() {
 			reply, err := mesh.Request[protocol.DelayedOpReply](meshtest.Context(t), m.Conn, subject, protocol.DelayedOpRequest{All: true})
 			if err != nil {
@@ -219,7 +219,7 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 		arrived[a.Message.ID] = true
 	}
 	meshtest.Eventually(t, "no delayed messages remain", func() bool {
-		stats := request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{})
+		stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
 		return stats.Gauges["messages_delayed"] == 0 && stats.Gauges["messages_in_handover"] == 0 && stats.Counters[protocol.CountDiscarded] == uint64(cancelled)
 	})
 	if got := len(m.Arrivals()); got != n-cancelled {
@@ -268,11 +268,11 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 			t.Errorf("got %d messages, want 40", got)
 		}
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 10 {
+	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 10 {
 		t.Errorf("canceled %d, want 10", n)
 	}
 	stop(t, first)
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{All: true}); n != 30 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 30 {
 		t.Errorf("released %d, want 30", n)
 	}
 	m.Await(30)
@@ -281,7 +281,7 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 func TestRequests_RejectInvalidArguments(t *testing.T) {
 	m := startMesh(t)
 	m.HandOver(newDelayedMessage("retry-00", queueOf(0), time.Hour))
-	for _, subject := range []string{protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel} {
+	for _, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
 		for _, q := range []protocol.DelayedOpRequest{
 			{}, {All: true, Queue: queueOf(0)}, {MessageID: "x", All: true}, {Queue: queueOf(0), Execution: "e0"},
 		} {
@@ -297,7 +297,7 @@ func TestRequests_RejectInvalidArguments(t *testing.T) {
 		}
 	}
 	for _, q := range []protocol.DelayedListRequest{{Limit: -1}, {Limit: 1001}, {After: "x"}, {After: "1.x"}} {
-		_, err := mesh.Request[protocol.DelayedPage](meshtest.Context(t), m.Conn, protocol.SubjectDelayedList, q)
+		_, err := mesh.Request[protocol.DelayedPage](meshtest.Context(t), m.Conn, protocol.OpDelayedList.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
@@ -350,12 +350,12 @@ func TestOps_ApplyAfterRestart(t *testing.T) {
 	stop(t, s)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready
+		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
 	})
-	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queueOf(2)}); n != 1 {
+	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(2)}); n != 1 {
 		t.Fatalf("canceled %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{All: true}); n != 1 {
+	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 1 {
 		t.Fatalf("released %d, want 1", n)
 	}
 	if got := m.Await(1)[0].Message.ID; got != released.Message.ID {

@@ -44,7 +44,7 @@ func TestPurge_DropsDelayedMessages(t *testing.T) {
 	m.HandOver(ok(0)...)
 	meshtest.Eventually(t, "arrivals after a restart are dropped", func() bool { return sendClose(t, m, "retry-00", closed).Live == 0 })
 	meshtest.Eventually(t, "all are counted", func() bool {
-		return request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{}).Counters[protocol.CountDiscarded] == 120
+		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Counters[protocol.CountDiscarded] == 120
 	})
 	if left := listAll(t, m, protocol.DelayedListRequest{}); len(left) != 1 || left[0].Execution != "e11" {
 		t.Errorf("got delayed messages %+v, want only the one of e11", left)

@@ -89,7 +89,7 @@ func TestCancel_ReportsMessageInHandover(t *testing.T) {
 	got, err := shardhost.Await(meshtest.Context(t), shard, func(s *delayQueue, respond func(shardhost.AdminBatchResult)) {
 		id := s.later.peek().ID
 		s.Tick(start.Add(time.Minute))
-		s.applyBatch(shardhost.AdminBatch{Action: opCancel, ID: id}, respond)
+		s.applyBatch(shardhost.AdminBatch{Action: shardhost.OpCancel, ID: id}, respond)
 	})
 	if err != nil || got.Count != 0 || got.Refused != 1 {
 		t.Errorf("got %+v and %v, want none cancelled and one refused", got, err)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/google/uuid"
 
@@ -16,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 const (
@@ -200,25 +198,12 @@ func sizeOf(w listItem) int {
 // describe returns a message as it appears in a list. An unreadable message is listed with the read
 // error, so that it does not fail the whole page.
 func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error) protocol.DelayedMessage {
-	w := protocol.DelayedMessage{
-		MessageID: e.ID.String(), Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation,
-		Reason: protocol.DelayRetry, Due: time.Unix(0, e.Due).UTC(),
-		Error: meta.Error, Source: meta.Source,
-	}
-	w.Execution, w.Route, _ = scope.ParseScoped(w.Queue)
-	w.Topic = scope.SubscribedTopic(w.Queue)
-	if e.Failures().FirstFailure == 0 {
-		w.Reason = protocol.DelayScheduled
-	}
 	if err != nil {
-		w.Error = "failed to read message from the log: " + err.Error()
-		return w
+		m = &message.Message{ID: e.ID}
+		meta.Error = "failed to read message from the log: " + err.Error()
 	}
-	w.PublishedAt, w.SizeBytes = time.Unix(0, m.PublishedAt).UTC(), len(m.Body)
-	if meta.LastFailure != 0 {
-		w.LastFailure = time.Unix(0, meta.LastFailure).UTC()
-	}
-	return w
+	meta.Queue, meta.Attempt, meta.Generation, meta.Due, meta.FirstFailure = e.Queue.Name, e.Attempt, e.Generation, e.Due, e.Failures().FirstFailure
+	return shardhost.DescribeDelayed(m, &meta, len(m.Body))
 }
 
 // list returns one page of delayed messages from all shards, ordered by due time and id.
@@ -237,11 +222,11 @@ func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (prot
 	if err != nil {
 		return page, err
 	}
-	paused, err := s.listPaused(ctx, request)
+	paused, missing, err := s.listPaused(ctx, request)
 	if err != nil {
 		return page, err
 	}
-	rows = append(rows, paused...)
+	rows, page.UnavailableBrokers = append(rows, paused...), missing
 	for _, row := range rows {
 		page.Total += row.Total
 	}

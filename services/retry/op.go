@@ -13,12 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Operations on delayed messages.
-const (
-	opRelease = "release"
-	opCancel  = "cancel"
-)
-
 // batchSize is the maximum number of messages processed in one batch. Each batch scans the whole
 // shard, and list requests run between batches.
 const batchSize = 16384
@@ -26,14 +20,14 @@ const batchSize = 16384
 var opRPC = shardhost.Request[*delayQueue, shardhost.AdminBatch, shardhost.AdminBatchResult]{Verb: "op", Handle: handleOp}
 
 func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if s.Action != opRelease && s.Action != opCancel {
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", s.Action, opRelease, opCancel)
+	if err := shardhost.CheckDelayedOp(s.Action); err != nil {
+		return shardhost.AdminBatchResult{}, err
 	}
 	known, err := shardhost.Query(ctx, shard, func(queue *delayQueue) bool { return queue.shards.Known() })
 	switch {
 	case err != nil:
 		return shardhost.AdminBatchResult{}, err
-	case s.Action == opRelease && !known:
+	case s.Action == shardhost.OpRelease && !known:
 		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release delayed messages: no router has started yet")
 	}
 	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(s, respond) })
@@ -48,7 +42,7 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 	}
 	taken, more := s.takeBatch(step)
 	var inHandover int64
-	if step.Action == opCancel && step.ID != uuid.Nil {
+	if step.Action == shardhost.OpCancel && step.ID != uuid.Nil {
 		inHandover = s.countCopies(step) - int64(len(taken))
 	}
 	b := shardhost.NewBatchTracker(step, more, func(result shardhost.AdminBatchResult) {
@@ -56,7 +50,7 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 		respond(result)
 	})
 	for _, e := range taken {
-		if step.Action == opRelease {
+		if step.Action == shardhost.OpRelease {
 			b.Stage(s.releaseEarly(e, step.Actor, b))
 			continue
 		}

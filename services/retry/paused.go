@@ -1,11 +1,13 @@
 package retry
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 )
 
@@ -15,10 +17,10 @@ import (
 const routerTimeout = 20 * time.Second
 
 // listPaused returns one page of paused messages from each router shard.
-func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
+func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, mesh.Missing, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	pages, err := shardhost.QueryRouterShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
+	pages, missing, err := shardhost.QueryRouterShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
 		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
 	})
 	rows := make([]listReply, len(pages))
@@ -27,21 +29,21 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, e
 		for _, m := range page.Messages {
 			id, err := uuid.Parse(m.MessageID)
 			if err != nil {
-				return nil, err
+				return nil, nil, err
 			}
 			rows[i].Messages = append(rows[i].Messages, listItem{cursor{m.Due.UnixNano(), id}, m})
 		}
 	}
-	return rows, err
+	return rows, missing, err
 }
 
 // applyToPaused releases or cancels the delayed messages that router shards hold.
 func (s *Service) applyToPaused(ctx context.Context, step shardhost.AdminBatch) (count int64, err error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	replies, err := shardhost.QueryRouterShards[shardhost.AdminBatchResult](ctx, s.host.Conn, &s.host.Routers, step.Queue, shardhost.VerbPausedOp, step)
+	replies, missing, err := shardhost.QueryRouterShards[shardhost.AdminBatchResult](ctx, s.host.Conn, &s.host.Routers, step.Queue, shardhost.VerbPausedOp, step)
 	for _, reply := range replies {
 		count += reply.Count
 	}
-	return count, err
+	return count, cmp.Or(err, missing.Err())
 }

@@ -20,10 +20,11 @@ func (s *Service) addRemote(ctx context.Context, q protocol.DelayedListRequest, 
 	if page.Next == "" {
 		q.Limit = limit - len(page.Messages)
 	}
-	replies, err := shardhost.QueryRouterShards[protocol.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedList, q)
+	replies, missing, err := shardhost.QueryRouterShards[protocol.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedList, q)
 	if err != nil {
 		return err
 	}
+	page.UnavailableBrokers = append(page.UnavailableBrokers, missing...)
 	var remote []protocol.DelayedMessage
 	for _, a := range replies {
 		page.Total, page.UnavailableBrokers = page.Total+a.Total, append(page.UnavailableBrokers, a.UnavailableBrokers...)
@@ -45,8 +46,7 @@ func compareDelayed(a, b protocol.DelayedMessage) int {
 // their number. It returns UNAVAILABLE if an unavailable broker may hold matching messages.
 func (s *Service) applyRemote(ctx context.Context, op string, q protocol.DelayedOpRequest) (sum int64, err error) {
 	request := protocol.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
-	replies, err := shardhost.QueryRouterShards[protocol.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedOp, request)
-	var unavailable []string
+	replies, unavailable, err := shardhost.QueryRouterShards[protocol.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedOp, request)
 	for _, a := range replies {
 		sum, unavailable = sum+a.Count, append(unavailable, a.UnavailableBrokers...)
 	}

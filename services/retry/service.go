@@ -5,11 +5,9 @@ package retry
 import (
 	"context"
 	"errors"
-	"log/slog"
 
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -19,32 +17,7 @@ import (
 const serviceName = "retry"
 
 // Options configures a Service.
-type Options struct {
-	Mesh mesh.ConnectOptions
-	// Instance is the unique name of this instance and must be a single subject token. An instance
-	// that restarts under the same name regains its shards immediately. The default is a random
-	// name.
-	Instance string
-	Version  string
-	Logger   *slog.Logger // nil disables logging
-	// Ledgers is the number of shards, which is fixed at the service's first start. The default is 4.
-	// Later starts must pass the same number or 0.
-	Ledgers int
-	// Bodies is the size of the payload cache in bytes. The default is 64 MiB, or 1/16 of the
-	// memory limit if that is less.
-	Bodies int64
-	// AcceptLoss opens corrupt ledgers by dropping unreadable records. By default, Start fails and
-	// reports the corruption.
-	AcceptLoss bool
-	// Slack is the number of bytes by which the log may exceed twice the size of its live data. The
-	// default is ledger.DefaultSlack, or less on a small disk.
-	Slack int64
-	// Local is the NATS server if it runs in this process and is not clustered, and otherwise nil.
-	Local lease.LocalServer
-	// InMemory stores the log in memory, where it is lost when NATS stops. It takes effect only at
-	// the service's first start.
-	InMemory bool
-}
+type Options = shardhost.Options
 
 // Service is one instance of the retry service.
 type Service struct {
@@ -57,12 +30,10 @@ type Service struct {
 func New(o Options) (*Service, error) {
 	s := &Service{tracer: tracing.New(otel.GetTracerProvider(), tracerName, o.Version)}
 	host, err := shardhost.NewHost(shardhost.HostOptions[*delayQueue]{
-		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
-		Ledgers: o.Ledgers, BodyCacheSize: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, InMemory: o.InMemory,
-		NewOwner:      func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
-		ShardSubject:  protocol.SubjectRetryShard,
-		Serve:         s.serve,
-		QueuesSubject: protocol.SubjectDelayedQueues, ExecutionsSubject: protocol.SubjectRetryExecutions,
+		Service: serviceName, Options: o,
+		NewOwner: func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
+		Requests: s.requests,
+		Queues:   protocol.OpDelayedQueues, Executions: protocol.OpRetryExecutions,
 		Fill:    func(info *protocol.QueueInfo, idle int64) { info.Delayed = idle },
 		Gauge:   "messages_delayed",
 		Overdue: (*delayQueue).overdue,
@@ -81,26 +52,20 @@ func (s *Service) Start(ctx context.Context) error {
 	return s.host.Start(ctx, func() error {
 		m := s.host.Mesh
 		return errors.Join(
-			mesh.Endpoint(m, "decide", protocol.SubjectDecide, decide),
-			mesh.Endpoint(m, "list", protocol.SubjectDelayedList, s.list),
-			mesh.Endpoint(m, "release", protocol.SubjectDelayedRelease, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
-				return s.applyOp(ctx, opRelease, q)
+			mesh.Handle(m, protocol.OpDecide, decide),
+			mesh.Handle(m, protocol.OpDelayedList, s.list),
+			mesh.Handle(m, protocol.OpDelayedRelease, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+				return s.applyOp(ctx, shardhost.OpRelease, q)
 			}),
-			mesh.Endpoint(m, "cancel", protocol.SubjectDelayedCancel, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
-				return s.applyOp(ctx, opCancel, q)
+			mesh.Handle(m, protocol.OpDelayedCancel, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+				return s.applyOp(ctx, shardhost.OpCancel, q)
 			}),
 		)
 	})
 }
 
-// serve subscribes to the requests for a shard that this instance owns.
-func (s *Service) serve(shard *shardhost.Shard[*delayQueue]) ([]*mesh.Subscription, error) {
-	var served shardhost.Subscriptions
-	served.Add(shardhost.Serve(s.host, shard, listRPC))
-	served.Add(shardhost.Serve(s.host, shard, opRPC))
-	served.Add(shardhost.Serve(s.host, shard, closeRPC))
-	served.Add(shardhost.Serve(s.host, shard, progressRPC))
-	return served.All, served.Err()
+func (*Service) requests() []shardhost.Endpoint[*delayQueue] {
+	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, closeRPC, progressRPC}
 }
 
 // Stop finishes pending requests, commits outstanding writes and releases the shards to other

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/internal/shardmap"
@@ -74,15 +75,15 @@ func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
 	t.Cleanup(func() { f.must(server.Stop(context.Background())) })
 	f.url = server.URL()
 	f.nc = f.connect()
-	f.serve(protocol.SubjectWorkers, f.listWorkers)
+	f.serve(protocol.OpWorkers.Subject, f.listWorkers)
 	f.config.Placement.Adapter = "builtin"
-	f.serve(protocol.SubjectConfig, func([]byte) any {
+	f.serve(protocol.OpConfig.Subject, func([]byte) any {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return f.config
 	})
-	f.serve(protocol.SubjectDefinitions, func([]byte) any { return protocol.DefinitionsPage{} })
-	f.serve(protocol.SubjectDecide, f.handleDecide)
+	f.serve(protocol.OpDefinitions.Subject, func([]byte) any { return protocol.DefinitionsPage{} })
+	f.serve(protocol.OpDecide.Subject, f.handleDecide)
 	return f
 }
 
@@ -271,12 +272,12 @@ func (f *fixture) startWorker(queue string, change func(*protocol.Subscription))
 	id := nuid.Next()
 	sub := protocol.Subscription{
 		ID: id + "-1", Worker: id, Queue: queue, Deliver: protocol.DeliverSubject("local", id+"-1"),
-		Concurrency: 10, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
+		Concurrency: 10, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
 	}
 	if change != nil {
 		change(&sub)
 	}
-	sub.QueueOptions = protocol.QueueOptions{UpdatedAt: time.Now()}.Merge(&sub)
+	sub.Stored = protocol.StoredOptions{UpdatedAt: time.Now(), QueueOptions: sub.Shared()}
 	p.record = protocol.Worker{ID: id, Name: "program", Since: time.Now(), Subscriptions: []protocol.Subscription{sub}}
 	p.subscribe(sub.Deliver, func(m *nats.Msg) { p.deliveries <- m })
 	p.subscribe(protocol.WorkerSubject(id, protocol.VerbProbe), func(m *nats.Msg) { f.check(m.Respond(nil)) })
@@ -470,7 +471,7 @@ func queueOf(route string) string { return scope.ScopedName("e1", route) }
 // queue returns the routers' info about a route's queue.
 func (f *fixture) queue(route string) protocol.QueueInfo {
 	f.Helper()
-	pages, err := mesh.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queueOf(route)}, 100*time.Millisecond)
+	pages, err := meshtest.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: queueOf(route)}, 100*time.Millisecond)
 	f.must(err)
 	for _, page := range pages {
 		for _, q := range page.Queues {

@@ -132,9 +132,7 @@ func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 		detachIngress()
 		owned.CompareAndSwap(sh, nil)
 		h.view.Detach(index, sh)
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
-		defer cancel()
-		sh.drainSubscriptions(ctx)
+		sh.drain(context.WithoutCancel(ctx), &sh.publishes, &sh.requests)
 	})
 	return sh, nil
 }
@@ -268,6 +266,6 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	}
 	return protocol.Ready{
 		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady,
-		Warnings: h.env.Brokers.Current().UnavailableBrokers(), Version: h.version, Shards: h.env.Leases.Owned(),
+		Warnings: h.env.Brokers.Current().UnavailableBrokers(), Version: h.version, ShardCoverage: h.env.Leases.Coverage(),
 	}, nil
 }

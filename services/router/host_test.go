@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
@@ -35,10 +36,12 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 		t.Errorf("got %d open and %d held shards, want 1 and 0", open, held)
 	}
 	handle := func(context.Context, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil }
-	if err := errors.Join(serveVerb(stale, protocol.VerbDeleteQueue, handle), service.Flush(ctx)); err != nil {
+	endpoints := &shardhost.Endpoints{Service: service, Leases: h.env.Leases, Shard: "router-00"}
+	shardhost.ServeVerb(endpoints, protocol.VerbDeleteQueue, handle)
+	if err := errors.Join(endpoints.Err, service.Flush(ctx)); err != nil {
 		t.Fatal(err)
 	}
-	_, err = mesh.Request[protocol.Empty](ctx, nc, stale.subject(protocol.VerbDeleteQueue), protocol.Empty{})
+	_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.OwnerSubject("router-00", protocol.VerbDeleteQueue), protocol.Empty{})
 	if protocol.CodeOf(err) != protocol.CodeUnavailable || mesh.IsNoResponders(err) {
 		t.Errorf("got %v, want an UNAVAILABLE reply", err)
 	}

@@ -23,7 +23,7 @@ func (s *Service) checkProvider(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()
 	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
-	replies, err := mesh.Gather[json.RawMessage](ctx, s.conn, subject, protocol.Empty{}, providerCheckStall)
+	replies, _, err := mesh.Gather(ctx, s.conn, subject, protocol.Empty{}, mesh.AtLeast[json.RawMessage](1, providerCheckStall))
 	if len(replies) == 0 && !errors.Is(err, &protocol.Error{Code: protocol.CodeInternal}) {
 		return nil
 	}

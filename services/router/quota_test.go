@@ -83,7 +83,7 @@ func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
 	f.must(err)
 	f.must(f.nc.Publish(protocol.SubjectLoad, load))
 	f.await("the load report", func() bool {
-		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{})
+		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{})
 		f.must(err)
 		return stats.Gauges["memory_quota_ratio"] >= 0.75
 	})

@@ -150,13 +150,13 @@ func TestActivationTimeout_FollowsSetting(t *testing.T) {
 	f.startRouter("a", nil)
 	f.updateSettings(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 3_000_000 })
 	limited := func(s *protocol.Subscription) {
-		s.Kind, s.Topic, s.TimeoutMs, s.TimeoutDefault = protocol.KindObserve, "news", 30000, true
+		s.Kind, s.Topic, s.TimeoutMs = protocol.KindObserve, "news", 0
 	}
 	p := f.startWorker(newsObserverQueue, limited)
 	f.syncWorker("news", p.record)
 	own := f.startWorker("news::observer:own", func(s *protocol.Subscription) {
 		limited(s)
-		s.TimeoutMs, s.TimeoutDefault = 7000, false
+		s.TimeoutMs = 7000
 	})
 	f.syncWorker("news", own.record)
 	limit := func(p *fakeWorker) string {

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 )
@@ -48,7 +49,7 @@ func TestTotalLimit_CountsOtherServices(t *testing.T) {
 	body := []byte(`{"service":"dlq","instance":"dlq-a","messages":4}`)
 	f.must(f.nc.Publish(protocol.SubjectLoad, body))
 	f.await("the dead letters to be counted", func() bool {
-		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{})
+		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{})
 		f.must(err)
 		return stats.Gauges["total_messages_ratio"] == 1
 	})
@@ -282,7 +283,7 @@ func TestWorkerLost_RedeliversInFlightMessage(t *testing.T) {
 // stats returns the sum of all routers' counters.
 func (f *fixture) stats() map[string]uint64 {
 	f.Helper()
-	all, err := mesh.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
 	sum := map[string]uint64{}
 	for _, s := range all {
@@ -362,7 +363,7 @@ func (f *fixture) tryPublish(route string) (string, error) {
 // ownedShards returns the number of shards that a router owns.
 func (f *fixture) ownedShards(instance string) int {
 	f.Helper()
-	all, err := mesh.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
 	i := slices.IndexFunc(all, func(s protocol.Stats) bool { return s.Instance == instance })
 	if i < 0 {
@@ -402,7 +403,7 @@ func TestListQueues_Paginates(t *testing.T) {
 	f.await("the consumer", func() bool { return f.queue("waits").Consumers == 1 })
 	var names []string
 	for after, more := "", true; more; {
-		page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Execution: "e1", After: after, Limit: 7})
+		page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "e1", After: after, Limit: 7})
 		f.must(err)
 		for _, q := range page.Queues {
 			names = append(names, q.Queue)
@@ -415,7 +416,7 @@ func TestListQueues_Paginates(t *testing.T) {
 	if len(names) != 31 || !slices.IsSorted(names) || len(slices.Compact(names)) != 31 {
 		t.Errorf("%d queues: %v", len(names), names)
 	}
-	page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Execution: "other"})
+	page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "other"})
 	f.must(err)
 	if len(page.Queues) != 0 {
 		t.Errorf("another execution has queues %v, want none", page.Queues)
@@ -427,7 +428,7 @@ func TestReady_ReportsReadyAfterStart(t *testing.T) {
 	f := newFixture(t)
 	f.startRouter("a", nil)
 	f.await("the router to be ready", func() bool {
-		r, err := mesh.Request[protocol.Ready](f.timeoutContext(), f.nc, protocol.SubjectReady, protocol.Empty{})
+		r, err := mesh.Request[protocol.Ready](f.timeoutContext(), f.nc, protocol.OpReady.Subject, protocol.Empty{})
 		f.must(err)
 		return r.Ready && len(r.NotReady) == 0
 	})
@@ -502,7 +503,7 @@ func TestRecovery_AcceptsReportOfUsersWorker(t *testing.T) {
 	_, err = f.nc.Subscribe(protocol.WorkerSubject("alice/w", protocol.VerbProbe), func(m *nats.Msg) { _ = m.Respond(nil) }) // fails only at the end of the test
 	f.must(err)
 	f.announceWorker(protocol.Worker{ID: "alice/w", User: "alice", Subscriptions: []protocol.Subscription{{
-		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
+		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
 	}}})
 	f.mustPublish("r")
 	m, err := deliveries.NextMsgWithContext(f.timeoutContext())

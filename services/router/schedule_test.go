@@ -16,7 +16,7 @@ func TestSchedule_DueFIFOMessageDoesNotOvertake(t *testing.T) {
 	f.startRouter("a", nil)
 	const messages = 20
 	p := f.startWorker(newsObserverQueue, func(s *protocol.Subscription) {
-		s.Kind, s.Topic, s.Type, s.DelayMs = protocol.KindObserve, "news", protocol.TypeFIFO, 1
+		s.Kind, s.Topic, s.Type, s.DelayMs = protocol.KindObserve, "news", protocol.TypeFIFO, protocol.Some[int64](1)
 	})
 	f.syncWorker("news", p.record)
 	p.handleAll(func(*nats.Msg) protocol.Outcome { return protocol.Acknowledged })

@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -117,9 +116,6 @@ type Service struct {
 	host       *host
 
 	lifecycle mesh.Lifecycle
-	stopOnce  sync.Once
-	done      chan struct{}
-	err       error
 }
 
 // New validates o and returns a router. Call Start to run it.
@@ -145,7 +141,7 @@ func New(o Options) (*Service, error) {
 	if o.NewBroker == nil {
 		o.NewBroker = drivers.WithSecrets(o.BrokerSecrets)
 	}
-	return &Service{opts: o, gate: format.NewGate(format.Current()), log: o.Logger.With("service", serviceName), done: make(chan struct{})}, nil
+	return &Service{opts: o, gate: format.NewGate(format.Current()), log: o.Logger.With("service", serviceName)}, nil
 }
 
 // Start connects to NATS, reads the mesh configuration from the registry, acquires this router's
@@ -204,7 +200,7 @@ func (s *Service) connect(ctx context.Context) error {
 // join advertises this router's version and follows the mesh's format level.
 func (s *Service) join(ctx context.Context) error {
 	member, err := upgrade.Join(ctx, s.conn, upgrade.Options{
-		Service: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Gate: s.gate, OnUnsupported: s.finish, AcceptLoss: s.opts.AcceptLoss, Logger: s.log,
+		Service: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Gate: s.gate, OnUnsupported: s.lifecycle.End, AcceptLoss: s.opts.AcceptLoss, Logger: s.log,
 	})
 	if err == nil {
 		s.lifecycle.Add("format level", member.Stop)
@@ -229,24 +225,15 @@ func closeConn(nc *nats.Conn) error {
 // ends. The shards' next owner takes over unfinished deliveries. Further calls wait for the first
 // one.
 func (s *Service) Stop(ctx context.Context) error {
-	err := s.lifecycle.Stop(ctx)
-	s.finish(err)
-	return err
-}
-
-func (s *Service) finish(err error) {
-	s.stopOnce.Do(func() {
-		s.err = err
-		close(s.done)
-	})
+	return s.lifecycle.Stop(ctx)
 }
 
 // Done returns a channel that is closed when the router has stopped, or must be stopped because the
 // mesh's format level was raised beyond this version's.
-func (s *Service) Done() <-chan struct{} { return s.done }
+func (s *Service) Done() <-chan struct{} { return s.lifecycle.Done() }
 
 // Err returns the error with which the router stopped. Call it only after Done is closed.
-func (s *Service) Err() error { return s.err }
+func (s *Service) Err() error { return s.lifecycle.Err() }
 
 // drain stops dispatching and waits up to Options.DrainTimeout for unsettled deliveries. It does
 // not wait if other routers are running, because they can take over the shards and receive the

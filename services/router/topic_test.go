@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
@@ -52,7 +53,7 @@ func (f *fixture) publishTopic(topic string, data []byte) (protocol.PublishAck, 
 
 func (f *fixture) queueNamed(name string) protocol.QueueInfo {
 	f.Helper()
-	pages, err := mesh.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: name}, 100*time.Millisecond)
+	pages, err := meshtest.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: name}, 100*time.Millisecond)
 	f.must(err)
 	for _, page := range pages {
 		for _, q := range page.Queues {
@@ -156,7 +157,7 @@ func TestBindings_SurviveFailover(t *testing.T) {
 		return !q.DetachedAt.IsZero() && q.Ready > 0
 	})
 	f.await("the listener's queue to be deleted", func() bool { return f.queueNamed("news::listen:y").Queue == "" })
-	all, err := mesh.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
 	if n := all[0].Counters[protocol.CountDiscarded]; n == 0 {
 		t.Error("the listener's messages were not counted as discarded")

@@ -14,7 +14,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -139,7 +141,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		"fifo":    func(s *protocol.Subscription) { s.Type = protocol.TypeFIFO },
 		"retries": func(s *protocol.Subscription) { s.MaxRetries = 3 },
 		"backoff": func(s *protocol.Subscription) { s.BackoffMs++ },
-		"delay":   func(s *protocol.Subscription) { s.DelayMs = 1 },
+		"delay":   func(s *protocol.Subscription) { s.DelayMs = protocol.Some[int64](1) },
 	} {
 		sub := plain
 		change(&sub)
@@ -155,15 +157,16 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		t.Errorf("max_priority: got %v, %v, want one warning", warnings, err)
 	}
 
-	for verb, q := range map[string]any{
-		protocol.VerbDLQList:   protocol.BrokerDLQListRequest{Queue: "/queue/run/r", Limit: 1},
-		protocol.VerbDLQOp:     protocol.BrokerDLQOpRequest{Action: "redrive", Queue: "/queue/run/r"},
-		protocol.VerbDelayedOp: protocol.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: protocol.DelayedOpRequest{Queue: "/queue/run/r"}},
-	} {
-		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+verb, q)
-		refused(verb, err)
+	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+protocol.VerbDelayedOp,
+		protocol.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: protocol.DelayedOpRequest{Queue: "/queue/run/r"}})
+	refused("release", err)
+	search := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: "/queue/run/r"}, Limit: 1, Direct: true}
+	page, err := mesh.Request[triage.Page](f.timeoutContext(), f.nc, shard+shardhost.VerbDLQSearch, search)
+	if err != nil || page.Unsupported == nil {
+		t.Errorf("listing the queue's dead letters: got %+v, %v, want the reason why it has none", page, err)
 	}
-	page, err := mesh.Request[protocol.BrokerDLQPage](f.timeoutContext(), f.nc, shard+protocol.VerbDLQList, protocol.BrokerDLQListRequest{Limit: 1})
+	search.Selector.Queue = ""
+	page, err = mesh.Request[triage.Page](f.timeoutContext(), f.nc, shard+shardhost.VerbDLQSearch, search)
 	if err != nil || page.Total != 0 {
 		t.Errorf("listing all dead letters: got %+v, %v, want an empty page", page, err)
 	}

@@ -27,7 +27,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
-	"github.com/waybill-mq/waybill/services/router/internal/handover"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -44,7 +43,7 @@ func (s *Service) wire(context.Context) error {
 	env := &shard.Env{
 		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
-		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets), Latencies: latency.NewRecorder(),
+		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), StallThreshold: o.StallThreshold,
 	}
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
@@ -131,7 +130,7 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
+	if err := mesh.Handle(s.mesh, protocol.OpReady, h.ready); err != nil {
 		return err
 	}
 	if err := jslog.ServeStorage(s.mesh); err != nil {
@@ -156,22 +155,13 @@ func (s *Service) startBackground(ctx context.Context) error {
 		return err
 	}
 	h := s.host
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var tasks sync.WaitGroup
-	s.lifecycle.Add("background tasks", func(context.Context) error {
-		cancel()
-		tasks.Wait()
-		return nil
-	})
 	h.storage.Prime(ctx)
-	for _, run := range []func(context.Context){h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks} {
-		tasks.Go(func() { run(ctx) })
-	}
-	tasks.Go(func() { // the lease on the first shard selects one router to balance the cluster
+	s.lifecycle.Go("monitors", h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks)
+	s.lifecycle.Go("balancer", func(ctx context.Context) { // the lease on the first shard selects one router to balance the cluster
 		cluster.NewInspector(js).Balance(ctx, func() bool { return h.env.Leases.Holds(shardmap.Name(serviceName, 0)) }, s.log)
 	})
-	tasks.Go(func() { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
-	tasks.Go(func() {
+	s.lifecycle.Go("load reports", func(ctx context.Context) { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
+	s.lifecycle.Go("discovery", func(ctx context.Context) {
 		if h.env.HandoverTargets.Discover(ctx, js) {
 			for sh := range h.owned {
 				sh.Wake()
@@ -194,15 +184,17 @@ func (s *Service) serve(ctx context.Context) error {
 	}
 	reports := s.host.reports
 	err := errors.Join(
-		mesh.BroadcastEndpoint(s.mesh, "shards", protocol.SubjectShardInfo, reports.ShardInfo),
-		mesh.BroadcastEndpoint(s.mesh, "prepare", protocol.SubjectPrepare, reports.Prepare),
-		mesh.BroadcastEndpoint(s.mesh, "brokers", protocol.SubjectBrokers, reports.ListBrokers),
-		mesh.BroadcastEndpoint(s.mesh, "queues", protocol.SubjectQueues, reports.ListQueues),
-		mesh.BroadcastEndpoint(s.mesh, "executions", protocol.SubjectRouterExecutions, reports.ListExecutions),
+		mesh.Handle(s.mesh, protocol.OpShardInfo, reports.ShardInfo),
+		mesh.Handle(s.mesh, protocol.OpPrepare, reports.Prepare),
+		mesh.Handle(s.mesh, protocol.OpBrokers, reports.ListBrokers),
+		mesh.Handle(s.mesh, protocol.OpQueues, reports.ListQueues),
+		mesh.Handle(s.mesh, protocol.OpRouterExecutions, reports.ListExecutions),
 		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
-		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, reports.Stats),
+		mesh.Handle(s.mesh, protocol.OpStats, reports.Stats),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", protocol.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
-			return s.host.env.Latencies.Report(), nil
+			report := s.host.env.Latencies.Report()
+			report.ShardCoverage = s.host.env.Leases.Coverage()
+			return report, nil
 		}),
 		(&control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount}).Serve(s.mesh),
 	)

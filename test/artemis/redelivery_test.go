@@ -128,7 +128,7 @@ func TestDelayedMessages_SurviveRouterKill(t *testing.T) {
 		if waited := time.Since(failed[route]); d.ID != ids[route] || d.Attempt != 2 || route == "waits" && waited < delay {
 			t.Errorf("%s: unexpected attempt %d after %v", d.Data, d.Attempt, waited)
 		}
-		if result := p.mesh.Run("history", d.ID); strings.Contains(result.Stdout, "released early") != (route == "hurried") {
+		if result := p.mesh.Run("message", "history", d.ID); strings.Contains(result.Stdout, "released early") != (route == "hurried") {
 			t.Errorf("history has the wrong release state: %+v", result)
 		}
 		d.End <- nil

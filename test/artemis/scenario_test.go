@@ -101,7 +101,7 @@ func (p *fixture) messageLifecycle() {
 // release makes a delayed message due now.
 func (p *fixture) release(id string) {
 	p.Helper()
-	if c := p.mesh.Run("delayed", "release", id); c.Code != 0 {
+	if c := p.mesh.Run("message", "delayed", "release", id); c.Code != 0 {
 		p.Fatalf("releasing the message: %+v", c)
 	}
 }
@@ -121,7 +121,7 @@ func (p *fixture) checkDeadLetter(id string) {
 		}
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "stages/tasks") == 0 })
-	if result := p.mesh.Run("history", id); !strings.Contains(result.Stdout, "in stages/tasks.dlq on artemis") {
+	if result := p.mesh.Run("message", "history", id); !strings.Contains(result.Stdout, "in stages/tasks.dlq on artemis") {
 		p.Errorf("history lacks the DLQ location: %+v", result)
 	}
 }

@@ -29,7 +29,7 @@ func TestWarnings_FollowRuntimeSettingChanges(t *testing.T) {
 	const late = "for queue set/tasks overrides Waybill and may lose or delay messages: redelivery-delay is 5000"
 	warned(late, true)
 	warned("set/other", false)
-	for _, command := range []string{"broker ls", "diagnose"} {
+	for _, command := range []string{"broker ls", "mesh diagnose"} {
 		if result := p.mesh.Run(strings.Fields(command)...); !strings.Contains(result.Stdout+result.Stderr, late) {
 			t.Errorf("%s: unexpected result %+v", command, result)
 		}

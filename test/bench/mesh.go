@@ -194,7 +194,7 @@ func (b *meshBroker) stats(ctx context.Context) ([]protocol.Stats, error) {
 		return nil, err
 	}
 	defer inbox.Unsubscribe()
-	if err := b.admin.PublishRequest(protocol.SubjectStats, inbox.Subject, []byte("{}")); err != nil {
+	if err := b.admin.PublishRequest(protocol.OpStats.Subject, inbox.Subject, []byte("{}")); err != nil {
 		return nil, err
 	}
 	var all []protocol.Stats
@@ -219,7 +219,7 @@ func (b *meshBroker) redrive(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	reply, err := b.admin.RequestWithContext(ctx, protocol.SubjectDLQRedrive, request)
+	reply, err := b.admin.RequestWithContext(ctx, protocol.OpDLQRedrive.Subject, request)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 	handle := func(context.Context, *client.Delivery) error { return nil }
 	harness.Work(t, c, "led", "tasks", handle, client.Backoff(3*backoff), client.MaxRetries(7))
 	observe(t, c, "prices", handle, client.ObserverID("audit"), client.MaxRetries(5))
-	m.Run("queue", "define", "mail", "--backoff-ms", "70000", "--max-priority", "9")
+	m.Run("queue", "define", "mail", "--backoff", "70s", "--max-priority", "9")
 	led := m.Apply(brokers + "routes:\n  - {pattern: /queue/led/**, broker: far}\n  - {pattern: /jobs/mail, broker: far}\n  - {pattern: /topic/prices, broker: live}\n")
 	const (
 		slower  = "/queue/led/tasks: broker %s does not support custom retry delays"
@@ -44,12 +44,12 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 	}{
 		"the change":                  {led.Stderr, []string{on(slower, "far"), on(retries, "live"), urgent + "far", "/jobs/mail: broker far does not support custom retry delays"}},
 		"the log":                     {m.Process().Output(), []string{on(slower, "far")}},
-		"a list of subscribers":       {run("subscription", "ls"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " fixed"}},
+		"a list of subscribers":       {run("worker", "subscriptions"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " fixed"}},
 		"a list of observers":         {run("observer", "ls"), []string{on(retries, "live")}},
 		"an observer":                 {run("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
 		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + " fixed", urgent + "far", "broker         far"}},
 		"the diagnosis":               {run("diagnose"), []string{on(slower, "far"), on(retries, "live")}},
-		"a definition on that broker": {m.Run("queue", "define", "mail", "--config", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
+		"a definition on that broker": {m.Run("queue", "define", "mail", "--options", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {
 		for _, want := range c.want {
 			if !strings.Contains(c.output, want) {
@@ -57,7 +57,7 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 			}
 		}
 	}
-	if text := run("subscription", "ls"); !strings.Contains(text, " 1 ") || !strings.Contains(text, " none ") {
+	if text := run("worker", "subscriptions"); !strings.Contains(text, " 1 ") || !strings.Contains(text, " none ") {
 		t.Errorf("unexpected listing for a broker without retries:\n%s", text)
 	}
 }

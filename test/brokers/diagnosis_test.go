@@ -44,7 +44,7 @@ routes: [{pattern: /queue/far/**, broker: far}, {pattern: /topic/far.**, broker:
 		t.Helper()
 		harness.Await(t, fmt.Sprint("a diagnosis in which exactly these fail: ", failed), func() bool {
 			report := &diagnose.Report{}
-			if err := json.Unmarshal([]byte(m.Run("diagnose", "--json").Stdout), report); err != nil {
+			if err := json.Unmarshal([]byte(m.Run("mesh", "diagnose", "--json").Stdout), report); err != nil {
 				t.Fatal(err)
 			}
 			var bad []string
@@ -66,7 +66,7 @@ routes: [{pattern: /queue/far/**, broker: far}, {pattern: /topic/far.**, broker:
 	}
 	want := map[string]string{"away": "far", "both": "far", "here": "", "far.orders": "far"}
 	diagnosed(want)
-	if text := m.Run("diagnose").Stdout; !strings.Contains(text, "1 queue on 1 shard, on far") || !strings.Contains(text, "2 queues on") {
+	if text := m.Run("mesh", "diagnose").Stdout; !strings.Contains(text, "1 queue on 1 shard, on far") || !strings.Contains(text, "2 queues on") {
 		t.Errorf("as text:\n%s", text)
 	}
 	link.Partition()

@@ -91,7 +91,7 @@ routes:
 func checkListingsBeforeDetection(t *testing.T, m *harness.Mesh, name string) {
 	t.Helper()
 	harness.Publish(t, m.Connect(), client.Queue("here", name), "x")
-	for _, args := range [][]string{{"queue", "ls"}, {"execution", "ls"}, {"broker", "ls"}, {"dlq", "ls"}, {"delayed", "ls"}, {"stats"}} {
+	for _, args := range [][]string{{"queue", "ls"}, {"execution", "ls"}, {"broker", "ls"}, {"dlq", "ls"}, {"message", "delayed", "ls"}, {"mesh", "stats"}} {
 		if r := m.Run(args...); r.Code != 0 || strings.Contains(r.Stdout, "missing") {
 			t.Errorf("%v exited with code %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
 		}
@@ -117,7 +117,7 @@ func checkOtherBrokersWork(t *testing.T, m *harness.Mesh, name string) {
 	}
 	m.Apply("subscriber_retention_ms: " + strconv.Itoa(30000+len(name)) + "\n")
 	harness.Publish(t, c, client.Queue("here", name), "x")
-	if ready := m.Run("stats"); ready.Code != 0 {
+	if ready := m.Run("mesh", "stats"); ready.Code != 0 {
 		t.Errorf("stats: %+v", ready)
 	}
 }

@@ -100,9 +100,9 @@ func (j *lifecycle) toTopic(k kind) {
 }
 
 func (j *lifecycle) toJobs(k kind) {
-	config := client.QueueConfig{Backoff: backoff}
+	config := client.Backoff(backoff)
 	if k.fixedDelay {
-		config.Backoff = 0
+		config = client.Reset("backoff_ms")
 	}
 	retryTransient(j, "the definition", func() error {
 		_, err := j.client.Define(j.Context(), k.queue(), config)

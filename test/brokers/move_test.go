@@ -196,7 +196,7 @@ func awaitDueTimes(t *testing.T, m *harness.Mesh) (all []string) {
 	t.Helper()
 	harness.Await(t, "the delayed messages", func() bool {
 		var page protocol.DelayedPage
-		if r := m.Run("delayed", "ls", "--json"); r.Code != 0 || json.Unmarshal([]byte(r.Stdout), &page) != nil {
+		if r := m.Run("message", "delayed", "ls", "--json"); r.Code != 0 || json.Unmarshal([]byte(r.Stdout), &page) != nil {
 			return false
 		}
 		all = nil
@@ -297,7 +297,7 @@ func checkMove(t *testing.T, from, to countable) {
 	harness.Work(t, h.c, movedExecution, "delayed", h.handle)
 	harness.Work(t, h.c, movedExecution, "dead", h.handle)
 	wantOutput(t, m.Run("queue", "resume", "--execution", movedExecution), 0, "")
-	wantOutput(t, m.Run("delayed", "release", "--execution", movedExecution), 0, "")
+	wantOutput(t, m.Run("message", "delayed", "release", "--execution", movedExecution), 0, "")
 	wantOutput(t, m.Run("dlq", "redrive", "--execution", movedExecution), 0, "")
 	h.verify()
 	m.AwaitIdle(movedExecution, harness.Timeout)

@@ -132,7 +132,7 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 	wantOutput(t, m.Run("config", "apply", "--replace", harness.WriteConfig(t, "adapter: {name: builtin}")), 0, "")
 
 	wantReconcile(t, m, 1, missing)
-	wantOutput(t, m.Run("reconcile"), 1, "missing: 2 messages of /queue/pulsar-run/dead")
+	wantOutput(t, m.Run("mesh", "reconcile"), 1, "missing: 2 messages of /queue/pulsar-run/dead")
 	if page := m.Get("/api/v1/system/reconcile"); !strings.Contains(page, `"missing":24`) {
 		t.Errorf("HTTP: got %s, want 24 missing", page)
 	}
@@ -150,9 +150,9 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 		}
 	}
 
-	wantOutput(t, m.Run("reconcile", "--accept-loss", "--queue", "unknown"), 6, "no confirmed loss")
-	wantOutput(t, m.Run("reconcile", "--accept-loss", "--queue", "/queue/pulsar-run/dead"), 0, "accepted 2 missing")
-	wantOutput(t, m.Run("reconcile", "--accept-loss"), 0, "accepted 22 missing")
+	wantOutput(t, m.Run("mesh", "reconcile", "--accept-loss", "--queue", "unknown"), 6, "no confirmed loss")
+	wantOutput(t, m.Run("mesh", "reconcile", "--accept-loss", "--queue", "/queue/pulsar-run/dead"), 0, "accepted 2 missing")
+	wantOutput(t, m.Run("mesh", "reconcile", "--accept-loss"), 0, "accepted 22 missing")
 	harness.Await(t, "the brokers to be retired", func() bool { return len(m.Brokers()) == 1 })
 	m.Balanced()
 	if lost, discarded := m.Counter(protocol.CountWrittenOff), m.Counter(protocol.CountDiscarded); lost != 24 || discarded != 0 {
@@ -205,7 +205,7 @@ func TestReconcile_ExplainedShortfallIsInconclusive(t *testing.T) {
 		wantReconcile(t, m, harness.ExitInconclusive, nil)
 		harness.Await(t, "the broker to be retired", func() bool { return len(m.Brokers()) == 1 })
 		wantReconcile(t, m, harness.ExitInconclusive, nil)
-		wantOutput(t, m.Run("reconcile", "--accept-loss"), 0, "accepted 0 missing and 3 unverified")
+		wantOutput(t, m.Run("mesh", "reconcile", "--accept-loss"), 0, "accepted 0 missing and 3 unverified")
 		m.Balanced()
 	}
 }

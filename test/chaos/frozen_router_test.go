@@ -96,8 +96,8 @@ func TestFrozenInstance_LeavesQueueGroups(t *testing.T) {
 	}
 	defer nc.Close()
 	subjects := map[string]string{
-		"registry-1": protocol.SubjectWorkers, "retry-1": protocol.SubjectDecide,
-		"dlq-1": protocol.SubjectDLQList, "router-1": protocol.PublishQueueSubject("e", "r"),
+		"registry-1": protocol.OpWorkers.Subject, "retry-1": protocol.OpDecide.Subject,
+		"dlq-1": protocol.OpDLQList.Subject, "router-1": protocol.PublishQueueSubject("e", "r"),
 	}
 	for name := range subjects {
 		m.Instance(name).Pause()

@@ -108,7 +108,7 @@ func TestJobGroups_KeepOrderAcrossRouterKill(t *testing.T) {
 func runOrderRound(t *testing.T, m *harness.Separate, queue string, groups int) (killed string) {
 	c := &orderChecker{t: t, concurrency: 40, jobsPerGroup: 3, running: map[string]bool{}, next: map[string]int{}}
 	clients := []*client.Client{m.Connect(), m.Connect()}
-	config := client.QueueConfig{GroupField: "group", Concurrency: c.concurrency, MaxRetries: 100, Backoff: time.Millisecond}
+	config := client.Options(protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "group", QueueConcurrency: c.concurrency, MaxRetries: 100, BackoffMs: 1})
 	if changed, err := clients[0].Define(t.Context(), queue, config); err != nil || !changed {
 		t.Fatalf("defining the queue: %v, %v", changed, err)
 	}
@@ -180,7 +180,7 @@ func TestUnservedJobs_SurviveMeshKill(t *testing.T) {
 	const n = 10000
 	m := harness.Start(t)
 	c := m.Connect()
-	if _, err := c.Define(t.Context(), "late", client.QueueConfig{Concurrency: 100, MaxRetries: 1}); err != nil {
+	if _, err := c.Define(t.Context(), "late", client.QueueConcurrency(100), client.MaxRetries(1)); err != nil {
 		t.Fatal(err)
 	}
 	m.Kill()

@@ -64,7 +64,7 @@ func queryAll(t *testing.T, m *harness.Separate) map[string]string {
 			outputs[what] = text
 		})
 	}
-	for _, command := range []string{"queue ls", "execution ls", "stats"} {
+	for _, command := range []string{"queue ls", "execution ls", "mesh stats"} {
 		query(command, func() string {
 			r := m.Run(strings.Fields(command)...)
 			if r.Code != 0 {

@@ -20,7 +20,7 @@ func TestResumedWorker_SkipsReassignedDeliveries(t *testing.T) {
 	m := harness.Start(t)
 	c := m.Connect()
 	log := filepath.Join(t.TempDir(), "handled")
-	args := []string{"work", "e", "q", "--fifo", "--exec", "cat >>" + log}
+	args := []string{"work", "e", "q", "--type", "fifo", "--exec", "cat >>" + log}
 	paused := m.Spawn(args...)
 	paused.AwaitOutput(regexp.MustCompile("consuming /queue/e/q"))
 	paused.Pause()

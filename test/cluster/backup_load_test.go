@@ -153,7 +153,7 @@ func checkRestored(t *testing.T, m *harness.Mesh, pending []string) {
 func deregisterWorkers(t *testing.T, m *harness.Mesh) {
 	t.Helper()
 	nc := jslogtest.Connect(t, m.URL)
-	workers, err := admin.New(nc).AllWorkers(meshtest.Context(t), protocol.WorkersRequest{})
+	workers, err := admin.AllWorkers(meshtest.Context(t), nc, protocol.WorkersRequest{})
 	for _, w := range workers {
 		if err == nil && len(w.Subscriptions) > 0 {
 			_, err = mesh.Request[protocol.Empty](meshtest.Context(t), nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.ID})

@@ -125,7 +125,7 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 	single := restoreNode(t, source, file+"2")
 	checkRestored(t, single, pending)
 	wantOutput(t, runOK(t, single, "webhook", "ls"), "kept")
-	wantOutput(t, runOK(t, single, "audit", "ls", "--action", "webhook"), "webhook=kept")
+	wantOutput(t, runOK(t, single, "mesh", "audit", "--action", "webhook"), "webhook=kept")
 }
 
 func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
@@ -170,7 +170,7 @@ func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
 	wantOutput(t, as(source.Admin, url, cli.ExitRefused, "restore", file), "role service")
 	as(source.Service, url, cli.ExitOK, "restore", file)
 	c.AwaitReady()
-	wantOutput(t, as(operator, url, cli.ExitOK, "audit", "ls", "--actor", setup.AdminUser), "backup.begin")
+	wantOutput(t, as(operator, url, cli.ExitOK, "mesh", "audit", "--actor", setup.AdminUser), "backup.begin")
 
 	data := filepath.Join(t.TempDir(), "data")
 	runOK(t, c.Mesh, "restore", file, "--data", data)

@@ -51,8 +51,8 @@ func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness
 	var listings sync.WaitGroup
 	defer listings.Wait()
 	for name, list := range map[string]func() error{
-		"queues":  func() error { _, err := admin.New(nc).AllQueues(ctx, ""); return err },
-		"workers": func() error { _, err := admin.New(nc).Workers(ctx, protocol.WorkersRequest{}); return err },
+		"queues":  func() error { _, err := admin.AllQueues(ctx, nc, ""); return err },
+		"workers": func() error { _, err := mesh.Call(ctx, nc, protocol.OpWorkers, protocol.WorkersRequest{}); return err },
 	} {
 		listings.Go(func() {
 			if err := list(); err != nil && strings.Contains(err.Error(), "request on wb.") && protocol.CodeOf(err) == protocol.CodeTimeout {

@@ -21,7 +21,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -46,7 +46,7 @@ func awaitClusterStatus(t *testing.T, url, what string, want func(*protocol.Clus
 	harness.Await(t, what, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		s, err = admin.New(nc).ClusterStatus(ctx)
+		s, err = mesh.Call(ctx, nc, protocol.OpClusterStatus, protocol.Empty{})
 		reached = err == nil && want(&s)
 		return reached
 	})
@@ -250,7 +250,7 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 	c.Node("n3").Stop()
 	awaitCommand(t, c.Mesh, 0, "removed node n3", "cluster", "remove", "n3")
 	awaitClusterStatus(t, c.URL, "four nodes to hold all replicas", func(s *protocol.ClusterStatus) bool { return isHealthy(s) && len(s.Nodes) == 4 })
-	awaitCommand(t, c.Mesh, 0, `cluster.remove +node=n3 +ok`, "audit", "ls")
+	awaitCommand(t, c.Mesh, 0, `cluster.remove +node=n3 +ok`, "mesh", "audit")
 	flow.finish(c.Mesh)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -35,7 +36,7 @@ func routeOwnedBy(t *testing.T, node *harness.Node) string {
 	harness.Await(t, node.Name+" owns a router shard", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 		defer cancel()
-		pages, _ := mesh.Gather[protocol.QueuesPage](ctx, nc, protocol.SubjectQueues, protocol.QueuesRequest{Limit: 1}, 0) // a failure is retried
+		pages, _ := meshtest.Gather[protocol.QueuesPage](ctx, nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Limit: 1}, 0) // a failure is retried
 		for _, page := range pages {
 			if page.Instance == node.Name {
 				owned = page.ShardCoverage

@@ -46,7 +46,7 @@ func request[A any](t *testing.T, nc *nats.Conn, subject string, body any) (A, e
 
 func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
 	t.Helper()
-	stored, err := request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
 
 func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
 	t.Helper()
-	return request[protocol.ConfigEditReply](t, nc, protocol.SubjectConfigEdit, e)
+	return request[protocol.ConfigEditReply](t, nc, protocol.OpConfigEdit.Subject, e)
 }
 
 // durability publishes a message and returns the durability in its receipt.
@@ -75,7 +75,7 @@ func TestConfigFile_AppliesOnlyOnFirstStart(t *testing.T) {
 	m := harness.Start(t, "--config", file)
 	nc := connect(t, m)
 	begun := configOf(t, nc)
-	if begun.Config.SubscriberRetentionMs != 20000 || begun.Config.QueueConfigs["mail"].Concurrency != 3 {
+	if begun.Config.SubscriberRetentionMs != 20000 || begun.Config.QueueConfigs["mail"].QueueConcurrency != 3 {
 		t.Fatalf("unexpected initial configuration %+v", begun)
 	}
 	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":7,"queue_configs":{"mail":{"concurrency":4},"more":{}}}`), Actor: "test"})
@@ -86,10 +86,10 @@ func TestConfigFile_AppliesOnlyOnFirstStart(t *testing.T) {
 	m.Restart()
 	var now protocol.StoredConfig
 	harness.Await(t, "the configuration can be read again", func() bool {
-		now, err = request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+		now, err = request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{})
 		return err == nil
 	})
-	if now.Revision != edited.Revision || now.Config.SubscriberRetentionMs != 7 || now.Config.QueueConfigs["mail"].Concurrency != 4 || len(now.Config.QueueConfigs) != 3 {
+	if now.Revision != edited.Revision || now.Config.SubscriberRetentionMs != 7 || now.Config.QueueConfigs["mail"].QueueConcurrency != 4 || len(now.Config.QueueConfigs) != 3 {
 		t.Errorf("unexpected configuration after a restart: %+v", now)
 	}
 	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, Actor: "test"}); err != nil {

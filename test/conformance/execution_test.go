@@ -58,7 +58,7 @@ func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
 	nc := m.connect(t)
 	defer nc.Close()
 	purge := recordPurge(t, nc, "run")
-	if _, err := mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "run"}); err != nil {
+	if _, err := mesh.Request[protocol.Empty](ctx, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: "run"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := nc.RequestWithContext(ctx, protocol.PublishQueueSubject("run", "parse"), []byte("kept")); err != nil {
@@ -74,7 +74,7 @@ func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
 				}
 			}
 		}
-		page, err := mesh.Request[protocol.QueuesPage](ctx, nc, protocol.SubjectQueues, protocol.QueuesRequest{Execution: "run"})
+		page, err := mesh.Request[protocol.QueuesPage](ctx, nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "run"})
 		if err != nil || len(page.Queues) != 1 || page.Queues[0].Ready != 1 {
 			t.Fatalf("%s: got queues %+v and error %v, want one ready message", when, page.Queues, err)
 		}
@@ -96,7 +96,7 @@ func recordPurge(t *testing.T, nc *nats.Conn, id string) json.RawMessage {
 		t.Fatal(err)
 	}
 	defer sub.Unsubscribe()
-	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
 	if err != nil || closed.Remaining != 0 {
 		t.Fatalf("purge: got %+v, %v; want no remaining messages", closed, err)
 	}
@@ -183,7 +183,7 @@ func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string
 	if err := w.Stop(ctx); err != nil {
 		return err
 	}
-	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
 	if err == nil && closed.Remaining != 0 {
 		err = fmt.Errorf("%s: %d messages are left", id, closed.Remaining)
 	}
@@ -198,12 +198,12 @@ func awaitDeleted(t *testing.T, nc *nats.Conn) {
 	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		closed, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{})
+		closed, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		queues := 0
-		for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
+		for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
 			page, err := mesh.Request[protocol.QueuesPage](ctx, nc, subject, protocol.QueuesRequest{})
 			if err != nil {
 				t.Fatal(err)

@@ -275,7 +275,7 @@ func (m *Mesh) awaitReady(t *testing.T) {
 	nc := m.connectAdmin(t)
 	defer nc.Close()
 	for ready := 0; ready < len(startOrder)*m.opts.Instances; {
-		replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 20*time.Millisecond)
+		replies, err := meshtest.Gather[protocol.Ready](ctx, nc, protocol.OpReady.Subject, protocol.Empty{}, 20*time.Millisecond)
 		if err != nil || ctx.Err() != nil {
 			t.Fatalf("the mesh did not become ready: %v, %+v", err, replies)
 		}
@@ -296,9 +296,9 @@ func (m *Mesh) awaitBalanced(t *testing.T) {
 	nc := m.connectAdmin(t)
 	defer nc.Close()
 	allReplied := func(pages []protocol.QueuesPage) bool { return len(pages) == m.opts.Instances }
-	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
+	for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
 		meshtest.Eventually(t, "balanced shards on "+subject, func() bool {
-			pages, err := mesh.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
+			pages, err := meshtest.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
 			open := 0
 			for _, page := range pages {
 				if len(page.Shards) < page.Total/m.opts.Instances {

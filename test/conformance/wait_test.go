@@ -143,8 +143,8 @@ func TestExecutionStatus_NeverFinishesWhileMessageEvadesEveryRound(t *testing.T)
 	}
 	moves := []func(){
 		end(routes[1], nil), end(routes[0], nil),
-		end("", errors.New("retry")), adminOp(protocol.SubjectDelayedRelease),
-		end("", client.Reject(errors.New("dead"))), adminOp(protocol.SubjectDLQRedrive),
+		end("", errors.New("retry")), adminOp(protocol.OpDelayedRelease.Subject),
+		end("", client.Reject(errors.New("dead"))), adminOp(protocol.OpDLQRedrive.Subject),
 	}
 
 	_, err = c.Publish(ctx, client.Queue("run", routes[0]), nil)

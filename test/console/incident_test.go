@@ -104,7 +104,7 @@ func (s *shop) startWorkers(t *testing.T, url string) {
 		}, client.MaxRetries(3), client.Backoff(10*time.Millisecond), client.Concurrency(16)))
 	}
 	mailer := connect("mailer")
-	started(mailer.Define(t.Context(), "mail", client.QueueConfig{MaxRetries: 1}))
+	started(mailer.Define(t.Context(), "mail", client.MaxRetries(1)))
 	started(mailer.Handle(t.Context(), "default", "mail::send", func(ctx context.Context, _ []byte) ([]byte, error) {
 		if fails(client.JobFromContext(ctx)) {
 			return nil, fmt.Errorf("send receipt: dial tcp 10.0.4.%d:587: i/o timeout", 10+rand.IntN(20))
@@ -155,7 +155,7 @@ func awaitDeadLetters(t *testing.T, url string, want int) {
 	must(t, err)
 	defer nc.Close()
 	harness.Await(t, fmt.Sprint(want, " dead letters"), func() bool {
-		page, err := admin.New(nc).AllQueues(t.Context(), "")
+		page, err := admin.AllQueues(t.Context(), nc, "")
 		var dead, moving int64
 		for _, q := range page.Queues {
 			dead, moving = dead+q.Dead, moving+q.InHandover

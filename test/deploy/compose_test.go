@@ -151,7 +151,7 @@ func TestCompose_SingleNodeKeepsDataAndCredentials(t *testing.T) {
 	consume(t, p.first("cli"), "before the restart")
 	p.scrapeAsPrometheus(1)
 	delete(host.env, "NATS_NKEY")
-	if err := host.exec("waybill", "stats"); err == nil || !strings.Contains(err.Error(), "requires credentials") {
+	if err := host.exec("waybill", "mesh", "stats"); err == nil || !strings.Contains(err.Error(), "requires credentials") {
 		t.Errorf("without credentials: got %v, want a refusal", err)
 	}
 }
@@ -171,7 +171,7 @@ func TestCompose_SeparateServicesScale(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, "services.yaml", map[string]int{"router": 2}, "monitoring")
 	p.up(harness.Services...)
-	must(t, p.first("cli").exec("waybill", "ready", "--wait", "3m"))
+	must(t, p.first("cli").exec("waybill", "mesh", "ready", "--wait", "3m"))
 	publish(t, p.hostClient(), "scaled")
 	consume(t, p.first("cli"), "scaled")
 	p.scrapeAsPrometheus(2)

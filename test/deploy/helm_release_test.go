@@ -299,7 +299,7 @@ func (r *release) exercise(natsURL string, routers int) {
 	ca := filepath.Join(r.dir, "mesh", "ca.pem")
 	client := r.add("", "client")
 	client.env["NATS_URL"], client.env["NATS_CA"], client.env["NATS_NKEY"] = natsURL, ca, filepath.Join(r.dir, "mesh", "admin.nk")
-	must(t, client.exec("waybill", "ready", "--wait", "3m"))
+	must(t, client.exec("waybill", "mesh", "ready", "--wait", "3m"))
 	publish(t, client, "from a pod")
 	consume(t, client, "from a pod")
 	must(t, client.exec("waybill", "user", "add", "prometheus", "--role", "viewer", "--dir", r.dir))

@@ -27,7 +27,7 @@ func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
 		wg      sync.WaitGroup
 		command harness.CommandResult
 	)
-	wg.Go(func() { command = m.Run("diagnose") })
+	wg.Go(func() { command = m.Run("mesh", "diagnose") })
 	status, text := diagnose(t, m.Mesh, "", "application/json")
 	wg.Wait()
 	r := parse(t, text)

@@ -108,7 +108,7 @@ func parse(t *testing.T, text string) (r report) {
 // checkNoResidue checks that the diagnostic left no queues, workers or counter changes.
 func checkNoResidue(t *testing.T, m *harness.Mesh, before map[string]uint64) {
 	t.Helper()
-	for _, listing := range [][]string{{"execution", "ls"}, {"subscription", "ls"}, {"dlq", "ls"}, {"delayed", "ls"}} {
+	for _, listing := range [][]string{{"execution", "ls"}, {"worker", "subscriptions"}, {"dlq", "ls"}, {"message", "delayed", "ls"}} {
 		if got := m.Run(listing...); got.Code != 0 || strings.Contains(got.Stdout, "waybill-diagnosis") {
 			t.Errorf("%v, with code %d:\n%s", listing, got.Code, got.Stdout)
 		}
@@ -127,7 +127,7 @@ func checkNoResidue(t *testing.T, m *harness.Mesh, before map[string]uint64) {
 		return !strings.Contains(m.Run("queue", "ls").Stdout, "waybill-diagnosis")
 	})
 	harness.Await(t, "the diagnostic route to leave the reconciliation", func() bool {
-		return !strings.Contains(m.Run("reconcile", "--json").Stdout, "diagnosis")
+		return !strings.Contains(m.Run("mesh", "reconcile", "--json").Stdout, "diagnosis")
 	})
 	if counters := m.Stats()["router"].Counters; counters["published"] != 1 {
 		t.Errorf("published is %d when the queues are gone, and was 1", counters["published"])
@@ -143,7 +143,7 @@ func TestDiagnosis_JSONOutput(t *testing.T) {
 	byFormat := awaitHealthy(t, m, "?format=json", "")
 	var command harness.CommandResult
 	harness.Await(t, "the command to succeed", func() bool {
-		command = m.Run("diagnose", "--json")
+		command = m.Run("mesh", "diagnose", "--json")
 		return command.Code == 0
 	})
 	for how, text := range map[string]string{"Accept": byAccept, "format": byFormat, "command": command.Stdout} {

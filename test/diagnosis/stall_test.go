@@ -32,7 +32,7 @@ func TestStalledQueue_IsReportedWithCauseUntilItDelivers(t *testing.T) {
 	for name, report := range map[string]func() string{
 		"queue ls":        func() string { return m.Run("queue", "ls").Stdout },
 		"queue show":      func() string { return m.Run("queue", "show", "shop/orders").Stdout },
-		"diagnose":        func() string { return m.Run("diagnose").Stdout },
+		"diagnose":        func() string { return m.Run("mesh", "diagnose").Stdout },
 		"HTTP diagnostic": func() string { return awaitHealthy(t, m, "?format=json", "") },
 	} {
 		harness.Await(t, name+" to report the stall", func() bool {

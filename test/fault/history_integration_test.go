@@ -71,7 +71,7 @@ func TestHistory_ListsEventsInOrder(t *testing.T) {
 		t.Errorf("over HTTP: %d %+v", status, overHTTP)
 	}
 	for _, words := range []string{"published", "attempt 1: failed", "the-worker", "next attempt due at", "redriven by", "published by the-worker", "acknowledged at the-worker"} {
-		if out := m.Run("history", id); !strings.Contains(out.Stdout, words) {
+		if out := m.Run("message", "history", id); !strings.Contains(out.Stdout, words) {
 			t.Errorf("text output does not contain %q: %s", words, out.Stdout)
 		}
 	}

@@ -41,7 +41,7 @@ func TestHistory_CoversTopicsAndUnknownIDs(t *testing.T) {
 	if left := history(t, m, receipt.MessageID).Filtered; len(left) != 1 || left[0].Queue != "orders::observer:picky" || left[0].Worker != "both" || !strings.Contains(string(left[0].Filters), "$gte") {
 		t.Errorf("unexpected filtered subscriptions %+v", left)
 	}
-	if out := m.Run("history", receipt.MessageID); !strings.Contains(out.Stdout, "excluded by the filter of both") {
+	if out := m.Run("message", "history", receipt.MessageID); !strings.Contains(out.Stdout, "excluded by the filter of both") {
 		t.Errorf("text output does not name the filtering worker: %s", out.Stdout)
 	}
 	states := func() (all []string) {
@@ -59,19 +59,19 @@ func TestHistory_CoversTopicsAndUnknownIDs(t *testing.T) {
 	if got := strings.Join(states(), ", "); got != "orders::observer:bad ended discarded, orders::observer:good ended acknowledged, orders::observer:satisfied ended acknowledged" {
 		t.Errorf("unexpected states after the discard: %s", got)
 	}
-	if out := m.Run("history", "0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10"); out.Code != 6 || !strings.Contains(out.Stderr, "the logs only go back to") {
+	if out := m.Run("message", "history", "0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10"); out.Code != 6 || !strings.Contains(out.Stderr, "the logs only go back to") {
 		t.Errorf("unknown id: got %+v, want exit code 6", out)
 	}
-	if out := m.Run("history", "nonsense"); out.Code != 2 {
+	if out := m.Run("message", "history", "nonsense"); out.Code != 2 {
 		t.Errorf("malformed id: got %+v, want exit code 2", out)
 	}
 }
 
 func history(t *testing.T, m *harness.Mesh, id string) (s admin.MessageHistory) {
 	t.Helper()
-	out := m.Run("history", id, "--json")
+	out := m.Run("message", "history", id, "--json")
 	if err := json.Unmarshal([]byte(out.Stdout), &s); err != nil || out.Code != 0 {
-		t.Fatalf("waybill history: %+v", out)
+		t.Fatalf("waybill message history: %+v", out)
 	}
 	return s
 }

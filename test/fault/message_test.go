@@ -168,7 +168,7 @@ func execMaxRetries(t *testing.T, m *harness.Mesh) {
 	for _, maxAttempts := range []string{"1", "2", "5"} {
 		execution := "budget-" + maxAttempts
 		log := filepath.Join(t.TempDir(), "log")
-		m.Spawn("work", execution, "r", "--max-retries", maxAttempts, "--backoff-ms", "1",
+		m.Spawn("work", execution, "r", "--max-retries", maxAttempts, "--backoff", "1ms",
 			"--exec", "echo $WAYBILL_ATTEMPT >> "+log+"; echo why >&2; exit 3")
 		if result := m.Run("pub", "queue", execution, "r", "x"); result.Code != 0 {
 			t.Fatalf("%+v", result)

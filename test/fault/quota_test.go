@@ -64,7 +64,7 @@ func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 	}
 	publish(t, c, "e", "other", nil)
 
-	if result := m.Run("delayed", "release", retried); result.Code != 0 {
+	if result := m.Run("message", "delayed", "release", retried); result.Code != 0 {
 		t.Errorf("releasing the delayed message: %+v", result)
 	}
 	harness.Await(t, "the failed message to be ready again", func() bool { return m.Queue("e", "r").Ready == 4 })

@@ -57,7 +57,7 @@ func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 			if how == "deleted" {
 				want = "purged or deleted"
 			}
-			if got := m.Run("reconcile"); got.Code != 1 || !strings.Contains(got.Stdout, want) {
+			if got := m.Run("mesh", "reconcile"); got.Code != 1 || !strings.Contains(got.Stdout, want) {
 				t.Errorf("got %+v, want exit code 1 and %q", got, want)
 			}
 			m.Kill()

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -30,7 +30,7 @@ func TestReadiness_FailsWhileShardCannotCommit(t *testing.T) {
 	requireNoError(t, nc.PublishRequest(protocol.PublishQueueSubject("e", "r"), nc.NewInbox(), nil))
 	for _, service := range services {
 		harness.Await(t, service+" reports a shard that cannot commit", func() bool {
-			all, _ := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, nil, 0)
+			all, _ := meshtest.Gather[protocol.Ready](ctx, nc, protocol.OpReady.Subject, nil, 0)
 			return slices.ContainsFunc(all, func(r protocol.Ready) bool {
 				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.NotReady, " "), "cannot commit")
 			})

@@ -48,7 +48,7 @@ func requestSubjects(ctx context.Context, t *testing.T, nc *nats.Conn) []string 
 			subjects = append(subjects, strings.NewReplacer("*", "x", ">", "x.y").Replace(e.Subject))
 		}
 	}
-	page, err := mesh.Request[protocol.WorkersPage](ctx, nc, protocol.SubjectWorkers, nil)
+	page, err := mesh.Request[protocol.WorkersPage](ctx, nc, protocol.OpWorkers.Subject, nil)
 	requireNoError(t, err)
 	for _, w := range page.Workers {
 		subjects = append(subjects, w.Frames, w.Frames+"-unknown",

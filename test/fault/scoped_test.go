@@ -53,7 +53,7 @@ func TestScopedClient_IsolatesQueuesAndSharesTopics(t *testing.T) {
 		t.Errorf("deliveries = %q, want %q", got, want)
 	}
 	want = []string{"config:E1", "config:E2", "scraper:E1", "scraper:E2"}
-	got = regexp.MustCompile(`(scraper|config):\S+`).FindAllString(m.Run("subscription", "ls").Stdout, -1)
+	got = regexp.MustCompile(`(scraper|config):\S+`).FindAllString(m.Run("worker", "subscriptions").Stdout, -1)
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
 		t.Errorf("subscriptions = %q, want %q", got, want)

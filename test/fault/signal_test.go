@@ -20,7 +20,7 @@ func TestWorkCommand_SecondSignalRequeuesAndDeregisters(t *testing.T) {
 	publish(t, c, "e", "r", nil)
 	tree.awaitStart(t)
 	p.Interrupt()
-	harness.Await(t, "the worker to start draining", func() bool { return strings.Contains(m.Run("subscription", "ls").Stdout, "draining") })
+	harness.Await(t, "the worker to start draining", func() bool { return strings.Contains(m.Run("worker", "subscriptions").Stdout, "draining") })
 	p.Interrupt()
 	if code := p.Exit(harness.Timeout); code != 128+int(syscall.SIGINT) {
 		t.Errorf("unexpected exit code %d:\n%s", code, p.Output())
@@ -29,7 +29,7 @@ func TestWorkCommand_SecondSignalRequeuesAndDeregisters(t *testing.T) {
 	if q := m.Queue("e", "r"); q.Consumers != 0 || q.Ready != 1 || q.InFlight != 0 {
 		t.Errorf("got %+v, want 1 ready message and no consumers", q)
 	}
-	if listed := m.Run("subscription", "ls").Stdout; !strings.Contains(listed, "no subscriptions") {
+	if listed := m.Run("worker", "subscriptions").Stdout; !strings.Contains(listed, "no subscriptions") {
 		t.Errorf("worker is still listed: %s", listed)
 	}
 }

@@ -108,7 +108,7 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 	named("the handover", func(g admin.Gap) bool {
 		return strings.HasPrefix(g.Location, "router-") && strings.Contains(g.Location, "→ dlq-")
 	})
-	if out := m.Run("reconcile"); !strings.Contains(out.Stdout, counted) || strings.Contains(out.Stdout, "balanced:") {
+	if out := m.Run("mesh", "reconcile"); !strings.Contains(out.Stdout, counted) || strings.Contains(out.Stdout, "balanced:") {
 		t.Errorf("text output does not report the mismatch: %s", out.Stdout)
 	}
 }

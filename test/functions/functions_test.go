@@ -583,7 +583,7 @@ func jobs(t *testing.T, m *harness.Mesh, c caller) {
 		}
 	}
 	s := c.stats("tasks")
-	if s.Config == nil || s.Config.MaxRetries != 3 || s.Config.Concurrency != 10 || s.Consumers != 1 || s.Delivered != 7 || s.Failed != 6 {
+	if s.Config == nil || s.Config.MaxRetries != 3 || s.Config.QueueConcurrency != 10 || s.Consumers != 1 || s.Delivered != 7 || s.Failed != 6 {
 		t.Errorf("%+v", s)
 	}
 	c.wantElement(protocol.FunctionListTopics, `{}`, `{"name":"tasks","broker_type":"builtin","subscriber_count":1}`)

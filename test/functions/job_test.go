@@ -31,14 +31,14 @@ func jobOutcomes(t *testing.T, m *harness.Mesh, c *client.Client) {
 	if _, err := c.Enqueue(t.Context(), "nowhere", "f", nil); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("a queue that is not defined: %v", err)
 	}
-	changed, err := c.Define(t.Context(), "mails", client.QueueConfig{MaxRetries: 2, Backoff: time.Millisecond, Concurrency: 1})
+	changed, err := c.Define(t.Context(), "mails", client.MaxRetries(2), client.Backoff(time.Millisecond), client.QueueConcurrency(1))
 	if err != nil || !changed {
 		t.Fatalf("defining: %v, %v", changed, err)
 	}
-	if changed, err = c.Define(t.Context(), "mails", client.QueueConfig{MaxRetries: 2, Backoff: time.Millisecond, Concurrency: 1}); err != nil || changed {
+	if changed, err = c.Define(t.Context(), "mails", client.MaxRetries(2), client.Backoff(time.Millisecond), client.QueueConcurrency(1)); err != nil || changed {
 		t.Errorf("defining it again: %v, %v", changed, err)
 	}
-	if _, err := c.Define(t.Context(), "mails", client.QueueConfig{OnDeadLetter: "stop"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+	if _, err := c.Define(t.Context(), "mails", client.OnDeadLetter("stop")); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("a bad definition: %v", err)
 	}
 	ran := make(chan job, 16)
@@ -125,7 +125,7 @@ func jobCalls(t *testing.T, c *client.Client) {
 // attempt.
 func jobsRequeued(t *testing.T, m *harness.Mesh) {
 	first, second := m.Connect(client.DrainTimeout(0)), m.Connect()
-	if _, err := first.Define(t.Context(), "long", client.QueueConfig{MaxRetries: 1, GroupField: "g"}); err != nil {
+	if _, err := first.Define(t.Context(), "long", client.MaxRetries(1), client.GroupField("g")); err != nil {
 		t.Fatal(err)
 	}
 	began, ran := make(chan struct{}, 1), make(chan *client.Delivery, 1)

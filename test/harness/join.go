@@ -21,7 +21,7 @@ func (m *Mesh) AwaitSecondRouter() *Separate {
 // Counter returns the sum of a counter over all instances of all services.
 func (m *Separate) Counter(counter string) (n uint64) {
 	m.t.Helper()
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, requestTimeout, m.totalInstances()) {
+	for _, s := range gather[protocol.Stats](m.Mesh, protocol.OpStats.Subject, protocol.Empty{}, requestTimeout, m.totalInstances()) {
 		n += s.Counters[counter]
 	}
 	return n

@@ -17,7 +17,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -33,7 +32,7 @@ type Mesh struct {
 	args, env     []string
 	process       *Process
 	nc            *nats.Conn
-	admin         *admin.Client
+	admin         *nats.Conn
 	instanceCount func(service string) int // nil means one instance of each service
 }
 
@@ -196,7 +195,7 @@ func (m *Mesh) connect() {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(m.nc.Close)
-	m.admin = admin.New(m.nc)
+	m.admin = m.nc
 }
 
 // Connect returns a client that logs to the test's output and is closed when the test ends.

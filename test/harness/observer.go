@@ -2,20 +2,21 @@ package harness
 
 import (
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Set changes the mesh's settings.
 func (m *Mesh) Set(change config.Overrides) {
 	m.t.Helper()
-	mustRequest(m, m.admin.EditConfig, protocol.ConfigEdit{Change: change.Document().JSON()})
+	mustRequest(m, mesh.Sender(protocol.OpConfigEdit), protocol.ConfigEdit{Change: change.Document().JSON()})
 }
 
 // Observer returns the observer (durable topic subscriber) or consumer group that owns a queue, and
 // whether the mesh lists one.
 func (m *Mesh) Observer(queue string) (info protocol.ObserverInfo, listed bool) {
 	m.t.Helper()
-	page := mustRequest(m, m.admin.Observers, protocol.ObserversRequest{Queue: queue})
+	page := mustRequest(m, mesh.Sender(protocol.OpObservers), protocol.ObserversRequest{Queue: queue})
 	if len(page.Observers) == 0 {
 		return info, false
 	}
@@ -35,5 +36,5 @@ func (m *Mesh) AwaitObserver(queue string, state protocol.ObserverState) (info p
 
 // RemoveObserver removes an observer or consumer group. It does not retry.
 func (m *Mesh) RemoveObserver(queue string) (protocol.ObserverRemoveReply, error) {
-	return requestWithin(m, Timeout, m.admin.RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
+	return requestWithin(m, Timeout, mesh.Sender(protocol.OpObserverRemove), protocol.ObserverRemoveRequest{Queue: queue})
 }

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -18,30 +20,22 @@ const (
 	pageSize       = 500
 )
 
-// requestWithin calls op, usually a method of the admin client, once with a timeout.
-func requestWithin[Q, A any](m *Mesh, within time.Duration, op func(context.Context, Q) (A, error), req Q) (A, error) {
+// requestWithin calls op, usually a function of package admin, once with a timeout.
+func requestWithin[Q, A any](m *Mesh, within time.Duration, op func(context.Context, *nats.Conn, Q) (A, error), req Q) (A, error) {
 	ctx, cancel := context.WithTimeout(m.t.Context(), within)
 	defer cancel()
-	return op(ctx, req)
-}
-
-// serviceQueues returns an operation that lists the queues of a single service. The admin client
-// offers only the sum over all services.
-func (m *Mesh) serviceQueues(subject string) func(context.Context, protocol.QueuesRequest) (protocol.QueuesPage, error) {
-	return func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-		return mesh.Request[protocol.QueuesPage](ctx, m.nc, subject, q)
-	}
+	return op(ctx, m.admin, req)
 }
 
 // mustRequest calls op and retries while the mesh is unavailable.
-func mustRequest[Q, A any](m *Mesh, op func(context.Context, Q) (A, error), req Q) A {
+func mustRequest[Q, A any](m *Mesh, op func(context.Context, *nats.Conn, Q) (A, error), req Q) A {
 	m.t.Helper()
 	return requestUntil(m, op, req, func(A) bool { return true })
 }
 
 // requestUntil repeats a read-only request while its service is unavailable or the predicate
 // rejects the reply. Any other error fails the test immediately.
-func requestUntil[Q, A any](m *Mesh, op func(context.Context, Q) (A, error), req Q, is func(A) bool) A {
+func requestUntil[Q, A any](m *Mesh, op func(context.Context, *nats.Conn, Q) (A, error), req Q, is func(A) bool) A {
 	m.t.Helper()
 	var reply A
 	var err error
@@ -99,16 +93,18 @@ func (m *Mesh) Queues(execution string) map[string]protocol.QueueInfo {
 // move between them.
 func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
 	m.t.Helper()
-	for _, of := range []struct{ service, subject string }{
-		{"router", protocol.SubjectQueues}, {"retry", protocol.SubjectDelayedQueues}, {"dlq", protocol.SubjectDLQQueues},
+	for _, of := range []struct {
+		service string
+		op      protocol.Operation[protocol.QueuesRequest, protocol.QueuesPage]
+	}{
+		{"router", protocol.OpQueues}, {"retry", protocol.OpDelayedQueues}, {"dlq", protocol.OpDLQQueues},
 	} {
-		subject := of.subject
 		if m.instanceCount != nil {
-			all = append(all, m.queuesOfAll(subject, req, m.instanceCount(of.service))...)
+			all = append(all, m.queuesOfAll(of.op.Subject, req, m.instanceCount(of.service))...)
 			continue
 		}
 		for more := true; more; {
-			page := requestUntil(m, m.serviceQueues(subject), req, func(p protocol.QueuesPage) bool { return len(p.Shards) == p.Total })
+			page := requestUntil(m, mesh.Sender(of.op), req, func(p protocol.QueuesPage) bool { return len(p.Shards) == p.Total })
 			all = append(all, page.Queues...)
 			if more = page.More && len(page.Queues) > 0; more {
 				req.After = page.Queues[len(page.Queues)-1].Queue
@@ -144,7 +140,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 // those on a remote broker.
 func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 	m.t.Helper()
-	page := mustRequest(m, m.serviceQueues(protocol.SubjectDelayedQueues), protocol.QueuesRequest{Queue: queue})
+	page := mustRequest(m, mesh.Sender(protocol.OpDelayedQueues), protocol.QueuesRequest{Queue: queue})
 	for _, q := range page.Queues {
 		n += q.Delayed
 	}
@@ -193,7 +189,7 @@ func sameCounters(a, b protocol.QueueInfo) bool { return maps.Equal(a.Counters, 
 func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for {
-		page := requestUntil(m, m.admin.DeadLetterPage, protocol.DLQListRequest{
+		page := requestUntil(m, mesh.Sender(protocol.OpDLQList), protocol.DLQListRequest{
 			Queue: queue, Offset: len(deadLetters), Limit: pageSize,
 		}, func(p protocol.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
 		if page.Total > MaxListedDeadLetters {
@@ -215,7 +211,7 @@ const MaxListedDeadLetters = 4 * pageSize
 func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for q := (protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: queue}, Limit: pageSize}); ; {
-		page := requestUntil(m, m.admin.SearchDeadLetters, q, func(p protocol.DLQSearchPage) bool { return len(p.UnavailableBrokers) == 0 })
+		page := requestUntil(m, admin.SearchDeadLetters, q, func(p protocol.DLQSearchPage) bool { return len(p.UnavailableBrokers) == 0 })
 		deadLetters = append(deadLetters, page.DeadLetters...)
 		if q.After = page.Next; q.After == "" {
 			return deadLetters
@@ -226,38 +222,38 @@ func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLette
 // OldestDeadLetters returns up to limit of a queue's oldest dead letters. It does not retry if the
 // mesh is unavailable.
 func (m *Mesh) OldestDeadLetters(queue string, limit int) ([]protocol.DeadLetter, error) {
-	page, err := requestWithin(m, requestTimeout, m.admin.DeadLetterPage, protocol.DLQListRequest{Queue: queue, Limit: limit})
+	page, err := requestWithin(m, requestTimeout, mesh.Sender(protocol.OpDLQList), protocol.DLQListRequest{Queue: queue, Limit: limit})
 	return page.DeadLetters, err
 }
 
 // DeadLetter returns one dead letter, including its payload.
 func (m *Mesh) DeadLetter(id string) protocol.DeadLetter {
 	m.t.Helper()
-	return mustRequest(m, m.admin.DeadLetter, protocol.DLQShowRequest{MessageID: id})
+	return mustRequest(m, mesh.Sender(protocol.OpDLQShow), protocol.DLQShowRequest{MessageID: id})
 }
 
 // Redrive sends one redrive request and returns the number of redriven dead letters.
 func (m *Mesh) Redrive(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(Timeout, m.admin.Redrive, what)
+	return m.deadLetterOp(Timeout, admin.Redrive, what)
 }
 
 // Discard sends one discard request and returns the number of discarded dead letters.
 func (m *Mesh) Discard(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(Timeout, m.admin.Discard, what)
+	return m.deadLetterOp(Timeout, admin.Discard, what)
 }
 
 // TryRedrive is like Redrive with a short timeout, for a mesh that may be unavailable. After a
 // timeout, the redrive may still have happened.
 func (m *Mesh) TryRedrive(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(requestTimeout, m.admin.Redrive, what)
+	return m.deadLetterOp(requestTimeout, admin.Redrive, what)
 }
 
 // TryDiscard is like Discard with a short timeout. See TryRedrive.
 func (m *Mesh) TryDiscard(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(requestTimeout, m.admin.Discard, what)
+	return m.deadLetterOp(requestTimeout, admin.Discard, what)
 }
 
-func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, admin.Selection) (protocol.DLQOpReply, error), what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), what protocol.DLQOpRequest) (int64, error) {
 	reply, err := requestWithin(m, within, op, admin.Selection{
 		Sources:   []admin.Source{{Queue: what.Queue, Topic: what.Topic, Execution: what.Execution}},
 		MessageID: what.MessageID, All: what.All, Actor: what.Actor,
@@ -276,7 +272,7 @@ func (m *Mesh) TryClose(execution string, purge bool) (protocol.Execution, error
 }
 
 func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.Execution, error) {
-	return requestWithin(m, within, m.admin.CloseExecution,
+	return requestWithin(m, within, mesh.Sender(protocol.OpExecutionClose),
 		protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
@@ -298,7 +294,7 @@ func (m *Mesh) Stats() map[string]protocol.Stats {
 		m.t.Fatal(err)
 	}
 	defer func() { _ = replies.Unsubscribe() }()
-	if err := m.nc.PublishRequest(protocol.SubjectStats, inbox, []byte("{}")); err != nil {
+	if err := m.nc.PublishRequest(protocol.OpStats.Subject, inbox, []byte("{}")); err != nil {
 		m.t.Fatal(err)
 	}
 	stats := make(map[string]protocol.Stats)

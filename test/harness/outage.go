@@ -94,7 +94,7 @@ func (l *OutageFixture) CheckUnknown() {
 	t.Helper()
 	Await(t, "the broker to be reported unavailable", func() bool { return strings.Contains(m.Queue(l.execution, "ready").PartialReason, l.broker) })
 	for _, args := range [][]string{
-		{"queue", "ls", "--execution", l.execution}, {"execution", "ls"}, {"stats"}, {"dlq", "ls"}, {"dlq", "ls", l.execution + "/dead"}, {"delayed", "ls", "--execution", l.execution},
+		{"queue", "ls", "--execution", l.execution}, {"execution", "ls"}, {"mesh", "stats"}, {"dlq", "ls"}, {"dlq", "ls", l.execution + "/dead"}, {"message", "delayed", "ls", "--execution", l.execution},
 	} {
 		if r := m.Run(args...); r.Code != 0 || !strings.Contains(r.Stdout, l.broker) || !strings.Contains(r.Stdout, "unknown") && !strings.Contains(r.Stdout, "not checked") {
 			t.Errorf("%v: exit code %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
@@ -106,10 +106,10 @@ func (l *OutageFixture) CheckUnknown() {
 	if r := m.Run("execution", "reopen", l.execution); r.Code != 0 {
 		t.Errorf("execution reopen: exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if r := m.Run("reconcile"); r.Code != 4 || !strings.Contains(r.Stdout, "broker unavailable: "+l.broker) {
+	if r := m.Run("mesh", "reconcile"); r.Code != 4 || !strings.Contains(r.Stdout, "broker unavailable: "+l.broker) {
 		t.Errorf("reconcile: exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if out := m.Run("diagnose").Stdout; !slices.ContainsFunc(strings.Split(out, "\n"), func(line string) bool {
+	if out := m.Run("mesh", "diagnose").Stdout; !slices.ContainsFunc(strings.Split(out, "\n"), func(line string) bool {
 		return strings.HasPrefix(line, "FAILED  worked ") && strings.Contains(line, "broker "+l.broker+" at ")
 	}) {
 		t.Errorf("unexpected diagnose output: %s", out)
@@ -131,8 +131,8 @@ func (l *OutageFixture) CheckWithoutRouter() {
 	t, m := l.mesh.t, l.mesh
 	t.Helper()
 	reason := "the broker " + l.broker + " is unreachable because some router shards have no owner"
-	for _, list := range []string{"dlq", "delayed"} {
-		if r := m.Run(list, "ls"); r.Code != 0 || !strings.Contains(r.Stdout, reason) {
+	for _, list := range []string{"dlq", "message delayed"} {
+		if r := m.Run(strings.Fields(list + " ls")...); r.Code != 0 || !strings.Contains(r.Stdout, reason) {
 			t.Errorf("%s ls: exit code %d: %s%s", list, r.Code, r.Stdout, r.Stderr)
 		}
 	}
@@ -145,11 +145,11 @@ func (l *OutageFixture) checkUnavailable(reason string) {
 	t, m := l.mesh.t, l.mesh
 	t.Helper()
 	commands := [][]string{
-		{"history", l.ready}, {"dlq", "show", l.dead}, {"dlq", "redrive", l.dead}, {"dlq", "redrive", l.execution + "/dead"}, {"dlq", "discard", l.dead},
-		{"delayed", "release", "--execution", l.execution},
+		{"message", "history", l.ready}, {"dlq", "show", l.dead}, {"dlq", "redrive", l.dead}, {"dlq", "redrive", l.execution + "/dead"}, {"dlq", "discard", l.dead},
+		{"message", "delayed", "release", "--execution", l.execution},
 	}
 	if l.delayed != "" {
-		commands = append(commands, []string{"delayed", "release", l.delayed}, []string{"delayed", "cancel", l.delayed}, []string{"delayed", "cancel", l.execution + "/waiting"})
+		commands = append(commands, []string{"message", "delayed", "release", l.delayed}, []string{"message", "delayed", "cancel", l.delayed}, []string{"message", "delayed", "cancel", l.execution + "/waiting"})
 	}
 	for _, args := range commands {
 		r := m.Run(args...)

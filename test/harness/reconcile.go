@@ -6,17 +6,17 @@ import (
 	"github.com/waybill-mq/waybill/internal/admin"
 )
 
-// Reconcile runs `waybill reconcile` and returns its report and exit code.
+// Reconcile runs `waybill mesh reconcile` and returns its report and exit code.
 func (m *Mesh) Reconcile() (r admin.Reconciliation, code int) {
 	m.t.Helper()
-	output := m.Run("reconcile", "--json")
+	output := m.Run("mesh", "reconcile", "--json")
 	if err := json.Unmarshal([]byte(output.Stdout), &r); err != nil {
-		m.t.Fatalf("waybill reconcile: %d %s%s", output.Code, output.Stdout, output.Stderr)
+		m.t.Fatalf("waybill mesh reconcile: %d %s%s", output.Code, output.Stdout, output.Stderr)
 	}
 	return r, output.Code
 }
 
-// Balanced runs `waybill reconcile` and fails the test unless the mesh's counters match the stored
+// Balanced runs `waybill mesh reconcile` and fails the test unless the mesh's counters match the stored
 // messages.
 func (m *Mesh) Balanced() admin.Reconciliation {
 	m.t.Helper()
@@ -27,7 +27,7 @@ func (m *Mesh) Balanced() admin.Reconciliation {
 	return r
 }
 
-// ExitInconclusive is the exit code of `waybill reconcile` when it cannot determine whether a
+// ExitInconclusive is the exit code of `waybill mesh reconcile` when it cannot determine whether a
 // remote broker is missing messages.
 const ExitInconclusive = 8
 

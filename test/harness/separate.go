@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/porttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -194,7 +195,7 @@ func (m *Separate) WorkerLists(requests int) map[string]int {
 	m.t.Helper()
 	lists := make(map[string]int)
 	for range requests {
-		page := mustRequest(m.Mesh, m.admin.Workers, protocol.WorkersRequest{})
+		page := mustRequest(m.Mesh, mesh.Sender(protocol.OpWorkers), protocol.WorkersRequest{})
 		text, err := json.Marshal(page)
 		if err != nil {
 			m.t.Fatal(err)
@@ -239,7 +240,7 @@ func (m *Separate) AwaitReady() {
 
 // notReadyReason describes why the mesh is not ready, or returns "" if it is.
 func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
-	replies := gather[protocol.Ready](m.Mesh, protocol.SubjectReady, protocol.Empty{}, idleTimeout, m.totalInstances())
+	replies := gather[protocol.Ready](m.Mesh, protocol.OpReady.Subject, protocol.Empty{}, idleTimeout, m.totalInstances())
 	ready := make(map[string]bool)
 	for _, a := range replies {
 		if reasons := strings.Join(slices.Concat(a.NotReady, a.Warnings), ", "); !a.Ready || strings.Contains(reasons, BrokerOutage) {
@@ -259,7 +260,7 @@ func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
 // "" if there is none.
 func (m *Separate) imbalance(idleTimeout time.Duration) string {
 	held := make(map[string][]float64)
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, idleTimeout, m.totalInstances()) {
+	for _, s := range gather[protocol.Stats](m.Mesh, protocol.OpStats.Subject, protocol.Empty{}, idleTimeout, m.totalInstances()) {
 		held[s.Service] = append(held[s.Service], s.Gauges["shards"])
 	}
 	for service, total := range map[string]float64{"router": 16, "retry": 4, "dlq": 4} {
@@ -282,7 +283,7 @@ func gather[A any](m *Mesh, subject string, req any, idleTimeout time.Duration, 
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), requestTimeout)
 	defer cancel()
-	replies, err := mesh.GatherUntil(ctx, m.nc, subject, req, idleTimeout, func(replies []A) bool { return len(replies) == instances })
+	replies, err := meshtest.GatherUntil(ctx, m.nc, subject, req, idleTimeout, func(replies []A) bool { return len(replies) == instances })
 	if err != nil {
 		m.t.Logf("%s: %v", subject, err)
 		return nil
@@ -321,7 +322,7 @@ func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances
 // OwnerOf returns the name of the router that owns an existing queue.
 func (m *Separate) OwnerOf(queue string) string {
 	m.t.Helper()
-	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queue}, Timeout, m.running("router")) {
+	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: queue}, Timeout, m.running("router")) {
 		if len(page.Queues) > 0 {
 			return page.Instance
 		}

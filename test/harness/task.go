@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -18,7 +19,7 @@ func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
 	defer cancel()
-	t, err := admin.NewTaskClient(m.admin).Start(ctx, kind, q)
+	t, err := admin.StartTask(ctx, m.admin, kind, q)
 	if err != nil {
 		m.t.Fatalf("start %s task %+v: %v", kind, q, err)
 	}
@@ -28,7 +29,7 @@ func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task
 // AwaitTask waits until a task satisfies the predicate, and returns it.
 func (m *Mesh) AwaitTask(id string, is func(protocol.Task) bool) protocol.Task {
 	m.t.Helper()
-	return requestUntil(m, admin.NewTaskClient(m.admin).Get, protocol.TaskRequest{ID: id}, is)
+	return requestUntil(m, mesh.Sender(protocol.OpTaskShow), protocol.TaskRequest{ID: id}, is)
 }
 
 // CheckRedriveAcrossKills dead-letters n messages in a new execution, and redrives them with a task

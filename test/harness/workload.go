@@ -261,7 +261,7 @@ func (w *Workload) acknowledged(stream string, n int64, d *client.Delivery) {
 // redrive redrives all dead letters periodically until ctx ends.
 func (w *Workload) redrive(ctx context.Context) {
 	for pause(ctx, redriveInterval) == nil {
-		_, err := requestWithin(w.mesh, w.redriveTimeout, w.mesh.admin.Redrive, admin.Selection{All: true})
+		_, err := requestWithin(w.mesh, w.redriveTimeout, admin.Redrive, admin.Selection{All: true})
 		if err != nil && ctx.Err() == nil && !isUnavailable(err) {
 			w.t.Errorf("redrive: %v", err)
 		}
@@ -330,7 +330,7 @@ func (w *Workload) TolerateErrors(outage func()) {
 
 // Finish stops publishing, waits until all messages are acknowledged and checks the history: no
 // message is lost or stored twice, FIFO groups are in order, attempts count up without gaps, and no
-// publish failed. It then requires that `waybill reconcile` finds the mesh balanced.
+// publish failed. It then requires that `waybill mesh reconcile` finds the mesh balanced.
 func (w *Workload) Finish() {
 	w.t.Helper()
 	w.stopPublishers()

@@ -39,8 +39,8 @@ func TestJobQueues_DefineEnqueueAndDelete(t *testing.T) {
 		t.Errorf("%+v after %+v", again, ack)
 	}
 	harness.Await(t, "the queue to hold an unserved job", func() bool {
-		shown := read[admin.NamedQueue](t, call(t, m.HTTP, "GET", tasks, ""), http.StatusOK)
-		return shown.Config.MaxRetries == 1 && shown.Counts.Ready == 1
+		shown := read[admin.QueueDetails](t, call(t, m.HTTP, "GET", tasks, ""), http.StatusOK)
+		return shown.Options.MaxRetries == 1 && shown.Counts.Ready == 1
 	})
 	wantProblem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusConflict, protocol.CodeConflict)
 	got := make(chan string, 1)

@@ -76,7 +76,7 @@ func checkCancelAbortsWebhookCall(t *testing.T, m *harness.Mesh) {
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "hook", "timeout_ms": 2 * harness.Timeout.Milliseconds()})
 	id := publish(t, m, "hook", "x")
 	running := harness.Receive(t, "the call", hook.calls)
-	if got := m.Run("cancel", id); got.Code != 0 || !strings.Contains(got.Stdout, "1 running") {
+	if got := m.Run("message", "cancel", id); got.Code != 0 || !strings.Contains(got.Stdout, "1 running") {
 		t.Fatalf("got %+v, want 1 running message", got)
 	}
 	harness.Receive(t, "the call to be canceled", running.Context().Done())

@@ -15,7 +15,7 @@ func TestWorkAll_NamesExecutionOfEachDelivery(t *testing.T) {
 	m := harness.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		c, d, route := m.For(t).Connect(), l.start(t, m.URL, nil), l.name
-		subscription := object{"ref": "all", "kind": "work_all", "route": "/queue/" + route, "options": object{"fifo": true}}
+		subscription := object{"ref": "all", "kind": "work_all", "route": "/queue/" + route, "options": object{"type": "fifo"}}
 		d.mustFail(protocol.CodeInvalidName, "subscribe", with(subscription, object{"route": "/queue/early/" + route}))
 
 		publish(t, c, client.Queue("early", route), instruction{Do: "ok", Name: "early"})

@@ -28,11 +28,11 @@ func TestBackoff_AppliesToEveryQueueKind(t *testing.T) {
 		d.work(l.name, "jobs", options)
 		d.must("define", object{"queue": l.name, "options": options})
 		d.must("subscribe", object{"ref": "observer", "kind": "observe", "topic": l.name, "options": with(options, object{"consumer_group": "g"})})
-		want := protocol.Tuning{BackoffType: protocol.BackoffLinear, BackoffMaxMs: 2000, BackoffJitter: protocol.JitterEqual}
+		want := protocol.QueueOptions{BackoffType: protocol.BackoffLinear, BackoffMaxMs: 2000, BackoffJitter: protocol.JitterEqual}
 		for _, name := range []string{scope.ScopedName(l.name, "jobs"), scope.JobsQueue(l.name), l.name + "::@g"} {
-			got, err := mesh.Query[protocol.Policy](t.Context(), nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: name})
-			if err != nil || got.Tuning != want {
-				t.Errorf("%s: got %+v, %v, want %+v", name, got.Tuning, err, want)
+			got, err := mesh.Query[protocol.QueueOptions](t.Context(), nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: name})
+			if err != nil || got.Merge(want) != got {
+				t.Errorf("%s: got %+v, %v, want %+v", name, got, err, want)
 			}
 		}
 		for _, invalid := range []object{{"backoff_jitter": "wild"}, {"backoff_max_ms": 499}} {

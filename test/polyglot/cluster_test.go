@@ -30,7 +30,7 @@ func TestCluster_NodeKillLosesNothing(t *testing.T) {
 	for i, l := range languages {
 		r := &nodeKillRun{driver: l.start(t, victim.URL, nil), execution: l.name, singles: map[string]int{}}
 		r.work(l.name, "singles", nil)
-		r.work(l.name, "ordered", object{"fifo": true})
+		r.work(l.name, "ordered", object{"type": "fifo"})
 		runs[i] = r
 	}
 	// Starting a driver can install its tools, which takes longer than a handler may run.

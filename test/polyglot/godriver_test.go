@@ -105,38 +105,39 @@ func (m *message) convert() client.Message {
 }
 
 type commandOptions struct {
-	Name, Execution   *string
-	Concurrency       *int
-	FIFO              *bool
-	Serial            bool
-	Filter            json.RawMessage
-	MaxRetries        *int                   `json:"max_retries"`
-	Backoff           *milliseconds          `json:"backoff_ms"`
-	Timeout           *milliseconds          `json:"timeout_ms"`
-	OnDeadLetter      *protocol.OnDeadLetter `json:"on_dead_letter"`
-	MaxPriority       *int                   `json:"max_priority"`
-	RateLimit         *protocol.RateLimit    `json:"rate_limit"`
-	GroupRateLimit    *protocol.RateLimit    `json:"group_rate_limit"`
-	ObserverID        *string                `json:"observer_id"`
-	ConsumerGroup     *string                `json:"consumer_group"`
-	GroupField        *string                `json:"group_field"`
-	BackoffType       *protocol.BackoffType  `json:"backoff_type"`
-	BackoffMax        *milliseconds          `json:"backoff_max_ms"`
-	BackoffJitter     *protocol.Jitter       `json:"backoff_jitter"`
-	InitialDelay      *milliseconds          `json:"initial_delay_ms"`
-	VisibilityTimeout *milliseconds          `json:"visibility_timeout_ms"`
-	Retention         *milliseconds          `json:"retention_ms"`
+	Name, Execution  *string
+	Concurrency      *int
+	Type             *protocol.QueueType
+	Serial           bool
+	Filter           json.RawMessage
+	MaxRetries       *int                   `json:"max_retries"`
+	Backoff          *milliseconds          `json:"backoff_ms"`
+	Timeout          *milliseconds          `json:"timeout_ms"`
+	OnDeadLetter     *protocol.OnDeadLetter `json:"on_dead_letter"`
+	MaxPriority      *int                   `json:"max_priority"`
+	RateLimit        *protocol.RateLimit    `json:"rate_limit"`
+	GroupRateLimit   *protocol.RateLimit    `json:"group_rate_limit"`
+	ObserverID       *string                `json:"observer_id"`
+	ConsumerGroup    *string                `json:"consumer_group"`
+	GroupField       *string                `json:"group_field"`
+	BackoffType      *protocol.BackoffType  `json:"backoff_type"`
+	BackoffMax       *milliseconds          `json:"backoff_max_ms"`
+	BackoffJitter    *protocol.Jitter       `json:"backoff_jitter"`
+	InitialDelay     *milliseconds          `json:"delay_ms"`
+	QueueConcurrency *int                   `json:"queue_concurrency"`
+	PriorityField    *string                `json:"priority_field"`
+	Retention        *milliseconds          `json:"retention_ms"`
 }
 
 // appendOption appends option(*value) if value is set.
-func appendOption[V any](opts []client.WorkOption, value *V, option func(V) client.WorkOption) []client.WorkOption {
+func appendOption[V any, O client.WorkOption](opts []client.WorkOption, value *V, option func(V) O) []client.WorkOption {
 	if value == nil {
 		return opts
 	}
 	return append(opts, option(*value))
 }
 
-func inMilliseconds(option func(time.Duration) client.WorkOption) func(milliseconds) client.WorkOption {
+func inMilliseconds(option func(time.Duration) client.QueueOption) func(milliseconds) client.WorkOption {
 	return func(ms milliseconds) client.WorkOption { return option(ms.duration()) }
 }
 
@@ -165,12 +166,10 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	opts = appendOption(opts, o.BackoffMax, inMilliseconds(client.BackoffMax))
 	opts = appendOption(opts, o.BackoffJitter, client.BackoffJitter)
 	opts = appendOption(opts, o.InitialDelay, inMilliseconds(client.InitialDelay))
-	opts = appendOption(opts, o.VisibilityTimeout, inMilliseconds(client.VisibilityTimeout))
-	opts = appendOption(opts, o.FIFO, func(fifo bool) client.WorkOption {
-		if fifo {
-			return client.FIFO()
-		}
-		return client.Concurrent()
+	opts = appendOption(opts, o.QueueConcurrency, client.QueueConcurrency)
+	opts = appendOption(opts, o.PriorityField, client.PriorityField)
+	opts = appendOption(opts, o.Type, func(t protocol.QueueType) client.WorkOption {
+		return client.Options(protocol.QueueOptions{Type: t})
 	})
 	opts = appendOption(opts, o.Retention, func(ms milliseconds) client.WorkOption {
 		if ms == -1 {
@@ -187,13 +186,11 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	return opts
 }
 
-func (o *commandOptions) forQueue() client.QueueConfig {
-	return client.QueueConfig{
-		RateLimit: valueOrZero(o.RateLimit), GroupRateLimit: valueOrZero(o.GroupRateLimit),
-		GroupField: valueOrZero(o.GroupField), Concurrency: valueOrZero(o.Concurrency), MaxRetries: valueOrZero(o.MaxRetries),
-		Backoff: valueOrZero(o.Backoff).duration(), Timeout: valueOrZero(o.Timeout).duration(),
-		BackoffType: valueOrZero(o.BackoffType), BackoffMax: valueOrZero(o.BackoffMax).duration(), BackoffJitter: valueOrZero(o.BackoffJitter),
+func (o *commandOptions) forQueue() (opts []client.QueueOption) {
+	for _, opt := range o.forSubscription() {
+		opts = append(opts, opt.(client.QueueOption))
 	}
+	return opts
 }
 
 // commandRunner is the state of the Go driver.
@@ -275,7 +272,7 @@ func (r *commandRunner) dispatch(ctx context.Context, c *command) (reply event, 
 		r.mu.Unlock()
 		err = stop(ctx)
 	case "define":
-		reply.Changed, err = r.client().Define(ctx, c.Queue, c.Options.forQueue())
+		reply.Changed, err = r.client().Define(ctx, c.Queue, c.Options.forQueue()...)
 	case "wait":
 		reply.Dead, err = r.wait(ctx, c)
 	case "call":

@@ -88,7 +88,7 @@ func TestPublishMany_KeepsOrder(t *testing.T) {
 		if got := results[invalid].Code; got != protocol.CodeInvalidName {
 			t.Errorf("the invalid message: got %q, want INVALID_NAME", got)
 		}
-		d.work(l.name, "jobs", object{"fifo": true})
+		d.work(l.name, "jobs", object{"type": "fifo"})
 		for i, result := range slices.Delete(results, invalid, invalid+1) {
 			if result.Code != "" {
 				t.Fatalf("%s: got %s, want no error", names[i], result)

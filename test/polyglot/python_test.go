@@ -127,7 +127,7 @@ func TestPython_RevokedKeyEndsClient(t *testing.T) {
 	user := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
 	d := (&language{"python", pythonDriver}).start(t, m.NATS(), object{"nkey": user.Auth.NKey, "ca": user.Auth.CA})
 	d.work("E1", "jobs", nil)
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: user.Name})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: user.Name})
 	d.AwaitOutput(regexp.MustCompile("not reconnecting"))
 	if e := d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("E1", "jobs"), "data": "x"}); !strings.Contains(e.Error, "revoked") {
 		t.Errorf("got the error %q, want one that reports the revoked key", e.Error)

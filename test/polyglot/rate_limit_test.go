@@ -24,7 +24,7 @@ func TestRateLimit_IsSetRemovedAndValidated(t *testing.T) {
 		limits := object{"rate_limit": "1000000/24h", "group_rate_limit": "5/1s"}
 		for queue, set := range map[string]func(){
 			scope.ScopedName("E1", l.name): func() {
-				d.must("subscribe", with(work, object{"options": with(limits, object{"fifo": true})}))
+				d.must("subscribe", with(work, object{"options": with(limits, object{"type": "fifo"})}))
 			},
 			l.name + "::@g": func() {
 				options := with(limits, object{"consumer_group": "g", "group_field": "tenant"})

@@ -77,7 +77,7 @@ func TestTopic_ReachesEverySubscriber(t *testing.T) {
 			"target":   {"kind": "observe_function", "namespace": l.name, "function": "obey", "options": object{"observer_id": l.name + "-target"}},
 			"tuned": {"options": object{
 				"observer_id": l.name + "-tuned", "name": "tuned", "execution": "E1", "group_field": "name", "on_dead_letter": "block", "max_retries": 7,
-				"backoff_type": "fixed", "initial_delay_ms": 10, "visibility_timeout_ms": 25_000, "retention_ms": 90_000,
+				"backoff_type": "fixed", "delay_ms": 10, "timeout_ms": 25_000, "retention_ms": 90_000,
 			}},
 			"serial": {"options": object{"observer_id": l.name + "-serial", "serial": true}},
 		} {

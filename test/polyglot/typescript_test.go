@@ -45,7 +45,7 @@ func TestTypeScript_StopsWhenCredentialsAreRevoked(t *testing.T) {
 	d.work("E1", "jobs", nil)
 	d.must("publish", object{"to": queue("E1", "jobs"), "data": instruction{Do: "hold", Name: "held"}.String()})
 	d.awaitStart("held", 1)
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: user.Name})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: user.Name})
 	d.awaitHandler("cancelled", "held", 1)
 	d.AwaitOutput(regexp.MustCompile("the credentials are no longer valid"))
 	if e := d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("E1", "jobs"), "data": "x"}); !strings.Contains(e.Error, "revoked") {

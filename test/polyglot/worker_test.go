@@ -206,12 +206,12 @@ func TestCancellation_StopsHandler(t *testing.T) {
 		d := l.start(t, m.URL, nil)
 
 		// The FIFO group stays blocked until the worker reports that the cancelled handler has ended.
-		d.work(l.name, "jobs", with(quickRetries, object{"fifo": true}))
+		d.work(l.name, "jobs", with(quickRetries, object{"type": "fifo"}))
 		receipt := publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "hold", Name: "unwanted"})
 		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "next"})
 		d.awaitStart("unwanted", 1)
 		var reply protocol.CancelReply
-		request(t, m, protocol.SubjectCancel, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply)
+		request(t, m, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply)
 		if reply.Running != 1 {
 			t.Errorf("cancel: got %+v, want one running message", reply)
 		}
@@ -285,7 +285,7 @@ func decode(t *testing.T, data []byte, reply any) {
 func subscriptions(t *testing.T, m *harness.Mesh) string {
 	t.Helper()
 	var page json.RawMessage
-	request(t, m, protocol.SubjectSubscription, object{}, &page)
+	request(t, m, protocol.OpSubscription.Subject, object{}, &page)
 	return string(page)
 }
 

@@ -18,7 +18,7 @@ import (
 var documents = []any{
 	protocol.RevalidateRequest{}, protocol.RevalidateReply{},
 	protocol.AcceptLossRequest{}, protocol.AcceptLossReply{},
-	protocol.BrokerDLQOpRequest{}, protocol.BrokerDLQPage{}, protocol.BrokerDLQListRequest{}, protocol.BrokerHistory{}, protocol.BrokerDelayedOpRequest{}, protocol.AuditOnBroker{}, protocol.EffectivePolicy{}, protocol.ValidateRequest{}, protocol.ValidateReply{}, protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.DLQOpReply{}, protocol.DLQOpRequest{},
+	protocol.SetOptionsRequest{}, protocol.BrokerHistory{}, protocol.BrokerDelayedOpRequest{}, protocol.AuditOnBroker{}, protocol.EffectivePolicy{}, protocol.ValidateRequest{}, protocol.ValidateReply{}, protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.DLQOpReply{}, protocol.DLQOpRequest{},
 	protocol.DeadLetter{}, protocol.DLQListRequest{}, protocol.DLQPage{}, protocol.DLQExistsRequest{}, protocol.DLQExistsReply{}, protocol.DeadLetterRef{}, protocol.DLQShowRequest{}, protocol.DecideItem{},
 	protocol.DLQSelector{}, protocol.DLQSearchRequest{}, protocol.DLQSearchPage{}, protocol.DLQCausesRequest{}, protocol.DLQCausesReply{}, protocol.DLQCause{}, protocol.DLQApplyRequest{}, protocol.DLQApplyReply{},
 	protocol.DecideReply{}, protocol.DecideRequest{}, protocol.Decision{}, protocol.Empty{}, protocol.Error{},
@@ -27,12 +27,12 @@ var documents = []any{
 	protocol.CompletedDelivery{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
 	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.DiskSpace{}, protocol.Usage{}, protocol.ShardLoad{}, protocol.PublishAck{},
 	protocol.StorageRequest{}, protocol.Storage{},
-	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
-	protocol.Ordering{}, protocol.QueueOptions{}, protocol.RouteDepth{}, protocol.QueueStall{},
+	protocol.ShardInfo{}, protocol.PolicyRequest{},
+	protocol.StoredOptions{}, protocol.RouteDepth{}, protocol.QueueStall{},
 	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.RegisterReply{},
 	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoveReply{}, protocol.DeleteQueueRequest{}, protocol.DeleteQueueReply{},
 	protocol.Settings{}, protocol.ObserverSettings{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.HistoryRequest{}, protocol.HistoryReply{}, protocol.FilteredSubscription{}, protocol.History{}, protocol.HistoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},
-	protocol.SubscriptionSpec{}, protocol.RateLimits{}, protocol.Tuning{}, protocol.SubscriptionsPage{}, protocol.SubscriptionsRequest{}, protocol.Worker{},
+	protocol.SubscriptionSpec{}, protocol.RateLimits{}, protocol.QueueOptions{}, protocol.SubscriptionsPage{}, protocol.SubscriptionsRequest{}, protocol.Worker{},
 	protocol.DelayedOpReply{}, protocol.DelayedOpRequest{}, protocol.DelayedListRequest{}, protocol.DelayedMessage{}, protocol.DelayedPage{},
 	protocol.QueuePauseRequest{}, protocol.QueuePauseReply{}, protocol.QueuePurgeRequest{}, protocol.QueuePurgeReply{},
 	protocol.PeekRequest{}, protocol.PeekPage{}, protocol.ReadyMessage{}, protocol.CancelRequest{}, protocol.CancelReply{}, protocol.CancelSignal{},
@@ -72,7 +72,7 @@ func fixtureName(document any) string {
 }
 
 func TestFixtures_CoverEveryType(t *testing.T) {
-	known := map[string]bool{"PublishStamp": true} // part of a subject, not JSON
+	known := map[string]bool{"PublishStamp": true, "Optional": true, "Operation": true, "OperationInfo": true} // not JSON objects
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
 	}

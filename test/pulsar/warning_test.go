@@ -38,7 +38,7 @@ func TestWarnings_FollowRuntimeSettingChanges(t *testing.T) {
 	if out := m.Run("broker", "ls"); !strings.Contains(out.Stdout+out.Stderr, "a message TTL") {
 		t.Errorf("broker ls lacks the warning: %+v", out)
 	}
-	if out := m.Run("diagnose"); !strings.Contains(out.Stdout+out.Stderr, "a message TTL") {
+	if out := m.Run("mesh", "diagnose"); !strings.Contains(out.Stdout+out.Stderr, "a message TTL") {
 		t.Errorf("diagnose lacks the warning: %+v", out)
 	}
 	server.Admin(t, http.MethodDelete, at, nil, nil)

@@ -75,7 +75,7 @@ func (p *fixture) orphans() {
 // history checks that a message's history includes its location on the broker at each stage.
 func (p *fixture) history() {
 	history := func(id string) string {
-		r := p.mesh.Run("history", id)
+		r := p.mesh.Run("message", "history", id)
 		if r.Code != 0 {
 			p.Errorf("history %s: %+v", id, r)
 		}
@@ -100,8 +100,8 @@ func (p *fixture) history() {
 	d.End <- errFails
 	p.awaitDepth("queue:lives:r.retry.3600000", 1)
 	wantHistory("is delayed", id, "attempt 1: failed", "it fails", "delayed for attempt 2", "in queue:lives:r.retry.3600000 on rabbitmq")
-	if r := p.mesh.Run("delayed", "release", id); r.Code != 0 {
-		p.Errorf("delayed release: %+v", r)
+	if r := p.mesh.Run("message", "delayed", "release", id); r.Code != 0 {
+		p.Errorf("message delayed release: %+v", r)
 	}
 	harness.Receive(p, "the second attempt", deliveries).End <- errFails
 	p.awaitDepth("queue:lives:r.dlq", 1)
@@ -170,7 +170,7 @@ func (p *fixture) call(function, input string, into any) {
 // externalJobs checks that a message that another program writes directly to a named queue runs as
 // a job if it has a function header, and is otherwise dead-lettered with an explanation.
 func (p *fixture) externalJobs() {
-	if _, err := p.client.Define(p.Context(), "open", client.QueueConfig{}); err != nil {
+	if _, err := p.client.Define(p.Context(), "open"); err != nil {
 		p.Fatal(err)
 	}
 	ran := make(chan string, 1)

@@ -54,8 +54,8 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	if n, err := p.mesh.Discard(deadLetters); n != 1 || err != nil {
 		t.Errorf("discarded %d dead letters (%v), want 1", n, err)
 	}
-	if got := p.mesh.Run("delayed", "cancel", "alarm/failing", "--yes"); got.Code != 0 {
-		t.Errorf("delayed cancel: %+v", got)
+	if got := p.mesh.Run("message", "delayed", "cancel", "alarm/failing", "--yes"); got.Code != 0 {
+		t.Errorf("message delayed cancel: %+v", got)
 	}
 	p.awaitDepth("queue:alarm:failing.retry.3600000", 0)
 	harness.Receive(t, "a delivery to a new worker", p.work("alarm", "ready")).End <- nil

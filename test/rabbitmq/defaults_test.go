@@ -54,7 +54,7 @@ func (p *fixture) checkDefaults(execution string, kind protocol.QueueType, attem
 		d.End <- nil
 	}
 	want := regexp.MustCompile(fmt.Sprintf(`/queue/%s/r .* %d +%d +1s `, execution, concurrency, attempts))
-	if got := p.mesh.Run("subscription", "ls").Stdout; !want.MatchString(got) {
-		p.Errorf("subscription ls = %s, want a match for %s", got, want)
+	if got := p.mesh.Run("worker", "subscriptions").Stdout; !want.MatchString(got) {
+		p.Errorf("worker subscriptions = %s, want a match for %s", got, want)
 	}
 }

@@ -49,7 +49,7 @@ func TestMeshDelay_KillBeforeAckDeliversOnce(t *testing.T) {
 	if !waits() {
 		t.Error("message is no longer delayed")
 	}
-	if out := m.Run("delayed", "release", r.MessageID); out.Code != 0 {
+	if out := m.Run("message", "delayed", "release", r.MessageID); out.Code != 0 {
 		t.Fatalf("releasing the message: %s", out.Stderr)
 	}
 	if n := harness.Receive(t, "the second attempt", attempts); n != 2 {

@@ -117,7 +117,7 @@ func (p *fixture) longestDelay() {
 	first := harness.Receive(p, "the first attempt", deliveries)
 	first.End <- errFails
 	p.awaitDepth("queue:longest:r.retry."+strconv.FormatInt((20*24*time.Hour).Milliseconds(), 10), 1)
-	harness.Await(p, "the message to be released", func() bool { return p.mesh.Run("delayed", "release", id).Code == 0 })
+	harness.Await(p, "the message to be released", func() bool { return p.mesh.Run("message", "delayed", "release", id).Code == 0 })
 	if again := harness.Receive(p, "the second attempt", deliveries); again.ID != id || again.Attempt != 2 {
 		p.Errorf("got attempt %d of %s, want attempt 2 of %s", again.Attempt, again.ID, id)
 	} else {

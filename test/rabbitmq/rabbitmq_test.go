@@ -82,7 +82,7 @@ func TestTopology_MessageLocationAtEachStage(t *testing.T) {
 	if n := depth(t, ch, "queue:e1:tasks.retry.3600000"); n != 1 {
 		t.Errorf("got %d messages in the holding queue, want 1", n)
 	}
-	if out := m.Run("delayed", "release", r.MessageID); out.Code != 0 {
+	if out := m.Run("message", "delayed", "release", r.MessageID); out.Code != 0 {
 		t.Errorf("releasing the message: %+v", out)
 	}
 	harness.Receive(t, "the second attempt", attempts)
@@ -266,7 +266,7 @@ func consumeExistingBacklog(t *testing.T, c *client.Client) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Define(t.Context(), "moved", client.QueueConfig{}); err != nil {
+	if _, err := c.Define(t.Context(), "moved"); err != nil {
 		t.Fatal(err)
 	}
 	harness.Publish(t, c, client.Topic("moved"), `"fresh"`)

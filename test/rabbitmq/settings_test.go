@@ -229,7 +229,7 @@ func (s *settingsFixture) defaults() {
 // application serves its function.
 func (s *settingsFixture) jobsRunInWorker() {
 	for _, c := range []*client.Client{s.client, s.otherApp} {
-		if _, err := c.Define(s.Context(), "shared", client.QueueConfig{}); err != nil {
+		if _, err := c.Define(s.Context(), "shared"); err != nil {
 			s.Fatal(err)
 		}
 	}

@@ -132,7 +132,7 @@ func TestHistory_SurvivesInspectionConnectionReset(t *testing.T) {
 	id := harness.Publish(t, m.Connect(), client.Queue("reset", "r"), "x").MessageID
 	for step, text := range map[string]string{"counting": "queue:reset:r.dlq", "subscribing": "waybill-browser"} {
 		trigger.Store(&text)
-		if got := m.Run("history", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
+		if got := m.Run("message", "history", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
 			t.Errorf("reset while %s: got %+v, want the message's location", step, got)
 		}
 		if trigger.Load() != nil {

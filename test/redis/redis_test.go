@@ -218,8 +218,8 @@ func (p *fixture) brokerKilled() {
 		return protocol.CodeOf(err) == protocol.CodeUnavailable && strings.Contains(err.Error(), p.server.Address())
 	})
 	harness.Await(p, "the mesh to report the outage", func() bool { return !p.mesh.Ready() })
-	if r := p.mesh.Run("ready"); r.Code != 0 || !strings.Contains(r.Stderr, harness.BrokerOutage) {
-		p.Errorf("waybill ready: got %+v, want success with a warning", r)
+	if r := p.mesh.Run("mesh", "ready"); r.Code != 0 || !strings.Contains(r.Stderr, harness.BrokerOutage) {
+		p.Errorf("waybill mesh ready: got %+v, want success with a warning", r)
 	}
 	p.server.Start(p)
 	harness.Await(p, "deliveries to resume", func() bool {

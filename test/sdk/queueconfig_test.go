@@ -22,11 +22,11 @@ func TestObserve_RegistersQueueOptions(t *testing.T) {
 		t.Errorf("got filters %s and queue config %s, want none", spec.Filters, spec.QueueConfig)
 	}
 	spec := declare(2, client.Filter(`{"input.n": {"$gt": 5}}`), client.Serial())
-	if string(spec.Filters) != `{"input.n":{"$gt":5}}` || spec.Type != protocol.TypeFIFO || string(spec.QueueConfig) != `{"type":"fifo"}` {
+	if string(spec.Filters) != `{"input.n":{"$gt":5}}` || spec.Type != protocol.TypeFIFO || !spec.Serial.Value {
 		t.Errorf("declared: %+v", spec)
 	}
-	spec = declare(3, client.GroupField("account"), client.BackoffType(protocol.BackoffLinear), client.InitialDelay(1500*time.Millisecond), client.VisibilityTimeout(2*time.Second))
-	if want := `{"message_group_field":"account","backoff_type":"linear","delay_seconds":1.5,"visibility_timeout":2}`; spec.Type != protocol.TypeFIFO || string(spec.QueueConfig) != want {
+	spec = declare(3, client.GroupField("account"), client.BackoffType(protocol.BackoffLinear), client.InitialDelay(1500*time.Millisecond), client.Timeout(2*time.Second))
+	if want := "type fifo, group_field account, delay_ms 1500, timeout_ms 2000, backoff_type linear"; spec.Describe() != want {
 		t.Errorf("declared: %s, %+v", spec.QueueConfig, spec)
 	}
 }
@@ -35,7 +35,7 @@ func TestObserve_RejectsInvalidQueueOptions(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect()
 	for what, opt := range map[string]client.WorkOption{
-		"backoff": client.BackoffType("wild"), "delay": client.InitialDelay(-1), "visibility": client.VisibilityTimeout(0), "field": client.GroupField(""),
+		"backoff": client.BackoffType("wild"), "delay": client.InitialDelay(-1), "timeout": client.Timeout(0), "field": client.GroupField(""),
 	} {
 		if _, err := c.Observe(t.Context(), "t", done, opt); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%s: %v", what, err)

@@ -121,7 +121,7 @@ func TestCarriageReturn_CannotRedirectToAnotherEndpoint(t *testing.T) {
 		s.send(t, pubLine(fmt.Sprintf("wb.v1.user.mallory.keepalive.%s\r%d", strings.Repeat("w", 64), id), string(body)))
 	}
 	// This request arrives after the forged one, and fails if that has created the user.
-	_, err = mesh.Request[protocol.User](meshtest.Context(t), m.Connect(t, m.Service), protocol.SubjectUserAdd,
+	_, err = mesh.Request[protocol.User](meshtest.Context(t), m.Connect(t, m.Service), protocol.OpUserAdd.Subject,
 		protocol.UserAddRequest{Name: "intruder", Role: protocol.RoleViewer})
 	if err != nil {
 		t.Fatalf("got %v, want that the worker has not created an admin", err)
@@ -204,7 +204,7 @@ func TestLogin_SecondLoginEndsSubscriptions(t *testing.T) {
 	if input, _ := s.exchange(t, pubLine("wb.v1.fn.a.f", "")); strings.Contains(input, "MSG") || !strings.Contains(input, "Permissions Violation") {
 		t.Errorf("got %q, want a permissions violation and no message", input)
 	}
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: bob.Name})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: bob.Name})
 	if input, found := s.readUntil(t, "MSG"); found {
 		t.Errorf("got %q, want the connection closed", input)
 	}

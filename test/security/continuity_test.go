@@ -90,7 +90,7 @@ func TestRotation_UnderLoadLosesNothing(t *testing.T) {
 	var f flow
 	old, _ := f.start(t, m, m.AddUser(t, "alice", protocol.RoleWorker, only("a")))
 	rotated, credential := m.NewCredential(t, "alice")
-	m.AsAdmin(t, protocol.SubjectUserRotate, protocol.UserRotateRequest{Name: "alice", Credential: credential, GraceMs: 300})
+	m.AsAdmin(t, protocol.OpUserRotate.Subject, protocol.UserRotateRequest{Name: "alice", Credential: credential, GraceMs: 300})
 	_, stop := f.start(t, m, rotated)
 	receive(t, old.Done())
 	f.awaitProgress(t)

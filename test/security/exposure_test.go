@@ -27,7 +27,7 @@ func TestUserRemoval_EndsWorkersAndConnections(t *testing.T) {
 		t.Fatalf("before the removal: got workers %q, want %q", got, want)
 	}
 
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: gone.Name})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: gone.Name})
 	if got, want := workerIDs(t, admin), []string{"kept/w"}; !slices.Equal(got, want) {
 		t.Errorf("after the removal: got workers %q, want %q", got, want)
 	}
@@ -121,7 +121,7 @@ func TestWebhooks_PrivateTargetsAreDeniedByDefault(t *testing.T) {
 		"[fd00::1]": protocol.CodeForbidden, "[::ffff:10.0.0.1]": protocol.CodeForbidden, "169.254.169.254": protocol.CodeForbidden,
 	} {
 		body := fmt.Sprintf(`{"name": "w", "url": "http://%s/", "execution": "a", "route": "unused", "secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}`, host)
-		if got := admin.errorCode(t, protocol.SubjectWebhookSet, nil, body); got != want {
+		if got := admin.errorCode(t, protocol.OpWebhookSet.Subject, nil, body); got != want {
 			t.Errorf("webhook to %s: got code %q, want %q", host, got, want)
 		}
 	}

@@ -142,7 +142,7 @@ func (m *tenants) attackWithSDK(t *testing.T) {
 	echo := func(_ context.Context, input []byte) ([]byte, error) { return input, nil }
 	for name, want := range ownAndForeign {
 		for i, err := range []error{
-			errorOf(c.Define(ctx, name, client.QueueConfig{})),
+			errorOf(c.Define(ctx, name)),
 			errorOf(c.Work(ctx, name, "tasks", ignore)),
 			errorOf(c.Observe(ctx, name, ignore)),
 			errorOf(c.Listen(ctx, name, ignore)),
@@ -466,7 +466,7 @@ func (m *tenants) attackWithWorkerID(t *testing.T) {
 			}
 		}
 	}
-	if alice.mayPublish(t, &nats.Msg{Subject: alice.own(protocol.SubjectWorkers), Reply: alice.NewInbox()}) {
+	if alice.mayPublish(t, &nats.Msg{Subject: alice.own(protocol.OpWorkers.Subject), Reply: alice.NewInbox()}) {
 		t.Error("alice may list workers")
 	}
 	if ids := workerIDs(t, admin); !slices.Contains(ids, "bob/victim") {

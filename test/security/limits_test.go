@@ -25,13 +25,13 @@ func tenant(t *testing.T, m *secured.Mesh, name string, limits protocol.Limits) 
 	u, credential := m.NewCredential(t, name)
 	r := only(name)
 	r.Queues = []string{name + ".>"}
-	m.AsAdmin(t, protocol.SubjectUserAdd, protocol.UserAddRequest{Name: name, Role: protocol.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
+	m.AsAdmin(t, protocol.OpUserAdd.Subject, protocol.UserAddRequest{Name: name, Role: protocol.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
 	return u
 }
 
 func setLimit(t *testing.T, m *secured.Mesh, user string, limit protocol.Limit, value int) {
 	t.Helper()
-	m.AsAdmin(t, protocol.SubjectUserLimits, protocol.UserLimitsRequest{Name: user, Limits: protocol.Limits{limit: value}})
+	m.AsAdmin(t, protocol.OpUserLimits.Subject, protocol.UserLimitsRequest{Name: user, Limits: protocol.Limits{limit: value}})
 }
 
 // wantLimit fails the test unless err names the limit and the command that raises it.
@@ -55,7 +55,7 @@ func observers(topic, prefix string, n int) []protocol.SubscriptionSpec {
 	all := make([]protocol.SubscriptionSpec, n)
 	for i := range all {
 		id := fmt.Sprint(prefix, i)
-		all[i] = protocol.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, TimeoutMs: protocol.MaxObserverTimeoutMs}
+		all[i] = protocol.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{TimeoutMs: protocol.MaxObserverTimeoutMs}}
 	}
 	return all
 }
@@ -81,7 +81,7 @@ func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) { //nolint:tparal
 			t.Helper()
 			worker := fmt.Sprint(id, "-", c.Stats().OutMsgs)
 			err := register(t, c, protocol.RegisterRequest{WorkerID: worker, Subscriptions: []protocol.SubscriptionSpec{
-				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, Retention: protocol.RetentionForever},
+				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, QueueOptions: protocol.QueueOptions{Retention: protocol.RetentionForever}},
 			}})
 			request[protocol.Empty](t, c, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: worker})
 			return err
@@ -186,7 +186,7 @@ func TestLimits_NATSSubscriptions(t *testing.T) {
 func inFlight(t *testing.T, viewer conn, topic string) (n int64) {
 	t.Helper()
 	for q := (protocol.QueuesRequest{Topic: topic}); ; {
-		page := request[protocol.QueuesPage](t, viewer, protocol.SubjectQueues, q)
+		page := request[protocol.QueuesPage](t, viewer, protocol.OpQueues.Subject, q)
 		for i := range page.Queues {
 			n += page.Queues[i].InFlight
 			q.After = page.Queues[i].Queue

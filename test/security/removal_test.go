@@ -17,13 +17,13 @@ func TestUserRemoval_RefusesLateAdministrativeChanges(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
 	m.AddUser(t, "eve", protocol.RoleAdmin, protocol.Restrictions{})
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: "eve"})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: "eve"})
 	late := m.Connect(t, m.Service, nats.CustomInboxPrefix(protocol.InboxPrefix+"eve"))
 	_, credential := m.NewCredential(t, "backdoor")
 	for subject, q := range map[string]any{
-		protocol.SubjectUserAdd:     protocol.UserAddRequest{Name: "backdoor", Role: protocol.RoleAdmin, Credential: credential},
-		protocol.SubjectBackupBegin: protocol.Empty{},
-		protocol.SubjectWebhookSet:  protocol.Empty{},
+		protocol.OpUserAdd.Subject:    protocol.UserAddRequest{Name: "backdoor", Role: protocol.RoleAdmin, Credential: credential},
+		protocol.SubjectBackupBegin:   protocol.Empty{},
+		protocol.OpWebhookSet.Subject: protocol.Empty{},
 	} {
 		if _, err := mesh.Request[protocol.Empty](meshtest.Context(t), late, subject, q); protocol.CodeOf(err) != protocol.CodeForbidden {
 			t.Errorf("%s: got %v, want FORBIDDEN", subject, err)

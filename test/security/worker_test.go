@@ -136,7 +136,7 @@ func revalidate(t *testing.T, c conn, worker string, d delivery) (protocol.Reval
 // workerIDs returns the qualified ids of the registered workers.
 func workerIDs(t *testing.T, viewer conn) []string {
 	t.Helper()
-	page := request[protocol.WorkersPage](t, viewer, protocol.SubjectWorkers, protocol.WorkersRequest{})
+	page := request[protocol.WorkersPage](t, viewer, protocol.OpWorkers.Subject, protocol.WorkersRequest{})
 	ids := make([]string, len(page.Workers))
 	for i := range page.Workers {
 		ids[i] = page.Workers[i].ID

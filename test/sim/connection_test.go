@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -42,7 +43,7 @@ func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
 
 // counter returns the sum of a counter over all instances.
 func (f *fixture) counter(name string) (sum uint64) {
-	all, _, err := f.admin.Stats(f.Context())
+	all, _, err := admin.Stats(f.Context(), f.admin)
 	f.must(err)
 	for _, stats := range all {
 		sum += stats.Counters[name]

@@ -223,7 +223,7 @@ func TestMigration_SurvivesLostConfigurationReplies(t *testing.T) {
 		cuts := 0
 		start := func() { l.pending.Go(func() { l.migrate(builtinBroker) }) }
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end); start = func() {} {
-			h := l.net.awaitWrite([]string{"PUB " + protocol.SubjectConfig + " "}, 0, time.Second, start)
+			h := l.net.awaitWrite([]string{"PUB " + protocol.OpConfig.Subject + " "}, 0, time.Second, start)
 			if h != nil && strings.HasPrefix(h.name, "router") {
 				h.cut(0)
 				cuts++

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/sim/model"
@@ -32,18 +33,18 @@ const (
 var operations = []operation{
 	{"publish", []string{protocol.Prefix + "pub.", protocol.SubjectShard, commitTraffic}, (*workload).startBurst},
 	{"deliver", []string{protocol.SubjectDeliver, protocol.SubjectOutcome}, (*workload).startBurst},
-	{"retry", []string{protocol.SubjectDecide, protocol.SubjectHandover}, (*workload).startBurst},
+	{"retry", []string{protocol.OpDecide.Subject, protocol.SubjectHandover}, (*workload).startBurst},
 	{"redeploy", []string{protocol.SubjectRegister, protocol.SubjectDeregister, protocol.SubjectWorkerChanged}, (*workload).startRedeploy},
-	{"redrive", []string{protocol.SubjectDLQRedrive, protocol.SubjectHandover, commitTraffic}, (*workload).startRedrive},
-	{"discard", []string{protocol.SubjectDLQDiscard, protocol.SubjectDLQShard, commitTraffic}, (*workload).startDiscard},
-	{"release", []string{protocol.SubjectDelayedRelease, protocol.SubjectRetryShard, protocol.SubjectHandover}, (*workload).startRelease},
-	{"purge", []string{protocol.SubjectQueuePurge, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPurge},
-	{"cancel", []string{protocol.SubjectCancel, protocol.SubjectRouterShard}, (*workload).startCancel},
-	{"pause", []string{protocol.SubjectQueuePause, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPause},
-	{"migrate", []string{protocol.SubjectConfigEdit, protocol.SubjectPrepare, protocol.SubjectConfigChanged}, (*workload).startMigration},
+	{"redrive", []string{protocol.OpDLQRedrive.Subject, protocol.SubjectHandover, commitTraffic}, (*workload).startRedrive},
+	{"discard", []string{protocol.OpDLQDiscard.Subject, protocol.SubjectDLQShard, commitTraffic}, (*workload).startDiscard},
+	{"release", []string{protocol.OpDelayedRelease.Subject, protocol.SubjectRetryShard, protocol.SubjectHandover}, (*workload).startRelease},
+	{"purge", []string{protocol.OpQueuePurge.Subject, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPurge},
+	{"cancel", []string{protocol.OpCancel.Subject, protocol.SubjectRouterShard}, (*workload).startCancel},
+	{"pause", []string{protocol.OpQueuePause.Subject, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPause},
+	{"migrate", []string{protocol.OpConfigEdit.Subject, protocol.OpPrepare.Subject, protocol.SubjectConfigChanged}, (*workload).startMigration},
 	{"wait", []string{protocol.SubjectExecutionStatus, protocol.SubjectHandover}, (*workload).startWait},
 	{"close", []string{executionTraffic}, (*workload).startClose},
-	{"reopen", []string{protocol.SubjectExecutionReopen, reopenTraffic}, (*workload).startReopen},
+	{"reopen", []string{protocol.OpExecutionReopen.Subject, reopenTraffic}, (*workload).startReopen},
 }
 
 func (l *workload) startBurst() {
@@ -67,22 +68,22 @@ func selectQueue(queue string) admin.Selection {
 
 func (l *workload) startRedrive() {
 	queue := l.randomQueue()
-	l.pending.Go(func() { request(l, model.Redrive, queue, l.operator.Redrive, selectQueue(queue)) })
+	l.pending.Go(func() { request(l, model.Redrive, queue, admin.Redrive, selectQueue(queue)) })
 }
 
 func (l *workload) startDiscard() {
 	queue := scratchQueue.queues[0]
-	l.pending.Go(func() { request(l, model.Discard, queue, l.operator.Discard, selectQueue(queue)) })
+	l.pending.Go(func() { request(l, model.Discard, queue, admin.Discard, selectQueue(queue)) })
 }
 
 func (l *workload) startRelease() {
 	queue := l.randomQueue()
-	l.pending.Go(func() { request(l, model.Release, queue, l.operator.ReleaseDelayed, selectQueue(queue)) })
+	l.pending.Go(func() { request(l, model.Release, queue, admin.ReleaseDelayed, selectQueue(queue)) })
 }
 
 func (l *workload) startPurge() {
 	q := protocol.QueuePurgeRequest{Queue: scratchQueue.queues[0], Delayed: pick(l.random, true, false)}
-	l.pending.Go(func() { request(l, model.Purge, q.Queue, l.operator.PurgeQueues, q) })
+	l.pending.Go(func() { request(l, model.Purge, q.Queue, admin.PurgeQueues, q) })
 }
 
 // startCancel cancels a message that is running or waiting for its retry.
@@ -90,7 +91,7 @@ func (l *workload) startCancel() {
 	s, after := script{Duration: 300 * time.Millisecond, Failures: 1}, upTo(l.random, time.Second)
 	l.pending.Go(func() {
 		if id := l.publish(standardQueue, s); id != "" && sleep(l.Context(), after) {
-			request(l, model.Cancel, id, l.operator.Cancel, protocol.CancelRequest{MessageID: id})
+			request(l, model.Cancel, id, mesh.Sender(protocol.OpCancel), protocol.CancelRequest{MessageID: id})
 		}
 	})
 }
@@ -98,14 +99,14 @@ func (l *workload) startCancel() {
 func (l *workload) startPause() {
 	queue, length := l.randomQueue(), upTo(l.random, 15*time.Second)
 	l.pending.Go(func() {
-		request(l, model.Pause, queue, l.operator.PauseQueues, protocol.QueuePauseRequest{Queue: queue})
+		request(l, model.Pause, queue, admin.PauseQueues, protocol.QueuePauseRequest{Queue: queue})
 		time.Sleep(length)
 		l.resume(queue)
 	})
 }
 
 func (l *workload) resume(queue string) error {
-	return request(l, model.Resume, queue, l.operator.ResumeQueues, protocol.QueuePauseRequest{Queue: queue})
+	return request(l, model.Resume, queue, admin.ResumeQueues, protocol.QueuePauseRequest{Queue: queue})
 }
 
 // startMigration routes all queues to one of the world's brokers.
@@ -119,7 +120,7 @@ func (l *workload) startMigration() {
 
 func (l *workload) migrate(to backend) error {
 	change, _ := json.Marshal(map[string]any{"routes": to.routes()})
-	return request(l, model.Migrate, string(to), l.operator.EditConfig, protocol.ConfigEdit{Change: change})
+	return request(l, model.Migrate, string(to), mesh.Sender(protocol.OpConfigEdit), protocol.ConfigEdit{Change: change})
 }
 
 // startExecution publishes to a new execution now and for the next few seconds.
@@ -181,9 +182,9 @@ func (l *workload) closeExecution(execution string, purge bool) error {
 	if purge {
 		kind = model.PurgeExecution
 	}
-	return request(l, kind, execution, l.operator.CloseExecution, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	return request(l, kind, execution, mesh.Sender(protocol.OpExecutionClose), protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
 func (l *workload) reopenExecution(execution string) error {
-	return request(l, model.Reopen, execution, l.operator.ReopenExecution, protocol.ExecutionReopenRequest{Execution: execution})
+	return request(l, model.Reopen, execution, mesh.Sender(protocol.OpExecutionReopen), protocol.ExecutionReopenRequest{Execution: execution})
 }

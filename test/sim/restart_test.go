@@ -86,7 +86,7 @@ func TestAttemptCount_SurvivesMeshKill(t *testing.T) {
 		}
 		f.wantTotals(totals{failed: 3, dead: 1})
 		f.crashAndRestart()
-		page, err := f.admin.DeadLetters(f.Context(), admin.DeadLetterQuery{})
+		page, err := admin.DeadLetters(f.Context(), f.admin, admin.DeadLetterQuery{})
 		f.must(err)
 		if d := page.DeadLetters; len(d) != 1 || d[0].Attempts != 3 || d[0].Reason != protocol.ReasonFailed {
 			f.Errorf("got the dead letters %+v, want one with 3 failed attempts", d)
@@ -124,7 +124,7 @@ func TestHandover_SurvivesCrashOfSender(t *testing.T) {
 				f.awaitQueue("the dead letter", func(q protocol.QueueInfo) bool { return q.Dead == 2 && q.InHandover == 0 })
 				ctx, cancel := context.WithTimeout(f.Context(), time.Second)
 				defer cancel()
-				f.admin.Redrive(ctx, admin.Selection{MessageID: id}) // the crash can lose the reply
+				admin.Redrive(ctx, f.admin, admin.Selection{MessageID: id}) // the crash can lose the reply
 				harness.Receive(f, "the redriven message", k.deliveries).End <- nil
 				f.awaitQueue("exact counts", hasOnlyThose)
 			})
@@ -154,11 +154,11 @@ func TestFIFOBackoff_ReleaseSurvivesCrash(t *testing.T) {
 		f.awaitQueue("the backoff", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountRetried] == 1 })
 		f.must(k.client.Close(f.Context()))
 		f.crashAndRestart()
-		page, err := f.admin.DelayedMessages(f.Context(), nil, 10)
+		page, err := admin.DelayedMessages(f.Context(), f.admin, nil, 10)
 		if m := page.Messages; len(m) != 1 || m[0].MessageID != first || m[0].Error != errScripted.Error() {
 			f.Fatalf("got the delayed messages %+v (error %v), want %s with its error", m, err, first)
 		}
-		if reply, err := f.admin.ReleaseDelayed(f.Context(), selectQueue(fixtureQueue)); reply.Count != 1 {
+		if reply, err := admin.ReleaseDelayed(f.Context(), f.admin, selectQueue(fixtureQueue)); reply.Count != 1 {
 			f.Fatalf("released %d messages (error %v), want 1", reply.Count, err)
 		}
 		f.crashAndRestart()

@@ -12,7 +12,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -118,7 +121,7 @@ type workload struct {
 
 	clientHost *host // of the producer and the operator
 	producer   *client.Client
-	operator   *admin.Client
+	operator   *nats.Conn
 	workers    []*worker      // in order of deployment
 	executions []string       // those that operations may close
 	pending    sync.WaitGroup // the requests and faults in progress
@@ -135,7 +138,7 @@ func startWorkload(w *world, workers int) *workload {
 	}
 	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
 	w.Cleanup(l.pending.Wait)
-	_, err := l.producer.Define(w.Context(), jobQueue, client.QueueConfig{GroupField: "group", MaxRetries: maxAttempts, Backoff: backoff, Timeout: handlerTimeout})
+	_, err := l.producer.Define(w.Context(), jobQueue, client.GroupField("group"), client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
 	w.must(err)
 	for range workers {
 		l.deploy()
@@ -217,11 +220,11 @@ func (l *workload) record(kind model.Kind, target string, start time.Time, linge
 
 // request sends an administrative request and records it. As the documentation advises, it repeats the
 // request after UNAVAILABLE or TIMEOUT.
-func request[Q, R any](l *workload, kind model.Kind, target string, send func(context.Context, Q) (R, error), q Q) (err error) {
+func request[Q, R any](l *workload, kind model.Kind, target string, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (err error) {
 	for range 10 {
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
-		_, err = send(ctx, q)
+		_, err = send(ctx, l.operator, q)
 		cancel()
 		l.trace.addf("%s %s returned after %v: %v", kind, target, time.Since(start).Round(time.Millisecond), err)
 		if err == nil {
@@ -247,7 +250,7 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 func (l *workload) finish() (violations []model.Violation) {
 	l.pending.Wait()
 	l.start()
-	paused, err := l.admin.PausedQueues(meshtest.Context(l))
+	paused, err := admin.PausedQueues(meshtest.Context(l), l.admin)
 	l.must(err)
 	for _, queue := range paused { // a pause that timed out can take effect after the resume
 		l.must(l.resume(queue))
@@ -297,7 +300,7 @@ func isBusy(q protocol.QueueInfo) bool {
 
 // checkBalanced accepts an inconclusive result, which a router crash causes on a remote broker.
 func (l *workload) checkBalanced() error {
-	r, err := l.admin.Reconcile(meshtest.Context(l))
+	r, err := admin.Reconcile(meshtest.Context(l), l.admin)
 	if err == nil && (len(r.Gaps) > 0 || len(r.Unchecked) > 0 || r.Missing > 0) {
 		r.Brokers = slices.DeleteFunc(r.Brokers, func(b admin.BrokerBalance) bool { return b.Missing == 0 })
 		err = fmt.Errorf("gaps %+v, unchecked shards %v, %d missing from %+v", r.Gaps, r.Unchecked, r.Missing, r.Brokers)
@@ -306,7 +309,7 @@ func (l *workload) checkBalanced() error {
 }
 
 func (l *workload) collectDeadLetters() {
-	page, err := l.admin.DeadLetters(meshtest.Context(l), admin.DeadLetterQuery{Payloads: 1 << 30})
+	page, err := admin.DeadLetters(meshtest.Context(l), l.admin, admin.DeadLetterQuery{Payloads: 1 << 30})
 	l.must(err)
 	for _, d := range page.DeadLetters {
 		l.update(d.Queue, d.Payload, func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
@@ -326,7 +329,7 @@ func (l *workload) update(queue string, payload []byte, change func(*model.Messa
 
 // checkAgreement returns an error unless the shards refuse publishes exactly if the execution is listed as closed.
 func (l *workload) checkAgreement(execution string) error {
-	page, err := l.admin.ClosedExecutions(meshtest.Context(l), protocol.ExecutionsRequest{Limit: 500})
+	page, err := mesh.Call(meshtest.Context(l), l.admin, protocol.OpExecutions, protocol.ExecutionsRequest{Limit: 500})
 	l.must(err)
 	closed := slices.ContainsFunc(page.Executions, func(e protocol.Execution) bool { return e.Execution == execution })
 	for i := range 3 * routerShards {

@@ -60,8 +60,8 @@ type world struct {
 	broker    *memory.Broker
 	config    config.Document
 	nats      *natsNode
-	instances []*instance   // in start order
-	admin     *admin.Client // on a host that has no faults
+	instances []*instance // in start order
+	admin     *nats.Conn  // on a host that has no faults
 	trace     trace
 	log       *slog.Logger
 	// background owns the goroutines that end when the mesh stops.
@@ -120,11 +120,11 @@ func (w *world) must(err error) {
 
 func (w *world) newHost(name string) *host { return &host{net: w.net, name: name} }
 
-func (w *world) connectAdmin(h *host) *admin.Client {
+func (w *world) connectAdmin(h *host) *nats.Conn {
 	nc, err := mesh.Connect(w.Context(), mesh.ConnectOptions{URL: natsURL, NoBuffer: true, Options: []nats.Option{nats.SetCustomDialer(h)}})
 	w.must(err)
 	w.Cleanup(nc.Close)
-	return admin.New(nc)
+	return nc
 }
 
 // dial connects an SDK client, which the caller must close.
@@ -186,7 +186,7 @@ func (w *world) crash() {
 func (w *world) awaitReady() {
 	w.Helper()
 	w.await("the mesh to be ready", func() error {
-		all, err := w.admin.Ready(meshtest.Context(w), 0)
+		all, _, err := admin.Ready(meshtest.Context(w), w.admin)
 		if err != nil {
 			return err
 		}
@@ -223,7 +223,7 @@ func poll(check func() error) error {
 
 // queues returns all queues, or an error if their counts are incomplete.
 func (w *world) queues() ([]protocol.QueueInfo, error) {
-	page, err := w.admin.AllQueues(meshtest.Context(w), "")
+	page, err := admin.AllQueues(meshtest.Context(w), w.admin, "")
 	if err != nil {
 		return nil, err
 	}

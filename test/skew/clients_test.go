@@ -21,24 +21,24 @@ func checkCLI(t *testing.T, b *harness.Build, url string) {
 	name := "cli-" + rand.Text()
 	queue := name + "/tasks"
 	id := publish(t, b, url, "pub", "queue", queue, "payload", "--delay", "1h")
-	harness.Await(t, "delayed ls lists the message", func() bool { return strings.Contains(run(t, b, url, "delayed", "ls", queue, "--json"), id) })
+	harness.Await(t, "message delayed ls lists the message", func() bool { return strings.Contains(run(t, b, url, "message", "delayed", "ls", queue, "--json"), id) })
 	expect(t, b, url, name, "queue", "ls", "--json")
 	expect(t, b, url, name, "execution", "ls", "--json")
-	run(t, b, url, "delayed", "release", id)
+	run(t, b, url, "message", "delayed", "release", id)
 	expect(t, b, url, "payload", "work", queue, "--count", "1")
-	expect(t, b, url, id, "history", id, "--json")
+	expect(t, b, url, id, "message", "history", id, "--json")
 	run(t, b, url, "execution", "close", name)
 	run(t, b, url, "queue", "define", name, "--max-retries", "7")
 	expect(t, b, url, name, "config", "show")
 	run(t, b, url, "queue", "rm", name)
-	expect(t, b, url, name, "audit", "ls", "--json")
-	expect(t, b, url, "standard0", "subscription", "ls", "--json")
+	expect(t, b, url, name, "mesh", "audit", "--json")
+	expect(t, b, url, "standard0", "worker", "subscriptions", "--json")
 	expect(t, b, url, "observer", "observer", "ls", "--json")
 	expect(t, b, url, webhookName, "webhook", "ls", "--json")
 	expect(t, b, url, "builtin", "broker", "ls", "--json")
 	// The command omits a service that replies 250 ms after the others, as the loaded router may.
-	harness.Await(t, "stats lists the router", func() bool { return strings.Contains(run(t, b, url, "stats", "--json"), "router") })
-	for _, command := range []string{"ready --wait 1m", "worker ls", "dlq ls", "dlq redrive --all", "upgrade status"} {
+	harness.Await(t, "stats lists the router", func() bool { return strings.Contains(run(t, b, url, "mesh", "stats", "--json"), "router") })
+	for _, command := range []string{"mesh ready --wait 1m", "worker ls", "dlq ls", "dlq redrive --all", "mesh upgrade status"} {
 		run(t, b, url, strings.Fields(command)...)
 	}
 	backup := filepath.Join(t.TempDir(), "backup.tar.zst")

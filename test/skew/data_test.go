@@ -53,18 +53,18 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	expect(t, b, url, "session", "queue", "show", "turns", "--json")
 	expect(t, b, url, "https://hook.invalid/saved", "webhook", "show", "hook", "--json")
 	expect(t, b, url, "orders::observer:worker:billing", "observer", "ls", "--json")
-	expect(t, b, url, "queue.define", "audit", "ls", "--json")
+	expect(t, b, url, "queue.define", "mesh", "audit", "--json")
 	expect(t, b, url, "rejected", "dlq", "ls", "saved/dead", "--json")
 	if result := b.Run(t, url, "pub", "queue", "closed/ready", "late"); !strings.Contains(result.Stderr, "EXECUTION_CLOSED") {
 		t.Errorf("publish to the closed execution: got %+v, want EXECUTION_CLOSED", result)
 	}
 	run(t, b, url, "pub", "topic", "orders", "event-3") // the subscribers are still bound
 	run(t, b, url, "dlq", "redrive", "saved/dead")
-	if strings.Contains(run(t, b, url, "delayed", "ls", "--json"), "/queue/saved/delayed") {
-		run(t, b, url, "delayed", "release", "saved/delayed")
+	if strings.Contains(run(t, b, url, "message", "delayed", "ls", "--json"), "/queue/saved/delayed") {
+		run(t, b, url, "message", "delayed", "release", "saved/delayed")
 	}
 	consumeSavedData(t, url, dir)
-	run(t, b, url, "reconcile")
+	run(t, b, url, "mesh", "reconcile")
 	checkFinalize(t, b, url)
 }
 
@@ -74,7 +74,7 @@ func checkFinalize(t *testing.T, b *harness.Build, url string) {
 	run(t, b, url, "pub", "queue", "saved/dead", "again")
 	run(t, b, url, "work", "saved/dead", "--count", "1", "--exec", "exit 65")
 	harness.Await(t, "the dead letter is stored", func() bool { return strings.Contains(run(t, b, url, "dlq", "ls", "--json"), "rejected") })
-	run(t, b, url, "upgrade", "finalize")
+	run(t, b, url, "mesh", "upgrade", "finalize")
 	harness.Await(t, "the dlq service has the new level", func() bool { return b.Run(t, url, "task", "ls").Code == 0 })
 	expect(t, b, url, "redrove 1 dead letter", "dlq", "redrive", "saved/dead", "--rate", "10")
 }
@@ -86,7 +86,7 @@ func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
 	const id = "01900000-0000-7000-8000-000000000001"
 	export := filepath.Join(dir, "export.jsonl")
 	must(t, os.WriteFile(export, []byte(`{"message_id":"`+id+`","queue":"/queue/saved/dead"}`), 0o600))
-	refusal := regexp.MustCompile(`UNSUPPORTED: .*needs format level 2.*waybill upgrade finalize`)
+	refusal := regexp.MustCompile(`UNSUPPORTED: .*needs format level 2.*waybill mesh upgrade finalize`)
 	for _, args := range [][]string{
 		{"dlq", "causes"}, {"dlq", "edit", id, "--patch", "[]"}, {"dlq", "import", export},
 		{"dlq", "redrive", "saved/dead", "--rate", "1"}, {"dlq", "discard", "saved/dead", "--limit", "1"},
@@ -104,7 +104,7 @@ func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
 			t.Errorf("%v before finalizing: got %+v, want %s", args, result, refusal)
 		}
 	}
-	run(t, b, url, "upgrade", "finalize")
+	run(t, b, url, "mesh", "upgrade", "finalize")
 	harness.Await(t, "the dlq service has the new level", func() bool { return strings.Contains(b.Run(t, url, "dlq", "causes").Stdout, "exit status 65") })
 	expect(t, b, url, `"payload":"ZGVhZA=="`, "dlq", "export", "saved/dead")
 }
@@ -129,7 +129,7 @@ func TestSavedData_AnnouncesPublishFramesAfterFinalize(t *testing.T) {
 	if announcesFrames() {
 		t.Error("got publish frames announced before finalizing, want none")
 	}
-	run(t, harness.Current, url, "upgrade", "finalize")
+	run(t, harness.Current, url, "mesh", "upgrade", "finalize")
 	harness.Await(t, "the router announces publish frames", announcesFrames)
 }
 
@@ -195,7 +195,7 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	do("pub queue saved/ready ready-1 --header x-saved=header --dedup-id first")
 	do("pub queue saved/ready ready-2")
 	do("pub queue saved/fifo settled")
-	do("work saved/fifo --fifo --count 1")
+	do("work saved/fifo --type fifo --count 1")
 	for _, payload := range []string{"fifo-1", "fifo-2", "fifo-3"} {
 		do("pub queue saved/fifo --group g", payload)
 	}
@@ -237,7 +237,7 @@ func startSecured(t *testing.T, b *harness.Build, dir string, args ...string) (u
 	p = b.Up(t, filepath.Join(dir, "data"), append(args, "--config", filepath.Join(dir, "waybill.yaml"))...)
 	url = p.AwaitOutput(regexp.MustCompile(`nats://127\.0\.0\.1:\d+`))[0]
 	t.Setenv("NATS_NKEY", filepath.Join(dir, "admin.nk"))
-	run(t, b, url, "ready", "--wait", harness.Timeout.String())
+	run(t, b, url, "mesh", "ready", "--wait", harness.Timeout.String())
 	return url, p
 }
 

@@ -42,7 +42,7 @@ func TestSoakNextLevel_RollsBackUntilFinalized(t *testing.T) {
 				t.Fatalf("got status %+v, want %s pending at level %d", status, nextFeature, level+1)
 			}
 			if last := nodes.All[len(nodes.All)-1]; last.Build == old {
-				if got := nodes.Run("upgrade", "finalize"); got.Code == 0 || !strings.Contains(got.Stderr, "CONFLICT") || !strings.Contains(got.Stderr, last.Name) {
+				if got := nodes.Run("mesh", "upgrade", "finalize"); got.Code == 0 || !strings.Contains(got.Stderr, "CONFLICT") || !strings.Contains(got.Stderr, last.Name) {
 					t.Fatalf("finalize: got %+v, want CONFLICT because of %s", got, last.Name)
 				}
 			}
@@ -52,7 +52,7 @@ func TestSoakNextLevel_RollsBackUntilFinalized(t *testing.T) {
 	nodes.Roll(old, workload.Exercise)
 	upgrade()
 
-	run(t, next, nodes.URL, "upgrade", "finalize")
+	run(t, next, nodes.URL, "mesh", "upgrade", "finalize")
 	if status := awaitLevel(t, nodes, level+1); len(status.Pending) > 0 {
 		t.Errorf("got pending features %+v after finalizing, want none", status.Pending)
 	}
@@ -85,7 +85,7 @@ func awaitLevel(t *testing.T, nodes *harness.Nodes, level int) (status protocol.
 	t.Helper()
 	harness.Await(t, fmt.Sprintf("all instances are at level %d", level), func() bool {
 		status = protocol.UpgradeStatus{}
-		must(t, json.Unmarshal([]byte(run(t, harness.Current, nodes.URL, "upgrade", "status", "--json")), &status))
+		must(t, json.Unmarshal([]byte(run(t, harness.Current, nodes.URL, "mesh", "upgrade", "status", "--json")), &status))
 		if status.Level != level {
 			t.Fatalf("got status %+v, want level %d", status, level)
 		}

@@ -49,7 +49,7 @@ func TestStockNATS_RoundTripWithEachLogin(t *testing.T) {
 			if got := cli.Run(append([]string{"user", "add", "service", "--role", "admin", "--external", "--dir", t.TempDir()}, l.flags...)...); got.Code != 0 {
 				t.Fatalf("user add: got %+v, want exit code 0", got)
 			}
-			for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}} {
+			for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"mesh reconcile", ""}} {
 				if got := cli.Run(append(strings.Fields(c[0]), l.flags...)...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
 					t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
 				}
@@ -75,7 +75,7 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 	}
 	awaitTransferred := func(url string) {
 		t.Helper()
-		for _, c := range [][2]string{{"delayed ls", "run/later"}, {"dlq ls", "run/dead"}} {
+		for _, c := range [][2]string{{"message delayed ls", "run/later"}, {"dlq ls", "run/dead"}} {
 			harness.Await(t, c[0], func() bool {
 				return strings.Contains((&harness.Mesh{URL: url}).For(t).Run(strings.Fields(c[0])...).Stdout, c[1])
 			})
@@ -86,7 +86,7 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 	run(source, [][2]string{
 		{"pub queue run/ready hello"}, {"pub queue run/later hello --delay 1h"}, {"pub queue run/dead hello"},
 		{"work run/dead --exec false --max-retries 1 --count 1"}, {"execution close finished"},
-		{"queue define mails --concurrency 4"}, {"webhook add hook http://127.0.0.1:9/ --topic unused"},
+		{"queue define mails --queue-concurrency 4"}, {"webhook add hook http://127.0.0.1:9/ --topic unused"},
 	}...)
 	awaitTransferred(source) // a worker exits before its outcome is committed
 	run(source, [2]string{"backup " + file})
@@ -94,7 +94,7 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 	startServices(t, []string{"--nats", target})
 	awaitTransferred(target)
 	run(target, [][2]string{
-		{"work run/ready --count 1", "hello"}, {"execution ls", "finished"}, {"queue show mails", "mails"}, {"webhook ls", "hook"}, {"reconcile"},
+		{"work run/ready --count 1", "hello"}, {"execution ls", "finished"}, {"queue show mails", "mails"}, {"webhook ls", "hook"}, {"mesh reconcile"},
 	}...)
 }
 
@@ -103,7 +103,7 @@ func TestStockNATS_AccountRequiresMaxBytes(t *testing.T) {
 	url := startNATS(t, maxBytesAccount)
 	cli := (&harness.Mesh{URL: url}).For(t)
 	checkDiagnostic(t, startServices(t, []string{"--nats", url}))
-	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"reconcile", ""}, {"audit ls", ""}} {
+	for _, c := range [][2]string{{"pub queue run parse hello", ""}, {"work run/parse --count 1", "hello"}, {"mesh reconcile", ""}, {"mesh audit", ""}} {
 		if got := cli.Run(strings.Fields(c[0])...); got.Code != 0 || !strings.Contains(got.Stdout, c[1]) {
 			t.Fatalf("%s: got %+v, want exit code 0 and output %q", c[0], got, c[1])
 		}
@@ -117,7 +117,7 @@ func checkRefusal(t *testing.T, cli *harness.Mesh, l login) {
 	if code := router.Exit(harness.Timeout); code != 1 || !strings.Contains(router.Output(), l.refusal) {
 		t.Errorf("router: got exit code %d and %q, want 1 and %q", code, router.Output(), l.refusal)
 	}
-	for _, command := range []string{"stats", "pub queue run parse refused"} {
+	for _, command := range []string{"mesh stats", "pub queue run parse refused"} {
 		if got := cli.Run(append(strings.Fields(command), l.wrong...)...); got.Code != 3 || !strings.Contains(got.Stderr, l.refusal) {
 			t.Errorf("%s: got %+v, want exit code 3 and %q", command, got, l.refusal)
 		}

@@ -23,7 +23,7 @@ func TestTracing_LinksWholeMessageLifecycle(t *testing.T) {
 	m := harness.StartSeparate(t, nil)
 	dir := t.TempDir()
 	command := fmt.Sprintf(`echo $TRACEPARENT >> %[1]s/parents; test -e %[1]s/works`, dir)
-	worker := m.Spawn("work", "run", "step", "--max-retries", "2", "--backoff-ms", "20", "--exec", command)
+	worker := m.Spawn("work", "run", "step", "--max-retries", "2", "--backoff", "20ms", "--exec", command)
 
 	t.Setenv("TRACEPARENT", parent(appTrace, appSpan))
 	t.Setenv("BAGGAGE", "tenant=a")

@@ -28,7 +28,7 @@ func TestSpanLinks_SurviveMeshKill(t *testing.T) {
 	m.Kill()
 	m.Restart()
 	f.register(t)
-	if released := m.Run("delayed", "release", f.execution+"/step"); released.Code != 0 {
+	if released := m.Run("message", "delayed", "release", f.execution+"/step"); released.Code != 0 {
 		t.Fatalf("releasing the message: %+v", released)
 	}
 	f.settle(t, f.delivery(t), protocol.Acknowledged)

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/lmittmann/tint"
+	"github.com/nats-io/nats.go"
 	"golang.org/x/term"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -84,7 +84,7 @@ func (a *app) withServiceHint(err error) error {
 		return err
 	}
 	return protocol.Errorf(protocol.CodeOf(err), "%s\n  next: check which services are running with %s; if none are, start a mesh with `waybill up` or select another with --nats or WAYBILL_NATS",
-		protocol.AsError(err).Message, a.command("stats"))
+		protocol.AsError(err).Message, a.command("mesh stats"))
 }
 
 func withStartHint(err error) error {
@@ -94,20 +94,19 @@ func withStartHint(err error) error {
 	return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: start a mesh with `waybill up`, or select another with --nats or WAYBILL_NATS", protocol.AsError(err).Message)
 }
 
-// request calls one method of the admin client, such as (*admin.Client).Config, with the default
-// timeout.
-func request[Q, R any](a *app, method func(*admin.Client, context.Context, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(ac, ctx, q) })
+// request calls a function of package admin with the default timeout.
+func request[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
 }
 
 // longRequest is like request, for bulk operations and for listings of any length.
-func longRequest[Q, R any](a *app, method func(*admin.Client, context.Context, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(ac, ctx, q) })
+func longRequest[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
 }
 
-// withAdmin calls do with an admin client on a new connection and a context that expires after
+// withAdmin calls do with a new connection and a context that expires after
 // timeout.
-func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *admin.Client) (R, error)) (R, error) {
+func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *nats.Conn) (R, error)) (R, error) {
 	nc, err := a.connect()
 	if err != nil {
 		var none R
@@ -116,7 +115,7 @@ func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *a
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(a.ctx, timeout)
 	defer cancel()
-	reply, err := do(ctx, admin.New(nc))
+	reply, err := do(ctx, nc)
 	return reply, a.withServiceHint(err)
 }
 
@@ -138,4 +137,9 @@ func actorName() string {
 		name += "@" + host
 	}
 	return strings.ToValidUTF8(name[:min(len(name), maxBytes)], "")
+}
+
+// call sends one request of an operation with the default timeout.
+func call[Q, R any](a *app, op protocol.Operation[Q, R], q Q) (R, error) {
+	return request(a, mesh.Sender(op), q)
 }

@@ -9,22 +9,18 @@ import (
 )
 
 type auditCmd struct {
-	Ls auditLsCmd `cmd:"" help:"List administrative changes, newest first."`
-}
-
-type auditLsCmd struct {
 	Actor  string `help:"List only the changes made by this user. The name local selects the changes made without a user." placeholder:"USER"`
 	Action string `help:"List only this action, such as dlq.redrive, or this group of actions, such as dlq." placeholder:"ACTION"`
 	Since  string `help:"List only changes within this duration, such as 24h, or since this RFC 3339 time." placeholder:"DURATION|TIME"`
 	Limit  int    `default:"50" help:"Maximum number of entries to list; 0 lists all. Default 50."`
 }
 
-func (c *auditLsCmd) Run(a *app) error {
+func (c *auditCmd) Run(a *app) error {
 	since, err := parseTimeFlag("--since", c.Since, time.Now())
 	if err := cmp.Or(err, checkLimit(c.Limit)); err != nil {
 		return err
 	}
-	page, err := longRequest(a, (*admin.Client).AuditLogEntries, protocol.AuditLogRequest{User: c.Actor, Action: c.Action, Since: since, Limit: c.Limit})
+	page, err := longRequest(a, admin.AuditLogEntries, protocol.AuditLogRequest{User: c.Actor, Action: c.Action, Since: since, Limit: c.Limit})
 	if err != nil {
 		return err
 	}

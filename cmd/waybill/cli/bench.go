@@ -20,7 +20,7 @@ import (
 type benchCmd struct {
 	Duration time.Duration `default:"6s" help:"Total duration, 1s to 1m. The first quarter measures latency, the rest throughput. Default 6s." placeholder:"TIME"`
 	Size     int           `default:"128" help:"Payload size in bytes. Default 128." placeholder:"BYTES"`
-	Routes   int           `default:"16" help:"Number of queues to spread the messages over. Default 16." placeholder:"N"`
+	Routes   int           `name:"queues" default:"16" help:"Number of queues to spread the messages over. Default 16." placeholder:"N"`
 }
 
 // benchResult is the result of a benchmark. Latencies are measured with one message at a time, from
@@ -53,7 +53,7 @@ const (
 
 func (c *benchCmd) Run(a *app) error {
 	if c.Duration < time.Second || c.Duration > maxBenchTime || c.Size < 16 || c.Size > protocol.DefaultMaxPayload || c.Routes < 1 || c.Routes > 256 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "flag out of range: --duration must be 1s to %v, --size 16 to %d, and --routes 1 to 256", maxBenchTime, protocol.DefaultMaxPayload)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "flag out of range: --duration must be 1s to %v, --size 16 to %d, and --queues 1 to 256", maxBenchTime, protocol.DefaultMaxPayload)
 	}
 	nc, err := a.connect()
 	if err != nil {

@@ -45,7 +45,7 @@ func (*brokerLsCmd) list(a *app) error {
 				a.printf("%s: %s", all[i].Name, printable(all[i].UnavailableReason))
 			}
 			if all[i].Missing > 0 {
-				a.printf("%s: retirement is blocked by %s (see `waybill reconcile`)", all[i].Name, plural(all[i].Missing, "missing message", "missing messages"))
+				a.printf("%s: retirement is blocked by %s (see `waybill mesh reconcile`)", all[i].Name, plural(all[i].Missing, "missing message", "missing messages"))
 			}
 			for _, text := range all[i].Warnings {
 				a.printf("warning: %s: %s", all[i].Name, printable(text))
@@ -55,7 +55,7 @@ func (*brokerLsCmd) list(a *app) error {
 }
 
 func brokers(a *app, withCounts bool) ([]protocol.BrokerInfo, error) {
-	return request(a, (*admin.Client).Brokers, withCounts)
+	return request(a, admin.Brokers, withCounts)
 }
 
 func stateOf(b *protocol.BrokerInfo) string {

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -24,8 +26,8 @@ func (c *brokerMoveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	t, err := withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.Task, error) {
-		return admin.NewTaskClient(ac).Move(ctx, protocol.BrokerMoveRequest{Pattern: c.Pattern, To: c.To, Rate: rate, DryRun: c.DryRun, Actor: actorName()})
+	t, err := withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.Task, error) {
+		return mesh.Call(ctx, nc, protocol.OpTaskMove, protocol.BrokerMoveRequest{Pattern: c.Pattern, To: c.To, Rate: rate, DryRun: c.DryRun, Actor: actorName()})
 	})
 	total := plural(t.Total, "message", "messages")
 	switch {

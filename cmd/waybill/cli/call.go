@@ -9,7 +9,7 @@ type callCmd struct {
 	Function  string        `arg:"" help:"Id under which a worker serves the function, such as text::upper."`
 	Input     string        `arg:"" optional:"" help:"Function input; - reads it from stdin. Default empty."`
 	Namespace string        `default:"default" help:"Namespace that qualifies the function id."`
-	Timeout   time.Duration `default:"30s" help:"Maximum time to wait for the result. Default 30s."`
+	Timeout   time.Duration `default:"30s" help:"Timeout of the call, which has one attempt. Default 30s."`
 }
 
 func (c *callCmd) Run(a *app) error {

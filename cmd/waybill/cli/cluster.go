@@ -9,7 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -40,8 +41,8 @@ func (*clusterStatusCmd) Run(a *app) error {
 }
 
 func clusterStatus(a *app) (protocol.ClusterStatus, error) {
-	return withAdmin(a, clusterStatusTimeout, func(ctx context.Context, ac *admin.Client) (protocol.ClusterStatus, error) {
-		s, err := ac.ClusterStatus(ctx)
+	return withAdmin(a, clusterStatusTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.ClusterStatus, error) {
+		s, err := mesh.Call(ctx, nc, protocol.OpClusterStatus, protocol.Empty{})
 		if mesh.IsNoResponders(err) || protocol.CodeOf(err) == protocol.CodeTimeout {
 			err = protocol.Errorf(protocol.CodeUnavailable, "NATS is running, but no registry responded\n"+
 				"  next: services do not start without a quorum, so start a majority of the nodes, or all nodes of a new cluster; the log of a waiting node or service gives the reason")
@@ -126,8 +127,8 @@ type verification struct {
 func (*clusterVerifyCmd) Run(a *app) error {
 	v := verification{Problems: []string{}}
 	for q := new(protocol.VerifyRequest); q != nil; {
-		part, err := withAdmin(a, verifyPartTimeout, func(ctx context.Context, ac *admin.Client) (protocol.VerifyReply, error) {
-			return ac.VerifyReplicas(ctx, *q)
+		part, err := withAdmin(a, verifyPartTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.VerifyReply, error) {
+			return mesh.Call(ctx, nc, protocol.OpClusterVerify, *q)
 		})
 		if err != nil {
 			return err
@@ -172,7 +173,7 @@ type clusterRemoveCmd struct {
 
 func (c *clusterRemoveCmd) Run(a *app) error {
 	q := protocol.NodeRemoveRequest{Node: c.Node}
-	if _, err := request(a, (*admin.Client).RemoveNode, q); err != nil {
+	if _, err := call(a, protocol.OpClusterRemove, q); err != nil {
 		return err
 	}
 	return a.show(q, func() {

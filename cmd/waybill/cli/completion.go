@@ -1,13 +1,15 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"os"
+
+	"github.com/alecthomas/kong"
 )
 
-type completionCmd struct {
-	Shell string `arg:"" enum:"bash,zsh,fish" help:"Shell: bash, zsh or fish."`
-}
+// completionFlag names a shell.
+type completionFlag string
 
 // completions holds the completion script for each shell. The scripts run this program with the
 // partial command line in COMP_LINE.
@@ -26,11 +28,18 @@ complete -f -c waybill -a "(__complete_waybill)"
 `,
 }
 
-func (c *completionCmd) Run(a *app) error {
+// BeforeReset prints the script and exits. Kong calls it before it requires a command.
+func (completionFlag) BeforeReset(ctx *kong.Context, path *kong.Path) error {
+	script, ok := completions[fmt.Sprint(ctx.FlagValue(path.Flag))]
+	if !ok {
+		return errors.New("--completion must be bash, zsh or fish")
+	}
 	program, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("failed to find the path of this executable: %w", err)
 	}
-	_, err = fmt.Fprintf(a.stdout, completions[c.Shell], program)
+	if _, err = fmt.Fprintf(ctx.Stdout, script, program); err == nil {
+		ctx.Exit(ExitOK)
+	}
 	return err
 }

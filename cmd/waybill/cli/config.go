@@ -15,7 +15,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -80,7 +79,7 @@ func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	if file, err = config.ParsePartial(name, text, keys); err != nil {
 		return file, err
 	}
-	stored, err := request(a, (*admin.Client).Config, protocol.ConfigRequest{})
+	stored, err := call(a, protocol.OpConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +141,7 @@ type configShowCmd struct {
 }
 
 func (c *configShowCmd) Run(a *app) error {
-	stored, err := request(a, (*admin.Client).Config, protocol.ConfigRequest{Revision: c.Revision})
+	stored, err := call(a, protocol.OpConfig, protocol.ConfigRequest{Revision: c.Revision})
 	if err != nil {
 		return err
 	}
@@ -260,7 +259,7 @@ func (f *confirmFlag) confirmAndEdit(a *app, action string, e protocol.ConfigEdi
 }
 
 func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
-	return request(a, (*admin.Client).EditConfig, e)
+	return call(a, protocol.OpConfigEdit, e)
 }
 
 func printEdited(a *app, edited protocol.ConfigEditReply, unchanged string) error {
@@ -287,7 +286,7 @@ type configHistoryCmd struct {
 }
 
 func (c *configHistoryCmd) Run(a *app) error {
-	h, err := request(a, (*admin.Client).ConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
+	h, err := call(a, protocol.OpConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
 	if err != nil {
 		return err
 	}

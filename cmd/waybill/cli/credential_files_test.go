@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -44,7 +44,7 @@ func TestCredentialFiles_TimeoutKeepsOldAndNewSecrets(t *testing.T) {
 func TestCredentialFiles_AreDeletedOnlyIfRequestWasUndelivered(t *testing.T) {
 	a, nc := &app{ctx: t.Context(), flags: &globals{}}, meshtest.Connect(t, meshtest.Server(t))
 	send := func(protocol.Credential) (protocol.User, error) {
-		u, err := admin.New(nc).AddUser(meshtest.Context(t), protocol.UserAddRequest{})
+		u, err := mesh.Call(meshtest.Context(t), nc, protocol.OpUserAdd, protocol.UserAddRequest{})
 		return u, a.credentialError(err)
 	}
 	expect := func(when string, wantFiles int) {
@@ -61,7 +61,7 @@ func TestCredentialFiles_AreDeletedOnlyIfRequestWasUndelivered(t *testing.T) {
 		}
 	}
 	expect("no responders", 0)
-	if _, err := nc.Subscribe(protocol.SubjectUserAdd, func(*nats.Msg) { nc.Close() }); err != nil {
+	if _, err := nc.Subscribe(protocol.OpUserAdd.Subject, func(*nats.Msg) { nc.Close() }); err != nil {
 		t.Fatal(err)
 	}
 	expect("connection closed before the reply", 2)

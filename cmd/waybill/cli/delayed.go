@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -52,8 +54,8 @@ func checkLimit(limit int) error {
 }
 
 func listDelayed(a *app, sources []admin.Source, limit int) (protocol.DelayedPage, error) {
-	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.DelayedPage, error) {
-		return ac.DelayedMessages(ctx, sources, limit)
+	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DelayedPage, error) {
+		return admin.DelayedMessages(ctx, nc, sources, limit)
 	})
 }
 
@@ -79,13 +81,13 @@ func (c *delayedLsCmd) report(a *app, page *protocol.DelayedPage) {
 	if shown := int64(len(page.Messages)); shown < page.Total {
 		a.hintf("showing %v of %v; raise --limit to see more", count(shown), count(page.Total))
 	}
-	a.hintf("release: %s; cancel: %s", a.command("delayed release ID"), a.command("delayed cancel ID"))
+	a.hintf("release: %s; cancel: %s", a.command("message delayed release ID"), a.command("message delayed cancel ID"))
 }
 
 // maxAttemptsSuffix returns the queue's attempt limit in the form " of 3", or "" if the limit is
 // unknown.
 func maxAttemptsSuffix(a *app, queue string) string {
-	policy, err := request(a, (*admin.Client).Policy, protocol.PolicyRequest{Queue: queue})
+	policy, err := call(a, protocol.OpPolicy, protocol.PolicyRequest{Queue: queue})
 	if err != nil || policy.MaxRetries == 0 {
 		return ""
 	}
@@ -112,7 +114,7 @@ func delayReason(w *protocol.DelayedMessage) string {
 }
 
 // applyToDelayed releases or cancels the selected delayed messages and prints their number.
-func (c *selection) applyToDelayed(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
+func (c *selection) applyToDelayed(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
 	var reply protocol.DelayedOpReply
 	err := a.withProgress(done, c.delayedCounter(a), func() (err error) {
 		reply, err = longRequest(a, op, c.byOperator())
@@ -124,7 +126,7 @@ func (c *selection) applyToDelayed(a *app, op func(*admin.Client, context.Contex
 	if err != nil {
 		return err
 	}
-	next := a.command("delayed ls")
+	next := a.command("message delayed ls")
 	if reply.Count == 0 && c.message != "" {
 		return notFound(c.describe("no delayed messages"), next)
 	}
@@ -155,7 +157,7 @@ func (c *delayedReleaseCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return of.applyToDelayed(a, (*admin.Client).ReleaseDelayed, "released")
+	return of.applyToDelayed(a, admin.ReleaseDelayed, "released")
 }
 
 type delayedCancelCmd struct {
@@ -171,5 +173,5 @@ func (c *delayedCancelCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return of.applyToDelayed(a, (*admin.Client).CancelDelayed, "cancelled")
+	return of.applyToDelayed(a, admin.CancelDelayed, "cancelled")
 }

@@ -137,7 +137,7 @@ func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, e
 			if err != nil {
 				return nil, err
 			}
-			page, err := request(a, (*admin.Client).DeadLetterPage, protocol.DLQListRequest{Queue: name, Limit: 3})
+			page, err := call(a, protocol.OpDLQList, protocol.DLQListRequest{Queue: name, Limit: 3})
 			if err != nil {
 				return nil, err
 			}
@@ -167,7 +167,7 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 // serve keeps the mesh and the demo's workers running until Ctrl-C.
 func serve(a *app, m *up.Mesh) error {
 	a.printf("\nrunning until Ctrl-C; open the console at %s/ or try these commands in another terminal:", m.HTTP())
-	for _, rest := range []string{"queue ls", "subscription ls", "dlq ls", "stats"} {
+	for _, rest := range []string{"queue ls", "worker subscriptions", "dlq ls", "mesh stats"} {
 		a.printf("  %s", a.command(rest))
 	}
 	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())

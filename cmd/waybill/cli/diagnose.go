@@ -11,7 +11,7 @@ import (
 )
 
 type diagnoseCmd struct {
-	Timeout time.Duration `default:"25s" help:"Maximum time for sending the test messages and waiting for their delivery. Default 25s." placeholder:"TIME"`
+	MaxWait time.Duration `default:"25s" help:"Maximum time for sending the test messages and waiting for their delivery. Default 25s." placeholder:"TIME"`
 }
 
 // errDiagnosisFailed makes diagnose exit with ExitFailure.
@@ -24,7 +24,7 @@ func (c *diagnoseCmd) Run(a *app) error {
 	}
 	defer nc.Close()
 	report, err := diagnose.Run(a.ctx, diagnose.Options{
-		NC: nc, Timeout: c.Timeout, Logger: a.log(slog.LevelWarn),
+		NC: nc, Timeout: c.MaxWait, Logger: a.log(slog.LevelWarn),
 		Connect: func(context.Context) (*client.Client, error) { return a.client(client.Name("waybill-diagnosis")) },
 	})
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -65,7 +66,7 @@ func (c *dlqLsCmd) fetch(a *app) (protocol.DLQPage, error) {
 	if err != nil {
 		return protocol.DLQPage{}, suggestCauseFlag(err, name)
 	}
-	page, err := longRequest(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
+	page, err := longRequest(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = checkExists(a, sources)
 	}
@@ -77,8 +78,8 @@ func (c *dlqLsCmd) search(a *app) (protocol.DLQPage, error) {
 	if err != nil {
 		return protocol.DLQPage{}, err
 	}
-	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.DLQPage, error) {
-		return ac.SelectedDeadLetters(ctx, selector, c.Offset, c.Limit)
+	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DLQPage, error) {
+		return admin.SelectedDeadLetters(ctx, nc, selector, c.Offset, c.Limit)
 	})
 }
 
@@ -96,7 +97,7 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 		q, err := parseQueue(name, "/topic/TOPIC, "+queueForms)
 		return []admin.Source{{Queue: q.full}}, err
 	}
-	return request(a, (*admin.Client).Resolve, name)
+	return request(a, admin.Resolve, name)
 }
 
 var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution cannot be combined with a queue, a message id or --all")
@@ -106,8 +107,8 @@ func checkExists(a *app, sources []admin.Source) error {
 	if len(sources) == 0 {
 		return nil
 	}
-	_, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (struct{}, error) {
-		return struct{}{}, ac.CheckExists(ctx, sources...)
+	_, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
+		return struct{}{}, admin.CheckExists(ctx, nc, sources...)
 	})
 	return err
 }
@@ -146,7 +147,7 @@ type dlqShowCmd struct {
 }
 
 func (c *dlqShowCmd) Run(a *app) error {
-	deadLetter, err := request(a, (*admin.Client).DeadLetter, protocol.DLQShowRequest{MessageID: c.ID})
+	deadLetter, err := call(a, protocol.OpDLQShow, protocol.DLQShowRequest{MessageID: c.ID})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "no dead letter with id %s\n  next: list dead letters with %s", c.ID, a.command("dlq ls"))
 	}
@@ -298,7 +299,7 @@ func notFound(text, next string) error {
 }
 
 // applyToDeadLetters redrives or discards the selected dead letters and prints their number.
-func (c *selection) applyToDeadLetters(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error), done string) error {
+func (c *selection) applyToDeadLetters(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), done string) error {
 	var reply protocol.DLQOpReply
 	err := a.withProgress(done, c.deadLetterCounter(a), func() (err error) {
 		reply, err = longRequest(a, op, c.byOperator())
@@ -329,7 +330,7 @@ func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, erro
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := request(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
+		page, err := request(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
 		return page.Total, err
 	}
 }

@@ -3,8 +3,9 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/task"
@@ -23,7 +24,7 @@ func (c *dlqRedriveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return c.run(a, &dlqAction{kind: protocol.TaskRedrive, past: "redrove", direct: (*admin.Client).Redrive, maxFailedPercent: percent})
+	return c.run(a, &dlqAction{kind: protocol.TaskRedrive, past: "redrove", direct: admin.Redrive, maxFailedPercent: percent})
 }
 
 type dlqDiscardCmd struct {
@@ -32,7 +33,7 @@ type dlqDiscardCmd struct {
 }
 
 func (c *dlqDiscardCmd) Run(a *app) error {
-	return c.run(a, &dlqAction{kind: protocol.TaskDiscard, past: "discarded", direct: (*admin.Client).Discard, confirm: &c.confirmFlag})
+	return c.run(a, &dlqAction{kind: protocol.TaskDiscard, past: "discarded", direct: admin.Discard, confirm: &c.confirmFlag})
 }
 
 // dlqAction holds the differences between dlq redrive and dlq discard.
@@ -40,7 +41,7 @@ type dlqAction struct {
 	kind string // of the task
 	past string // the verb in the result
 	// direct applies the action in one request, without a task.
-	direct           func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error)
+	direct           func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error)
 	confirm          *confirmFlag // nil if the action needs no confirmation
 	maxFailedPercent int
 }
@@ -118,9 +119,8 @@ func (f *dlqApplyFlags) request(a *app) (q protocol.TaskStartRequest, err error)
 	return q, err
 }
 
-// runPlain runs a command line that version 0.1.0 also accepts, with that version's output and exit
-// codes. It therefore never pauses a task. It applies the action directly if there is no bulk work,
-// or if the mesh cannot start a task, for example at format level 1.
+// runPlain applies the action to a whole queue, topic or execution, or to one message. It never pauses a task. It
+// applies the action directly if there is no bulk work, or if the mesh cannot start a task.
 func (action *dlqAction) runPlain(a *app, t target) error {
 	of, err := t.resolve(a)
 	if err == nil && of.message == "" && action.confirm != nil {
@@ -146,22 +146,12 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(a.ctx, longTimeout)
-	defer cancel()
-	limited := *a
-	limited.ctx = ctx
-	if err = action.follow(&limited, &started); err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return protocol.Errorf(protocol.CodeTimeout, "%v", err)
-	}
-	return err
+	return action.follow(a, &started)
 }
 
 // suitsTask reports whether the mesh can run q as a task, and whether q matches any dead letters.
 func (action *dlqAction) suitsTask(a *app, q protocol.TaskStartRequest) bool {
-	probe := *a // a secured mesh of version 0.1.0 denies the request, which must not abort the command
-	probe.ctx, probe.abort = context.WithCancelCause(a.ctx)
-	defer probe.abort(nil)
-	total, err := action.count(&probe, q)
+	total, err := action.count(a, q)
 	return err == nil && total > 0
 }
 
@@ -173,8 +163,8 @@ func (action *dlqAction) count(a *app, q protocol.TaskStartRequest) (int64, erro
 }
 
 func (action *dlqAction) start(a *app, q protocol.TaskStartRequest) (protocol.Task, error) {
-	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.Task, error) {
-		return admin.NewTaskClient(ac).Start(ctx, action.kind, q)
+	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.Task, error) {
+		return admin.StartTask(ctx, nc, action.kind, q)
 	})
 }
 

@@ -27,7 +27,7 @@ func (c *dlqCausesCmd) list(a *app) error {
 	if q.Limit == 0 { // other listings take 0 to mean all
 		q.Limit = triage.MaxCauses
 	}
-	reply, err := longRequest(a, (*admin.Client).DeadLetterCauses, q)
+	reply, err := longRequest(a, admin.DeadLetterCauses, q)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,7 +26,7 @@ func (c *dlqEditCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	edited, err := longRequest(a, (*admin.Client).EditDeadLetter, q)
+	edited, err := longRequest(a, mesh.Sender(protocol.OpDLQEdit), q)
 	if err != nil {
 		return err
 	}
@@ -109,7 +110,7 @@ func (c *dlqImportCmd) Run(a *app) error {
 		return err
 	}
 	defer nc.Close()
-	result, err := admin.New(nc).ImportDeadLetters(a.ctx, r, actorName())
+	result, err := admin.ImportDeadLetters(a.ctx, nc, r, actorName())
 	if err != nil {
 		return a.withServiceHint(err)
 	}

@@ -36,7 +36,7 @@ func (c *dlqExportCmd) Run(a *app) error {
 	defer nc.Close()
 	var exported int64
 	export := func(w io.Writer) (err error) {
-		exported, err = admin.New(nc).ExportDeadLetters(a.ctx, selector, w)
+		exported, err = admin.ExportDeadLetters(a.ctx, nc, selector, w)
 		return cmp.Or(a.denial(), a.withServiceHint(err))
 	}
 	if c.Output != "" && c.Output != "-" {

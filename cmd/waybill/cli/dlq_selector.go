@@ -26,7 +26,6 @@ type dlqSelector struct {
 }
 
 // hasConditions reports whether s has a flag that selects dead letters by more than their queue.
-// Services of version 0.1.0 cannot evaluate these flags.
 func (s *dlqSelector) hasConditions() bool {
 	return s.Cause+s.Error+s.Search+s.Task+s.Since+s.Until+s.Filter != ""
 }

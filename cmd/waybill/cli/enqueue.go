@@ -16,6 +16,7 @@ type enqueueCmd struct {
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	DedupID   string   `name:"dedup-id" help:"Deduplication id. Another job with the same id within two minutes is ignored." placeholder:"ID"`
 
+	pubOrder
 	pubSchedule
 	pubUnique
 	pubExpiry
@@ -26,7 +27,7 @@ func (c *enqueueCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, pubSchedule: c.pubSchedule, pubUnique: c.pubUnique, pubExpiry: c.pubExpiry}
+	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, pubOrder: c.pubOrder, pubSchedule: c.pubSchedule, pubUnique: c.pubUnique, pubExpiry: c.pubExpiry}
 	receipt, err := p.publish(a, client.Job(name, c.Namespace, c.Function), client.JobReceipt(c.Receipt))
 	if err != nil {
 		return err
@@ -44,10 +45,10 @@ func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
 	}
 	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, queue, c.Function, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls /jobs/"+queue))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls /jobs/"+queue))
 	}
 	if r.Listeners == 0 {
-		serve := "serve " + c.Function
+		serve := "work --function " + c.Function
 		if c.Namespace != protocol.DefaultNamespace {
 			serve += " --namespace " + c.Namespace
 		}

@@ -3,6 +3,8 @@ package cli
 import (
 	"context"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -21,8 +23,8 @@ type executionLsCmd struct{ watchFlags }
 func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (admin.ExecutionPage, error) {
-		return ac.AllExecutions(ctx)
+	page, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (admin.ExecutionPage, error) {
+		return admin.AllExecutions(ctx, nc)
 	})
 	if err != nil {
 		return err
@@ -91,7 +93,7 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 	}
 	var closed protocol.Execution
 	err := a.withProgress("dropped", left, func() (err error) {
-		closed, err = request(a, (*admin.Client).CloseExecution, protocol.ExecutionCloseRequest{Execution: id, Purge: purge})
+		closed, err = call(a, protocol.OpExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: purge})
 		return err
 	})
 	if err != nil {
@@ -122,7 +124,7 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 // isUnknownExecution reports whether the mesh has no record of the execution. It returns false if
 // the lookup fails.
 func isUnknownExecution(a *app, id string) bool {
-	known, err := request(a, (*admin.Client).ExecutionExists, id)
+	known, err := request(a, admin.ExecutionExists, id)
 	return err == nil && !known
 }
 
@@ -141,7 +143,7 @@ type executionReopenCmd struct {
 }
 
 func (c *executionReopenCmd) Run(a *app) error {
-	_, err := request(a, (*admin.Client).ReopenExecution, protocol.ExecutionReopenRequest{Execution: c.Execution})
+	_, err := call(a, protocol.OpExecutionReopen, protocol.ExecutionReopenRequest{Execution: c.Execution})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages\n  next: list executions with %s", c.Execution, a.command("execution ls"))
 	}

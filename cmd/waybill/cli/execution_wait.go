@@ -18,7 +18,7 @@ var errDeadLetters = errors.New("the execution has dead letters")
 
 type executionWaitCmd struct {
 	Execution string        `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
-	Timeout   time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
+	MaxWait   time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
 }
 
 func (c *executionWaitCmd) Run(a *app) error {
@@ -31,9 +31,9 @@ func (c *executionWaitCmd) Run(a *app) error {
 	}
 	defer conn.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // the client has published nothing
 	ctx := a.ctx
-	if c.Timeout > 0 {
+	if c.MaxWait > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.Timeout)
+		ctx, cancel = context.WithTimeout(ctx, c.MaxWait)
 		defer cancel()
 	}
 	status, err := conn.WaitExecution(ctx, c.Execution)

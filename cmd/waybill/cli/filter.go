@@ -10,10 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-type filterCmd struct {
-	Test filterTestCmd `cmd:"" help:"Check whether a message filter matches a JSON document."`
-}
-
 type filterTestCmd struct {
 	Filter   string `required:"" help:"Message filter to evaluate: a file name, inline JSON, or - for stdin." placeholder:"F"`
 	Document string `required:"" help:"JSON object to test, with the message payload under the key input: a file name, inline JSON, or - for stdin." placeholder:"D"`

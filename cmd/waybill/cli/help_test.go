@@ -86,8 +86,8 @@ func TestWords_SplitsShellLine(t *testing.T) {
 	for line, want := range map[string][]string{
 		`waybill pub topic t '{"a": 1}'`:               {"pub", "topic", "t", `{"a": 1}`},
 		"echo hello | waybill pub queue e r -":         {"pub", "queue", "e", "r", "-"},
-		"source <(waybill completion bash)":            {"completion", "bash"},
-		"waybill completion fish > ~/waybill.fish":     {"completion", "fish"},
+		"source <(waybill --completion bash)":          {"completion", "bash"},
+		"waybill --completion fish > ~/waybill.fish":   {"completion", "fish"},
 		"waybill work e r --exec './do it' --count 1 ": {"work", "e", "r", "--exec", "./do it", "--count", "1"},
 	} {
 		if diff := cmp.Diff(want, words(line)); diff != "" {

@@ -12,7 +12,7 @@ import (
 
 type historyCmd struct {
 	ID      string        `arg:"" help:"Message id."`
-	Timeout time.Duration `default:"60s" help:"Maximum time to search the stored logs for the message. Default 60s." placeholder:"TIME"`
+	MaxWait time.Duration `default:"60s" help:"Maximum time to search the stored logs for the message. Default 60s." placeholder:"TIME"`
 }
 
 func (c *historyCmd) Run(a *app) error {
@@ -21,9 +21,9 @@ func (c *historyCmd) Run(a *app) error {
 		return err
 	}
 	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
+	ctx, cancel := context.WithTimeout(a.ctx, c.MaxWait)
 	defer cancel()
-	history, err := admin.New(nc).History(ctx, c.ID)
+	history, err := admin.History(ctx, nc, c.ID)
 	if err != nil {
 		return a.withServiceHint(err)
 	}

@@ -13,9 +13,10 @@ import (
 )
 
 type observerCmd struct {
-	Ls   observerLsCmd   `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
-	Show observerShowCmd `cmd:"" help:"Show a durable topic subscriber or consumer group."`
-	Rm   observerRmCmd   `cmd:"" help:"Remove offline durable subscribers and consumer groups."`
+	Ls    observerLsCmd   `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
+	Show  observerShowCmd `cmd:"" help:"Show a durable topic subscriber or consumer group."`
+	Rm    observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups."`
+	Match filterTestCmd   `cmd:"" help:"Check whether a message filter matches a JSON document."`
 }
 
 type observerLsCmd struct {
@@ -32,7 +33,7 @@ func (c *observerLsCmd) list(a *app) error {
 	if strings.Contains(c.Topic, "::") {
 		q.Topic, q.Queue = "", c.Topic
 	}
-	observers, err := longRequest(a, (*admin.Client).AllObservers, q)
+	observers, err := longRequest(a, admin.AllObservers, q)
 	if err != nil {
 		return err
 	}
@@ -72,7 +73,7 @@ type observerShowCmd struct {
 }
 
 func (c *observerShowCmd) Run(a *app) error {
-	found, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Queue: c.Queue})
+	found, err := longRequest(a, admin.AllObservers, protocol.ObserversRequest{Queue: c.Queue})
 	if err != nil {
 		return err
 	}
@@ -84,15 +85,14 @@ func (c *observerShowCmd) Run(a *app) error {
 }
 
 func reportObserver(a *app, o *protocol.ObserverInfo) {
-	lines := [][2]string{
-		{"queue", o.Queue}, {"topic", o.Topic}, {"state", string(o.State)},
-		{"messages", describeCounts(&o.QueueInfo)},
-		{"retention", string(cmp.Or(o.Retention, "-"))}, {"missed", count(o.Counters[protocol.CountMissed]).String()},
-	}
-	lines = append(lines, describeDelivery(&o.QueueInfo)...)
-	if o.PartialReason != "" {
-		lines = append(lines, [2]string{unknown, o.PartialReason})
-	}
+	a.printField("queue", o.Queue)
+	a.printField("topic", o.Topic)
+	a.printField("state", string(o.State))
+	printQueueState(a, &o.QueueInfo)
+	a.printField("missed", count(o.Counters[protocol.CountMissed]).String())
+	options := cmp.Or(o.Effective, &protocol.EffectivePolicy{}).QueueOptions
+	options.Retention = o.Retention
+	a.printOptions(options)
 	if !o.DetachedAt.IsZero() {
 		receives := "no longer receives the topic; stored messages are kept"
 		if o.Receiving {
@@ -101,14 +101,15 @@ func reportObserver(a *app, o *protocol.ObserverInfo) {
 		if !o.RetainedUntil.IsZero() {
 			receives = "receives the topic until " + o.RetainedUntil.Format(time.RFC3339)
 		}
-		lines = append(lines, [2]string{"offline since", ago(o.DetachedAt)}, [2]string{"status", receives})
+		a.printField("offline since", ago(o.DetachedAt))
+		a.printField("status", receives)
 	}
 	if owner := o.Owner; owner != nil {
 		ownerText := lastWorker(o)
 		if !owner.ReservedUntil.IsZero() {
 			ownerText += ", reserved until " + owner.ReservedUntil.Format(time.RFC3339)
 		}
-		lines = append(lines, [2]string{"id owner", ownerText})
+		a.printField("id owner", ownerText)
 	}
 	for i := range o.Members {
 		m := &o.Members[i]
@@ -119,13 +120,10 @@ func reportObserver(a *app, o *protocol.ObserverInfo) {
 		if m.Inactive {
 			text += ": " + string(protocol.CodeObserverNotActive)
 		}
-		lines = append(lines, [2]string{"member", text})
+		a.printField("member", text)
 		if m.Effective != nil && m.Effective.Unsupported != "" {
-			lines = append(lines, [2]string{"unsupported", m.Effective.Unsupported})
+			a.printField("unsupported", m.Effective.Unsupported)
 		}
-	}
-	for _, line := range lines {
-		a.printf("%-13s %s", line[0], line[1])
 	}
 }
 
@@ -150,7 +148,7 @@ func (c *observerRmCmd) Run(a *app) error {
 	}
 	all := []protocol.ObserverRemoveReply{}
 	for _, queue := range queues {
-		removed, err := request(a, (*admin.Client).RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
+		removed, err := call(a, protocol.OpObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
 		if err != nil && len(all) > 0 { // the earlier removals have happened
 			return errors.Join(err, showRemovedObservers(a, all))
 		}
@@ -197,7 +195,7 @@ func (c *observerRmCmd) selectQueues(a *app) ([]string, error) {
 	if !c.Orphans {
 		return c.Queues, nil
 	}
-	found, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Topic: c.Topic, Orphans: true})
+	found, err := longRequest(a, admin.AllObservers, protocol.ObserversRequest{Topic: c.Topic, Orphans: true})
 	if err != nil {
 		return nil, err
 	}

@@ -18,6 +18,7 @@ import (
 type pubCmd struct {
 	Queue pubQueueCmd `cmd:"" help:"Publish a message to a queue of an execution (a pipeline run)."`
 	Topic pubTopicCmd `cmd:"" help:"Publish a message to a topic."`
+	Job   enqueueCmd  `cmd:"" help:"Queue a job, which a worker runs by calling a function."`
 }
 
 // publishFlags are the payload and options shared by the publishing commands.
@@ -141,7 +142,7 @@ func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
 		return err
 	}
 	if c.Payload == "" && !slices.Contains(parsed.Args, "") { // an explicit empty payload is intentional
-		a.hintf("warning: no payload was given, so the message for route %q of execution %q is empty; use EXECUTION/ROUTE PAYLOAD, or waybill enqueue for a named queue", route, execution)
+		a.hintf("warning: no payload was given, so the message for route %q of execution %q is empty; use EXECUTION/ROUTE PAYLOAD, or waybill pub job for a named queue", route, execution)
 	}
 	return a.show(receipt, func() { c.report(a, execution, route, receipt) })
 }
@@ -157,7 +158,7 @@ func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt)
 	}
 	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls "+execution+"/"+route))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls "+execution+"/"+route))
 	}
 	if r.Listeners == 0 {
 		a.hintf("no worker consumes this queue yet; start one with %s", a.workerCommand("work "+execution+"/"+route))

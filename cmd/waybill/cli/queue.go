@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type queueCmd struct {
 	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
-	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
+	Define queueDefineCmd `cmd:"" help:"Set a queue's options, or create a named queue."`
 	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
 	Peek   queuePeekCmd   `cmd:"" help:"Show a queue's next messages without consuming them."`
 	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues until they are resumed."`
@@ -149,7 +150,7 @@ func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
 
 // printMissing prints the services and shards that did not reply and are therefore missing from a
 // listing.
-func printMissing(a *app, parts admin.Missing) {
+func printMissing(a *app, parts mesh.Missing) {
 	for _, text := range parts {
 		a.printf("missing: %s", text)
 	}
@@ -181,11 +182,7 @@ func describeOrder(q *protocol.QueueInfo) string {
 
 // queues returns the queue list merged from all services.
 func queues(a *app, execution string) (admin.QueuePage, error) {
-	return request(a, (*admin.Client).AllQueues, execution)
-}
-
-type subscriptionCmd struct {
-	Ls subscriptionLsCmd `cmd:"" help:"List subscriptions with their workers and delivery options."`
+	return request(a, admin.AllQueues, execution)
 }
 
 type subscriptionLsCmd struct {
@@ -211,10 +208,9 @@ func (c *subscriptionLsCmd) list(a *app) error {
 		}
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
-			e := effective(s.Effective, s.MaxRetries, s.BackoffMs)
-			var attempts, delay any = e.MaxRetries, backoff(&e)
-			if s.Effective == nil { // no router reported the settings in effect, so the defaults are unknown
-				attempts, delay = unknown, unknown
+			var attempts, delay any = unknown, unknown // only a router knows the broker's defaults
+			if s.Effective != nil {
+				attempts, delay = s.Effective.MaxRetries, backoff(s.Effective)
 			}
 			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
 				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
@@ -222,15 +218,6 @@ func (c *subscriptionLsCmd) list(a *app) error {
 		g.write(a.stdout)
 		printUnsupported(a, subscriptions)
 	})
-}
-
-// effective returns e, the retry settings in effect as reported by a router. If e is nil, it
-// returns the requested maxRetries and backoffMs instead.
-func effective(e *protocol.EffectivePolicy, maxRetries int, backoffMs int64) protocol.EffectivePolicy {
-	if e == nil {
-		return protocol.EffectivePolicy{MaxRetries: maxRetries, BackoffMs: backoffMs}
-	}
-	return *e
 }
 
 // backoff formats the retry delay of e.
@@ -249,18 +236,6 @@ func backoff(e *protocol.EffectivePolicy) string {
 		text += ", " + string(e.BackoffJitter) + " jitter"
 	}
 	return text
-}
-
-// describeDelivery returns the labels and values of a queue's effective backoff and rate limits. It omits
-// those that the router did not report.
-func describeDelivery(q *protocol.QueueInfo) (lines [][2]string) {
-	if q.Effective != nil {
-		lines = append(lines, [2]string{"backoff", backoff(q.Effective)})
-	}
-	if limits := describeRateLimits(q.RateLimits); limits != "" {
-		lines = append(lines, [2]string{"rate limit", limits})
-	}
-	return lines
 }
 
 // printUnsupported prints each distinct subscription option that a broker does not support.
@@ -289,9 +264,21 @@ func concurrency(s *protocol.Subscription) any {
 
 // subscriptions returns the subscriptions of an execution, or all of them, sorted by queue.
 func subscriptions(a *app, execution string) ([]protocol.SubscriptionInfo, error) {
-	all, err := longRequest(a, (*admin.Client).AllSubscriptions, protocol.SubscriptionsRequest{Execution: execution, Effective: true})
+	all, err := longRequest(a, admin.AllSubscriptions, protocol.SubscriptionsRequest{Execution: execution, Effective: true})
 	slices.SortFunc(all, func(x, y protocol.SubscriptionInfo) int {
 		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
 	})
 	return all, err
+}
+
+// describeRateLimits returns a queue's rate limits on one line, or "" if it has none.
+func describeRateLimits(l protocol.RateLimits) string {
+	var parts []string
+	if l.RateLimit.IsLimited() {
+		parts = append(parts, string(l.RateLimit))
+	}
+	if l.GroupRateLimit.IsLimited() {
+		parts = append(parts, string(l.GroupRateLimit)+" per group")
+	}
+	return strings.Join(parts, " and ")
 }

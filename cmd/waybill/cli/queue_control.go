@@ -8,7 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -39,7 +42,7 @@ func (t *queueTarget) resolve(a *app) (admin.Source, error) {
 
 // setPaused pauses or resumes the selected queues. done is the past tense of op, and state describes a
 // queue that needed no change.
-func (t *queueTarget) setPaused(a *app, op func(*admin.Client, context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error), done, state string) error {
+func (t *queueTarget) setPaused(a *app, op func(context.Context, *nats.Conn, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error), done, state string) error {
 	s, err := t.resolve(a)
 	if err != nil {
 		return err
@@ -60,13 +63,13 @@ func (t *queueTarget) setPaused(a *app, op func(*admin.Client, context.Context, 
 type queuePauseCmd struct{ queueTarget }
 
 func (c *queuePauseCmd) Run(a *app) error {
-	return c.setPaused(a, (*admin.Client).PauseQueues, "paused", "already paused")
+	return c.setPaused(a, admin.PauseQueues, "paused", "already paused")
 }
 
 type queueResumeCmd struct{ queueTarget }
 
 func (c *queueResumeCmd) Run(a *app) error {
-	return c.setPaused(a, (*admin.Client).ResumeQueues, "resumed", "not paused")
+	return c.setPaused(a, admin.ResumeQueues, "resumed", "not paused")
 }
 
 // describePause returns when and by whom a paused queue was paused.
@@ -93,7 +96,7 @@ func (c *queuePurgeCmd) Run(a *app) error {
 	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
 		return err
 	}
-	reply, err := longRequest(a, (*admin.Client).PurgeQueues, protocol.QueuePurgeRequest{
+	reply, err := longRequest(a, admin.PurgeQueues, protocol.QueuePurgeRequest{
 		Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName(),
 	})
 	if err != nil {
@@ -106,7 +109,7 @@ func (c *queuePurgeCmd) Run(a *app) error {
 
 // count returns the number of messages that the purge would delete.
 func (c *queuePurgeCmd) count(a *app, s admin.Source) (n int64, err error) {
-	page, err := request(a, (*admin.Client).Queues, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution})
+	page, err := request(a, admin.Queues, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution})
 	if page.More {
 		return 0, err // a partial count would understate the deletion
 	}
@@ -131,7 +134,7 @@ func (c *queuePeekCmd) Run(a *app) error {
 	if c.Limit < 1 || c.Limit > protocol.MaxPeekLimit {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be between 1 and %d", c.Limit, protocol.MaxPeekLimit)
 	}
-	page, err := request(a, (*admin.Client).Peek, protocol.PeekRequest{Queue: name.full, Limit: c.Limit})
+	page, err := request(a, admin.Peek, protocol.PeekRequest{Queue: name.full, Limit: c.Limit})
 	if err != nil {
 		return err
 	}
@@ -207,7 +210,7 @@ func (c *cancelCmd) Run(a *app) error {
 		}
 		q.Queue = name.full
 	}
-	reply, err := longRequest(a, (*admin.Client).Cancel, q)
+	reply, err := longRequest(a, mesh.Sender(protocol.OpCancel), q)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ const (
 )
 
 type readyCmd struct {
-	Name     string        `xor:"scope" help:"Check only the services of the node that waybill up runs with this --name. Default: all instances." placeholder:"NAME"`
+	Node     string        `xor:"scope" help:"Check only the services of the node that waybill up runs with this --name. Default: all instances." placeholder:"NAME"`
 	NATSOnly bool          `xor:"scope" name:"nats-only" help:"Check only that NATS accepts the login and that JetStream, its storage, responds. Requires the role service."`
 	Wait     time.Duration `help:"Repeat the check for up to this time, such as 2m, until it succeeds. Default: check once." placeholder:"DURATION"`
 }
@@ -49,14 +49,17 @@ func (c *readyCmd) check(a *app) error {
 		_, err := mesh.Probe(ctx, nc)
 		return err
 	}
-	replies, err := admin.New(nc).Ready(ctx, 0)
+	replies, missing, err := admin.Ready(ctx, nc)
 	if err != nil {
 		return err
 	}
-	replies = slices.DeleteFunc(replies, func(r protocol.Ready) bool { return c.Name != "" && r.Instance != c.Name })
+	replies = slices.DeleteFunc(replies, func(r protocol.Ready) bool { return c.Node != "" && r.Instance != c.Node })
 	reasons := admin.NotReadyReasons(replies)
+	if c.Node == "" {
+		reasons = append(reasons, missing...)
+	}
 	// A mesh is ready without a gateway, but a node starts one as its last step.
-	if c.Name != "" && !slices.ContainsFunc(replies, func(r protocol.Ready) bool { return r.Service == "gateway" }) {
+	if c.Node != "" && !slices.ContainsFunc(replies, func(r protocol.Ready) bool { return r.Service == "gateway" }) {
 		reasons = append(reasons, "gateway: no instance responded")
 	}
 	if len(reasons) > 0 {

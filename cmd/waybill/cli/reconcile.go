@@ -13,7 +13,7 @@ import (
 )
 
 type reconcileCmd struct {
-	Timeout    time.Duration `default:"60s" help:"Maximum time for comparing the counters with the stored messages. Default 60s." placeholder:"TIME"`
+	MaxWait    time.Duration `default:"60s" help:"Maximum time for comparing the counters with the stored messages. Default 60s." placeholder:"TIME"`
 	AcceptLoss bool          `help:"Write off the messages that reconcile cannot find on a remote broker (missing or unverified), so that the broker can be retired."`
 	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report or as EXECUTION/ROUTE (a pipeline run's id and one of its queues). Default all queues." placeholder:"NAME"`
 }
@@ -34,10 +34,10 @@ func (c *reconcileCmd) Run(a *app) error {
 		return err
 	}
 	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
+	ctx, cancel := context.WithTimeout(a.ctx, c.MaxWait)
 	defer cancel()
 	if c.AcceptLoss {
-		accepted, err := admin.New(nc).AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: c.Queue, Actor: actorName()})
+		accepted, err := admin.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: actorName()})
 		if err != nil {
 			return a.withServiceHint(err)
 		}
@@ -45,7 +45,7 @@ func (c *reconcileCmd) Run(a *app) error {
 			a.printf("accepted %v missing and %v unverified messages", count(accepted.Missing), count(accepted.Unverified))
 		})
 	}
-	r, err := admin.New(nc).Reconcile(ctx)
+	r, err := admin.Reconcile(ctx, nc)
 	if err != nil {
 		return a.withServiceHint(err)
 	}
@@ -95,7 +95,7 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 // explainStatus prints why the counters of a queue on a remote broker do not match its stored
 // messages, and the remedy.
 func explainStatus(a *app, b *admin.BrokerBalance) {
-	queue, accept := printable(b.Queue), a.command("reconcile --accept-loss")
+	queue, accept := printable(b.Queue), a.command("mesh reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }
 	switch {
 	case b.Missing > 0:

@@ -22,7 +22,7 @@ import (
 // Exit codes, as documented by `waybill help`.
 const (
 	ExitOK          = 0
-	ExitFailure     = 1 // any other error; filter test: no match; config diff: differences found
+	ExitFailure     = 1 // any other error; observer match: no match; config diff: differences found
 	ExitUsage       = 2 // invalid command line or configuration (INVALID_ARGS, INVALID_NAME, INVALID_FILTER)
 	ExitRefused     = 3 // the mesh rejected the request with another error code
 	ExitUnreachable = 4 // the mesh or one of its services is unavailable (UNAVAILABLE)
@@ -30,7 +30,7 @@ const (
 	ExitNotFound    = 6 // the object does not exist (NOT_FOUND, FUNCTION_NOT_FOUND)
 	ExitDiffers     = 7 // waybill demo: the demo pipeline's totals differ from the expected ones
 
-	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
+	ExitInconclusive = 8 // waybill mesh reconcile: a difference is neither proven to be a loss nor ruled out
 	ExitUnhealthy    = 9 // waybill cluster status: the cluster is degraded or unavailable
 
 	ExitDeadLetters = 10 // waybill execution wait: the execution has finished and has dead letters
@@ -47,57 +47,57 @@ type commands struct {
 	globals
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version and exit."`
+	Completion  completionFlag   `help:"Print the completion script for bash, zsh or fish, and exit." placeholder:"SHELL"`
 
 	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
 	Init initCmd `cmd:"" group:"run" help:"Set up a mesh with authentication and TLS."`
 	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
 	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary Waybill deployment."`
 
-	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic."`
-	Work    workCmd    `cmd:"" group:"messages" help:"Consume a queue of an execution (a pipeline run)."`
-	Observe observeCmd `cmd:"" group:"messages" help:"Consume a topic from a durable queue, with retries."`
-	Listen  listenCmd  `cmd:"" group:"messages" help:"Consume a topic without a durable queue or retries."`
-	Filter  filterCmd  `cmd:"" group:"messages" help:"Test the message filters of topic subscribers."`
+	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic, or queue a job."`
+	Work    workCmd    `cmd:"" group:"messages" help:"Consume a queue of an execution, or serve a function."`
+	Observe observeCmd `cmd:"" group:"messages" help:"Consume a topic, by default from a durable queue."`
+	Call    callCmd    `cmd:"" group:"messages" help:"Call a function that a worker serves and print its result."`
 
-	Call    callCmd    `cmd:"" group:"functions" help:"Call a function that a worker serves and print its result."`
-	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Queue a job, which a worker runs by calling a function."`
-	Serve   serveCmd   `cmd:"" group:"functions" help:"Run a worker that handles a function's calls and queued jobs."`
+	Queue     queueCmd     `cmd:"" group:"manage" help:"Inspect, configure, pause and purge queues."`
+	Message   messageCmd   `cmd:"" group:"manage" help:"Trace, cancel and release messages."`
+	DLQ       dlqCmd       `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
+	Task      taskCmd      `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
+	Execution executionCmd `cmd:"" group:"manage" help:"Inspect, await and close executions (pipeline runs)."`
+	Worker    workerCmd    `cmd:"" group:"manage" help:"Inspect connected workers and their subscriptions."`
+	Observer  observerCmd  `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
+	Webhook   webhookCmd   `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
+	Schedule  scheduleCmd  `cmd:"" group:"manage" help:"Manage cron schedules, which publish messages periodically."`
 
-	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect, pause and purge queues, and define job queues."`
-	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
-	Task         taskCmd         `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
-	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
-	Cancel       cancelCmd       `cmd:"" group:"manage" help:"Delete a message and stop its running handler."`
-	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, await and close executions (pipeline runs)."`
-	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
-	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`
-	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
-	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
-	Schedule     scheduleCmd     `cmd:"" group:"manage" help:"Manage cron schedules, which publish messages periodically."`
-	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
-	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
-	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
-	Backup       backupCmd       `cmd:"" group:"manage" help:"Write a consistent backup of a running mesh to a file."`
-	Restore      restoreCmd      `cmd:"" group:"manage" help:"Verify a backup and restore it into an empty mesh."`
-	Cluster      clusterCmd      `cmd:"" group:"manage" help:"Inspect the cluster and remove nodes."`
-	Upgrade      upgradeCmd      `cmd:"" group:"manage" help:"Show the running versions and finalize an upgrade."`
+	Mesh    meshCmd    `cmd:"" group:"operate" help:"Monitor, test and upgrade the running services."`
+	Broker  brokerCmd  `cmd:"" group:"operate" help:"Inspect, drain and retire brokers."`
+	User    userCmd    `cmd:"" group:"operate" help:"Manage users, their roles and their credentials."`
+	Config  configCmd  `cmd:"" group:"operate" help:"Inspect, change and roll back the configuration."`
+	Backup  backupCmd  `cmd:"" group:"operate" help:"Write a consistent backup of a running mesh to a file."`
+	Restore restoreCmd `cmd:"" group:"operate" help:"Verify a backup and restore it into an empty mesh."`
+	Cluster clusterCmd `cmd:"" group:"operate" help:"Inspect the cluster and remove nodes."`
+}
 
-	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
-	Ready     readyCmd     `cmd:"" group:"monitor" help:"Check whether the mesh or one node is ready."`
-	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
-	Audit     auditCmd     `cmd:"" group:"monitor" help:"Inspect the audit log of administrative changes."`
-	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Detect loss by comparing counters with stored messages."`
-	Diagnose  diagnoseCmd  `cmd:"" group:"monitor" help:"Send test messages to check delivery."`
-	Bench     benchCmd     `cmd:"" group:"monitor" help:"Measure latency and throughput with test messages."`
+type messageCmd struct {
+	History historyCmd `cmd:"" help:"Show a message's history and current state."`
+	Cancel  cancelCmd  `cmd:"" help:"Delete a message and stop its running handler."`
+	Delayed delayedCmd `cmd:"" help:"Inspect, release and cancel delayed messages."`
+}
 
-	Completion completionCmd `cmd:"" group:"other" help:"Print a shell completion script."`
-	Version    versionCmd    `cmd:"" group:"other" help:"Print the version."`
+type meshCmd struct {
+	Stats     statsCmd     `cmd:"" help:"Show the running services and message statistics."`
+	Ready     readyCmd     `cmd:"" help:"Check whether the mesh or one node is ready."`
+	Diagnose  diagnoseCmd  `cmd:"" help:"Send test messages to check delivery."`
+	Reconcile reconcileCmd `cmd:"" help:"Detect loss by comparing counters with stored messages."`
+	Bench     benchCmd     `cmd:"" help:"Measure latency and throughput with test messages."`
+	Audit     auditCmd     `cmd:"" help:"List administrative changes, newest first."`
+	Upgrade   upgradeCmd   `cmd:"" help:"Show the running versions and finalize an upgrade."`
 }
 
 // newParser returns the command-line parser, which stores the parsed values in c.
 func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong, error) {
 	return kong.New(c, append([]kong.Option{
-		kong.Name("waybill"), kong.Description(description), kong.Vars{"version": versionText(version)},
+		kong.Name("waybill"), kong.Description(description), kong.Vars{"version": "waybill " + version + ", wire " + protocol.Version},
 		kong.ExplicitGroups(commandGroups), kong.PostBuild(addLongHelp), kong.Help(printHelp),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, FlagsLast: true}),
 	}, options...)...)
@@ -158,12 +158,12 @@ func (a *app) nextStep(path string, err error) string {
 	case protocol.CodeQuotaExceeded:
 		return there("queue ls", "shows the queue sizes")
 	case protocol.CodeFunctionNotFound:
-		return there("stats", "shows how many functions are served")
+		return there("mesh stats", "shows how many functions are served")
 	case protocol.CodeTimeout:
 		if strings.HasSuffix(path, " ls") {
-			return "list a single queue or lower --limit; " + there("stats", "shows which services are running")
+			return "list a single queue or lower --limit; " + there("mesh stats", "shows which services are running")
 		}
-		return there("stats", "shows which services are running")
+		return there("mesh stats", "shows which services are running")
 	default:
 		return ""
 	}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -14,13 +13,6 @@ type scheduleCmd struct {
 	Add scheduleAddCmd `cmd:"" help:"Publish a message at each tick of a cron expression."`
 	Ls  scheduleLsCmd  `cmd:"" help:"List schedules with their next run, last run and last error."`
 	Rm  scheduleRmCmd  `cmd:"" help:"Remove a schedule, keeping the messages that it has published."`
-}
-
-// requestSchedules is like request for a method of admin.ScheduleClient.
-func requestSchedules[Q, R any](a *app, method func(*admin.ScheduleClient, context.Context, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (R, error) {
-		return method(admin.NewScheduleClient(ac), ctx, q)
-	})
 }
 
 type scheduleAddCmd struct {
@@ -45,7 +37,7 @@ func (c *scheduleAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	reply, err := requestSchedules(a, (*admin.ScheduleClient).Add, protocol.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: protocol.ScheduleSpec{
+	reply, err := call(a, protocol.OpScheduleAdd, protocol.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: protocol.ScheduleSpec{
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace, Payload: data, Headers: headers,
 	}})
 	if err != nil {
@@ -65,18 +57,18 @@ type scheduleLsCmd struct{ watchFlags }
 func (c *scheduleLsCmd) Run(a *app) error { return c.watchFlags.run(a, listSchedules) }
 
 func listSchedules(a *app) error {
-	page, err := requestSchedules(a, (*admin.ScheduleClient).List, protocol.SchedulesRequest{})
+	schedules, err := request(a, admin.AllSchedules, protocol.SchedulesRequest{})
 	if err != nil {
 		return err
 	}
-	return a.show(page, func() {
-		if len(page.Schedules) == 0 {
+	return a.show(protocol.SchedulesPage{Schedules: schedules}, func() {
+		if len(schedules) == 0 {
 			a.printf("no schedules")
 			return
 		}
 		g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "LAST ERROR")
-		for i := range page.Schedules {
-			s, state, lastError := &page.Schedules[i], "ok", "-"
+		for i := range schedules {
+			s, state, lastError := &schedules[i], "ok", "-"
 			if s.Failing {
 				state = "failing"
 			}
@@ -94,7 +86,7 @@ type scheduleRmCmd struct {
 }
 
 func (c *scheduleRmCmd) Run(a *app) error {
-	reply, err := requestSchedules(a, (*admin.ScheduleClient).Remove, protocol.ScheduleRemoveRequest{Name: c.Name, Actor: actorName()})
+	reply, err := call(a, protocol.OpScheduleRemove, protocol.ScheduleRemoveRequest{Name: c.Name, Actor: actorName()})
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -54,10 +55,10 @@ func (c *statsCmd) report(a *app, all []protocol.Stats, s *sample) {
 	}
 }
 
-func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, admin.Missing, error) {
+func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, mesh.Missing, error) {
 	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
 	defer cancel()
-	all, missing, err := admin.New(nc).Stats(ctx)
+	all, missing, err := admin.Stats(ctx, nc)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -21,27 +21,22 @@ type taskCmd struct {
 	Cancel taskCancelCmd `cmd:"" help:"End a task without processing its remaining messages."`
 }
 
-// requestTasks is like request for a method of admin.TaskClient.
-func requestTasks[Q, R any](a *app, method func(*admin.TaskClient, context.Context, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(admin.NewTaskClient(ac), ctx, q) })
-}
-
 type taskLsCmd struct{ watchFlags }
 
 func (c *taskLsCmd) Run(a *app) error { return c.watchFlags.run(a, listTasks) }
 
 func listTasks(a *app) error {
-	page, err := requestTasks(a, (*admin.TaskClient).List, protocol.TasksRequest{})
+	tasks, err := request(a, admin.AllTasks, protocol.TasksRequest{})
 	if err != nil {
 		return err
 	}
-	return a.show(page, func() {
-		if len(page.Tasks) == 0 {
+	return a.show(protocol.TasksPage{Tasks: tasks}, func() {
+		if len(tasks) == 0 {
 			a.printf("no tasks")
 			return
 		}
 		g := newGrid("ID", "KIND", "STATE", "DONE", "TOTAL", "FAILED AGAIN", "STARTED", "SELECTOR", "REASON")
-		for _, t := range page.Tasks {
+		for _, t := range tasks {
 			g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelection(&t), 50), abbreviate(t.Reason, 60))
 		}
 		g.write(a.stdout)
@@ -53,8 +48,8 @@ type taskID struct {
 }
 
 // apply sends a request about the task and prints the task.
-func (c *taskID) apply(a *app, op func(*admin.TaskClient, context.Context, protocol.TaskRequest) (protocol.Task, error)) error {
-	t, err := requestTasks(a, op, protocol.TaskRequest{ID: c.ID, Actor: actorName()})
+func (c *taskID) apply(a *app, op protocol.Operation[protocol.TaskRequest, protocol.Task]) error {
+	t, err := call(a, op, protocol.TaskRequest{ID: c.ID, Actor: actorName()})
 	if err != nil {
 		return err
 	}
@@ -69,9 +64,9 @@ type taskShowCmd struct {
 
 func (c *taskShowCmd) Run(a *app) error {
 	if !c.Follow {
-		return c.apply(a, (*admin.TaskClient).Get)
+		return c.apply(a, protocol.OpTaskShow)
 	}
-	t, err := requestTasks(a, (*admin.TaskClient).Get, protocol.TaskRequest{ID: c.ID})
+	t, err := call(a, protocol.OpTaskShow, protocol.TaskRequest{ID: c.ID})
 	if err == nil {
 		err = followTask(a, &t)
 	}
@@ -83,11 +78,11 @@ func (c *taskShowCmd) Run(a *app) error {
 
 type taskPauseCmd struct{ taskID }
 
-func (c *taskPauseCmd) Run(a *app) error { return c.apply(a, (*admin.TaskClient).Pause) }
+func (c *taskPauseCmd) Run(a *app) error { return c.apply(a, protocol.OpTaskPause) }
 
 type taskCancelCmd struct{ taskID }
 
-func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, (*admin.TaskClient).Cancel) }
+func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, protocol.OpTaskCancel) }
 
 type taskResumeCmd struct {
 	taskID
@@ -105,9 +100,11 @@ func (c *taskResumeCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return c.apply(a, func(tasks *admin.TaskClient, ctx context.Context, q protocol.TaskRequest) (protocol.Task, error) {
-		return tasks.Resume(ctx, protocol.TaskResumeRequest{ID: q.ID, Actor: q.Actor, Rate: rate, MaxFailedPercent: percent})
-	})
+	t, err := call(a, protocol.OpTaskResume, protocol.TaskResumeRequest{ID: c.ID, Actor: actorName(), Rate: rate, MaxFailedPercent: percent})
+	if err != nil {
+		return err
+	}
+	return a.show(t, func() { printTask(a, &t) })
 }
 
 // taskRate returns the value of --rate, or 0 if the flag is not set. It rejects an explicit 0, which
@@ -204,11 +201,11 @@ func followTask(a *app, t *protocol.Task) error {
 		return fmt.Errorf("cannot follow task %s, which continues: %w", t.ID, err)
 	}
 	defer nc.Close()
-	tasks, display := admin.NewTaskClient(admin.New(nc)), progressLine{a: a, began: time.Now(), first: t.Done}
+	tasks, display := nc, progressLine{a: a, began: time.Now(), first: t.Done}
 	defer display.clear()
 	for interval := progressEvery / 16; t.State == protocol.TaskRunning && mesh.Sleep(a.ctx, interval); interval = min(2*interval, progressEvery) {
 		ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
-		next, err := tasks.Get(ctx, protocol.TaskRequest{ID: t.ID})
+		next, err := mesh.Call(ctx, tasks, protocol.OpTaskShow, protocol.TaskRequest{ID: t.ID})
 		cancel()
 		switch {
 		case err == nil:

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -33,58 +32,28 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 		a.printf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
 	case r.Listeners == 0:
 		a.printf("%s has no subscribers; nothing was stored", scope.TopicPrefix+topic)
-		a.hintf("subscribe with %s or %s", a.workerCommand("observe "+topic+" --id ID"), a.workerCommand("listen "+topic))
+		a.hintf("subscribe with %s or %s", a.workerCommand("observe "+topic+" --id ID"), a.workerCommand("observe --ephemeral "+topic))
 	case r.Durability == protocol.DurabilityNone:
 		a.printf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:
 		a.printf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
 		if due := c.due(); !due.IsZero() {
-			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls"))
+			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls"))
 		}
 	}
 }
 
-// executionFlag assigns a topic subscription to an execution.
-type executionFlag struct {
-	Execution string `help:"Label the subscription with this execution (one run of a pipeline), so that subscription ls --execution shows it. The label does not affect which messages it receives." placeholder:"ID"`
-}
-
-func (c *executionFlag) options() []client.WorkOption {
-	if c.Execution == "" {
-		return nil
-	}
-	return []client.WorkOption{client.InExecution(c.Execution)}
-}
-
-type listenCmd struct {
-	Topic string `arg:"" help:"Topic name."`
-	handlerFlags
-	executionFlag
-	TimeoutMs int64 `default:"1800000" help:"Time allowed for handling a message, in milliseconds. The message is not retried. Default 1800000."`
-}
-
-func (c *listenCmd) Run(a *app) error {
-	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.executionFlag.options())
-	return c.run(a, "listening to "+c.Topic, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
-		return cl.Listen(ctx, c.Topic, h, opts...)
-	})
-}
-
 type observeCmd struct {
 	Topic     string `arg:"" help:"Topic name, or a queue as printed by queue ls: TOPIC::observer:ID or TOPIC::@GROUP."`
-	ID        string `name:"id" help:"Id of this subscriber; reuse it to resume the same durable queue. Default: a new UUID, whose queue is left without a consumer on exit. With --group, the id only identifies the group member." placeholder:"ID"`
-	Group     string `help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
-	Namespace string `default:"default" help:"Namespace that qualifies the worker name (--name). After a crash, restart with the same name and namespace to reclaim the subscriber's --id." placeholder:"NAMESPACE"`
+	ID        string `name:"id" help:"Id of this subscriber; reuse it to resume the same durable queue. Default: a new UUID, whose queue is left without a consumer on exit. With --consumer-group, the id only identifies the group member." placeholder:"ID"`
+	Group     string `name:"consumer-group" help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
+	Execution string `help:"Label the subscription with this execution (one run of a pipeline), so that worker subscriptions --execution shows it. The label does not affect which messages it receives." placeholder:"ID"`
+	Filter    string `help:"Deliver only matching messages and acknowledge the rest. A file name, inline JSON, or - for stdin. Default all messages." placeholder:"F"`
+	Ephemeral bool   `help:"Subscribe as a listener, which has no durable queue and no retries."`
 	handlerFlags
-	retryFlags
-	orderFlags
-	rateFlags
-	observerFlags
-	executionFlag
-	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: activation_timeout_ms in the stored configuration." placeholder:"MS"`
 }
 
-// expandQueue converts a queue name in the topic argument to the topic and --id or --group. user is
+// expandQueue converts a queue name in the topic argument to the topic and --id or --consumer-group. user is
 // the Waybill user that the command acts as, or "".
 func (c *observeCmd) expandQueue(user string) error {
 	if !strings.Contains(c.Topic, "::") {
@@ -101,7 +70,7 @@ func (c *observeCmd) expandQueue(user string) error {
 	case q.Kind == scope.KindGroup && c.Group == "":
 		c.Topic, c.Group = q.Topic, q.Member
 	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot observe %q: use either TOPIC::observer:ID or TOPIC::@GROUP, or a topic with --id or --group", c.Topic)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot observe %q: use either TOPIC::observer:ID or TOPIC::@GROUP, or a topic with --id or --consumer-group", c.Topic)
 	}
 	return nil
 }
@@ -114,19 +83,15 @@ func (c *observeCmd) Run(a *app) error {
 	if err := c.expandQueue(user); err != nil {
 		return err
 	}
-	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options(), c.rateFlags.options(), c.executionFlag.options())
-	tuned, err := c.observerFlags.options(a)
+	opts, err := c.subscriberOptions(a)
 	if err != nil {
 		return err
 	}
-	opts = append(opts, tuned...)
-	if c.ID != "" {
-		opts = append(opts, client.ObserverID(c.ID))
+	if c.Ephemeral {
+		return c.run(a, "listening to "+c.Topic, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
+			return cl.Listen(ctx, c.Topic, h, opts...)
+		})
 	}
-	if c.Group != "" {
-		opts = append(opts, client.ConsumerGroup(c.Group))
-	}
-	c.connection = []client.Option{client.Namespace(c.Namespace)}
 	return c.run(a, "observing "+c.Topic, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		w, err := cl.Observe(ctx, c.Topic, h, opts...)
 		if err == nil && c.ID == "" && c.Group == "" {
@@ -134,4 +99,22 @@ func (c *observeCmd) Run(a *app) error {
 		}
 		return w, err
 	})
+}
+
+func (c *observeCmd) subscriberOptions(a *app) ([]client.WorkOption, error) {
+	opts, err := c.workOptions()
+	if c.Execution != "" {
+		opts = append(opts, client.InExecution(c.Execution))
+	}
+	if c.ID != "" {
+		opts = append(opts, client.ObserverID(c.ID))
+	}
+	if c.Group != "" {
+		opts = append(opts, client.ConsumerGroup(c.Group))
+	}
+	if c.Filter == "" || err != nil {
+		return opts, err
+	}
+	filter, err := jsonArg(a, "--filter", c.Filter, protocol.CodeInvalidFilter)
+	return append(opts, client.Filter(string(filter))), err
 }

@@ -27,7 +27,7 @@ func serviceName(command string) string {
 	switch name, _, _ := strings.Cut(command, " "); name {
 	case "up", "nats", "demo":
 		return "waybill"
-	case "work", "observe", "listen", "serve":
+	case "work", "observe":
 		return "waybill-worker"
 	default:
 		return "waybill-cli"

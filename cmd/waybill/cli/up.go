@@ -21,29 +21,29 @@ import (
 )
 
 type upCmd struct {
-	Data                  string        `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
-	Listen                string        `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
-	HTTP                  string        `name:"http" help:"HTTP listen address for the console, the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
-	Config                string        `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
-	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
-	Replicas              int           `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
-	Shards                int           `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
-	DrainTimeout          time.Duration `help:"Time that a shutdown waits for in-flight work before it closes the store. Default 10s." placeholder:"DURATION"`
-	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
-	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
-	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
-	BrokerSecrets         string        `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
-	AuditRetention        time.Duration `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
-	WebhookSecrets        string        `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
-	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
-	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
-	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
-	MetricsRoutes         int           `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
-	TraceURL              string        `name:"trace-url" help:"URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced." placeholder:"URL"`
-	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
-	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
-	AwaitRestore          bool          `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
-	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
+	Data                string             `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
+	Listen              string             `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
+	HTTP                string             `name:"http" help:"HTTP listen address for the console, the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
+	Config              string             `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
+	Sync                string             `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
+	Replicas            int                `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
+	Shards              int                `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
+	DrainTimeout        time.Duration      `help:"Time that a shutdown waits for in-flight work before it closes the store. Default 10s." placeholder:"DURATION"`
+	ActivationTimeout   *config.DurationMs `help:"Set the default delivery timeout of observers (durable topic subscribers). The value is stored; initially 30s." placeholder:"TIME"`
+	ObserverGrace       *config.DurationMs `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects. The value is stored; initially 30s." placeholder:"TIME"`
+	SubscriberRetention *config.DurationMs `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages. The value is stored; initially 30s." placeholder:"TIME"`
+	BrokerSecrets       string             `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
+	AuditRetention      time.Duration      `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
+	WebhookSecrets      string             `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
+	WebhookAllow        []string           `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
+	WebhookDeny         []string           `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
+	AllowedHosts        []string           `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
+	MetricsRoutes       int                `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
+	TraceURL            string             `name:"trace-url" help:"URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced." placeholder:"URL"`
+	Insecure            bool               `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
+	AcceptLoss          bool               `help:"Start even if the store is corrupt, dropping unreadable data."`
+	AwaitRestore        bool               `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
+	LogLevel            slog.Level         `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 
 	Node nodeFlags `embed:""`
 }
@@ -129,8 +129,8 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 		o.AwaitRestore = func(url string) { a.hintf("waiting for a restore; run waybill restore FILE --nats %s", url) }
 	}
 	o.Change = config.Overrides{
-		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
-		SubscriberRetentionMs: c.SubscriberRetentionMs,
+		ActivationTimeoutMs: (*int64)(c.ActivationTimeout), ObserverGraceMs: (*int64)(c.ObserverGrace),
+		SubscriberRetentionMs: (*int64)(c.SubscriberRetention),
 	}.Document()
 	warnings, err := up.ReadConfig(c.Config, &o)
 	if err != nil {

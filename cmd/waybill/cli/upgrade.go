@@ -5,19 +5,18 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 type upgradeCmd struct {
-	Status   upgradeStatusCmd   `cmd:"" help:"Show the instances' versions and the pending features."`
-	Finalize upgradeFinalizeCmd `cmd:"" help:"Enable the new features and end the rollback period."`
+	Status   upgradeStatusCmd   `cmd:"" help:"Show the versions and the pending features."`
+	Finalize upgradeFinalizeCmd `cmd:"" help:"Enable new features and end the rollback period."`
 }
 
 type upgradeStatusCmd struct{}
 
 func (*upgradeStatusCmd) Run(a *app) error {
-	s, err := request(a, (*admin.Client).UpgradeStatus, protocol.Empty{})
+	s, err := call(a, protocol.OpUpgradeStatus, protocol.Empty{})
 	if err != nil {
 		return err
 	}
@@ -52,7 +51,7 @@ func printUpgrade(a *app, s *protocol.UpgradeStatus) {
 type upgradeFinalizeCmd struct{}
 
 func (*upgradeFinalizeCmd) Run(a *app) error {
-	r, err := request(a, (*admin.Client).FinalizeUpgrade, protocol.FinalizeRequest{Actor: actorName()})
+	r, err := call(a, protocol.OpUpgradeFinalize, protocol.FinalizeRequest{Actor: actorName()})
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -51,7 +53,7 @@ type userAddCmd struct {
 	restrictionFlags
 	credentialFlags
 
-	Limit    []string `sep:"none" help:"Set a limit to a value other than its default, such as workers=5000; see 'waybill user limits --help'. Repeatable." placeholder:"LIMIT=N"`
+	Limit    []string `name:"user-limit" sep:"none" help:"Set a limit to a value other than its default, such as workers=5000; see 'waybill user limits --help'. Repeatable." placeholder:"LIMIT=N"`
 	External bool     `help:"Create no NATS key, because an external NATS server authenticates the user."`
 }
 
@@ -74,7 +76,7 @@ func (c *userAddCmd) Run(a *app) error {
 	files := newCredentialFiles(c.Dir, c.Name, !c.External)
 	u, err := files.issue(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
 		q.Credential = credential
-		added, err := admin.New(nc).AddUser(ctx, q)
+		added, err := mesh.Call(ctx, nc, protocol.OpUserAdd, q)
 		return added, a.credentialError(err)
 	})
 	if err != nil {
@@ -176,7 +178,9 @@ func hasKey(u *protocol.User) bool {
 }
 
 func (a *app) users() ([]protocol.User, error) {
-	list, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (protocol.UserList, error) { return ac.Users(ctx) })
+	list, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.UserList, error) {
+		return mesh.Call(ctx, nc, protocol.OpUsers, protocol.Empty{})
+	})
 	return list.Users, err
 }
 
@@ -225,9 +229,9 @@ func (c *userRotateCmd) Run(a *app) error {
 		return err
 	}
 	files := newCredentialFiles(c.Dir, c.Name, hasKey(current))
-	u, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (protocol.User, error) {
+	u, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.User, error) {
 		return files.replace(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
-			rotated, err := ac.RotateUser(ctx, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
+			rotated, err := mesh.Call(ctx, nc, protocol.OpUserRotate, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
 			return rotated, a.credentialError(err)
 		})
 	})
@@ -242,7 +246,7 @@ type userRmCmd struct {
 }
 
 func (c *userRmCmd) Run(a *app) error {
-	if _, err := request(a, (*admin.Client).RemoveUser, protocol.UserRemoveRequest{Name: c.Name}); err != nil {
+	if _, err := call(a, protocol.OpUserRemove, protocol.UserRemoveRequest{Name: c.Name}); err != nil {
 		return err
 	}
 	if err := a.show(protocol.Empty{}, func() { a.printf("removed user %s", c.Name) }); err != nil {
@@ -255,7 +259,7 @@ func (c *userRmCmd) Run(a *app) error {
 // reportObservers names the observer queues that a new user with the same name would inherit. It
 // runs after the removal, so that an unavailable router cannot delay a revocation.
 func (c *userRmCmd) reportObservers(a *app) {
-	observers, err := request(a, (*admin.Client).AllObservers, protocol.ObserversRequest{})
+	observers, err := request(a, admin.AllObservers, protocol.ObserversRequest{})
 	if err != nil {
 		a.hintf("failed to check for observer queues that a new user named %s would inherit (%s); list them with %s", c.Name, protocol.CodeOf(err), a.command("observer ls"))
 		return

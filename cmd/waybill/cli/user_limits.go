@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,7 +41,7 @@ func (c *userLimitsCmd) apply(a *app) (*protocol.User, error) {
 	if err != nil {
 		return nil, err
 	}
-	u, err := request(a, (*admin.Client).SetUserLimits, protocol.UserLimitsRequest{Name: c.Name, Limits: limits})
+	u, err := call(a, protocol.OpUserLimits, protocol.UserLimitsRequest{Name: c.Name, Limits: limits})
 	if _, changed := limits[protocol.LimitInFlightMiB]; changed && err == nil {
 		a.hintf("%s applies to a running worker once it registers again; restart the user's workers to apply it now", protocol.LimitInFlightMiB)
 	}

@@ -2,10 +2,8 @@ package cli
 
 import (
 	"log/slog"
-	"math"
 	"reflect"
 	"slices"
-	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -35,13 +33,4 @@ func validateFlags(command *kong.Context) error {
 func hasEmptyValue(flag string, args []string) bool {
 	at := slices.IndexFunc(args, func(arg string) bool { return arg == "--"+flag || arg == "--"+flag+"=" })
 	return at >= 0 && (args[at] != "--"+flag || at+1 < len(args) && args[at+1] == "")
-}
-
-// durationFromMs converts milliseconds to a duration. On overflow it returns the maximum duration,
-// which later validation rejects.
-func durationFromMs(ms int64) time.Duration {
-	if ms > math.MaxInt64/int64(time.Millisecond) {
-		return math.MaxInt64
-	}
-	return time.Duration(ms) * time.Millisecond
 }

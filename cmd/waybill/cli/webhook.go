@@ -25,47 +25,33 @@ type webhookAddCmd struct {
 	Queue       string `help:"Send the messages of this queue to the URL." placeholder:"EXECUTION/ROUTE" xor:"source"`
 	Topic       string `help:"Send a copy of each message of this topic to the URL." placeholder:"TOPIC" xor:"source"`
 	ID          string `name:"id" help:"With --topic: id of the durable subscription (observer). Only one gateway instance at a time then calls the URL." placeholder:"ID"`
-	Group       string `help:"With --topic: consumer group to join. Default: a group for this webhook only." placeholder:"GROUP"`
+	Group       string `name:"consumer-group" help:"With --topic: consumer group to join. Default: a group for this webhook only." placeholder:"GROUP"`
 	Concurrency int    `help:"Maximum number of concurrent HTTP requests to the URL from each instance of the gateway service. Default 10." placeholder:"N"`
-	MaxRetries  int    `help:"Failed HTTP requests before a message is dead-lettered. Default 3." placeholder:"N"`
-	BackoffMs   int64  `help:"Delay before the first retry of a failed HTTP request, in milliseconds. Default 1000." placeholder:"MS"`
-	TimeoutMs   int64  `help:"Timeout of one HTTP request in milliseconds. Default 30000." placeholder:"MS"`
-	FIFO        *bool  `name:"fifo" negatable:"" help:"Handle the messages of a group in order, one at a time. Default: the queue stays FIFO or unordered, as it is now."`
-	Retention   string `help:"With --topic: keep queuing the topic's messages for this long while no gateway (the service that calls webhooks) runs, such as 24h, or forever. Default: the same as for waybill observe --retention." placeholder:"TIME"`
 	Secret      string `help:"Signing secret: whsec_ followed by 24 to 64 bytes in base64, or {file:NAME} or {env:NAME} for a secret that each gateway reads. Default: a random secret, shown once." placeholder:"SECRET"`
 	Replace     bool   `help:"Replace an existing webhook of this name, keeping its secret."`
 
-	backoffFlags
-	rateFlags
+	Options optionFlags `embed:"" group:"options"`
 }
 
 func (c *webhookAddCmd) Run(a *app) error {
+	options, err := c.Options.parse()
+	if err != nil {
+		return err
+	}
 	generated := ""
 	if !c.Replace {
 		generated = generateSecret(c.Secret)
 	}
 	q := protocol.WebhookSetRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated), Replace: c.Replace, WebhookSpec: protocol.WebhookSpec{
 		URL: c.URL, Topic: c.Topic, ObserverID: c.ID, Group: c.Group,
-		Concurrency: c.Concurrency, MaxRetries: c.MaxRetries, BackoffMs: c.BackoffMs, TimeoutMs: c.TimeoutMs,
-		Retention: protocol.Retention(c.Retention), RateLimits: protocol.RateLimits(c.rateFlags),
+		Concurrency: c.Concurrency, QueueOptions: options,
 	}}
-	if err := c.applyToWebhook(&q.WebhookSpec); err != nil {
-		return err
-	}
-	switch {
-	case c.FIFO == nil:
-	case *c.FIFO:
-		q.Type = protocol.TypeFIFO
-	default:
-		q.Type = protocol.TypeConcurrent
-	}
 	if c.Queue != "" {
-		var err error
 		if q.Execution, q.Route, err = parseExecutionQueue(c.Queue); err != nil {
 			return err
 		}
 	}
-	set, err := request(a, (*admin.Client).SetWebhook, q)
+	set, err := call(a, protocol.OpWebhookSet, q)
 	if err != nil {
 		return err
 	}
@@ -117,7 +103,7 @@ type webhookLsCmd struct{ watchFlags }
 func (c *webhookLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *webhookLsCmd) list(a *app) error {
-	all, err := longRequest(a, (*admin.Client).AllWebhooks, protocol.WebhooksRequest{})
+	all, err := longRequest(a, admin.AllWebhooks, protocol.WebhooksRequest{})
 	if err != nil {
 		return err
 	}
@@ -141,36 +127,24 @@ type webhookNamed struct {
 type webhookShowCmd struct{ webhookNamed }
 
 func (c *webhookShowCmd) Run(a *app) error {
-	w, err := request(a, (*admin.Client).Webhook, protocol.WebhookRequest{Name: c.Name})
+	w, err := call(a, protocol.OpWebhookShow, protocol.WebhookRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
 	return a.show(w, func() {
-		for _, line := range [][2]string{
-			{"name", w.Name}, {"source", webhookSource(&w)}, {"url", w.URL},
-			{"concurrency", orInherited(w.Concurrency, strconv.Itoa)},
-			{"max attempts", orInherited(w.MaxRetries, strconv.Itoa)},
-			{"backoff", orInherited(w.BackoffMs, milliseconds)},
-			{"backoff type", string(cmp.Or(w.BackoffType, inherited))}, {"max backoff", orInherited(w.BackoffMaxMs, milliseconds)},
-			{"jitter", string(cmp.Or(w.BackoffJitter, inherited))},
-			{"rate limit", string(cmp.Or(w.RateLimit, inherited))}, {"group limit", string(cmp.Or(w.GroupRateLimit, inherited))},
-			{"timeout", milliseconds(cmp.Or(w.TimeoutMs, protocol.DefaultWebhookTimeoutMs))},
-			{"type", string(cmp.Or(w.Type, inherited))}, {"retention", string(cmp.Or(w.Retention, inherited))}, {"secret", secretLocation(&w)},
-			{"created", ago(w.CreatedAt)}, {"changed", ago(w.UpdatedAt)}, {"revision", strconv.FormatUint(w.Revision, 10)},
-		} {
-			a.printf("%-14s %s", line[0], printable(line[1]))
+		a.printField("name", w.Name)
+		a.printField("source", webhookSource(&w))
+		a.printField("url", w.URL)
+		if w.Concurrency > 0 {
+			a.printField("concurrency", strconv.Itoa(w.Concurrency))
 		}
+		w.TimeoutMs = cmp.Or(w.TimeoutMs, protocol.DefaultWebhookTimeoutMs)
+		a.printOptions(w.QueueOptions)
+		a.printField("secret", secretLocation(&w))
+		a.printField("created", ago(w.CreatedAt))
+		a.printField("changed", ago(w.UpdatedAt))
+		a.printField("revision", strconv.FormatUint(w.Revision, 10))
 	})
-}
-
-// inherited is printed for an unset option, whose value comes from the queue or its broker.
-const inherited = "inherited"
-
-func orInherited[N int | int64](n N, format func(N) string) string {
-	if n == 0 {
-		return inherited
-	}
-	return format(n)
 }
 
 // secretLocation describes where a webhook's secret is stored.
@@ -189,7 +163,7 @@ type webhookRotateCmd struct {
 
 func (c *webhookRotateCmd) Run(a *app) error {
 	generated := generateSecret(c.Secret)
-	w, err := request(a, (*admin.Client).RotateWebhook, protocol.WebhookRotateRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated)})
+	w, err := call(a, protocol.OpWebhookRotate, protocol.WebhookRotateRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated)})
 	if err != nil {
 		return err
 	}
@@ -202,7 +176,7 @@ func (c *webhookRotateCmd) Run(a *app) error {
 type webhookRmCmd struct{ webhookNamed }
 
 func (c *webhookRmCmd) Run(a *app) error {
-	_, err := request(a, (*admin.Client).RemoveWebhook, protocol.WebhookRequest{Name: c.Name})
+	_, err := call(a, protocol.OpWebhookRemove, protocol.WebhookRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}

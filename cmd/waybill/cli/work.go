@@ -26,8 +26,19 @@ type handlerFlags struct {
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
 	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running handlers to finish at shutdown. Unfinished messages are requeued without consuming an attempt. Default 25s."`
 
-	connection      []client.Option // client options that the command adds to those from the flags above
-	printsExecution bool            // the messages come from several executions
+	Namespace string      `default:"default" help:"Namespace that qualifies the worker name (--name) and its function id. After a crash, an observer needs the same name and namespace to reclaim its --id." placeholder:"NAMESPACE"`
+	Options   optionFlags `embed:"" group:"options"`
+
+	printsExecution bool // the messages come from several executions
+}
+
+// connect returns the client of a worker.
+func (c *handlerFlags) connect(a *app) (*client.Client, error) {
+	opts := []client.Option{client.Namespace(c.Namespace), client.DrainTimeout(c.DrainTimeout)}
+	if c.Name != "" {
+		opts = append(opts, client.Name(c.Name))
+	}
+	return a.client(opts...)
 }
 
 // subscribeFunc registers h as a subscription of cl.
@@ -36,11 +47,7 @@ type subscribeFunc func(ctx context.Context, cl *client.Client, h client.Handler
 // run handles messages until Ctrl-C or until --count is reached. activity describes the
 // subscription in the startup message.
 func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) error {
-	opts := append(slices.Clip(c.connection), client.DrainTimeout(c.DrainTimeout))
-	if c.Name != "" {
-		opts = append(opts, client.Name(c.Name))
-	}
-	cl, err := a.client(opts...)
+	cl, err := c.connect(a)
 	if err != nil {
 		return err
 	}
@@ -74,18 +81,16 @@ func (a *app) runWorker(ctx context.Context, cl *client.Client) error {
 	return cmp.Or(refusal, cl.Close(ending))
 }
 
-func (c *handlerFlags) options(timeoutMs int64) []client.WorkOption {
-	var opts []client.WorkOption
+func (c *handlerFlags) workOptions() ([]client.WorkOption, error) {
+	queue, err := c.Options.parse()
+	opts := []client.WorkOption{client.Options(queue)}
 	if c.Concurrency != nil {
 		opts = append(opts, client.Concurrency(*c.Concurrency))
-	}
-	if timeoutMs != 0 {
-		opts = append(opts, client.Timeout(durationFromMs(timeoutMs)))
 	}
 	if c.Name != "" {
 		opts = append(opts, client.Name(c.Name))
 	}
-	return opts
+	return opts, err
 }
 
 func (c *handlerFlags) handler(a *app) client.Handler {
@@ -105,68 +110,30 @@ func (c *handlerFlags) handler(a *app) client.Handler {
 	}
 }
 
-// retryFlags configure retries. Omitted flags inherit from the queue or its broker.
-type retryFlags struct {
-	MaxRetries *int   `help:"Failed deliveries before a message is dead-lettered. Default: the queue's setting, initially 3 or the broker's default." placeholder:"N"`
-	BackoffMs  *int64 `aliases:"backoff" help:"Delay before the second attempt in milliseconds. Default: the queue's setting, initially 1000." placeholder:"MS"`
-	backoffFlags
-}
-
-func (c *retryFlags) options() []client.WorkOption {
-	opts := c.workOptions()
-	if c.MaxRetries != nil {
-		opts = append(opts, client.MaxRetries(*c.MaxRetries))
-	}
-	if c.BackoffMs != nil {
-		opts = append(opts, client.Backoff(durationFromMs(*c.BackoffMs)))
-	}
-	return opts
-}
-
-// orderFlags configure FIFO order and priorities.
-type orderFlags struct {
-	FIFO         *bool   `negatable:"" help:"Handle the messages of each group in order, one at a time. A failed message blocks its group until it is retried. Messages without a group form one group. Default: the queue stays FIFO or unordered, as it is now."`
-	OnDeadLetter *string `name:"on-dead-letter" enum:"continue,block,divert" placeholder:"ACTION" help:"With --fifo, the action when a message is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default: the queue's setting, initially continue."`
-	MaxPriority  int     `name:"max-priority" help:"Enable priorities up to this value; higher priorities are capped to it. Default: the queue's setting, initially no priorities." placeholder:"1-255"`
-}
-
-func (c *orderFlags) options() []client.WorkOption {
-	var opts []client.WorkOption
-	switch {
-	case c.FIFO == nil:
-	case *c.FIFO:
-		opts = append(opts, client.FIFO())
-	default:
-		opts = append(opts, client.Concurrent())
-	}
-	if c.OnDeadLetter != nil {
-		opts = append(opts, client.OnDeadLetter(protocol.OnDeadLetter(*c.OnDeadLetter)))
-	}
-	if c.MaxPriority != 0 {
-		opts = append(opts, client.MaxPriority(c.MaxPriority))
-	}
-	return opts
-}
-
 type workCmd struct {
-	queueArgs
-	AllExecutions bool `help:"Consume a route in every execution, including future ones, taking turns between them. The only argument is then the route, and --concurrency (default 10) applies to all executions together."`
+	Queue         string `arg:"" optional:"" help:"Queue, as EXECUTION/ROUTE or /queue/EXECUTION/ROUTE. EXECUTION is the id of one run of a pipeline, and ROUTE names a queue within that run. The route may also be a separate argument."`
+	Route         string `arg:"" optional:"" help:"Name of the queue within the execution, such as parse. Omit it if the first argument includes the route."`
+	AllExecutions bool   `help:"Consume a route in every execution, including future ones, taking turns between them. The only argument is then the route, and --concurrency (default 10) applies to all executions together."`
+	Function      string `help:"Instead of consuming a queue, handle the calls and jobs of the function with this id, such as text::upper. The stdout of --exec is the function's output." placeholder:"FUNCTION"`
 	handlerFlags
-	retryFlags
-	orderFlags
-	rateFlags
-	TimeoutMs int64 `default:"1800000" help:"Timeout of one attempt in milliseconds. Default 1800000."`
 }
 
 func (c *workCmd) Run(a *app) error {
-	if c.GroupRateLimit.IsLimited() && (c.FIFO == nil || !*c.FIFO) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--group-rate-limit requires --fifo, because only FIFO queues have message groups: add --fifo, or use --rate-limit for the whole queue")
+	if (c.Queue == "") == (c.Function == "") {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "specify either a queue, as EXECUTION/ROUTE, or --function")
 	}
-	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options(), c.rateFlags.options())
+	if c.Function != "" {
+		return c.serve(a)
+	}
+	opts, err := c.workOptions()
+	if err != nil {
+		return err
+	}
 	if c.AllExecutions {
 		return c.runAll(a, opts)
 	}
-	execution, route, err := c.parse(nil)
+	args := queueArgs{c.Queue, c.Route}
+	execution, route, err := args.parse(nil)
 	if err != nil {
 		return err
 	}

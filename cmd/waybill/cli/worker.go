@@ -8,7 +8,8 @@ import (
 )
 
 type workerCmd struct {
-	Ls workerLsCmd `cmd:"" help:"List workers with their queues and functions."`
+	Ls            workerLsCmd       `cmd:"" help:"List workers with their queues and functions."`
+	Subscriptions subscriptionLsCmd `cmd:"" help:"List subscriptions with their delivery options."`
 }
 
 type workerLsCmd struct{ watchFlags }
@@ -16,7 +17,7 @@ type workerLsCmd struct{ watchFlags }
 func (c *workerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (*workerLsCmd) list(a *app) error {
-	workers, err := longRequest(a, (*admin.Client).AllWorkers, protocol.WorkersRequest{})
+	workers, err := longRequest(a, admin.AllWorkers, protocol.WorkersRequest{})
 	if err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func TestMesh_StopsAtNewerLevelAndThenChangesNoFile(t *testing.T) {
 	m := mustStart(t, up.Options{Shards: 1})
 	js := raiseLevel(t, m.NATS())
 	// The request makes every instance read the level now, instead of within 10 s.
-	_, err := mesh.Request[protocol.UpgradeStatus](meshtest.Context(t), js.Conn(), protocol.SubjectUpgradeStatus, protocol.Empty{})
+	_, err := mesh.Request[protocol.UpgradeStatus](meshtest.Context(t), js.Conn(), protocol.OpUpgradeStatus.Subject, protocol.Empty{})
 	requireNil(t, err)
 	meshtest.Eventually(t, "the level in the data directory", func() bool {
 		text, _ := os.ReadFile(filepath.Join(m.Data(), "format-level"))

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -14,10 +15,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/backup"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
@@ -167,7 +166,7 @@ func (m *Mesh) await(ctx context.Context, step func() error) error {
 // configure reads the stored settings that the remaining services need at startup.
 func (m *Mesh) configure(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
-		stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
+		stored, err := mesh.Call(ctx, nc, protocol.OpConfig, protocol.ConfigRequest{})
 		m.inMemory = config.BuiltinOf(stored.Config.Adapter).InMemory()
 		m.hasRemote = stored.Config.Adapter.Name != protocol.BrokerBuiltin || len(stored.Config.Brokers) > 0
 		return err
@@ -202,7 +201,8 @@ const (
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		for nextLog := time.Now().Add(readyLogInterval); ; {
-			replies, err := admin.New(nc).Ready(ctx, readyPollInterval)
+			// notReadyReason reports the missing services.
+			replies, _, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{}, mesh.AtLeast[protocol.Ready](math.MaxInt, readyPollInterval))
 			if err != nil {
 				return err
 			}

@@ -19,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -36,7 +38,7 @@ type Mesh struct {
 	NATS, HTTP string
 
 	t     testing.TB
-	admin *admin.Client
+	admin *nats.Conn
 }
 
 // Start starts a mesh on the builtin broker and returns when it is ready. The mesh has two shards,
@@ -62,7 +64,7 @@ func Start(t testing.TB, configure ...func(*up.Options)) *Mesh {
 		t.Fatalf("waybilltest: failed to connect to the mesh: %v", err)
 	}
 	t.Cleanup(nc.Close)
-	return &Mesh{NATS: running.NATS(), HTTP: running.HTTP(), t: t, admin: admin.New(nc)}
+	return &Mesh{NATS: running.NATS(), HTTP: running.HTTP(), t: t, admin: nc}
 }
 
 // Connect returns a new client that is closed when the test ends. Handlers that still run at that
@@ -87,7 +89,7 @@ func (m *Mesh) AwaitDeadLetters(n int) []protocol.DeadLetter {
 	poll := time.NewTicker(10 * time.Millisecond)
 	defer poll.Stop()
 	for {
-		page, err := m.admin.DeadLetters(ctx, admin.DeadLetterQuery{Payloads: math.MaxInt})
+		page, err := admin.DeadLetters(ctx, m.admin, admin.DeadLetterQuery{Payloads: math.MaxInt})
 		if err == nil && len(page.DeadLetters) >= n {
 			return page.DeadLetters
 		}

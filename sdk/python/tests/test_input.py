@@ -42,7 +42,7 @@ class InputTest(unittest.TestCase):
         self.assert_fails("INVALID_NAME", waybill.Queue, "PY.v2", "tasks")
 
     def test_observer_options_are_encoded(self):
-        options = dict(consumer_group="g", backoff=0.07, timeout=1.5, retention=90, serial=True, initial_delay=0)
+        options = dict(consumer_group="g", backoff=0.07, timeout=1.5, retention=90, serial=True, delay=0)
         options["filter"] = {"input.a": {"$eq": 1}}
         self.assertEqual(
             _options.subscription_spec("observe", options, topic="t"),
@@ -54,12 +54,14 @@ class InputTest(unittest.TestCase):
                 "timeout_ms": 1500,
                 "retention": "90000ms",
                 "type": "fifo",
-                "queue_config": {"type": "fifo", "delay_seconds": 0},
+                "serial": True,
+                "delay_ms": 0,
                 "filters": {"input.a": {"$eq": 1}},
             },
         )
-        self.assertEqual(_options.subscription_spec("work", {"fifo": False}), {"kind": "work", "type": "concurrent"})
-        self.assertEqual(_options.queue_config({"group_field": "id"}), {"message_group_field": "id", "type": "fifo"})
+        self.assertEqual(_options.subscription_spec("work", {"type": "concurrent"}), {"kind": "work", "type": "concurrent"})
+        patch = _options.option_patch({"group_field": "id"}, ["delay"])
+        self.assertEqual(patch, {"group_field": "id", "type": "fifo", "delay_ms": None})
 
     def test_invalid_options_are_rejected(self):
         for kind, options in [
@@ -69,7 +71,7 @@ class InputTest(unittest.TestCase):
             ("work", {"timeout": 0}),
             ("work", {"backoff": float("nan")}),
             ("listen", {"backoff": 1}),
-            ("observe", {"fifo": False, "serial": True}),
+            ("observe", {"type": "concurrent", "serial": True}),
             ("observe", {"retention": "1h"}),
         ]:
             self.assert_fails("INVALID_ARGS", _options.subscription_spec, kind, options)

@@ -22,17 +22,18 @@ import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "./names.js";
 import {
   type ConnectOptions,
+  type DefineOptions,
+  encodeQueueOptions,
   type EnqueueOptions,
   type HandleOptions,
   type ListenOptions,
   type ObserveFunctionOptions,
   type ObserveOptions,
   type PublishOptions,
-  type QueueConfig,
+  type QueueOptions,
   type RequestOptions,
   type StopOptions,
   type WorkOptions,
-  queueDefinition,
   rules,
   subscriptionSpec,
 } from "./options.js";
@@ -184,18 +185,20 @@ export class Client {
   }
 
   /**
-   * Creates or updates a named queue, and resolves with whether its definition changed. Every named queue except
+   * Sets options of a queue, and resolves with whether any has changed. `queue` is a named queue, `EXECUTION/ROUTE`
+   * (with `*` as the execution for all of them), `TOPIC::observer:ID` or `TOPIC::@GROUP`. Every named queue except
    * `default` must be defined before use.
    *
-   * @throws CONFLICT if the queue was changed concurrently or has a different `maxPriority`.
+   * @throws CONFLICT if a registered worker has set another ordering, or a named queue has another `maxPriority`.
    */
-  async define(queue: string, config: QueueConfig = {}, options: RequestOptions = {}): Promise<boolean> {
-    checkOptions("the queue's config", config, rules.define);
-    checkOptions("define", options, rules.request);
+  async define(queue: string, config: QueueOptions = {}, options: DefineOptions = {}): Promise<boolean> {
+    checkOptions("the queue's config", config, rules.queue);
+    checkOptions("define", options, rules.define);
+    if (!/[/:]/.test(queue)) checkName("queue", queue); // the registry validates the other forms
     const connection = this.#connection;
-    const request = { queue: checkName("queue", queue), config: queueDefinition(config) };
+    const request = { queue, options: encodeQueueOptions(config, options.reset) };
     const limit = limitOf(options.timeoutMs ?? connection.defaultTimeoutMs, options.signal);
-    const action = `define the named queue ${queue}`;
+    const action = `define the queue ${queue}`;
     const reply = await requestService<{ changed: boolean; warnings?: string[] }>(
       connection,
       "registry.define",

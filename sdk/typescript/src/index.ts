@@ -9,8 +9,8 @@ export { job, queue, topic } from "./message.js";
 export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";
 export type {
   AbortOptions,
-  BackoffOptions,
   ConnectOptions,
+  DefineOptions,
   EnqueueOptions,
   HandleOptions,
   ListenOptions,
@@ -18,8 +18,7 @@ export type {
   ObserveOptions,
   OnDeadLetter,
   PublishOptions,
-  QueueConfig,
-  RateLimitOptions,
+  QueueOptions,
   RequestOptions,
   StopOptions,
   SubscriptionOptions,

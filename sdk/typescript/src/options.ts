@@ -57,35 +57,40 @@ export interface EnqueueOptions extends PublishOptions {
 export type OnDeadLetter = "continue" | "block" | "divert";
 
 /**
- * The options of every subscription. A queue stores its ordering and retry options, and an omitted one keeps its value.
+ * The options of any kind of queue, for `define`, `work` and `observe`. An omitted option keeps the value that the
+ * queue has stored. See docs/reference/queue-options.md.
  */
-export interface SubscriptionOptions {
-  /** The name in listings. The default is the route or topic. */
-  name?: string | undefined;
-  /** Limits the deliveries that this client handles at once, up to 65,536. 0 pauses delivery. The default is 10. */
-  concurrency?: number | undefined;
-  /** Limits one attempt, in milliseconds. The default is 30 minutes, or 30 s for an observer. */
-  timeoutMs?: number | undefined;
-  /** true delivers each group's messages in order, one at a time. false turns that off for the queue. */
-  fifo?: boolean | undefined;
+export interface QueueOptions {
+  /** `fifo` delivers each group's messages in order, one at a time. The default is `concurrent`. */
+  type?: "concurrent" | "fifo" | undefined;
+  /** Enables FIFO order, and takes each message's group from this field of its JSON payload. */
+  groupField?: string | undefined;
+  /**
+   * Enables FIFO order. true treats all messages as one group, which is the default of a FIFO observer. false uses the
+   * publishers' groups.
+   */
+  serial?: boolean | undefined;
   /** Applies to a FIFO queue. The default is `continue`. */
   onDeadLetter?: OnDeadLetter | undefined;
   /** 1 to 255 enables priorities, and higher priorities count as this value. A FIFO queue has no priorities. */
   maxPriority?: number | undefined;
-  /** Stops waiting for the registration. It has no effect once the subscription is registered; use `stop` then. */
-  signal?: AbortSignal | undefined;
-}
-
-/** The rate limits of a queue. The queue stores them, and they apply across all of its workers. */
-export interface RateLimitOptions {
+  /** Takes each message's priority from this field of its JSON payload. Observers cannot have it. */
+  priorityField?: string | undefined;
+  /** Limits the deliveries in flight across all workers. The default is 10 for a named queue, and otherwise none. */
+  queueConcurrency?: number | undefined;
   /** The most deliveries, including retries, that start in any period, such as `100/1m`. `none` removes the limit. */
   rateLimit?: string | undefined;
   /** Like `rateLimit`, for each message group. It requires FIFO order. */
   groupRateLimit?: string | undefined;
-}
-
-/** The delays between the attempts of a message. */
-export interface BackoffOptions {
+  /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
+  delayMs?: number | undefined;
+  /**
+   * Limits one attempt, in milliseconds. The default is 30 minutes, or 30 s for an observer. A subscription's value
+   * applies only to its own deliveries.
+   */
+  timeoutMs?: number | undefined;
+  /** The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3. */
+  maxRetries?: number | undefined;
   /** The delay before the second attempt, in milliseconds. The default is 1 s. */
   backoffMs?: number | undefined;
   /** How the delay grows from `backoffMs`. The default is `exponential`, which doubles it with each attempt. */
@@ -94,12 +99,29 @@ export interface BackoffOptions {
   backoffMaxMs?: number | undefined;
   /** Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`. */
   backoffJitter?: "none" | "equal" | "full" | undefined;
+  /**
+   * How long an observer's queue keeps receiving its topic without a subscriber, in milliseconds: up to one year, or
+   * Infinity. The default is 30 s on the builtin broker, and unlimited on other durable brokers.
+   */
+  retentionMs?: number | undefined;
 }
 
-export interface WorkOptions extends SubscriptionOptions, BackoffOptions, RateLimitOptions {
-  /** The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3. */
-  maxRetries?: number | undefined;
+export interface DefineOptions extends RequestOptions {
+  /** The queue options whose defaults are restored. */
+  reset?: readonly (keyof QueueOptions)[] | undefined;
 }
+
+/** The options of every subscription. */
+export interface SubscriptionOptions extends Pick<QueueOptions, "type" | "onDeadLetter" | "maxPriority" | "timeoutMs"> {
+  /** The name in listings. The default is the route or topic. */
+  name?: string | undefined;
+  /** Limits the deliveries that this client handles at once, up to 65,536. 0 pauses delivery. The default is 10. */
+  concurrency?: number | undefined;
+  /** Stops waiting for the registration. It has no effect once the subscription is registered; use `stop` then. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface WorkOptions extends SubscriptionOptions, QueueOptions {}
 
 export interface ListenOptions extends SubscriptionOptions {
   /** Assigns the subscription to an execution in listings. It still receives all messages of the topic. */
@@ -116,19 +138,6 @@ export interface ObserveOptions extends WorkOptions, ListenOptions {
   consumerGroup?: string | undefined;
   /** Delivers only the matching messages, such as `{ "input.total": { $gte: 100 } }`; see docs/reference/filters.md. */
   filter?: Readonly<Record<string, unknown>> | undefined;
-  /** Delivers all messages one at a time, in publish order and regardless of their groups. */
-  serial?: boolean | undefined;
-  /** Enables FIFO order, and takes each message's group from this field of its JSON payload. */
-  groupField?: string | undefined;
-  /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
-  initialDelayMs?: number | undefined;
-  /** Fails a delivery that is not settled within this many milliseconds, if that is shorter than `timeoutMs`. */
-  visibilityTimeoutMs?: number | undefined;
-  /**
-   * How long the queue keeps receiving the topic without a subscriber, in milliseconds: up to one year, or Infinity.
-   * The default is 30 s on the builtin broker, and unlimited on other durable brokers.
-   */
-  retentionMs?: number | undefined;
 }
 
 export interface ObserveFunctionOptions extends ObserveOptions {
@@ -143,60 +152,43 @@ export interface HandleOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** Configures a named queue. An omitted field keeps the queue's current value. */
-export interface QueueConfig extends BackoffOptions, RateLimitOptions {
-  /** Only needed, as false, to turn FIFO order off again. */
-  fifo?: boolean | undefined;
-  /** Enables FIFO order. It names the field of a job's input that holds its group. */
-  groupField?: string | undefined;
-  /** Applies to a FIFO queue. The default is `continue`. */
-  onDeadLetter?: OnDeadLetter | undefined;
-  /** Limits the jobs in flight across all workers, from 1 to 65,536. The default is 10. */
-  concurrency?: number | undefined;
-  /** The number of failed attempts, including the first, after which a job is dead-lettered. The default is 3. */
-  maxRetries?: number | undefined;
-  /** Limits one attempt, in milliseconds. The default is 30 minutes. */
-  timeoutMs?: number | undefined;
-  /** 1 to 255 enables priorities. It cannot be changed later. */
-  maxPriority?: number | undefined;
-  /** Names the field of a job's input that holds its priority. */
-  priorityField?: string | undefined;
-}
-
 const maxConcurrency = 65_536;
 const maxRetentionMs = 365 * 24 * 3600_000;
 
 const abort: is.Rules<AbortOptions> = { signal: is.signal };
 const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
 const publish: is.Rules<PublishOptions> = { ...messageRules, ...request };
-const retries = {
+const delivery = {
+  timeoutMs: is.duration,
+  type: is.oneOf("concurrent", "fifo"),
+  onDeadLetter: is.oneOf("continue", "block", "divert"),
+  maxPriority: is.integer(1, 255),
+};
+const queue: is.Rules<QueueOptions> = {
+  ...delivery,
+  groupField: is.text,
+  serial: is.flag,
+  priorityField: is.text,
+  queueConcurrency: is.integer(1, maxConcurrency),
+  rateLimit: is.rateLimit,
+  groupRateLimit: is.rateLimit,
+  delayMs: is.integer(0, is.maxScheduleMs),
   maxRetries: is.integer(1, 1_000_000),
   backoffMs: is.duration,
   backoffType: is.oneOf("exponential", "linear", "fixed"),
   backoffMaxMs: is.duration,
   backoffJitter: is.oneOf("none", "equal", "full"),
+  retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
 };
-const rateLimits = { rateLimit: is.rateLimit, groupRateLimit: is.rateLimit };
-const delivery = {
-  timeoutMs: is.duration,
-  fifo: is.flag,
-  onDeadLetter: is.oneOf("continue", "block", "divert"),
-  maxPriority: is.integer(1, 255),
-};
+const queueOptionNames = Object.keys(queue) as (keyof QueueOptions)[];
 const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...delivery, ...abort };
 const listen: is.Rules<ListenOptions> = { ...subscription, execution: is.name("execution") };
 const observe: is.Rules<ObserveOptions> = {
   ...listen,
-  ...retries,
-  ...rateLimits,
+  ...queue,
   observerId: is.name("observer"),
   consumerGroup: is.name("group"),
   filter: is.record,
-  serial: is.flag,
-  groupField: is.text,
-  initialDelayMs: is.integer(0, is.maxScheduleMs),
-  visibilityTimeoutMs: is.duration,
-  retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
 };
 
 /** @internal The rules for the options of each operation. */
@@ -219,76 +211,44 @@ export const rules = {
   } satisfies is.Rules<ConnectOptions>,
   message: { ...messageRules, to: destinationRule, data: () => {} },
   enqueue: { ...publish, namespace: is.name("namespace") } satisfies is.Rules<EnqueueOptions>,
-  work: { ...subscription, ...retries, ...rateLimits } satisfies is.Rules<WorkOptions>,
+  work: { ...subscription, ...queue } satisfies is.Rules<WorkOptions>,
   observeFunction: { ...observe, namespace: is.name("namespace") } satisfies is.Rules<ObserveFunctionOptions>,
   handle: { ...abort, concurrency: is.integer(1, maxConcurrency) } satisfies is.Rules<HandleOptions>,
+  queue,
   define: {
-    ...delivery,
-    ...retries,
-    ...rateLimits,
-    groupField: is.text,
-    concurrency: is.integer(1, maxConcurrency),
-    priorityField: is.text,
-  } satisfies is.Rules<QueueConfig>,
+    ...request,
+    reset: (value, option) => {
+      if (!Array.isArray(value)) throw invalidArgs(`${option} must be an array of queue option names`);
+      for (const name of value) is.oneOf(...queueOptionNames)(name, option);
+    },
+  } satisfies is.Rules<DefineOptions>,
 };
 
 /** @internal Returns the wire form of validated subscription options. JSON omits the undefined fields. */
 export function subscriptionSpec(o: ObserveOptions) {
-  const isFifo = wantsFifo(o.fifo, o.serial || o.groupField !== undefined);
-  const queueConfig = {
-    type: o.serial ? "fifo" : undefined,
-    message_group_field: o.groupField,
-    delay_seconds: o.initialDelayMs && o.initialDelayMs / 1000,
-    visibility_timeout: o.visibilityTimeoutMs && o.visibilityTimeoutMs / 1000,
-  };
   return {
     name: o.name,
     execution: o.execution,
     observer_id: o.observerId,
     group: o.consumerGroup,
     concurrency: o.concurrency,
-    max_retries: o.maxRetries,
-    backoff_ms: o.backoffMs,
-    backoff_type: o.backoffType,
-    backoff_max_ms: o.backoffMaxMs,
-    backoff_jitter: o.backoffJitter,
-    timeout_ms: o.timeoutMs,
-    type: isFifo === undefined ? undefined : isFifo ? "fifo" : "concurrent",
-    on_dead_letter: o.onDeadLetter,
-    max_priority: o.maxPriority,
-    rate_limit: o.rateLimit,
-    group_rate_limit: o.groupRateLimit,
     filters: o.filter && copyFilter(o.filter),
-    queue_config: Object.values(queueConfig).some((value) => value !== undefined) ? queueConfig : undefined,
-    retention: o.retentionMs === undefined ? undefined : o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`,
+    ...encodeQueueOptions(o),
   };
 }
 
-/** @internal Returns the wire form of a validated QueueConfig. */
-export function queueDefinition(config: QueueConfig) {
-  const isFifo = wantsFifo(config.fifo, config.groupField !== undefined);
-  return {
-    type: isFifo === undefined ? undefined : isFifo ? "fifo" : "standard",
-    message_group_field: config.groupField,
-    on_dead_letter: config.onDeadLetter,
-    concurrency: config.concurrency,
-    max_retries: config.maxRetries,
-    backoff_ms: config.backoffMs,
-    backoff_type: config.backoffType,
-    backoff_max_ms: config.backoffMaxMs,
-    backoff_jitter: config.backoffJitter,
-    timeout_ms: config.timeoutMs,
-    max_priority: config.maxPriority,
-    priority_field: config.priorityField,
-    rate_limit: config.rateLimit,
-    group_rate_limit: config.groupRateLimit,
-  };
-}
-
-function wantsFifo(fifo: boolean | undefined, isImplied: boolean): boolean | undefined {
-  if (isImplied && fifo === false)
-    throw invalidArgs("fifo is false, but serial or groupField requests FIFO order: remove one of them");
-  return isImplied || fifo;
+/** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
+export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []): { type?: unknown } {
+  const impliesFifo = o.serial !== undefined || o.groupField !== undefined;
+  if (impliesFifo && o.type === "concurrent")
+    throw invalidArgs("type is concurrent, but serial or groupField requests FIFO order: remove one of them");
+  const fields: Record<string, unknown> = {};
+  for (const name of queueOptionNames) {
+    const field = name === "retentionMs" ? "retention" : name.replace(/[A-Z]/g, "_$&").toLowerCase();
+    fields[field] = o[name] ?? (reset.includes(name) ? null : undefined);
+  }
+  if (o.retentionMs !== undefined) fields["retention"] = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
+  return impliesFifo ? { ...fields, type: "fifo" } : fields;
 }
 
 // JSON.stringify would drop an undefined operand or turn a RegExp into {}, and the filter would then match more

@@ -63,7 +63,7 @@ export async function exchange(connection: Connection, request: Request, limit: 
 /** Decodes the JSON reply of a service, and throws the error that it contains. */
 export function decodeReply<T>(msg: Msg, subject: string): T {
   if (isNoResponders(msg)) {
-    const remedy = "check `waybill stats` or run `waybill up`";
+    const remedy = "check `waybill mesh stats` or run `waybill up`";
     throw new WaybillError("UNAVAILABLE", `no service is available for ${subject} (${remedy})`);
   }
   let body: unknown;

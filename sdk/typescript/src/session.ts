@@ -169,8 +169,14 @@ export class Session implements Runtime {
       if (!isNoResponders(msg) && msg.json<{ known?: boolean }>().known === false && !this.#isRenewing) this.#renew();
     });
     serve("inflight", (msg) => this.#reportInFlight(msg));
+    serve("warn", (msg) => this.#warn(msg.string()));
     serve("cancel", (msg) => this.#onCancelSignal(msg));
     return (this.#probes = serve("probe", (msg) => msg.respond()));
+  }
+
+  #warn(warning: string): void {
+    if (!this.#warnings.has(warning)) this.connection.log.warn("registry warning", { warning });
+    this.#warnings.add(warning);
   }
 
   /** Runs task after the earlier ones, so that the registry receives registrations in order. */
@@ -256,10 +262,7 @@ export class Session implements Runtime {
       if (this.#deliveries) this.#tasks.add(connection.drain(this.#deliveries));
       this.#deliveries = connection.subscribe(reply.deliver, (msg) => this.#receive(msg));
     }
-    for (const warning of reply.warnings ?? []) {
-      if (!this.#warnings.has(warning)) connection.log.warn("registry warning", { warning });
-      this.#warnings.add(warning);
-    }
+    for (const warning of reply.warnings ?? []) this.#warn(warning);
     this.#keepaliveMs = reply.keepalive_ms || this.#keepaliveMs;
   }
 

@@ -9,7 +9,7 @@ import * as is from "./validate.js";
 
 /** A subscription to a route or topic. */
 export interface Worker {
-  /** The subscription's id, as shown by `waybill subscription ls`. */
+  /** The subscription's id, as shown by `waybill worker subscriptions`. */
   readonly id: string;
   /** The observer's id. It is undefined for other subscriptions, and for a consumer group member that set none. */
   readonly observerId: string | undefined;

@@ -37,12 +37,12 @@ test("unknown, misplaced and invalid options are rejected", () => {
     { observerId: "a" },
     { concurrency: -1 },
     { backoffMs: 0.5 },
-    { fifo: 1 },
+    { type: 1 },
     null,
   ]) {
     assert.throws(() => checkOptions("work", options, rules.work), { code: "INVALID_ARGS" }, JSON.stringify(options));
   }
-  assert.throws(() => subscriptionSpec({ fifo: false, serial: true }), { code: "INVALID_ARGS" });
+  assert.throws(() => subscriptionSpec({ type: "concurrent", serial: true }), { code: "INVALID_ARGS" });
   assert.throws(() => subscriptionSpec({ filter: { "input.a": { $eq: undefined } } }), { code: "INVALID_FILTER" });
 });
 
@@ -50,11 +50,13 @@ test("only the options that are set reach the wire", () => {
   const wire = (options: object) => JSON.parse(JSON.stringify(subscriptionSpec(options)));
   assert.deepEqual(wire({}), {});
   assert.deepEqual(
-    wire({ concurrency: 0, serial: true, initialDelayMs: 0, visibilityTimeoutMs: 1500, retentionMs: 0 }),
+    wire({ concurrency: 0, serial: true, delayMs: 0, timeoutMs: 1500, retentionMs: 0 }),
     {
       concurrency: 0,
       type: "fifo",
-      queue_config: { type: "fifo", delay_seconds: 0, visibility_timeout: 1.5 },
+      serial: true,
+      delay_ms: 0,
+      timeout_ms: 1500,
       retention: "0ms",
     },
   );

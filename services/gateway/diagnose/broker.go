@@ -16,7 +16,7 @@ const brokersTimeout = 5 * time.Second
 func remoteBrokers(ctx context.Context, o Options) []protocol.BrokerInfo {
 	ctx, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
-	all, err := admin.New(o.NC).Brokers(ctx, false)
+	all, err := admin.Brokers(ctx, o.NC, false)
 	if err != nil {
 		o.Logger.Warn("failed to list brokers", "error", err)
 	}

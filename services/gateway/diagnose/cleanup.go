@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -68,7 +69,7 @@ func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 // reused.
 func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
-		closed, err := admin.New(nc).CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+		closed, err := mesh.Call(ctx, nc, protocol.OpExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
 		if err != nil {
 			return err
 		}
@@ -81,7 +82,7 @@ func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 			return ctx.Err()
 		}
 	}
-	_, err := admin.New(nc).ReopenExecution(ctx, protocol.ExecutionReopenRequest{Execution: id})
+	_, err := mesh.Call(ctx, nc, protocol.OpExecutionReopen, protocol.ExecutionReopenRequest{Execution: id})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
@@ -96,13 +97,13 @@ func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
 		}
 	}
 	q := protocol.ExecutionsRequest{After: scope.DiagnosisPrefix}
-	if page, err := admin.New(nc).ClosedExecutions(ctx, q); err == nil {
+	if page, err := mesh.Call(ctx, nc, protocol.OpExecutions, q); err == nil {
 		for i := range page.Executions {
 			addIfAbandoned(page.Executions[i].Execution)
 		}
 	}
 	// Errors are ignored: a later run finds the executions on routers that do not respond now.
-	stored, _ := admin.New(nc).RouterExecutions(ctx, q)
+	stored, _ := admin.RouterExecutions(ctx, nc, q)
 	for i := range stored {
 		addIfAbandoned(stored[i].Execution)
 	}

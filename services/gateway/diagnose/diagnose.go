@@ -131,7 +131,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 func pausedQueues(ctx context.Context, o Options) []string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	names, err := admin.New(o.NC).PausedQueues(ctx)
+	names, err := admin.PausedQueues(ctx, o.NC)
 	if err != nil {
 		o.Logger.Warn("failed to list paused queues", "error", err)
 	}
@@ -142,7 +142,7 @@ func pausedQueues(ctx context.Context, o Options) []string {
 func stalledQueues(ctx context.Context, o Options) []admin.StalledQueue {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	all, err := admin.StalledQueues(ctx, admin.New(o.NC))
+	all, err := admin.StalledQueues(ctx, o.NC)
 	if err != nil {
 		o.Logger.Warn("failed to list stalled queues", "error", err)
 	}

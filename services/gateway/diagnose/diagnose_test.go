@@ -30,13 +30,13 @@ func fakeMesh(t *testing.T, document string, subscriptions ...protocol.Subscript
 	t.Helper()
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
-	meshtest.Reply(t, nc, protocol.SubjectStorage, protocol.Storage{Shards: map[string]int{"router": testShards}})
-	meshtest.Reply(t, nc, protocol.SubjectConfig, protocol.StoredConfig{Set: json.RawMessage(document), Placement: protocol.Placement{Adapter: protocol.BrokerBuiltin}})
+	meshtest.Reply(t, nc, protocol.OpStorage.Subject, protocol.Storage{Shards: map[string]int{"router": testShards}})
+	meshtest.Reply(t, nc, protocol.OpConfig.Subject, protocol.StoredConfig{Set: json.RawMessage(document), Placement: protocol.Placement{Adapter: protocol.BrokerBuiltin}})
 	var page protocol.SubscriptionsPage
 	for _, s := range subscriptions {
 		page.Subscriptions = append(page.Subscriptions, protocol.SubscriptionInfo{Subscription: s})
 	}
-	meshtest.Reply(t, nc, protocol.SubjectSubscription, page)
+	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, page)
 	return nc
 }
 
@@ -101,11 +101,11 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	nc := fakeMesh(t, `{}`)
 	old := time.Now().Add(-2 * abandonedAge)
 	closed, stored, own := newName(old)+"-0", newName(old)+"-1", NewExecution()
-	meshtest.Reply(t, nc, protocol.SubjectExecutions, protocol.ExecutionsPage{Executions: []protocol.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
-	meshtest.Reply(t, nc, protocol.SubjectRouterExecutions, protocol.ExecutionCountsPage{Executions: []protocol.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
+	meshtest.Reply(t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsPage{Executions: []protocol.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
+	meshtest.Reply(t, nc, protocol.OpRouterExecutions.Subject, protocol.ExecutionCountsPage{Executions: []protocol.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
 	var mu sync.Mutex
 	purges := map[string]int{}
-	meshtest.Respond(t, nc, protocol.SubjectExecutionClose, func(q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+	meshtest.Respond(t, nc, protocol.OpExecutionClose.Subject, func(q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		purges[q.Execution]++
@@ -114,7 +114,7 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 		}
 		return protocol.Execution{State: protocol.ExecutionDeleted}, nil
 	})
-	reopened := meshtest.Record[protocol.ExecutionReopenRequest](t, nc, protocol.SubjectExecutionReopen, protocol.Empty{})
+	reopened := meshtest.Record[protocol.ExecutionReopenRequest](t, nc, protocol.OpExecutionReopen.Subject, protocol.Empty{})
 
 	down, brokerDown := protocol.Errorf(protocol.CodeUnavailable, "down"), NewExecution()
 	probes := []*probe{

@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -54,7 +55,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if !nc.IsConnected() {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable, so no messages can be delivered: check that it is running")
 	}
-	storage, err := admin.New(nc).Storage(ctx, protocol.StorageRequest{})
+	storage, err := mesh.Call(ctx, nc, protocol.OpStorage, protocol.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +63,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if found.total == 0 {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router service has never been started on this NATS server")
 	}
-	stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
+	stored, err := mesh.Call(ctx, nc, protocol.OpConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +74,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if err := found.addNamedQueues(stored.Set); err != nil {
 		return nil, err
 	}
-	subscriptions, err := admin.New(nc).AllSubscriptions(ctx, protocol.SubscriptionsRequest{Effective: true})
+	subscriptions, err := admin.AllSubscriptions(ctx, nc, protocol.SubscriptionsRequest{Effective: true})
 	if err != nil {
 		return nil, err
 	}

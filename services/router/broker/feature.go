@@ -69,7 +69,7 @@ func RequiredFeatures(sub *protocol.Subscription) []Feature {
 	if sub.MaxRetries > 1 {
 		required = append(required, FeatureRetries)
 	}
-	if sub.DelayMs > 0 {
+	if sub.DelayMs.Value > 0 {
 		required = append(required, FeatureScheduling)
 	}
 	if sub.MaxRetries != 1 && hasCustomBackoff(sub) {
@@ -85,7 +85,7 @@ func RequiredFeatures(sub *protocol.Subscription) []Feature {
 }
 
 // hasCustomBackoff reports whether sub sets a backoff that a broker with one fixed delay cannot provide.
-// Version 0.1.0 accepted any backoff type from an observer, so that option only causes a warning; see
+// The queue_config of an observer accepts any backoff type, so that option only causes a warning; see
 // IgnoresBackoffType.
 func hasCustomBackoff(sub *protocol.Subscription) bool {
 	grows := sub.BackoffType != "" && sub.BackoffType != protocol.BackoffFixed && scope.SubscribedTopic(sub.Queue) == ""

@@ -47,7 +47,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 type incident struct {
 	*harness.Mesh
 
-	admin *admin.Client
+	admin *nats.Conn
 	size  int
 }
 
@@ -84,7 +84,7 @@ func (in *incident) connect(b *testing.B) {
 	nc, err := nats.Connect(in.URL, nats.NoReconnect())
 	check(b, err)
 	b.Cleanup(nc.Close)
-	in.admin = admin.New(nc)
+	in.admin = nc
 }
 
 func check(b *testing.B, err error) {
@@ -95,7 +95,7 @@ func check(b *testing.B, err error) {
 }
 
 func (in *incident) count(b *testing.B, selector protocol.DLQSelector) int64 {
-	reply, err := in.admin.DeadLetterCauses(b.Context(), protocol.DLQCausesRequest{Selector: selector})
+	reply, err := admin.DeadLetterCauses(b.Context(), in.admin, protocol.DLQCausesRequest{Selector: selector})
 	check(b, err)
 	return reply.Total
 }
@@ -107,7 +107,7 @@ func BenchmarkIncident(b *testing.B) {
 	causes := func(b *testing.B, in *incident) { in.count(b, protocol.DLQSelector{}) }
 	firstPage := func(b *testing.B, in *incident) {
 		cause := triage.CauseOf(protocol.ReasonRejected, fmt.Sprintf(errorFormats[1], "1"))
-		page, err := in.admin.SearchDeadLetters(b.Context(), protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: cause.String()}})
+		page, err := admin.SearchDeadLetters(b.Context(), in.admin, protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: cause.String()}})
 		if err != nil || len(page.DeadLetters) != triage.DefaultPage {
 			b.Fatalf("got %d dead letters and %v, want a full page", len(page.DeadLetters), err)
 		}
@@ -123,7 +123,7 @@ func BenchmarkIncident(b *testing.B) {
 	})
 	b.Run("export", func(b *testing.B) {
 		large.stream(b, func() {
-			if n, err := large.admin.ExportDeadLetters(b.Context(), protocol.DLQSelector{}, io.Discard); err != nil || n != int64(large.size) {
+			if n, err := admin.ExportDeadLetters(b.Context(), large.admin, protocol.DLQSelector{}, io.Discard); err != nil || n != int64(large.size) {
 				b.Fatalf("exported %d dead letters with the error %v, want %d", n, err, large.size)
 			}
 		})

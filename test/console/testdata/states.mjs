@@ -62,7 +62,7 @@ await run(async (page) => {
   await page.getByText('The gateway is unreachable').waitFor({ state: 'detached' });
 
   await page.goto(`${process.env.LEVEL_1_URL}/#/dead-letters`);
-  await see(page, 'waybill upgrade finalize');
+  await see(page, 'waybill mesh upgrade finalize');
   await inspect(page, 'state-unsupported');
   await page.getByRole('link', { name: 'pending upgrades' }).click();
   await see(page, 'from format level 1 to');

@@ -103,12 +103,12 @@ func (s *Site) NewCredential(t testing.TB, name string) (User, protocol.Credenti
 func (s *Site) AddUser(t testing.TB, name string, role protocol.Role, restrictions protocol.Restrictions) User {
 	t.Helper()
 	u, credential := s.NewCredential(t, name)
-	s.AsAdmin(t, protocol.SubjectUserAdd, protocol.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
+	s.AsAdmin(t, protocol.OpUserAdd.Subject, protocol.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
 	return u
 }
 
 // AsAdmin sends a request as Admin and discards the reply. The subject is in its plain form, such as
-// protocol.SubjectUserRemove.
+// protocol.OpUserRemove.Subject.
 func (s *Site) AsAdmin(t testing.TB, subject string, request any) {
 	t.Helper()
 	nc := s.Connect(t, s.Admin)

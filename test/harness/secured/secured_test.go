@@ -14,6 +14,6 @@ func TestMesh_DisconnectsRemovedUser(t *testing.T) {
 	m := secured.Start(t)
 	alice := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
 	nc := m.Connect(t, alice, nats.NoReconnect())
-	m.AsAdmin(t, protocol.SubjectUserRemove, protocol.UserRemoveRequest{Name: alice.Name})
+	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: alice.Name})
 	meshtest.Eventually(t, "the connection of the removed user is closed", nc.IsClosed)
 }

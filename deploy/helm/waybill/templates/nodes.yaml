@@ -79,7 +79,7 @@ spec:
             {{- end }}
           # /readyz also fails while any shard has no owner, which would remove every node from the Service.
           readinessProbe:
-            exec: {command: [waybill, ready, --nats-only]}
+            exec: {command: [waybill, mesh, ready, --nats-only]}
             periodSeconds: 5
             timeoutSeconds: 15
           {{- if $combined }}{{ include "waybill.httpProbes" . | nindent 10 }}{{ end }}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import signal
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
@@ -139,13 +139,18 @@ class Client:
         """
         return await self.publish(Job(queue, self._core.namespace, function), data, timeout=timeout, **options)
 
-    async def define(self, queue: str, **options: Unpack[QueueOptions]) -> bool:
-        """Create or update a named queue, and report whether its definition has changed.
+    async def define(self, queue: str, *, reset: Collection[str] = (), **options: Unpack[QueueOptions]) -> bool:
+        """Set options of a queue, restore the defaults of those in `reset`, and report whether any has changed.
 
-        Raises CONFLICT if the queue was changed concurrently or has a different `max_priority`.
+        `queue` is a named queue, which is created if necessary, `EXECUTION/ROUTE`, `*/ROUTE` for the route in all
+        executions, `TOPIC::observer:ID` or `TOPIC::@GROUP`.
+
+        Raises CONFLICT if a registered worker has set another ordering, or a named queue has another `max_priority`.
         """
-        request = {"queue": _names.QUEUE.check(queue), "config": _options.queue_config(options)}
-        connection, action = self._core.connection, f"define the named queue {queue}"
+        if not isinstance(queue, str) or not {"/", ":"} & set(queue):  # the registry validates the other forms
+            _names.QUEUE.check(queue)
+        request = {"queue": queue, "options": _options.option_patch(options, reset)}
+        connection, action = self._core.connection, f"define the queue {queue}"
         reply = await self._waiter.result(
             self._core.submit(lambda: connection.request("registry.define", request, action))
         )
@@ -173,8 +178,7 @@ class Client:
         """Consume a route in every present and future execution that the client's user may use.
 
         The executions take turns, and `concurrency` (default 10) applies to all of them together. Publish follow-up
-        messages with `client.scoped(delivery.execution)`. In addition to the errors of `work`, it raises UNSUPPORTED
-        if the mesh is too old.
+        messages with `client.scoped(delivery.execution)`. It raises the errors of `work`.
         """
         route = _names.bare_route(route)
         spec = _options.subscription_spec("work", options, route=route)
@@ -347,7 +351,7 @@ class Worker:
         self._client = client
         self._consumer = consumer
         self.id = consumer.id
-        """The subscription id, as `waybill subscription ls` shows it."""
+        """The subscription id, as `waybill worker subscriptions` shows it."""
         self.observer_id: str | None = consumer.spec.get("observer_id")
 
     async def stop(self) -> None:

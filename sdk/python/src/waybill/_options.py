@@ -1,4 +1,4 @@
-"""The options of clients, subscriptions and named queues, and their wire form."""
+"""The options of clients, subscriptions and queues, and their wire form."""
 
 from __future__ import annotations
 
@@ -38,29 +38,42 @@ class ConnectOptions(TypedDict, total=False):
     """The provider of the client's spans. The default is OpenTelemetry's global provider."""
 
 
-class _SubscriptionOptions(TypedDict, total=False):
-    name: str
-    """The name in listings. The default is the route or topic."""
-    concurrency: int
-    """The maximum number of running handlers, up to 65,536. The default is 10, and 0 pauses the subscription."""
-    timeout: float
-    """The seconds allowed for one attempt. The default is 1,800, or 30 for an observer."""
-    fifo: bool
-    """True delivers each message group in order, one at a time. False turns a stored FIFO order off."""
+class _DeliveryOptions(TypedDict, total=False):
+    type: Literal["concurrent", "fifo"]
+    """`fifo` delivers each message group in order, one at a time. The default is `concurrent`."""
     on_dead_letter: OnDeadLetter
     """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
     max_priority: int
-    """1 to 255 enables priorities."""
+    """1 to 255 enables priorities. A named queue cannot change it later."""
+    timeout: float
+    """The seconds allowed for one attempt. The default is 1,800, or 30 for an observer. A subscription's value applies
+    only to its own deliveries."""
 
 
-class ListenOptions(_SubscriptionOptions, total=False):
-    """The options of `listen`."""
+class QueueOptions(_DeliveryOptions, total=False):
+    """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
 
-    execution: str
-    """An execution under which the subscription is listed. It does not affect which messages arrive."""
+    An omitted option keeps the value that the queue has stored.
+    """
 
-
-class _BackoffOptions(TypedDict, total=False):
+    group_field: str
+    """Enables FIFO order, and takes each message's group from this field of its JSON payload."""
+    serial: bool
+    """Enables FIFO order. True treats all messages as one group, which is the default of a FIFO observer. False uses
+    the publishers' groups."""
+    priority_field: str
+    """Takes each message's priority from this field of its JSON payload. Observers cannot have it."""
+    queue_concurrency: int
+    """The most deliveries in flight across all workers. The default is 10 for a named queue, and otherwise no limit."""
+    rate_limit: str
+    """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. `none`
+    removes the limit."""
+    group_rate_limit: str
+    """Like `rate_limit`, for each message group. It requires FIFO order."""
+    delay: float
+    """The seconds between a publish and its first delivery. The default is 0."""
+    max_retries: int
+    """The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3."""
     backoff: float
     """The seconds before the second attempt. The default is 1."""
     backoff_type: Literal["exponential", "linear", "fixed"]
@@ -69,18 +82,27 @@ class _BackoffOptions(TypedDict, total=False):
     """The maximum retry delay in seconds, at least `backoff`. The default is 3,600, or `backoff` if that is longer."""
     backoff_jitter: Literal["none", "equal", "full"]
     """Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`."""
+    retention: float | Literal["forever"]
+    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
+    the broker, and is 30 on builtin."""
 
 
-class WorkOptions(_SubscriptionOptions, _BackoffOptions, total=False):
-    """The options of `work`. An omitted ordering or retry option keeps the value that the queue has stored."""
+class _SubscriptionOptions(TypedDict, total=False):
+    name: str
+    """The name in listings. The default is the route or topic."""
+    concurrency: int
+    """The most handlers that this worker runs at once, up to 65,536. The default is 10, and 0 pauses delivery."""
 
-    max_retries: int
-    """The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3."""
-    rate_limit: str
-    """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. The
-    queue stores the limit, and `none` removes it."""
-    group_rate_limit: str
-    """Like `rate_limit`, for each message group. It requires FIFO order."""
+
+class ListenOptions(_SubscriptionOptions, _DeliveryOptions, total=False):
+    """The options of `listen`."""
+
+    execution: str
+    """An execution under which the subscription is listed. It does not affect which messages arrive."""
+
+
+class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
+    """The options of `work`."""
 
 
 class ObserveOptions(WorkOptions, ListenOptions, total=False):
@@ -92,42 +114,6 @@ class ObserveOptions(WorkOptions, ListenOptions, total=False):
     """Shares one durable queue among all observers of the topic that use this name."""
     filter: Mapping[str, object]
     """Delivers only matching messages, such as `{"input.total": {"$gte": 100}}`. See docs/reference/filters.md."""
-    serial: bool
-    """True delivers all messages in order, one at a time, regardless of their groups."""
-    group_field: str
-    """Enables FIFO order, and takes each message's group from this field of its JSON payload."""
-    initial_delay: float
-    """The seconds between a publish and its first delivery. The default is 0."""
-    visibility_timeout: float
-    """The seconds after which an unsettled delivery fails. It applies only if it is shorter than `timeout`."""
-    retention: float | Literal["forever"]
-    """The seconds for which the queue keeps receiving the topic without a subscriber. The default depends on the
-    broker, and is 30 on builtin."""
-
-
-class QueueOptions(_BackoffOptions, total=False):
-    """The options of `define`. An omitted option keeps the named queue's current value."""
-
-    group_field: str
-    """Enables FIFO order, and names the field of a job's JSON input that holds its group."""
-    fifo: bool
-    """False turns FIFO order off."""
-    on_dead_letter: OnDeadLetter
-    """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
-    concurrency: int
-    """The maximum number of running jobs across all workers. The default is 10."""
-    max_retries: int
-    """The number of failed attempts after which a job is dead-lettered. The default is 3."""
-    timeout: float
-    """The seconds allowed for one attempt. The default is 1,800."""
-    max_priority: int
-    """1 to 255 enables priorities. It cannot be changed later."""
-    priority_field: str
-    """The field of a job's JSON input that holds its priority."""
-    rate_limit: str
-    """The most jobs, including retries, that start in any period, such as `100/1m`. `none` removes the limit."""
-    group_rate_limit: str
-    """Like `rate_limit`, for each group. It requires FIFO order."""
 
 
 _OPTIONS_OF_KIND = {
@@ -190,15 +176,16 @@ def _filter(value: object) -> object:
 
 
 def _encode(options: Mapping[str, object]) -> dict[str, Any]:
-    """Convert options to wire fields. The callers derive the field `type`."""
+    """Convert options to wire fields."""
     fields: dict[str, Any] = {}
-    config: dict[str, object] = {}
     for option, value in options.items():
         match option:
-            case "name" | "priority_field":
+            case "name" | "priority_field" | "group_field":
                 fields[option] = text(option, value)
             case "concurrency":
                 fields[option] = integer(option, value, 0, MAX_CONCURRENCY)
+            case "queue_concurrency":
+                fields[option] = integer(option, value, 1, MAX_CONCURRENCY)
             case "max_retries":
                 fields[option] = integer(option, value, 1, 1_000_000)
             case "max_priority":
@@ -219,46 +206,32 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:
                 fields["filters"] = filters
             case "retention":
                 fields[option] = value if value == "forever" else f"{milliseconds(option, value, minimum=0)}ms"
-            case "fifo":
-                _boolean(option, value)
-            case "serial" if _boolean(option, value):
-                config["type"] = "fifo"
-            case "group_field":
-                config["message_group_field"] = text(option, value)
+            case "type":
+                fields[option] = _choice(option, value, "concurrent", "fifo")
+            case "serial":
+                fields[option] = _boolean(option, value)
             case "backoff_type":
                 fields[option] = _choice(option, value, "exponential", "linear", "fixed")
             case "backoff_jitter":
                 fields[option] = _choice(option, value, "none", "equal", "full")
-            case "initial_delay":
-                config["delay_seconds"] = milliseconds(option, value, minimum=0) / 1000
-            case "visibility_timeout":
-                config[option] = milliseconds(option, value) / 1000
-    if config:
-        fields["queue_config"] = config
+            case "delay":
+                fields["delay_ms"] = milliseconds(option, value, minimum=0)
+    if ("serial" in fields or "group_field" in fields) and fields.setdefault("type", "fifo") != "fifo":
+        raise invalid("type concurrent contradicts serial and group_field, which enable FIFO order: remove one of them")
     return fields
-
-
-def _ordering(options: Mapping[str, object], unordered: str) -> dict[str, str]:
-    implied = options.get("serial") or "group_field" in options
-    if options.get("fifo") is False:
-        if implied:
-            raise invalid("fifo=False contradicts serial and group_field, which enable FIFO order: remove one of them")
-        return {"type": unordered}
-    return {"type": "fifo"} if implied or options.get("fifo") else {}
 
 
 def subscription_spec(kind: str, options: Mapping[str, object], **source: object) -> dict[str, Any]:
     """Return a subscription's entry in a registration. `source` has the fields that name its queue or topic."""
     check_known(kind, options, _OPTIONS_OF_KIND[kind])
-    spec = {"kind": kind, **source, **_encode(options), **_ordering(options, "concurrent")}
+    spec = {"kind": kind, **source, **_encode(options)}
     if kind == "observe" and "group" not in spec:
         spec.setdefault("observer_id", str(uuid.uuid4()))
     return spec
 
 
-def queue_config(options: Mapping[str, object]) -> dict[str, Any]:
-    """Return the `config` of a request that defines a named queue."""
-    check_known("define", options, QueueOptions.__optional_keys__)
-    config = _encode(options)
-    config.update(config.pop("queue_config", {}))
-    return config | _ordering(options, "standard")
+def option_patch(options: Mapping[str, object], reset: Collection[str]) -> dict[str, Any]:
+    """Return the `options` of a request that defines a queue."""
+    check_known("define", {**options, **dict.fromkeys(reset)}, QueueOptions.__optional_keys__)
+    durations = "backoff", "backoff_max", "timeout", "delay"
+    return {f"{option}_ms" if option in durations else option: None for option in reset} | _encode(options)

@@ -322,7 +322,7 @@ def _parse_receipt(message: Msg, item: Outgoing) -> Receipt | WaybillError:
 def _no_router() -> WaybillError:
     return WaybillError(
         Code.UNAVAILABLE,
-        "no router is available; the message was not stored (check `waybill stats` or run `waybill up`)",
+        "no router is available; the message was not stored (check `waybill mesh stats` or run `waybill up`)",
     )
 
 

@@ -131,12 +131,18 @@ class Session:
         self._connection.subscribe(f"{worker}.probe", lambda message: self._respond(message, b""))
         self._connection.subscribe(f"{worker}.inflight", self._report_in_flight)
         self._connection.subscribe(f"{worker}.cancel", self._cancel)
+        self._connection.subscribe(f"{worker}.warn", lambda message: self._warn(str(message.data, "utf-8", "replace")))
         self._connection.subscribe(self._keepalive_inbox, self._receive_keepalive_reply)
         self._connection.on_reconnect.append(self._resume)
         self._tasks.spawn(self._keep_alive())
         self._tasks.spawn(self._keep_registered())
         self._tasks.spawn(self._watch_event_loops())
         self._tasks.spawn(_revalidator.revalidate_forever(self._runtime, self._id))
+
+    def _warn(self, warning: str) -> None:
+        if warning not in self._warnings:
+            self._warnings.add(warning)
+            log.warning("registry warning: warning=%s", warning)
 
     async def _register(self) -> None:
         """Send the complete registration and apply the reply. The caller must hold the registration lock."""
@@ -175,9 +181,7 @@ class Session:
             self._connection.subscribe(subject, self._receive)
             self._deliver_subject = subject
         for warning in reply.get("warnings") or ():
-            if warning not in self._warnings:
-                self._warnings.add(warning)
-                log.warning("registry warning: warning=%s", warning)
+            self._warn(warning)
         self._keepalive_interval = reply.get("keepalive_ms", 5000) / 1000
         self._send_keepalive()  # makes the routers repeat deliveries that arrived too early
 

@@ -66,7 +66,7 @@ func TestRegistration_RequiresRole(t *testing.T) {
 
 func TestToken_RefusedWithoutAuthentication(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Reply(t, a.nc, protocol.SubjectWorkers, protocol.WorkersPage{})
+	meshtest.Reply(t, a.nc, protocol.OpWorkers.Subject, protocol.WorkersPage{})
 	a.expect("GET /workers", "", http.StatusBadRequest, "does not authenticate", "Authorization", "Bearer "+users.NewToken())
 	a.expect("GET /workers", "", http.StatusOK, "", "Authorization", "Bearer for-a-proxy")
 }

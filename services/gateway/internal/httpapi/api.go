@@ -9,20 +9,17 @@ import (
 	"sync"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/services/gateway/diagnose"
-	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
-
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/nats-io/nats.go"
 	"github.com/swaggest/swgui"
 	"github.com/swaggest/swgui/v5emb"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/diagnose"
+	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
 )
 
 // apiPrefix is the path prefix of every API operation.
@@ -44,16 +41,15 @@ type publishAPI struct {
 }
 
 // queueAPI handles the operations on queues, executions and stored messages.
-type queueAPI struct{ admin *admin.Client }
+type queueAPI struct{ nc *nats.Conn }
 
 // workerAPI handles the operations on workers and their subscriptions, observers (durable topic
 // subscribers) and functions.
-type workerAPI struct{ admin *admin.Client }
+type workerAPI struct{ nc *nats.Conn }
 
 // meshAPI handles the operations on the mesh as a whole.
 type meshAPI struct {
 	nc         *nats.Conn
-	admin      *admin.Client
 	monitor    *diagnose.Monitor
 	reconciler *metrics.Reconciler
 
@@ -69,19 +65,21 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	config.OpenAPIPath, config.DocsPath, config.SchemasPath = "", "", ""
 	config.CreateHooks = nil // omit schema links from responses
 	config.RejectUnknownQueryParameters = true
+	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[bool]](), reflect.TypeFor[bool]())
+	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[int64]](), reflect.TypeFor[int64]())
 	api := humago.New(mux, config)
 	requireRoles(api, o.Users != nil)
 	api.UseMiddleware(requireNATS(api, o.Conn))
 
-	ac := admin.New(o.Conn)
+	nc := o.Conn
 	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
-	queues, workers := &queueAPI{ac}, &workerAPI{ac}
-	system := &meshAPI{nc: o.Conn, admin: ac, monitor: o.Monitor, reconciler: o.Reconciler}
+	queues, workers := &queueAPI{nc}, &workerAPI{nc}
+	system := &meshAPI{nc: o.Conn, monitor: o.Monitor, reconciler: o.Reconciler}
 	for _, register := range []func(huma.API){
 		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
 		queues.registerQueues, queues.registerQueueControls, queues.registerJobs, queues.registerExecutions,
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
-		editAPI{ac, o.Conn.MaxPayload()}.register,
+		editAPI{nc, o.Conn.MaxPayload()}.register,
 		statusAPI{o.Client, o.onShutdown}.register,
 		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.registerCluster,
@@ -89,9 +87,9 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	} {
 		register(api)
 	}
-	registerWebhooks(api, ac)
-	registerTasks(api, ac)
-	registerSchedules(api, ac)
+	registerWebhooks(api, nc)
+	registerTasks(api, nc)
+	registerSchedules(api, nc)
 	addSpecification(mux, api.OpenAPI())
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -19,10 +20,10 @@ type auditLogInput struct {
 }
 
 func (s *meshAPI) registerAuditLog(api huma.API) {
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpAuditLog.Role, huma.Operation{
 		OperationID: "list-audit-log", Method: http.MethodGet, Path: "/audit", Tags: []string{tagMesh},
 		Summary: "List administrative changes, newest first",
 	}, func(ctx context.Context, in *auditLogInput) (*response[protocol.AuditLogPage], error) {
-		return respond(s.admin.AuditLog(ctx, protocol.AuditLogRequest(*in)))
+		return respond(mesh.Call(ctx, s.nc, protocol.OpAuditLog, protocol.AuditLogRequest(*in)))
 	})
 }

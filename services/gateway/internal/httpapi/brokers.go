@@ -6,6 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -26,6 +27,6 @@ func (s *meshAPI) registerBrokers(api huma.API) {
 }
 
 func (s *meshAPI) listBrokers(ctx context.Context, in *brokersInput) (*response[brokerList], error) {
-	all, err := s.admin.Brokers(ctx, in.Count)
+	all, err := admin.Brokers(ctx, s.nc, in.Count)
 	return respond(brokerList{all}, err)
 }

@@ -108,7 +108,7 @@ func TestConsoleSession_RefusesForgedRequests(t *testing.T) {
 
 func TestConsole_WithoutAuthenticationRefusesOtherOrigins(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Reply(t, a.nc, protocol.SubjectExecutionClose, protocol.Execution{})
+	meshtest.Reply(t, a.nc, protocol.OpExecutionClose.Subject, protocol.Execution{})
 	a.browse("GET "+sessionPath, http.StatusOK, `"can_modify":true`, console.KeyHeader, "left over from another mesh")
 	a.browse("POST "+sessionPath, http.StatusBadRequest, "does not authenticate")
 	a.browse("GET /console/missing.js", http.StatusNotFound, "NOT_FOUND")

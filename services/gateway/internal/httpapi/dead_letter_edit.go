@@ -11,14 +11,16 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // editAPI handles the operations that edit and import dead letters.
 type editAPI struct {
-	admin   *admin.Client
+	nc      *nats.Conn
 	maxBody int64
 }
 
@@ -68,7 +70,7 @@ func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.
 			return nil, err
 		}
 	}
-	return respond(s.admin.EditDeadLetter(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDLQEdit, q))
 }
 
 // importInput streams the body of an import, which huma would otherwise read into memory.
@@ -99,7 +101,7 @@ func (s editAPI) importLines(_ context.Context, in *importInput) (*response[admi
 	if err := in.controller.SetWriteDeadline(time.Time{}); err != nil {
 		return nil, err
 	}
-	result, err := s.admin.ImportDeadLetters(in.ctx, in, actorHTTP)
+	result, err := admin.ImportDeadLetters(in.ctx, s.nc, in, actorHTTP)
 	now := time.Now()
 	return respond(result, cmp.Or(err, in.controller.SetReadDeadline(now.Add(readTimeout)), in.controller.SetWriteDeadline(now.Add(writeTimeout))))
 }

@@ -6,8 +6,10 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -81,15 +83,15 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 	}, s.showDeadLetter)
 	s.registerTriage(api, tags)
 	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
-		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", s.admin.Redrive},
-		{"discard-dead-letters", "discard", "Permanently delete dead letters", s.admin.Discard},
+		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", admin.Redrive},
+		{"discard-dead-letters", "discard", "Permanently delete dead letters", admin.Discard},
 	})
 }
 
 // bulkRoute describes the HTTP route of a bulk operation.
 type bulkRoute[R any] struct {
 	id, verb, summary string
-	apply             func(context.Context, admin.Selection) (R, error)
+	apply             func(context.Context, *nats.Conn, admin.Selection) (R, error)
 }
 
 // addBulkOperations registers one POST operation under path for each route. count returns the number
@@ -104,9 +106,9 @@ func addBulkOperations[R any](s *queueAPI, api huma.API, path string, tags []str
 			if err != nil {
 				return nil, err
 			}
-			reply, err := route.apply(ctx, admin.Selection{Sources: []admin.Source{source}, MessageID: in.Body.MessageID, All: in.Body.All, Actor: actorHTTP})
+			reply, err := route.apply(ctx, s.nc, admin.Selection{Sources: []admin.Source{source}, MessageID: in.Body.MessageID, All: in.Body.All, Actor: actorHTTP})
 			if err == nil && count(reply) == 0 {
-				err = s.admin.CheckExists(ctx, source)
+				err = admin.CheckExists(ctx, s.nc, source)
 			}
 			return respond(reply, err)
 		})
@@ -119,13 +121,13 @@ func (s *queueAPI) listDeadLetters(ctx context.Context, in *deadLettersInput) (*
 		return nil, err
 	}
 	q := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
-	page, err := s.admin.DeadLetterPage(ctx, q)
+	page, err := mesh.Call(ctx, s.nc, protocol.OpDLQList, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
-		err = s.admin.CheckExists(ctx, source)
+		err = admin.CheckExists(ctx, s.nc, source)
 	}
 	return respond(page, err)
 }
 
 func (s *queueAPI) showDeadLetter(ctx context.Context, in *messageInput) (*response[protocol.DeadLetter], error) {
-	return respond(s.admin.DeadLetter(ctx, protocol.DLQShowRequest{MessageID: in.ID}))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDLQShow, protocol.DLQShowRequest{MessageID: in.ID}))
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -23,8 +25,8 @@ func (s *queueAPI) registerDelayed(api huma.API) {
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)
 	addBulkOperations(s, api, "/delayed/", tags, func(r protocol.DelayedOpReply) int64 { return r.Count }, []bulkRoute[protocol.DelayedOpReply]{
-		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", s.admin.ReleaseDelayed},
-		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", s.admin.CancelDelayed},
+		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", admin.ReleaseDelayed},
+		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", admin.CancelDelayed},
 	})
 }
 
@@ -34,9 +36,9 @@ func (s *queueAPI) listDelayed(ctx context.Context, in *delayedInput) (*response
 		return nil, err
 	}
 	q := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
-	page, err := s.admin.DelayedPage(ctx, q)
+	page, err := mesh.Call(ctx, s.nc, protocol.OpDelayedList, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
-		err = s.admin.CheckExists(ctx, source)
+		err = admin.CheckExists(ctx, s.nc, source)
 	}
 	return respond(page, err)
 }

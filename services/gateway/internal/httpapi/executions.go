@@ -7,6 +7,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -41,16 +42,16 @@ func (s *queueAPI) registerExecutions(api huma.API) {
 }
 
 func (s *queueAPI) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
-	return respond(s.admin.Executions(ctx, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+	return respond(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
 }
 
 func (s *queueAPI) closeHandler(purge bool) func(context.Context, string) (protocol.Execution, error) {
 	return func(ctx context.Context, execution string) (protocol.Execution, error) {
-		return s.admin.CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+		return mesh.Call(ctx, s.nc, protocol.OpExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 	}
 }
 
 func (s *queueAPI) reopenExecution(ctx context.Context, execution string) (protocol.Execution, error) {
-	_, err := s.admin.ReopenExecution(ctx, protocol.ExecutionReopenRequest{Execution: execution})
+	_, err := mesh.Call(ctx, s.nc, protocol.OpExecutionReopen, protocol.ExecutionReopenRequest{Execution: execution})
 	return protocol.Execution{Execution: execution, State: protocol.ExecutionOpen}, err
 }

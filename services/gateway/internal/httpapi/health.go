@@ -7,6 +7,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -14,7 +15,7 @@ import (
 type statsResponse struct {
 	Services []protocol.Stats `json:"services" nullable:"false"`
 	// Missing lists the parts of the mesh that did not respond in time.
-	Missing admin.Missing `json:"missing,omitempty"`
+	Missing mesh.Missing `json:"missing,omitempty"`
 }
 
 type empty struct{}
@@ -33,6 +34,6 @@ func (s *meshAPI) registerHealth(api huma.API) {
 }
 
 func (s *meshAPI) listStats(ctx context.Context, _ *empty) (*response[statsResponse], error) {
-	all, missing, err := s.admin.Stats(ctx)
+	all, missing, err := admin.Stats(ctx, s.nc)
 	return respond(statsResponse{all, missing}, err)
 }

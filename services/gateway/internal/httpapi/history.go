@@ -24,6 +24,6 @@ func (s *queueAPI) registerHistory(api huma.API) {
 		Description: "This reads the logs of all services, so it takes longer as they grow. " +
 			"A message's history keeps its last 32 failed attempts, redrives and releases.",
 	}, func(ctx context.Context, in *historyInput) (*response[admin.MessageHistory], error) {
-		return respond(s.admin.History(ctx, in.ID))
+		return respond(admin.History(ctx, s.nc, in.ID))
 	})
 }

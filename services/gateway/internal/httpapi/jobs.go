@@ -9,7 +9,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // JobQueue is the path parameter that identifies a named queue.
@@ -21,7 +23,12 @@ type JobQueue struct {
 type definitionInput struct {
 	JobQueue
 
-	Body map[string]json.RawMessage `doc:"The queue definition (see docs/reference/protocol.md). An omitted field keeps its value; null resets it to the default."`
+	Body map[string]json.RawMessage `doc:"The queue options (see docs/reference/queue-options.md). An omitted field keeps its value; null resets it to the default."`
+}
+
+type optionsInput struct {
+	Queue string                     `query:"queue" required:"true" doc:"NAME, EXECUTION/ROUTE, */ROUTE for all executions, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Body  map[string]json.RawMessage `doc:"The queue options (see docs/reference/queue-options.md)."`
 }
 
 type removeQueueInput struct {
@@ -45,6 +52,12 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
 		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
+	addOperation(api, protocol.OpDefine.Role, huma.Operation{
+		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{"queues"},
+		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. The queue of an observer requires the role operator.",
+	}, func(ctx context.Context, in *optionsInput) (*response[protocol.DefineReply], error) { // the registry checks the user's restrictions
+		return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
+	})
 	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-job-queue", Method: http.MethodDelete, Path: base + "/{queue}", Tags: tags,
 		Summary: "Remove a named queue and keep its dead letters",
@@ -53,27 +66,23 @@ func (s *queueAPI) registerJobs(api huma.API) {
 
 func (s *queueAPI) listJobQueues(ctx context.Context, in *Page) (*response[protocol.DefinitionsPage], error) {
 	q := protocol.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
-	return respond(s.admin.Definitions(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDefinitions, q))
 }
 
-func (s *queueAPI) showJobQueue(ctx context.Context, in *JobQueue) (*response[*admin.NamedQueue], error) {
-	return respond(s.admin.NamedQueue(ctx, in.Queue))
+func (s *queueAPI) showJobQueue(ctx context.Context, in *JobQueue) (*response[*admin.QueueDetails], error) {
+	return respond(admin.ShowNamedQueue(ctx, s.nc, in.Queue))
 }
 
 func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*response[protocol.DefineReply], error) {
 	if err := checkName(ctx, access.Queue, in.Queue); err != nil {
 		return nil, err
 	}
-	config, err := json.Marshal(in.Body)
-	if err != nil {
-		return nil, err
-	}
-	q := protocol.DefineRequest{Queue: in.Queue, Config: config}
-	return respond(s.admin.DefineQueue(ctx, q))
+	q := protocol.DefineRequest{Queue: scope.JobsQueue(in.Queue), Options: in.Body}
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, q))
 }
 
 func (s *queueAPI) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[protocol.QueueRemoveReply], error) {
-	removed, err := s.admin.RemoveQueue(ctx, protocol.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
+	removed, err := mesh.Call(ctx, s.nc, protocol.OpQueueRemove, protocol.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
 	if err == nil && !removed.Removed {
 		err = protocol.Errorf(protocol.CodeNotFound, "named queue %s is not defined", in.Queue)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,11 +43,11 @@ func (s *workerAPI) registerObservers(api huma.API) {
 
 func (s *workerAPI) listObservers(ctx context.Context, in *observersInput) (*response[protocol.ObserversPage], error) {
 	q := protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
-	return respond(s.admin.Observers(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpObservers, q))
 }
 
 func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
-	page, err := s.admin.Observers(ctx, protocol.ObserversRequest{Queue: in.Queue})
+	page, err := mesh.Call(ctx, s.nc, protocol.OpObservers, protocol.ObserversRequest{Queue: in.Queue})
 	if err != nil {
 		return nil, err
 	}
@@ -58,5 +59,5 @@ func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*respo
 
 func (s *workerAPI) removeObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverRemoveReply], error) {
 	q := protocol.ObserverRemoveRequest{Queue: in.Queue}
-	return respond(s.admin.RemoveObserver(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpObserverRemove, q))
 }

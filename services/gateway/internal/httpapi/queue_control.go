@@ -5,8 +5,10 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -53,11 +55,11 @@ func (s *queueAPI) registerQueueControls(api huma.API) {
 	addOperation(api, operator, huma.Operation{
 		OperationID: "pause-queues", Method: http.MethodPost, Path: "/queues/pause", Tags: tags,
 		Summary: "Stop delivering from queues until they are resumed", Description: "Publishes are still accepted, and running handlers finish. " + selection,
-	}, pauseWith(s.admin.PauseQueues))
+	}, pauseWith(s.nc, admin.PauseQueues))
 	addOperation(api, operator, huma.Operation{
 		OperationID: "resume-queues", Method: http.MethodPost, Path: "/queues/resume", Tags: tags,
 		Summary: "Resume paused queues", Description: selection,
-	}, pauseWith(s.admin.ResumeQueues))
+	}, pauseWith(s.nc, admin.ResumeQueues))
 	addOperation(api, operator, huma.Operation{
 		OperationID: "purge-queues", Method: http.MethodPost, Path: "/queues/purge", Tags: tags,
 		Summary: "Permanently delete the ready messages of queues and count them as discarded", Description: selection,
@@ -72,13 +74,13 @@ func (s *queueAPI) registerQueueControls(api huma.API) {
 	}, s.cancel)
 }
 
-func pauseWith(apply func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error)) func(context.Context, *pauseInput) (*response[protocol.QueuePauseReply], error) {
+func pauseWith(nc *nats.Conn, apply func(context.Context, *nats.Conn, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error)) func(context.Context, *pauseInput) (*response[protocol.QueuePauseReply], error) {
 	return func(ctx context.Context, in *pauseInput) (*response[protocol.QueuePauseReply], error) {
 		source, err := (*Source)(&in.Body).source()
 		if err != nil {
 			return nil, err
 		}
-		return respond(apply(ctx, protocol.QueuePauseRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Actor: actorHTTP}))
+		return respond(apply(ctx, nc, protocol.QueuePauseRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Actor: actorHTTP}))
 	}
 }
 
@@ -87,7 +89,7 @@ func (s *queueAPI) purge(ctx context.Context, in *purgeInput) (*response[protoco
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.PurgeQueues(ctx, protocol.QueuePurgeRequest{
+	return respond(admin.PurgeQueues(ctx, s.nc, protocol.QueuePurgeRequest{
 		Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Delayed: in.Body.Delayed, Actor: actorHTTP,
 	}))
 }
@@ -97,7 +99,7 @@ func (s *queueAPI) peek(ctx context.Context, in *peekInput) (*response[protocol.
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.Peek(ctx, protocol.PeekRequest{Queue: queue, Limit: in.Limit}))
+	return respond(admin.Peek(ctx, s.nc, protocol.PeekRequest{Queue: queue, Limit: in.Limit}))
 }
 
 func (s *queueAPI) cancel(ctx context.Context, in *cancelInput) (*response[protocol.CancelReply], error) {
@@ -105,5 +107,5 @@ func (s *queueAPI) cancel(ctx context.Context, in *cancelInput) (*response[proto
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.Cancel(ctx, protocol.CancelRequest{MessageID: in.ID, Queue: source.Queue, Actor: actorHTTP}))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpCancel, protocol.CancelRequest{MessageID: in.ID, Queue: source.Queue, Actor: actorHTTP}))
 }

@@ -42,7 +42,7 @@ func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[a
 			return nil, err
 		}
 	}
-	return respond(s.admin.Queues(ctx, q))
+	return respond(admin.Queues(ctx, s.nc, q))
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an

@@ -23,7 +23,7 @@ func (s *meshAPI) registerReconcile(api huma.API) {
 		Summary:     "Accept the missing and unverified messages of remote queues",
 		Description: "Missing messages are counted as `written_off` and no longer block the retirement of their broker.",
 	}, func(ctx context.Context, in *acceptLossInput) (*response[protocol.AcceptLossReply], error) {
-		return respond(s.admin.AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
+		return respond(admin.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
 	})
 }
 

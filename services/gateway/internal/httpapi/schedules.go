@@ -5,8 +5,10 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,27 +22,28 @@ type scheduleInput struct {
 }
 
 // registerSchedules registers the operations on cron schedules.
-func registerSchedules(api huma.API, ac *admin.Client) {
-	schedules, tags := admin.NewScheduleClient(ac), []string{"schedules"}
+func registerSchedules(api huma.API, nc *nats.Conn) {
+	tags := []string{"schedules"}
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-schedules", Method: http.MethodGet, Path: "/schedules", Tags: tags,
 		Summary: "List all cron schedules with their next and last runs, ordered by name",
 	}, func(ctx context.Context, _ *struct{}) (*response[protocol.SchedulesPage], error) {
-		return respond(schedules.List(ctx, protocol.SchedulesRequest{}))
+		all, err := admin.AllSchedules(ctx, nc, protocol.SchedulesRequest{})
+		return respond(protocol.SchedulesPage{Schedules: all}, err)
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpScheduleAdd.Role, huma.Operation{
 		OperationID: "add-schedule", Method: http.MethodPost, Path: "/schedules", Tags: tags,
 		Summary: "Add a cron schedule that publishes one message at each tick",
 		Description: "Set either `topic` or `queue`. A named queue also needs `function`. The payload is in base64. " +
 			"Repeating a request changes nothing, and `changed` is then false.",
 	}, func(ctx context.Context, in *addScheduleInput) (*response[protocol.ScheduleAddReply], error) {
-		return respond(schedules.Add(ctx, protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}))
+		return respond(mesh.Call(ctx, nc, protocol.OpScheduleAdd, protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}))
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpScheduleRemove.Role, huma.Operation{
 		OperationID: "remove-schedule", Method: http.MethodDelete, Path: "/schedules/{name}", Tags: tags,
 		Summary: "Remove a cron schedule and keep the messages that it has published",
 	}, func(ctx context.Context, in *scheduleInput) (*empty, error) {
-		_, err := schedules.Remove(ctx, protocol.ScheduleRemoveRequest{Name: in.Name, Actor: actorHTTP})
+		_, err := mesh.Call(ctx, nc, protocol.OpScheduleRemove, protocol.ScheduleRemoveRequest{Name: in.Name, Actor: actorHTTP})
 		return nil, err
 	})
 }

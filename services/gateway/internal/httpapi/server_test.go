@@ -71,8 +71,8 @@ func wantRequest[Q comparable](t *testing.T, requests <-chan Q, want Q) {
 func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 	a := newTestAPI(t)
 	for path, subject := range map[string]string{
-		"/dead-letters/redrive": protocol.SubjectDLQRedrive, "/dead-letters/discard": protocol.SubjectDLQDiscard,
-		"/delayed/release": protocol.SubjectDelayedRelease, "/delayed/cancel": protocol.SubjectDelayedCancel,
+		"/dead-letters/redrive": protocol.OpDLQRedrive.Subject, "/dead-letters/discard": protocol.OpDLQDiscard.Subject,
+		"/delayed/release": protocol.OpDelayedRelease.Subject, "/delayed/cancel": protocol.OpDelayedCancel.Subject,
 	} {
 		// Operations on delayed messages use the same JSON fields, so the DLQ types serve for both.
 		requests := meshtest.Record[protocol.DLQOpRequest](t, a.nc, subject, protocol.DLQOpReply{Count: 2})
@@ -87,10 +87,10 @@ func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 
 func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 	a := newTestAPI(t)
-	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
+	for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
 		meshtest.Reply(t, a.nc, subject, protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"shard-00"}, Total: 1}})
 	}
-	for _, subject := range []string{protocol.SubjectDLQList, protocol.SubjectDelayedList, protocol.SubjectDLQRedrive, protocol.SubjectObservers, protocol.SubjectQueueRemove} {
+	for _, subject := range []string{protocol.OpDLQList.Subject, protocol.OpDelayedList.Subject, protocol.OpDLQRedrive.Subject, protocol.OpObservers.Subject, protocol.OpQueueRemove.Subject} {
 		meshtest.Reply(t, a.nc, subject, protocol.Empty{})
 	}
 	a.expect("GET /dead-letters", "", http.StatusOK, "")
@@ -103,7 +103,7 @@ func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 
 func TestExecutions_PurgeOnlyOnRequest(t *testing.T) {
 	a := newTestAPI(t)
-	requests := meshtest.Record[protocol.ExecutionCloseRequest](t, a.nc, protocol.SubjectExecutionClose, protocol.Execution{})
+	requests := meshtest.Record[protocol.ExecutionCloseRequest](t, a.nc, protocol.OpExecutionClose.Subject, protocol.Execution{})
 	a.expect("POST /executions/run/purge", "", http.StatusForbidden, "cross-origin", "Sec-Fetch-Site", "cross-site")
 	a.expect("POST /executions/run/close", "", http.StatusOK, "")
 	wantRequest(t, requests, protocol.ExecutionCloseRequest{Execution: "run"})
@@ -167,7 +167,7 @@ func TestErrors_DoNotRepeatRequestBody(t *testing.T) {
 func TestReadyz_SharesOneCheckAmongConcurrentRequests(t *testing.T) {
 	a := newTestAPI(t)
 	var checks atomic.Int64
-	if _, err := a.nc.Subscribe(protocol.SubjectReady, func(m *nats.Msg) { checks.Add(1); _ = m.Respond([]byte("{}")) }); err != nil {
+	if _, err := a.nc.Subscribe(protocol.OpReady.Subject, func(m *nats.Msg) { checks.Add(1); _ = m.Respond([]byte("{}")) }); err != nil {
 		t.Fatal(err)
 	}
 	const probes = 200

@@ -5,13 +5,15 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // taskAPI handles the operations on tasks.
-type taskAPI struct{ tasks *admin.TaskClient }
+type taskAPI struct{ nc *nats.Conn }
 
 // NewTask is the body of a request that starts a task.
 type NewTask struct {
@@ -51,8 +53,8 @@ type resumeTaskInput struct {
 	Body *TaskSettings
 }
 
-func registerTasks(api huma.API, ac *admin.Client) {
-	s, tags := &taskAPI{admin.NewTaskClient(ac)}, []string{"tasks"}
+func registerTasks(api huma.API, nc *nats.Conn) {
+	s, tags := &taskAPI{nc}, []string{"tasks"}
 	addOperation(api, operator, huma.Operation{
 		OperationID: "start-task", Method: http.MethodPost, Path: "/tasks", Tags: tags,
 		Summary:     "Start a task that redrives or discards dead letters",
@@ -67,30 +69,31 @@ func registerTasks(api huma.API, ac *admin.Client) {
 		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
 		Summary: "List the active tasks and the last 100 that ended, newest first",
 	}, func(ctx context.Context, _ *struct{}) (*response[protocol.TasksPage], error) {
-		return respond(s.tasks.List(ctx, protocol.TasksRequest{}))
+		all, err := admin.AllTasks(ctx, s.nc, protocol.TasksRequest{})
+		return respond(protocol.TasksPage{Tasks: all}, err)
 	})
-	addOperation(api, viewer, huma.Operation{
+	addOperation(api, protocol.OpTaskShow.Role, huma.Operation{
 		OperationID: "show-task", Method: http.MethodGet, Path: "/tasks/{id}", Tags: tags,
 		Summary: "Show a task's settings and progress",
-	}, byTaskID(s.tasks.Get))
-	addOperation(api, operator, huma.Operation{
+	}, byTaskID(s.nc, protocol.OpTaskShow))
+	addOperation(api, protocol.OpTaskPause.Role, huma.Operation{
 		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
-	}, byTaskID(s.tasks.Pause))
+	}, byTaskID(s.nc, protocol.OpTaskPause))
 	addOperation(api, operator, huma.Operation{
 		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT. A move needs the role admin.",
 	}, s.resume)
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpTaskCancel.Role, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
 		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
-	}, byTaskID(s.tasks.Cancel))
+	}, byTaskID(s.nc, protocol.OpTaskCancel))
 }
 
 // byTaskID returns the handler of an operation whose only input is a task's id.
-func byTaskID(op func(context.Context, protocol.TaskRequest) (protocol.Task, error)) func(context.Context, *taskInput) (*response[protocol.Task], error) {
+func byTaskID(nc *nats.Conn, op protocol.Operation[protocol.TaskRequest, protocol.Task]) func(context.Context, *taskInput) (*response[protocol.Task], error) {
 	return func(ctx context.Context, in *taskInput) (*response[protocol.Task], error) {
-		return respond(op(ctx, protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}))
+		return respond(mesh.Call(ctx, nc, op, protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}))
 	}
 }
 
@@ -100,14 +103,14 @@ func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[prot
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.tasks.Start(ctx, b.Kind, protocol.TaskStartRequest{
+	return respond(admin.StartTask(ctx, s.nc, b.Kind, protocol.TaskStartRequest{
 		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
 	}))
 }
 
 func (s *taskAPI) startMove(ctx context.Context, in *startMoveInput) (*response[protocol.Task], error) {
 	b := &in.Body
-	return respond(s.tasks.Move(ctx, protocol.BrokerMoveRequest{Pattern: b.Pattern, To: b.To, Rate: b.Rate, DryRun: b.DryRun, Actor: actorHTTP}))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpTaskMove, protocol.BrokerMoveRequest{Pattern: b.Pattern, To: b.To, Rate: b.Rate, DryRun: b.DryRun, Actor: actorHTTP}))
 }
 
 func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[protocol.Task], error) {
@@ -115,5 +118,5 @@ func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[pr
 	if in.Body != nil {
 		q.Rate, q.MaxFailedPercent = in.Body.Rate, in.Body.MaxFailedPercent
 	}
-	return respond(s.tasks.Resume(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpTaskResume, q))
 }

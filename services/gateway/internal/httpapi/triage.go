@@ -8,6 +8,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -53,7 +54,7 @@ func (s *queueAPI) listCauses(ctx context.Context, in *causesInput) (*response[p
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.DeadLetterCauses(ctx, protocol.DLQCausesRequest{Selector: selector, Limit: in.Limit}))
+	return respond(admin.DeadLetterCauses(ctx, s.nc, protocol.DLQCausesRequest{Selector: selector, Limit: in.Limit}))
 }
 
 func (s *queueAPI) searchDeadLetters(ctx context.Context, in *searchInput) (*response[protocol.DLQSearchPage], error) {
@@ -61,7 +62,7 @@ func (s *queueAPI) searchDeadLetters(ctx context.Context, in *searchInput) (*res
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.admin.SearchDeadLetters(ctx, protocol.DLQSearchRequest{Selector: selector, After: in.After, Limit: in.Limit}))
+	return respond(admin.SearchDeadLetters(ctx, s.nc, protocol.DLQSearchRequest{Selector: selector, After: in.After, Limit: in.Limit}))
 }
 
 // exportDeadLetters streams an export. Only each page has a time limit, not the whole operation.
@@ -73,7 +74,7 @@ func (s *queueAPI) exportDeadLetters(_ context.Context, in *SelectorQuery) (*hum
 	return &huma.StreamResponse{Body: func(ctx huma.Context) {
 		_, w := humago.Unwrap(ctx)
 		stream := &exportStream{w: w}
-		_, err := s.admin.ExportDeadLetters(ctx.Context(), selector, stream)
+		_, err := admin.ExportDeadLetters(ctx.Context(), s.nc, selector, stream)
 		switch {
 		case err == nil:
 			stream.begin()

@@ -16,7 +16,7 @@ import (
 func TestSearch_PassesSelector(t *testing.T) {
 	a := newTestAPI(t)
 	const id = "01900000-0000-7000-8000-000000000000"
-	requests := meshtest.Record[protocol.DLQSearchRequest](t, a.nc, protocol.SubjectDLQSearch, protocol.DLQSearchPage{Next: "more"})
+	requests := meshtest.Record[protocol.DLQSearchRequest](t, a.nc, protocol.OpDLQSearch.Subject, protocol.DLQSearchPage{Next: "more"})
 	query := url.Values{
 		"queue": {"run/parse"}, "message_ids": {id + "," + id}, "cause": {"6d10ee7ef918"}, "error": {"a,b"}, "search": {"x"},
 		"since": {"2026-01-02T03:04:05Z"}, "until": {"2026-01-03T03:04:05.5Z"}, "filter": {`{"input.n":{"$eq":1}}`}, "after": {"here"},
@@ -36,7 +36,7 @@ func TestSearch_PassesSelector(t *testing.T) {
 
 func TestCauses_AddsUpPartialReplies(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Respond(t, a.nc, protocol.SubjectDLQCauses, func(q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+	meshtest.Respond(t, a.nc, protocol.OpDLQCauses.Subject, func(q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
 		return protocol.DLQCausesReply{Causes: []protocol.DLQCause{{ID: "a", Count: 2}}, Total: 2, Next: map[string]string{"": "second"}[q.After]}, nil
 	})
 	a.expect("GET /dead-letters/causes?search=x", "", http.StatusOK, `"count":4`)
@@ -45,7 +45,7 @@ func TestCauses_AddsUpPartialReplies(t *testing.T) {
 func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
 	a := newTestAPI(t)
 	letter := protocol.DeadLetter{MessageID: "m", Payload: make([]byte, 64<<10)} // exceeds the server's write buffer
-	meshtest.Respond(t, a.nc, protocol.SubjectDLQSearch, func(q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
+	meshtest.Respond(t, a.nc, protocol.OpDLQSearch.Subject, func(q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
 		page := protocol.DLQSearchPage{DeadLetters: []protocol.DeadLetter{letter}}
 		switch scenario := q.Selector.Search; {
 		case scenario == "empty":
@@ -81,7 +81,7 @@ func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
 
 func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Respond(t, a.nc, protocol.SubjectTaskDiscard, func(protocol.TaskStartRequest) (protocol.Task, error) {
+	meshtest.Respond(t, a.nc, protocol.OpTaskDiscard.Subject, func(protocol.TaskStartRequest) (protocol.Task, error) {
 		return protocol.Task{ID: "started"}, nil
 	})
 	const start = `{"kind":"discard","selector":{"since":"2026-01-02T03:04:05Z",`
@@ -94,7 +94,7 @@ func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
 func TestControls_RejectEmptyNarrowingParameters(t *testing.T) {
 	a := newTestAPI(t)
 	const id = "01900000-0000-7000-8000-000000000000"
-	meshtest.Reply(t, a.nc, protocol.SubjectCancel, protocol.CancelReply{Ready: 1})
+	meshtest.Reply(t, a.nc, protocol.OpCancel.Subject, protocol.CancelReply{Ready: 1})
 	a.expect("POST /messages/"+id+"/cancel", "", http.StatusOK, `"ready":1`)
 	a.expect("POST /messages/"+id+"/cancel?queue=", "", http.StatusBadRequest, "queue is empty")
 	a.expect("POST /dead-letters/"+id+"/edit", `{"queue":"","payload":""}`, http.StatusBadRequest, "queue")

@@ -5,8 +5,9 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,38 +43,38 @@ type NewSecret struct {
 
 // registerWebhooks registers the operations on webhooks. They send NATS requests instead of using
 // this gateway's webhook store, so that changes are recorded in the audit log.
-func registerWebhooks(api huma.API, ac *admin.Client) {
+func registerWebhooks(api huma.API, nc *nats.Conn) {
 	tags := []string{"webhooks"}
-	addOperation(api, viewer, huma.Operation{
+	addOperation(api, protocol.OpWebhooks.Role, huma.Operation{
 		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, ordered by name",
 	}, func(ctx context.Context, in *Page) (*response[protocol.WebhooksPage], error) {
-		return respond(ac.Webhooks(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
+		return respond(mesh.Call(ctx, nc, protocol.OpWebhooks, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpWebhookSet.Role, huma.Operation{
 		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The caller supplies the signing secret. No response contains it.",
 	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.Webhook], error) {
-		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
+		return respond(mesh.Call(ctx, nc, protocol.OpWebhookSet, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
 	})
-	addOperation(api, viewer, huma.Operation{
+	addOperation(api, protocol.OpWebhookShow.Role, huma.Operation{
 		OperationID: "show-webhook", Method: http.MethodGet, Path: "/webhooks/{name}", Tags: tags, Summary: "Show a webhook",
 	}, func(ctx context.Context, in *webhookInput) (*response[protocol.Webhook], error) {
-		return respond(ac.Webhook(ctx, protocol.WebhookRequest{Name: in.Name}))
+		return respond(mesh.Call(ctx, nc, protocol.OpWebhookShow, protocol.WebhookRequest{Name: in.Name}))
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpWebhookSet.Role, huma.Operation{
 		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Replace a webhook's definition and keep its secret",
 	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.Webhook], error) {
-		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
+		return respond(mesh.Call(ctx, nc, protocol.OpWebhookSet, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpWebhookRemove.Role, huma.Operation{
 		OperationID: "remove-webhook", Method: http.MethodDelete, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Remove a webhook and keep the messages in its queue",
 	}, func(ctx context.Context, in *webhookInput) (*empty, error) {
-		_, err := ac.RemoveWebhook(ctx, protocol.WebhookRequest{Name: in.Name})
+		_, err := mesh.Call(ctx, nc, protocol.OpWebhookRemove, protocol.WebhookRequest{Name: in.Name})
 		return nil, err
 	})
-	addOperation(api, operator, huma.Operation{
+	addOperation(api, protocol.OpWebhookRotate.Role, huma.Operation{
 		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
 		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
 	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.Webhook], error) {
@@ -81,6 +82,6 @@ func registerWebhooks(api huma.API, ac *admin.Client) {
 		if in.Body != nil {
 			q.Secret = in.Body.Secret
 		}
-		return respond(ac.RotateWebhook(ctx, q))
+		return respond(mesh.Call(ctx, nc, protocol.OpWebhookRotate, q))
 	})
 }

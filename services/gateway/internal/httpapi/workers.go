@@ -6,6 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,7 +31,7 @@ func (s *workerAPI) registerSubscriptions(api huma.API) {
 
 func (s *workerAPI) listSubscriptions(ctx context.Context, in *subscriptionsInput) (*response[protocol.SubscriptionsPage], error) {
 	q := protocol.SubscriptionsRequest{Execution: in.Execution, Offset: in.Offset, Limit: in.Limit, Effective: true}
-	return respond(s.admin.Subscriptions(ctx, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpSubscription, q))
 }
 
 func (s *workerAPI) registerWorkers(api huma.API) {
@@ -41,5 +42,5 @@ func (s *workerAPI) registerWorkers(api huma.API) {
 }
 
 func (s *workerAPI) listWorkers(ctx context.Context, in *Page) (*response[protocol.WorkersPage], error) {
-	return respond(s.admin.Workers(ctx, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpWorkers, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
 }

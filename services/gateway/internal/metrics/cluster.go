@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -41,7 +42,7 @@ func clusterDesc(name, text string, labels ...string) *prometheus.Desc {
 func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
 	defer cancel()
-	s, err := c.admin.ClusterStatus(ctx)
+	s, err := mesh.Call(ctx, c.nc, protocol.OpClusterStatus, protocol.Empty{})
 	if err != nil {
 		c.log.Warn("failed to collect the cluster status", "error", err)
 		return

@@ -32,7 +32,6 @@ type Collector struct {
 	TLS *tls.Config
 
 	nc           *nats.Conn
-	admin        *admin.Client
 	log          *slog.Logger
 	reconciler   *Reconciler
 	webhookCalls *prometheus.CounterVec
@@ -58,7 +57,7 @@ const maxScrapes = 8
 func NewCollector(nc *nats.Conn, reconciler *Reconciler, maxRoutes int, log *slog.Logger) *Collector {
 	routes := newRouteNames(maxRoutes)
 	return &Collector{
-		nc: nc, admin: admin.New(nc), log: log, reconciler: reconciler, routes: routes, latencies: latency.NewTotals(routes.label),
+		nc: nc, log: log, reconciler: reconciler, routes: routes, latencies: latency.NewTotals(routes.label),
 		webhookCalls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "waybill_webhook_calls_total",
 			Help: "Webhook calls since this gateway started, by result.",
@@ -158,7 +157,7 @@ func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, 
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		ready = map[string]float64{}
-		all, err := c.admin.Ready(ctx, 0)
+		all, _, err := admin.Ready(ctx, c.nc) // a missing instance is not counted as ready
 		for _, r := range all {
 			if r.Ready {
 				ready[r.Service]++
@@ -169,12 +168,14 @@ func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, 
 		}
 	})
 	wg.Go(func() {
-		var err error
-		if reports, err = mesh.Gather[latency.Report](ctx, c.nc, protocol.SubjectLatencies, protocol.Empty{}, 0); err != nil {
+		members := mesh.AllShards[latency.Report]("router", gatherTimeout/2)
+		members.Linger = mesh.Linger // a router keeps its histograms after it has lost its shards
+		all, missing, err := mesh.Gather(ctx, c.nc, protocol.SubjectLatencies, protocol.Empty{}, members)
+		if reports, err = all, cmp.Or(err, missing.Err()); err != nil {
 			c.log.Warn("failed to collect latencies from some routers", "error", err)
 		}
 	})
-	stats, missing, err := c.admin.Stats(ctx)
+	stats, missing, err := admin.Stats(ctx, c.nc)
 	if err = cmp.Or(err, missing.Err()); err != nil {
 		c.log.Warn("failed to collect statistics from some services", "error", err)
 	}

@@ -35,10 +35,10 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 	t.Helper()
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	for _, s := range stats {
-		meshtest.Reply(t, nc, protocol.SubjectStats, s)
-		meshtest.Reply(t, nc, protocol.SubjectReady, protocol.Ready{Service: s.Service, Ready: s.Instance == "ready"})
+		meshtest.Reply(t, nc, protocol.OpStats.Subject, s)
+		meshtest.Reply(t, nc, protocol.OpReady.Subject, protocol.Ready{Service: s.Service, Ready: s.Instance == "ready"})
 	}
-	meshtest.Reply(t, nc, protocol.SubjectClusterStatus, protocol.ClusterStatus{
+	meshtest.Reply(t, nc, protocol.OpClusterStatus.Subject, protocol.ClusterStatus{
 		Health: protocol.HealthDegraded,
 		Nodes: []protocol.ClusterNode{
 			{Name: "n1", State: protocol.NodeOnline, RepairedAt: time.Unix(5, 0), Certificates: map[string]time.Time{"server": time.Unix(9, 0)}},

@@ -66,7 +66,7 @@ func (c *Reconciler) reconcileNow(ctx context.Context) {
 	case err != nil:
 		c.log.Warn("reconciliation failed", "error", err)
 	case len(r.Gaps) > 0:
-		c.log.Error("reconciliation found mismatches; run waybill reconcile for details", "gaps", len(r.Gaps)+r.MoreGaps,
+		c.log.Error("reconciliation found mismatches; run waybill mesh reconcile for details", "gaps", len(r.Gaps)+r.MoreGaps,
 			"location", r.Gaps[0].Location, "name", r.Gaps[0].Queue+r.Gaps[0].Route, "equation", r.Gaps[0].Equation)
 	}
 }

@@ -190,43 +190,12 @@ func defaultGroup(name string) string { return "webhook:" + name }
 
 // workOptions converts a webhook's settings to client options.
 func workOptions(rec *record) []client.WorkOption {
-	opts := []client.WorkOption{
-		client.Name("webhook:" + rec.Name),
-		client.Timeout(time.Duration(cmp.Or(rec.TimeoutMs, protocol.DefaultWebhookTimeoutMs)) * time.Millisecond),
-	}
+	o := rec.QueueOptions
+	o.TimeoutMs = cmp.Or(o.TimeoutMs, protocol.DefaultWebhookTimeoutMs)
+	o.Serial.IsSet = o.Type == protocol.TypeFIFO // checkWebhook has applied the default
+	opts := []client.WorkOption{client.Name("webhook:" + rec.Name), client.Options(o)}
 	if rec.Concurrency > 0 {
 		opts = append(opts, client.Concurrency(rec.Concurrency))
-	}
-	if rec.MaxRetries > 0 {
-		opts = append(opts, client.MaxRetries(rec.MaxRetries))
-	}
-	if rec.BackoffMs > 0 {
-		opts = append(opts, client.Backoff(time.Duration(rec.BackoffMs)*time.Millisecond))
-	}
-	if rec.BackoffType != "" {
-		opts = append(opts, client.BackoffType(rec.BackoffType))
-	}
-	if rec.BackoffMaxMs > 0 {
-		opts = append(opts, client.BackoffMax(time.Duration(rec.BackoffMaxMs)*time.Millisecond))
-	}
-	if rec.BackoffJitter != "" {
-		opts = append(opts, client.BackoffJitter(rec.BackoffJitter))
-	}
-	if rec.RateLimit != "" {
-		opts = append(opts, client.RateLimit(rec.RateLimit))
-	}
-	if rec.GroupRateLimit != "" {
-		opts = append(opts, client.GroupRateLimit(rec.GroupRateLimit))
-	}
-	if rec.Type == protocol.TypeFIFO {
-		opts = append(opts, client.FIFO())
-	} else if rec.Type != "" {
-		opts = append(opts, client.Concurrent())
-	}
-	if period, limited := rec.Retention.Duration(); limited {
-		opts = append(opts, client.Retention(period))
-	} else if rec.Retention == protocol.RetentionForever {
-		opts = append(opts, client.RetainForever())
 	}
 	return opts
 }

@@ -38,7 +38,7 @@ type Store struct {
 	bucket  bucket
 	secrets keyring
 	targets *egress.Policy
-	admin   *admin.Client
+	nc      *nats.Conn
 	log     *slog.Logger
 }
 
@@ -48,7 +48,7 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
+	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, nc: nc, log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
@@ -106,7 +106,7 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	if q.Type == "" || q.ObserverID != "" {
 		return nil
 	}
-	requested := protocol.Ordering{Type: protocol.TypeConcurrent}
+	requested := protocol.QueueOptions{Type: protocol.TypeConcurrent}
 	if q.Type == protocol.TypeFIFO {
 		requested.Type = protocol.TypeFIFO
 	}
@@ -114,10 +114,10 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	if q.Topic == "" {
 		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
 	}
-	others, err := s.admin.AllSubscriptions(ctx, protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic})
+	others, err := admin.AllSubscriptions(ctx, s.nc, protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic})
 	for i := range others {
 		sub := &others[i]
-		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && requested.Conflicts(sub.Ordering()) {
+		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && protocol.OptionsConflict(requested, sub.Ordering()) {
 			return protocol.Errorf(protocol.CodeConflict, "type %s conflicts with the ordering that worker %q set on %s: omit the type, or stop that worker first",
 				q.Type, sub.WorkerName, sub.Queue)
 		}
@@ -222,31 +222,18 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 	if err := checkSource(w); err != nil {
 		return err
 	}
-	if w.Retention != "" && w.Topic == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "retention applies only to a webhook of a topic: omit it")
+	if w.Concurrency < 0 || w.Concurrency > protocol.MaxConcurrency {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid concurrency %d: must be from 1 to %d, or omitted for the default", w.Concurrency, protocol.MaxConcurrency)
 	}
-	if err := w.Retention.Validate(); err != nil {
-		return err
+	if w.TimeoutMs > protocol.DefaultTimeoutMs {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid timeout_ms %d: must be from 1 to %d for a webhook", w.TimeoutMs, protocol.DefaultTimeoutMs)
 	}
-	for _, n := range []struct {
-		field      string
-		value, max int64
-	}{
-		{"concurrency", int64(w.Concurrency), protocol.MaxConcurrency},
-		{"max_retries", int64(w.MaxRetries), protocol.MaxMaxRetries},
-		{"backoff_ms", w.BackoffMs, maxBackoffMs},
-		{"timeout_ms", w.TimeoutMs, protocol.DefaultTimeoutMs},
-	} {
-		if n.value < 0 || n.value > n.max {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %d: must be from 1 to %d, or omitted for the default", n.field, n.value, n.max)
-		}
+	kind := protocol.KindWork
+	if w.Topic != "" {
+		kind = protocol.KindObserve
 	}
-	switch w.Type {
-	case "", protocol.TypeConcurrent, protocol.TypeStandard, protocol.TypeFIFO:
-		return cmp.Or(protocol.CheckBackoff(w.BackoffMs, w.BackoffType, w.BackoffMaxMs, w.BackoffJitter), protocol.ValidateRateLimits(w.RateLimits, w.Type))
-	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid type %.64q: must be %s or %s", w.Type, protocol.TypeStandard, protocol.TypeFIFO)
-	}
+	w.Serial = cmp.Or(w.Serial, protocol.NormalizeOptions(w.QueueOptions, kind).Serial)
+	return w.Validate(kind)
 }
 
 // checkURL rejects URLs that cannot receive a POST or that would expose credentials in listings.

@@ -155,8 +155,8 @@ func TestStore_RefusesDeniedTarget(t *testing.T) {
 
 func TestStore_RefusesConflictingOrdering(t *testing.T) {
 	s, nc := openStore(t)
-	meshtest.Reply(t, nc, protocol.SubjectSubscription, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
-		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", Type: protocol.TypeFIFO}},
+	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
+		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}},
 	}})
 	q := definition("w")
 	q.Type, q.Group = protocol.TypeConcurrent, "shared"

@@ -19,12 +19,12 @@ var version string // set by the build
 
 type flags struct {
 	daemon.Flags
-	Config                string           `help:"YAML file with the initial configuration. A stored configuration takes precedence; change it with waybill config apply." placeholder:"FILE" type:"path"`
-	ActivationTimeoutMs   *int64           `help:"Set the default time that an observer (a durable topic subscriber) has to handle a delivery, in milliseconds (initially 30000)." placeholder:"MS"`
-	ObserverGraceMs       *int64           `help:"Set how long the id of an observer (a durable topic subscriber) stays reserved for its disconnected worker, in milliseconds (initially 30000). During that time, only a worker with the same name and namespace can subscribe with that id." placeholder:"MS"`
-	SubscriberRetentionMs *int64           `help:"Set how long the queue of a disconnected observer (a durable topic subscriber) keeps receiving messages, in milliseconds (initially 30000)." placeholder:"MS"`
-	AuditRetention        time.Duration    `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
-	Version               kong.VersionFlag `help:"Print the version."`
+	Config              string             `help:"YAML file with the initial configuration. A stored configuration takes precedence; change it with waybill config apply." placeholder:"FILE" type:"path"`
+	ActivationTimeout   *config.DurationMs `help:"Set the default time that an observer (a durable topic subscriber) has to handle a delivery (initially 30s)." placeholder:"TIME"`
+	ObserverGrace       *config.DurationMs `help:"Set how long the id of an observer (a durable topic subscriber) stays reserved for its disconnected worker (initially 30s). During that time, only a worker with the same name and namespace can subscribe with that id." placeholder:"TIME"`
+	SubscriberRetention *config.DurationMs `help:"Set how long the queue of a disconnected observer (a durable topic subscriber) keeps receiving messages (initially 30s)." placeholder:"TIME"`
+	AuditRetention      time.Duration      `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
+	Version             kong.VersionFlag   `help:"Print the version."`
 }
 
 func main() {
@@ -36,8 +36,8 @@ func main() {
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	sources, err := config.Read(f.Config, nil, config.Overrides{
-		ActivationTimeoutMs: f.ActivationTimeoutMs, ObserverGraceMs: f.ObserverGraceMs,
-		SubscriberRetentionMs: f.SubscriberRetentionMs,
+		ActivationTimeoutMs: (*int64)(f.ActivationTimeout), ObserverGraceMs: (*int64)(f.ObserverGrace),
+		SubscriberRetentionMs: (*int64)(f.SubscriberRetention),
 	}.Document())
 	if err != nil {
 		return nil, err

@@ -29,11 +29,11 @@ type Manager struct {
 // Serve adds the user endpoints to service.
 func (m *Manager) Serve(service *mesh.Service) error {
 	return errors.Join(
-		mesh.Endpoint(service, "users", protocol.SubjectUsers, m.list),
-		mesh.Endpoint(service, "user-add", protocol.SubjectUserAdd, m.add),
-		mesh.Endpoint(service, "user-rotate", protocol.SubjectUserRotate, m.rotate),
-		mesh.Endpoint(service, "user-limits", protocol.SubjectUserLimits, m.setLimits),
-		mesh.Endpoint(service, "user-remove", protocol.SubjectUserRemove, m.remove),
+		mesh.Handle(service, protocol.OpUsers, m.list),
+		mesh.Handle(service, protocol.OpUserAdd, m.add),
+		mesh.Handle(service, protocol.OpUserRotate, m.rotate),
+		mesh.Handle(service, protocol.OpUserLimits, m.setLimits),
+		mesh.Handle(service, protocol.OpUserRemove, m.remove),
 	)
 }
 

@@ -79,10 +79,13 @@ func (m *Manager) List(ctx context.Context, q protocol.ExecutionsRequest) (proto
 	if err != nil {
 		return page, err
 	}
-	m.cursor.CatchUp(ctx)
+	exists, err := m.cursor.CatchUp(ctx)
+	if err != nil {
+		return page, err
+	}
 	for _, doc := range m.closed.all() {
 		switch {
-		case doc.Execution.Execution <= q.After:
+		case doc.Execution.Execution <= q.After, !exists[executionKey+doc.Execution.Execution]:
 		case len(page.Executions) == limit:
 			page.More = true
 			return page, nil

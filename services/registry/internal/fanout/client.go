@@ -5,6 +5,7 @@ package fanout
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,9 +13,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 const (
@@ -58,10 +61,6 @@ func routerShard(queue string, total int) string {
 	return shardmap.Name("router", shardmap.Index(queue, total))
 }
 
-func routerSubject(shard, verb string) string {
-	return protocol.SubjectRouterShard + shard + "." + verb
-}
-
 // shardCount returns the number of shards of a service, or 0 if the service has never started.
 func (c *Client) shardCount(ctx context.Context, service string) (int, error) {
 	c.mu.Lock()
@@ -96,24 +95,60 @@ func (c *Client) awaitShardCount(ctx context.Context) (int, error) {
 	return total, err
 }
 
-// untilConfirmed repeats send while it returns UNAVAILABLE or TIMEOUT, because a shard has no owner
-// during a failover.
-func untilConfirmed(ctx context.Context, shard string, send func(ctx context.Context) error) error {
+// Routers returns the routers in the lease table.
+func (c *Client) Routers(ctx context.Context) ([]string, error) {
+	names, err := lease.Instances(ctx, c.js, "router")
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	return names, nil
+}
+
+// shardsOf returns the router shards of the given queues. A route in all executions has queues in every shard.
+func (c *Client) shardsOf(ctx context.Context, queues ...string) (shards []string, err error) {
+	for _, queue := range queues {
+		total, err := c.awaitShardCount(ctx)
+		if _, isRoute := scope.RouteOfAllExecutions(queue); isRoute || err != nil {
+			return shardmap.Names("router", total), err
+		}
+		shards = append(shards, routerShard(queue, total))
+	}
+	slices.Sort(shards)
+	return slices.Compact(shards), nil
+}
+
+// allShards returns the shards of those of the services that have ever started.
+func (c *Client) allShards(ctx context.Context, services ...string) (shards []string, err error) {
+	for _, service := range services {
+		total, err := c.shardCount(ctx, service)
+		if err != nil {
+			return nil, err
+		}
+		shards = append(shards, shardmap.Names(service, total)...)
+	}
+	return shards, nil
+}
+
+// confirm sends an idempotent request to a shard until its owner replies. It calls request for each attempt. It returns
+// UNAVAILABLE if the shard has not replied when ctx ends.
+func confirm[R any](ctx context.Context, c *Client, shard, verb string, request func() any) (R, error) {
 	reason := "try again"
-	for {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		err := send(attempt)
-		cancel()
-		if protocol.CodeOf(err) == protocol.CodeUnavailable && !mesh.IsNoResponders(err) {
+	reply, err := mesh.AwaitOwner(ctx, shard, isUnconfirmed, func() (R, error) {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
+		reply, err := mesh.Request[R](ctx, c.nc, protocol.OwnerSubject(shard, verb), request())
+		if mesh.IsUnavailable(err) && !mesh.IsNoResponders(err) {
 			reason = protocol.AsError(err).Message
 		}
-		switch code := protocol.CodeOf(err); {
-		case err == nil:
-			return nil
-		case code != protocol.CodeUnavailable && code != protocol.CodeTimeout:
-			return err
-		case !mesh.Sleep(ctx, retryInterval):
-			return protocol.Errorf(protocol.CodeUnavailable, "shard %s has not confirmed the change yet and will apply it later: %s", shard, reason)
-		}
+		return reply, err
+	})
+	if isUnconfirmed(err) {
+		err = protocol.Errorf(protocol.CodeUnavailable, "shard %s has not confirmed the request yet: %s", shard, reason)
 	}
+	return reply, err
+}
+
+// isUnconfirmed reports whether a request failed because its shard had no owner or changed it.
+func isUnconfirmed(err error) bool {
+	return mesh.IsUnavailable(err) || protocol.CodeOf(err) == protocol.CodeTimeout
 }

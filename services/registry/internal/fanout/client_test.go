@@ -1,13 +1,10 @@
 package fanout
 
 import (
-	"context"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
@@ -38,7 +35,7 @@ func queueOn(shard int) string {
 func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "dlq", 1) // the retry service has never started
-	registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
 		return protocol.CloseReply{Live: 1, Queues: 2, Arrived: 3, Epoch: 4}, nil
 	})
 	attempts := 0
@@ -58,7 +55,7 @@ func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 func TestBroadcast_ResendsAfterFailover(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "retry", 1)
-	registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
 		return protocol.CloseReply{}, nil
 	})
 	attempts := 0
@@ -81,7 +78,7 @@ func TestBroadcast_ReopensRoutersLast(t *testing.T) {
 			c, env := newClient(t)
 			env.AddShards(t, service, 1)
 			var got registrytest.Recorder[string]
-			registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+			registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
 				got.Add("router")
 				return protocol.CloseReply{}, nil
 			})
@@ -104,20 +101,20 @@ func TestBroadcast_ReopensRoutersLast(t *testing.T) {
 func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	c, env := newClient(t)
 	var got registrytest.Recorder[string]
-	registrytest.Respond(t, env, routerSubject("*", protocol.VerbSyncWorker), func(subject string, q protocol.WorkerChanged) (protocol.Empty, error) {
+	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbSyncWorker), func(subject string, q protocol.WorkerChanged) (protocol.Empty, error) {
 		got.Add(subject + " " + q.Worker.ID)
 		return protocol.Empty{}, nil
 	})
 	event := func() protocol.WorkerChanged { return protocol.WorkerChanged{Worker: protocol.Worker{ID: "w"}} }
 	registrytest.NoError(t, c.SyncWorker(t.Context(), event, []string{queueOn(3), queueOn(1), queueOn(3)}))
 	registrytest.Equal(t, "requests", slices.Sorted(slices.Values(got.Take())), []string{
-		routerSubject("router-01", protocol.VerbSyncWorker) + " w", routerSubject("router-03", protocol.VerbSyncWorker) + " w",
+		protocol.OwnerSubject("router-01", protocol.VerbSyncWorker) + " w", protocol.OwnerSubject("router-03", protocol.VerbSyncWorker) + " w",
 	})
 }
 
 func TestConfigure_GroupsShardsByError(t *testing.T) {
 	c, env := newClient(t)
-	registrytest.Respond(t, env, routerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
+	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
 		if strings.Contains(subject, "router-00") || strings.Contains(subject, "router-02") {
 			return protocol.Empty{}, protocol.Errorf(protocol.CodeInternal, "broken")
 		}
@@ -131,7 +128,7 @@ func TestConfigure_GroupsShardsByError(t *testing.T) {
 func TestValidate_FailsOnlyIfBrokerRejects(t *testing.T) {
 	c, env := newClient(t)
 	for shard, err := range []error{nil, protocol.Errorf(protocol.CodeInternal, "broken"), protocol.Errorf(protocol.CodeUnsupported, "no priorities")} {
-		registrytest.Respond(t, env, routerSubject(shardmap.Name("router", shard), protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
+		registrytest.Respond(t, env, protocol.OwnerSubject(shardmap.Name("router", shard), protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
 			return protocol.ValidateReply{Warnings: []string{q.Subscriptions[0].Queue}}, err
 		})
 	}
@@ -146,11 +143,11 @@ func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 	c, env := newClient(t)
 	shards := []string{"router-00", "router-01", "router-02", "router-03"}
 	for _, shard := range shards {
-		registrytest.Respond(t, env, routerSubject(shard, protocol.VerbValidate), func(string, protocol.ValidateRequest) (protocol.ValidateReply, error) {
+		registrytest.Respond(t, env, protocol.OwnerSubject(shard, protocol.VerbValidate), func(string, protocol.ValidateRequest) (protocol.ValidateReply, error) {
 			return protocol.ValidateReply{Warnings: []string{shard, "shared"}}, nil
 		})
 	}
-	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Execution: "*", Queue: "/queue/*/r", MaxPriority: 5}})
+	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Execution: "*", Queue: "/queue/*/r", QueueOptions: protocol.QueueOptions{MaxPriority: 5}}})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "warnings", warnings, append(shards, "shared"))
 }
@@ -158,18 +155,18 @@ func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 func TestEffectivePolicies_MatchRequestOrder(t *testing.T) {
 	c, env := newClient(t)
 	for _, shard := range []string{"router-00", "router-01"} {
-		registrytest.Respond(t, env, routerSubject(shard, protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (r protocol.ValidateReply, err error) {
+		registrytest.Respond(t, env, protocol.OwnerSubject(shard, protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (r protocol.ValidateReply, err error) {
 			for _, sub := range q.Subscriptions {
-				r.Effective = append(r.Effective, protocol.EffectivePolicy{MaxRetries: sub.MaxRetries})
+				r.Effective = append(r.Effective, protocol.EffectivePolicy{QueueOptions: protocol.QueueOptions{MaxRetries: sub.MaxRetries}})
 			}
 			return r, nil
 		})
 	}
 	got, err := c.EffectivePolicies(t.Context(), []protocol.Subscription{
-		{Queue: queueOn(1), MaxRetries: 1}, {Queue: queueOn(2), MaxRetries: 2}, {Queue: queueOn(0), MaxRetries: 3}, {Queue: queueOn(1), MaxRetries: 4},
+		{Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, {Queue: queueOn(2), QueueOptions: protocol.QueueOptions{MaxRetries: 2}}, {Queue: queueOn(0), QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 4}},
 	})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "policies", got, []*protocol.EffectivePolicy{{MaxRetries: 1}, nil, {MaxRetries: 3}, {MaxRetries: 4}})
+	registrytest.Equal(t, "policies", got, []*protocol.EffectivePolicy{{QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, nil, {QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {QueueOptions: protocol.QueueOptions{MaxRetries: 4}}})
 }
 
 func TestClient_BeforeFirstRouter(t *testing.T) {
@@ -185,20 +182,4 @@ func TestClient_BeforeFirstRouter(t *testing.T) {
 	n, err := c.shardCount(t.Context(), "router")
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "shards after the first start", n, shards)
-}
-
-func TestUntilConfirmed_RetriesOnlyTransientErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		replies := []error{protocol.Errorf(protocol.CodeTimeout, "slow"), protocol.Errorf(protocol.CodeUnavailable, "failover"), protocol.Errorf(protocol.CodeConflict, "rejected")}
-		err := untilConfirmed(t.Context(), "router-00", func(context.Context) (err error) {
-			err, replies = replies[0], replies[1:]
-			return err
-		})
-		registrytest.WantError(t, err, protocol.CodeConflict, "rejected")
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		err = untilConfirmed(ctx, "router-00", func(context.Context) error { return protocol.Errorf(protocol.CodeUnavailable, "broker is down") })
-		registrytest.WantError(t, err, protocol.CodeUnavailable, "will apply it later: broker is down")
-	})
 }

@@ -3,12 +3,8 @@ package fanout
 import (
 	"cmp"
 	"context"
-	"sync"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,43 +26,21 @@ func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (protoc
 
 // broadcastTo sends q to all shards of the given services concurrently and sums the replies.
 func (c *Client) broadcastTo(ctx context.Context, q protocol.CloseRequest, services ...string) (sum protocol.CloseReply, err error) {
-	var subjects []string
-	for _, service := range services {
-		n, err := c.shardCount(ctx, service)
-		if err != nil {
-			return protocol.CloseReply{}, err
-		}
-		for i := range n {
-			subjects = append(subjects, shardSubjects[service]+shardmap.Name(service, i)+"."+protocol.VerbClose)
-		}
+	shards, err := c.allShards(ctx, services...)
+	if err != nil {
+		return sum, err
 	}
-	var mu sync.Mutex
-	group, ctx := errgroup.WithContext(ctx)
-	for _, subject := range subjects {
-		group.Go(func() error {
-			r, err := c.sendClose(ctx, subject, q)
-			mu.Lock()
-			defer mu.Unlock()
-			sum.Live += r.Live
-			sum.Queues += r.Queues
-			sum.Arrived += r.Arrived
-			sum.Epoch += r.Epoch
-			sum.PartialReason = cmp.Or(sum.PartialReason, r.PartialReason)
-			return err
+	replies, err := mesh.FanOut(shards, func(shard string) (protocol.CloseReply, error) {
+		return mesh.AwaitOwner(ctx, shard, isUnconfirmed, func() (protocol.CloseReply, error) {
+			return mesh.Request[protocol.CloseReply](ctx, c.nc, protocol.OwnerSubject(shard, protocol.VerbClose), q)
 		})
+	})
+	for _, r := range replies {
+		sum.Live += r.Live
+		sum.Queues += r.Queues
+		sum.Arrived += r.Arrived
+		sum.Epoch += r.Epoch
+		sum.PartialReason = cmp.Or(sum.PartialReason, r.PartialReason)
 	}
-	err = group.Wait() // sum is complete only after Wait has returned
 	return sum, err
-}
-
-// sendClose sends q, which is idempotent, to one shard. It sends q again while the shard has no owner
-// (UNAVAILABLE), and if the shard changes its owner before the commit (TIMEOUT).
-func (c *Client) sendClose(ctx context.Context, subject string, q protocol.CloseRequest) (r protocol.CloseReply, err error) {
-	for {
-		r, err = mesh.Request[protocol.CloseReply](ctx, c.nc, subject, q)
-		code := protocol.CodeOf(err)
-		if code != protocol.CodeUnavailable && code != protocol.CodeTimeout || !mesh.Sleep(ctx, retryInterval) {
-			return r, err
-		}
-	}
 }

@@ -2,60 +2,37 @@ package fanout
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
 )
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
 // the distinct warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects a subscription.
-// Subscriptions on a shard that has no owner or does not reply within attemptTimeout are accepted
-// unchecked.
+// It returns UNAVAILABLE if a shard has not replied when ctx ends.
 func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]string, error) {
-	total, err := c.shardCount(ctx, "router")
-	if total == 0 || err != nil {
-		return nil, err
-	}
-	byShard := make(map[int][]protocol.Subscription)
+	byShard := make(map[string][]protocol.Subscription)
 	for _, sub := range subs {
-		first := shardmap.Index(sub.Queue, total)
-		end := first + 1
-		if sub.Execution == scope.AllExecutions && sub.MaxPriority > 0 { // any shard may have a queue without priorities
-			first, end = 0, total
+		shards, err := c.shardsOf(ctx, sub.Queue)
+		if err != nil {
+			return nil, err
 		}
-		for i := first; i < end; i++ {
-			byShard[i] = append(byShard[i], sub)
+		for _, shard := range shards {
+			byShard[shard] = append(byShard[shard], sub)
 		}
 	}
-	warnings := make([][]string, total)
-	group, ctx := errgroup.WithContext(ctx)
-	for i, subs := range byShard {
-		group.Go(func() error {
-			reply, err := c.requestValidation(ctx, shardmap.Name("router", i), protocol.ValidateRequest{Subscriptions: subs})
-			warnings[i] = reply.Warnings
-			if code := protocol.CodeOf(err); code == protocol.CodeUnsupported || code == protocol.CodeInvalidName {
-				return err
-			}
-			return nil
-		})
-	}
-	err = group.Wait()
+	warnings, err := mesh.FanOut(slices.Sorted(maps.Keys(byShard)), func(shard string) ([]string, error) {
+		reply, err := confirm[protocol.ValidateReply](ctx, c, shard, protocol.VerbValidate, func() any { return protocol.ValidateRequest{Subscriptions: byShard[shard]} })
+		return reply.Warnings, err
+	})
 	all := slices.Concat(warnings...)
 	slices.Sort(all)
 	return slices.Compact(all), err
-}
-
-func (c *Client) requestValidation(ctx context.Context, shard string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	defer cancel()
-	return mesh.Request[protocol.ValidateReply](ctx, c.nc, routerSubject(shard, protocol.VerbValidate), q)
 }
 
 // EffectivePolicies requests from the router shards the effective policy of each subscription: the
@@ -90,16 +67,13 @@ func (c *Client) queryEffective(ctx context.Context, shard string, subs []protoc
 	q := protocol.ValidateRequest{Effective: true}
 	for _, i := range indexes {
 		sub := &subs[i]
-		query := protocol.Subscription{
-			Queue: sub.Queue, Type: sub.Type, MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, MaxPriority: sub.MaxPriority,
-			Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, Retention: sub.Retention, QueueOptions: sub.QueueOptions,
-		}
-		query.BackoffType, query.DelayMs = sub.BackoffType, sub.DelayMs
-		query.BackoffMaxMs, query.BackoffJitter = sub.BackoffMaxMs, sub.BackoffJitter
-		query.RateLimits = sub.RateLimits
-		q.Subscriptions = append(q.Subscriptions, query)
+		q.Subscriptions = append(q.Subscriptions, protocol.Subscription{
+			Queue: sub.Queue, Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, QueueOptions: sub.QueueOptions, Stored: sub.Stored,
+		})
 	}
-	reply, err := c.requestValidation(ctx, shard, q)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	reply, err := mesh.Request[protocol.ValidateReply](ctx, c.nc, protocol.OwnerSubject(shard, protocol.VerbValidate), q)
 	if err != nil || len(reply.Effective) != len(indexes) {
 		return
 	}

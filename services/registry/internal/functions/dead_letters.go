@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"unicode/utf8"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -33,21 +35,21 @@ func (p *Provider) redriveTarget(ctx context.Context, q protocol.TargetRequest) 
 	if err != nil {
 		return protocol.RedriveReply{}, err
 	}
-	reply, err := p.admin.Redrive(ctx, admin.Selection{Sources: sources, Actor: actorFunction})
+	reply, err := admin.Redrive(ctx, p.nc, admin.Selection{Sources: sources, Actor: actorFunction})
 	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
 func (p *Provider) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return p.applyToMessage(ctx, p.admin.Redrive, q)
+	return p.applyToMessage(ctx, admin.Redrive, q)
 }
 
 func (p *Provider) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return p.applyToMessage(ctx, p.admin.Discard, q)
+	return p.applyToMessage(ctx, admin.Discard, q)
 }
 
 // applyToMessage redrives or discards a message's dead letters in the queue or topic that the
 // request names. Its dead letters in other queues are not affected.
-func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
@@ -55,7 +57,7 @@ func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Contex
 	if err != nil {
 		return protocol.MessageReply{}, err
 	}
-	reply, err := apply(ctx, admin.Selection{Sources: sources, MessageID: q.MessageID, Actor: actorFunction})
+	reply, err := apply(ctx, p.nc, admin.Selection{Sources: sources, MessageID: q.MessageID, Actor: actorFunction})
 	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
@@ -71,7 +73,7 @@ func (p *Provider) deadMessages(ctx context.Context, q protocol.DLQMessagesReque
 		q.Limit = deadMessagesPage
 	}
 	remaining := int(p.nc.MaxPayload() / 2)
-	page, err := p.admin.DeadLetters(ctx, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
+	page, err := admin.DeadLetters(ctx, p.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
 	if err == nil {
 		err = shardhost.BrokersUnavailableError(page.UnavailableBrokers)
 	}

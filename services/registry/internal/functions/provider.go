@@ -9,7 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -26,15 +25,14 @@ type Config interface {
 // Provider implements the built-in functions. It has no state of its own.
 type Provider struct {
 	nc      *nats.Conn
-	admin   *admin.Client
 	config  Config
-	workers func(context.Context) []protocol.Worker
+	workers func(context.Context) ([]protocol.Worker, error)
 	log     *slog.Logger
 }
 
 // New returns a provider. The workers function must return the registered workers.
-func New(nc *nats.Conn, c Config, workers func(context.Context) []protocol.Worker, log *slog.Logger) *Provider {
-	return &Provider{nc: nc, admin: admin.New(nc), config: c, workers: workers, log: log}
+func New(nc *nats.Conn, c Config, workers func(context.Context) ([]protocol.Worker, error), log *slog.Logger) *Provider {
+	return &Provider{nc: nc, config: c, workers: workers, log: log}
 }
 
 // Serve serves the built-in functions, except those that the routers serve.

@@ -32,7 +32,7 @@ func serve(t *testing.T, workers ...protocol.Worker) *registrytest.Env {
 	registrytest.NoError(t, err)
 	t.Cleanup(func() { registrytest.NoError(t, service.Stop(meshtest.Context(t))) })
 	configuration := meshconfig.New(meshconfig.Options{Bucket: env.Bucket})
-	registrytest.NoError(t, New(env.Conn, configuration, func(context.Context) []protocol.Worker { return workers }, env.Logger).Serve(service))
+	registrytest.NoError(t, New(env.Conn, configuration, func(context.Context) ([]protocol.Worker, error) { return workers, nil }, env.Logger).Serve(service))
 	return env
 }
 
@@ -67,7 +67,7 @@ func TestWorkersList_AddsBuiltinWorkerAndHidesIDs(t *testing.T) {
 func TestDiscardMessage_RequiresAndForwardsMessageID(t *testing.T) {
 	env := serve(t)
 	var requests registrytest.Recorder[protocol.DLQOpRequest]
-	registrytest.Respond(t, env, protocol.SubjectDLQDiscard, func(_ string, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+	registrytest.Respond(t, env, protocol.OpDLQDiscard.Subject, func(_ string, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
 		requests.Add(q)
 		return protocol.DLQOpReply{Count: 1}, nil
 	})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -25,7 +26,7 @@ func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol
 	if err != nil {
 		return nil, err
 	}
-	topics, err := p.admin.Topics(ctx, now.BrokerKind)
+	topics, err := admin.Topics(ctx, p.nc, now.BrokerKind)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +44,7 @@ func (p *Provider) topicStats(ctx context.Context, q protocol.TargetRequest) (pr
 	if err != nil {
 		return protocol.TopicStats{}, err
 	}
-	stats, err := p.admin.TopicStats(ctx, sources)
+	stats, err := admin.TopicStats(ctx, p.nc, sources)
 	if err != nil {
 		return stats, err
 	}
@@ -52,7 +53,9 @@ func (p *Provider) topicStats(ctx context.Context, q protocol.TargetRequest) (pr
 		return stats, err
 	}
 	if name, ok := scope.NamedQueue(sources[0].Queue); ok {
-		stats.Config = now.Definition(name)
+		if d, defined := now.Config().QueueConfigs[name]; defined {
+			stats.Config = &d
+		}
 	}
 	if stats.Dead == 0 {
 		stats.DLQUnsupported = p.dlqUnsupportedReason(ctx, now, sources)
@@ -71,7 +74,7 @@ func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.Sta
 		if !config.IsTopicsOnly(now.BrokerKind(queue)) {
 			continue
 		}
-		_, err := p.admin.DeadLetterPage(ctx, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
+		_, err := mesh.Call(ctx, p.nc, protocol.OpDLQList, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
 		if protocol.CodeOf(err) == protocol.CodeUnsupported {
 			return protocol.AsError(err).Message
 		}
@@ -84,7 +87,7 @@ func (p *Provider) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) 
 	if err != nil {
 		return nil, err
 	}
-	dead, err := p.admin.DeadTopics(ctx, now.BrokerKind)
+	dead, err := admin.DeadTopics(ctx, p.nc, now.BrokerKind)
 	if err != nil || !q.IncludeEmpty {
 		return dead, err
 	}

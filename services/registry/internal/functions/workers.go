@@ -20,7 +20,11 @@ func (p *Provider) functionInfo(ctx context.Context, q protocol.FunctionInfoRequ
 	if own := builtinWorkerName(f); own != "" {
 		info.Workers = []string{own}
 	} else {
-		info.Workers = functionWorkers(p.workers(ctx), f)
+		workers, err := p.workers(ctx)
+		if err != nil {
+			return info, err
+		}
+		info.Workers = functionWorkers(workers, f)
 	}
 	if len(info.Workers) == 0 {
 		return info, protocol.Errorf(protocol.CodeFunctionNotFound, "no worker serves function %s in namespace %s: start its worker", f.ID, f.Namespace)
@@ -64,7 +68,11 @@ func (p *Provider) workersList(ctx context.Context, q protocol.WorkersListReques
 	}
 	namespaces := map[string]bool{cmp.Or(q.Namespace, protocol.DefaultNamespace): true}
 	all := []protocol.ListedWorker{}
-	for _, w := range p.workers(ctx) {
+	workers, err := p.workers(ctx)
+	if err != nil {
+		return protocol.WorkersList{}, err
+	}
+	for _, w := range workers {
 		namespaces[spec.Namespace(&w)] = true
 		all = append(all, listedWorker(&w))
 	}

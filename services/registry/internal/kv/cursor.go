@@ -10,11 +10,11 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
-	// catchUpTimeout limits CatchUp, so that a cache remains readable while JetStream is unavailable.
-	catchUpTimeout = time.Second
+	catchUpTimeout = 5 * time.Second
 	// catchUpRecheck is the interval at which CatchUp checks whether the record it waits for was purged.
 	catchUpRecheck = 50 * time.Millisecond
 )
@@ -63,25 +63,40 @@ func (c *Cursor) position() (applied uint64, advanced <-chan struct{}) {
 	return c.applied, c.advanced
 }
 
-// CatchUp waits until the watch has applied every record that was stored before the call. It returns
-// early, and the cache may then be stale, after one second, if JetStream is unavailable, or if Watch
-// has not been called. It does not wait for deletions.
-func (c *Cursor) CatchUp(ctx context.Context) {
-	if _, advanced := c.position(); advanced == nil {
-		return
-	}
+// CatchUp waits until the watch has applied every record that was stored before the call. It returns the
+// set of keys that exist, because a watch does not see a record being purged. It returns UNAVAILABLE if JetStream does
+// not respond or the watch is still behind after 5 s.
+func (c *Cursor) CatchUp(ctx context.Context) (map[string]bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
+	keys, err := c.bucket.Keys(ctx, c.pattern)
+	if err == nil && len(keys) > 0 {
+		err = c.awaitNewest(ctx)
+	}
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the registry cannot confirm that its records are current (%v): check `waybill cluster status` and try again", err)
+	}
+	exists := make(map[string]bool, len(keys))
+	for _, key := range keys {
+		exists[key] = true
+	}
+	return exists, nil
+}
+
+func (c *Cursor) awaitNewest(ctx context.Context) error {
+	if _, advanced := c.position(); advanced == nil {
+		return nil // there is no watch
+	}
 	for target := uint64(math.MaxUint64); ; {
 		// Only the stream's leader is sure to have applied every confirmed write.
 		last, err := jslog.NewestOf(ctx, c.bucket.js.Conn(), "KV_"+BucketName, subjectPrefix+c.pattern)
 		if err != nil {
-			return
+			return err
 		}
 		// A purged record never reaches the watch, so a purge lowers the target.
 		target = min(target, last.Seq)
 		if c.await(ctx, target) {
-			return
+			return nil
 		}
 	}
 }

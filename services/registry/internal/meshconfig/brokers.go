@@ -1,6 +1,7 @@
 package meshconfig
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -52,23 +53,28 @@ func (m *Manager) checkBrokers(ctx context.Context, before, after *State, abando
 // prepareRouters makes every router connect to the brokers of a configuration. It returns the pairs
 // of entries that refer to the same broker.
 func (m *Manager) prepareRouters(ctx context.Context, after *State) (duplicates []protocol.DuplicateBroker, err error) {
-	routers, err := m.admin.Ready(ctx, 0)
+	routers, err := m.shards.Routers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	routers = slices.DeleteFunc(routers, func(r protocol.Ready) bool { return r.Service != "router" })
-	prepared, err := mesh.GatherUntil(ctx, m.nc, protocol.SubjectPrepare, after.placement(), prepareStall,
-		func(all []protocol.PrepareReply) bool { return len(all) >= len(routers) })
+	prepared, missing, err := mesh.Gather(ctx, m.nc, protocol.OpPrepare.Subject, after.placement(), mesh.Members[protocol.PrepareReply]{
+		Timeout: prepareStall, Linger: mesh.Linger,
+		Missing: func(all []protocol.PrepareReply) mesh.Missing {
+			return slices.DeleteFunc(slices.Clone(routers), func(name string) bool {
+				return slices.ContainsFunc(all, func(p protocol.PrepareReply) bool { return p.Instance == name })
+			})
+		},
+	})
 	if err != nil {
 		e := protocol.AsError(err)
 		return nil, protocol.Errorf(e.Code, "a router cannot use the new broker configuration, so nothing was changed: %s", e.Message)
 	}
-	for _, r := range routers {
-		i := slices.IndexFunc(prepared, func(p protocol.PrepareReply) bool { return p.Instance == r.Instance })
-		if i < 0 {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "router %s did not confirm the new broker configuration, so nothing was changed: it may be starting; try again", r.Instance)
-		}
-		duplicates = append(duplicates, prepared[i].Duplicates...)
+	// Without any responder, the configuration may be the reason that no router starts, so it must stay editable.
+	if len(missing) > 0 && len(prepared) > 0 {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "router %s did not confirm the new broker configuration, so nothing was changed: it may be starting; try again", missing[0])
+	}
+	for _, p := range prepared {
+		duplicates = append(duplicates, p.Duplicates...)
 	}
 	return duplicates, nil
 }
@@ -104,7 +110,7 @@ func (m *Manager) checkRetired(ctx context.Context, before, after *State, abando
 func (m *Manager) retirementBlocker(ctx context.Context, id string, placed uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	pages, err := mesh.GatherUntil(ctx, m.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: true, ID: id}, countStall, protocol.AllShards[protocol.BrokersPage])
+	pages, missing, err := mesh.Gather(ctx, m.nc, protocol.OpBrokers.Subject, protocol.BrokersRequest{Count: true, ID: id}, mesh.AllShards[protocol.BrokersPage]("router", countStall))
 	if err != nil {
 		return "", err
 	}
@@ -126,12 +132,12 @@ func (m *Manager) retirementBlocker(ctx context.Context, id string, placed uint6
 	case sum.Stored() > 0:
 		return fmt.Sprintf("it holds %d ready, %d delayed, %d in flight and %d dead messages", sum.Ready, sum.Delayed, sum.InFlight, sum.Dead), nil
 	case sum.Missing > 0:
-		return fmt.Sprintf("%d messages are missing from its queues (restore them, or run `waybill reconcile --accept-loss`)", sum.Missing), nil
+		return fmt.Sprintf("%d messages are missing from its queues (restore them, or run `waybill mesh reconcile --accept-loss`)", sum.Missing), nil
 	case sum.UnreconciledQueues > 0:
-		return fmt.Sprintf("the counters of %d queues do not confirm yet that it is empty (see `waybill reconcile`)", sum.UnreconciledQueues), nil
+		return fmt.Sprintf("the counters of %d queues do not confirm yet that it is empty (see `waybill mesh reconcile`)", sum.UnreconciledQueues), nil
 	case sum.PendingOps > 0:
 		return "its queues are still being unbound from their topics, which takes a few seconds", nil
-	case !protocol.AllShards(pages):
+	case len(missing) > 0:
 		return "some router shards have no owner or did not reply", nil
 	}
 	return "", nil
@@ -195,15 +201,15 @@ func (m *Manager) unsupportedWarnings(ctx context.Context, edit *editResult) []s
 	if !changesPlacement(edit.before, edit.after) {
 		return nil
 	}
-	subs := m.o.Subscriptions(ctx)
+	subs, listErr := m.o.Subscriptions(ctx)
 	for name, d := range edit.after.Config().QueueConfigs {
-		subs = append(subs, subscriptionOf(name, &d))
+		subs = append(subs, subscriptionOf(name, &d.QueueOptions))
 	}
 	all, err := m.shards.EffectivePolicies(ctx, subs)
-	if err != nil {
-		m.log.Warn("failed to check broker capabilities", "error", err)
-	}
 	unique := map[string]bool{}
+	if err := cmp.Or(listErr, err); err != nil {
+		unique["not all subscriptions were checked against their brokers: "+protocol.AsError(err).Message] = true
+	}
 	for _, e := range all {
 		if e == nil {
 			continue
@@ -220,7 +226,7 @@ func (m *Manager) unsupportedWarnings(ctx context.Context, edit *editResult) []s
 		m.log.Warn("broker does not support a requested queue feature", "warning", text)
 	}
 	if more := len(warnings) - maxUnsupportedWarnings; more > 0 {
-		warnings = append(warnings[:maxUnsupportedWarnings], fmt.Sprintf("and %d more similar warnings (waybill subscription ls, waybill diagnose)", more))
+		warnings = append(warnings[:maxUnsupportedWarnings], fmt.Sprintf("and %d more similar warnings (waybill worker subscriptions, waybill mesh diagnose)", more))
 	}
 	return warnings
 }

@@ -40,7 +40,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	}
 	wanted := edit.after.Config().QueueConfigs[q.Queue]
 	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
-		_, err = m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
+		_, err = m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: q.Queue, Options: &wanted.QueueOptions, Revision: edit.after.doc.revision})
 	}
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
@@ -74,23 +74,55 @@ func (e *editResult) recordCreators(creator *protocol.User) error {
 // patchDefinition returns the configuration with the request's fields applied to the queue's definition. An
 // omitted field keeps its value, and null resets a field to its default.
 func patchDefinition(now *State, q protocol.DefineRequest) (config.Document, error) {
-	given, err := config.ParseDocument(orEmpty(q.Config))
+	given, err := configFields(q)
 	if err != nil {
 		return nil, err
 	}
 	queues, _ := now.doc.set["queue_configs"].(map[string]any)
 	current, _ := queues[q.Queue].(map[string]any)
-	fields := config.Document{}.Merge(current)
-	if kind, isSet := given["type"]; isSet && kind != string(protocol.TypeFIFO) { // these fields apply only to FIFO
-		delete(fields, "message_group_field")
-		delete(fields, "on_dead_letter")
+	fields := config.Document{}.Merge(current).Merge(given)
+	checked := config.Check(withDefinition(config.Document{}, q.Queue, fields))
+	if err := checked.Err(); err != nil {
+		return nil, err
+	}
+	if before, exists := now.Config().QueueConfigs[q.Queue]; exists && before == checked.Config.QueueConfigs[q.Queue] {
+		return now.doc.set, nil
+	}
+	return withDefinition(now.doc.set, q.Queue, fields), nil
+}
+
+// configFields returns the fields that q sets or resets, under their names in the configuration.
+func configFields(q protocol.DefineRequest) (config.Document, error) {
+	if q.Config != nil && q.Options != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the request has both options and config: set only one")
+	}
+	patch := protocol.OptionPatch(q.Options).WithResets()
+	requested, err := patch.Apply(protocol.QueueOptions{})
+	if err != nil {
+		return nil, err
+	}
+	if requested.Type == protocol.TypeConcurrent {
+		patch["type"] = json.RawMessage("null") // the configuration's default
+	}
+	var given protocol.OptionPatch
+	if len(q.Config) > 0 {
+		if json.Unmarshal(q.Config, &given) != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue definition %.64s: must be a JSON object", q.Config)
+		}
+		if kind := given["type"]; kind != nil {
+			patch = protocol.OptionPatch{"type": kind}.WithResets()
+		}
+	}
+	fields := protocol.OptionPatch{}
+	for name, value := range patch {
+		fields[cmp.Or(protocol.ConfigNames[name], name)] = value
 	}
 	maps.Copy(fields, given)
-	wanted, err := protocol.ParseQueueDefinition(fields.JSON())
-	if err != nil || sameDefinition(now.Definition(q.Queue), &wanted) {
-		return now.doc.set, err
+	encoded, err := json.Marshal(fields)
+	if err != nil {
+		return nil, err
 	}
-	return withDefinition(now.doc.set, q.Queue, config.Document{}.Merge(fields)), nil
+	return config.ParseDocument(encoded)
 }
 
 func orEmpty(object json.RawMessage) json.RawMessage {
@@ -123,12 +155,12 @@ func checkQueueName(name string) error {
 	return scope.CheckReserved(name)
 }
 
-func sameDefinition(a, b *protocol.QueueDefinition) bool {
+func sameDefinition(a, b *protocol.QueueOptions) bool {
 	return a == b || a != nil && b != nil && *a == *b
 }
 
 // checkChange rejects a change of max_priority, which is fixed while a queue exists.
-func checkChange(queue string, now, wanted *protocol.QueueDefinition) error {
+func checkChange(queue string, now, wanted *protocol.QueueOptions) error {
 	if now == nil || wanted == nil || now.MaxPriority == wanted.MaxPriority {
 		return nil
 	}
@@ -156,9 +188,9 @@ func (m *Manager) RemoveQueue(ctx context.Context, q protocol.QueueRemoveRequest
 
 // changesGrouping reports whether a new definition would assign existing jobs to different FIFO
 // groups.
-func changesGrouping(now, wanted *protocol.QueueDefinition) bool {
+func changesGrouping(now, wanted *protocol.QueueOptions) bool {
 	return now != nil && wanted != nil && wanted.Type == protocol.TypeFIFO &&
-		(now.Type != protocol.TypeFIFO || now.MessageGroupField != wanted.MessageGroupField)
+		(now.Type != protocol.TypeFIFO || now.GroupField != wanted.GroupField || now.Serial != wanted.Serial)
 }
 
 // checkEmpty returns CONFLICT, with the given remedy, if a queue holds jobs.
@@ -167,7 +199,7 @@ func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
 	if err != nil {
 		return err
 	}
-	delayed, err := m.admin.DelayedPage(ctx, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
+	delayed, err := mesh.Call(ctx, m.nc, protocol.OpDelayedList, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
 	if err != nil {
 		return err
 	}

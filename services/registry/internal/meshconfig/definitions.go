@@ -48,14 +48,14 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	page.Revision = now.doc.revision
 	if q.Queue != "" {
 		if d, known := queues[q.Queue]; known {
-			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: q.Queue, Config: d})
+			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: q.Queue, Options: d.QueueOptions})
 		}
 	} else {
 		names := slices.Sorted(maps.Keys(queues))
 		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
 		to := min(from+min(limit, paging.MaxItems), len(names))
 		for _, name := range names[from:to] {
-			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Config: queues[name]})
+			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Options: queues[name].QueueOptions})
 		}
 		page.More = to < len(names)
 	}
@@ -70,7 +70,7 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []protocol.DefinedQueue) error {
 	subs := make([]protocol.Subscription, len(queues))
 	for i := range queues {
-		subs[i] = subscriptionOf(queues[i].Queue, &queues[i].Config)
+		subs[i] = subscriptionOf(queues[i].Queue, &queues[i].Options)
 	}
 	all, err := m.shards.EffectivePolicies(ctx, subs)
 	for i := range queues {
@@ -171,17 +171,17 @@ func (m *Manager) confirmDefinitions(ctx context.Context, edit *editResult, purg
 }
 
 func (m *Manager) confirmDefinition(ctx context.Context, now *State, queue string, purge bool) (discarded int64, err error) {
-	reply, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Config: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
+	reply, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Options: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
 	if err != nil || !purge || now.Definition(queue) != nil {
 		return reply.Discarded, err
 	}
-	delayed, err := m.admin.CancelDelayed(ctx, admin.Selection{Sources: []admin.Source{{Queue: scope.JobsQueue(queue)}}})
+	delayed, err := admin.CancelDelayed(ctx, m.nc, admin.Selection{Sources: []admin.Source{{Queue: scope.JobsQueue(queue)}}})
 	return reply.Discarded + delayed.Count, err
 }
 
 // validateDefinition rejects a definition that the queue's broker does not support, and returns
 // warnings for options that have no effect there.
-func (m *Manager) validateDefinition(ctx context.Context, queue string, d *protocol.QueueDefinition) ([]string, error) {
+func (m *Manager) validateDefinition(ctx context.Context, queue string, d *protocol.QueueOptions) ([]string, error) {
 	sub := subscriptionOf(queue, d)
 	if d.MaxRetries == protocol.DefaultMaxRetries {
 		sub.MaxRetries = 0
@@ -191,6 +191,6 @@ func (m *Manager) validateDefinition(ctx context.Context, queue string, d *proto
 
 // subscriptionOf converts a queue definition to a subscription with the same options, which is the
 // form in which router shards check broker support.
-func subscriptionOf(queue string, d *protocol.QueueDefinition) protocol.Subscription {
-	return protocol.Subscription{Queue: scope.JobsQueue(queue), Type: d.Type, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, MaxPriority: uint8(d.MaxPriority), Tuning: d.Tuning()}
+func subscriptionOf(queue string, d *protocol.QueueOptions) protocol.Subscription {
+	return protocol.Subscription{Queue: scope.JobsQueue(queue), QueueOptions: *d}
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
@@ -30,7 +29,7 @@ type Options struct {
 	Startup Startup
 	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves
 	// queues to another broker uses it to warn about requested features that the new broker lacks.
-	Subscriptions func(context.Context) []protocol.Subscription
+	Subscriptions func(context.Context) ([]protocol.Subscription, error)
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
 	// Gate decides which keys the mesh's format level allows. If it is nil, the level is format.Oldest.
@@ -41,7 +40,6 @@ type Options struct {
 type Manager struct {
 	o      Options
 	nc     *nats.Conn
-	admin  *admin.Client
 	bucket *kv.Bucket
 	shards *fanout.Client
 	log    *slog.Logger
@@ -53,7 +51,7 @@ type Manager struct {
 // New returns a manager that holds the default configuration. The caller must call Init and then
 // run Watch and RetireReplaced.
 func New(o Options) *Manager {
-	return &Manager{o: o, nc: o.Conn, admin: admin.New(o.Conn), bucket: o.Bucket, shards: o.Shards, log: o.Logger, current: newState(&configDoc{})}
+	return &Manager{o: o, nc: o.Conn, bucket: o.Bucket, shards: o.Shards, log: o.Logger, current: newState(&configDoc{})}
 }
 
 // Current returns the cached configuration, which may lag behind an edit by another registry.

@@ -29,7 +29,7 @@ func document(t *testing.T, text string) config.Document {
 func newManager(t *testing.T, env *registrytest.Env, o Options) *Manager {
 	t.Helper()
 	o.Conn, o.Bucket, o.Shards, o.Logger = env.Conn, env.Bucket, fanout.New(env.JetStream), env.Logger
-	o.Subscriptions = func(context.Context) []protocol.Subscription { return nil }
+	o.Subscriptions = func(context.Context) ([]protocol.Subscription, error) { return nil, nil }
 	m := New(o)
 	registrytest.NoError(t, m.Init(t.Context()))
 	return m
@@ -51,10 +51,10 @@ func serveShard(t *testing.T, env *registrytest.Env, ready, delayed int64) {
 		}
 		return protocol.ShardDefineReply{Jobs: ready}, nil
 	})
-	registrytest.Respond(t, env, protocol.SubjectDelayedList, func(string, protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+	registrytest.Respond(t, env, protocol.OpDelayedList.Subject, func(string, protocol.DelayedListRequest) (protocol.DelayedPage, error) {
 		return protocol.DelayedPage{Total: delayed}, nil
 	})
-	registrytest.Respond(t, env, protocol.SubjectDelayedCancel, func(string, protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+	registrytest.Respond(t, env, protocol.OpDelayedCancel.Subject, func(string, protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
 		return protocol.DelayedOpReply{Count: delayed}, nil
 	})
 }
@@ -125,7 +125,7 @@ func TestDefine_PatchesDefinition(t *testing.T) {
 	} {
 		reply, err := m.Define(t.Context(), protocol.DefineRequest{Queue: "mail", Config: json.RawMessage(step.patch)})
 		registrytest.NoError(t, err)
-		if got := m.Current().Definition("mail"); reply.Changed != step.changed || got.MaxRetries != step.retries || got.MessageGroupField != step.groupField {
+		if got := m.Current().Definition("mail"); reply.Changed != step.changed || got.MaxRetries != step.retries || got.GroupField != step.groupField {
 			t.Errorf("got %+v and changed = %v, want %+v", got, reply.Changed, step)
 		}
 	}
@@ -162,7 +162,7 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 	} {
 		page, err := json.Marshal(protocol.BrokersPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []protocol.BrokerInfo{broker}})
 		registrytest.NoError(t, err)
-		sub, err := env.Conn.Subscribe(protocol.SubjectBrokers, func(m *nats.Msg) { _ = m.Respond(page) })
+		sub, err := env.Conn.Subscribe(protocol.OpBrokers.Subject, func(m *nats.Msg) { _ = m.Respond(page) })
 		registrytest.NoError(t, err)
 		for revision, want := range map[uint64]string{2: want, 3: "latest configuration"} {
 			got, err := m.retirementBlocker(t.Context(), "id", revision)
@@ -178,7 +178,7 @@ func TestRetirementBlocker_RequiresReplyForEachShard(t *testing.T) {
 	env := registrytest.New(t)
 	m := newManager(t, env, Options{})
 	for range 2 { // the previous and the current owner of one shard
-		meshtest.Reply(t, env.Conn, protocol.SubjectBrokers, protocol.BrokersPage{
+		meshtest.Reply(t, env.Conn, protocol.OpBrokers.Subject, protocol.BrokersPage{
 			ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []protocol.BrokerInfo{{Counted: true}},
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jswait"
@@ -82,7 +81,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	m.broadcastConfig(after)
 	stored := protocol.ConfigEditReply{ConfigRevision: after.revision()}
 	stored.Differences = config.Diff(doc.set, now.set)
-	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: access.ActionConfigChange, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
+	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: protocol.OpConfigEdit.Action, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
 	return nil
 }
 

@@ -60,9 +60,9 @@ func (c *State) BrokerKind(queue string) string {
 }
 
 // Definition returns a named queue's definition, or nil if the queue is not defined.
-func (c *State) Definition(queue string) *protocol.QueueDefinition {
+func (c *State) Definition(queue string) *protocol.QueueOptions {
 	if d, defined := c.Config().QueueConfigs[queue]; defined {
-		return &d
+		return &d.QueueOptions
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ type ShardPublisher struct{ Conn *nats.Conn }
 
 // ShardInfo implements Publisher.
 func (p ShardPublisher) ShardInfo(ctx context.Context) (protocol.ShardInfo, error) {
-	info, err := mesh.Query[protocol.ShardInfo](ctx, p.Conn, protocol.SubjectShardInfo, protocol.Empty{})
+	info, err := mesh.Call(ctx, p.Conn, protocol.OpShardInfo, protocol.Empty{})
 	if err == nil && info.Shards < 1 {
 		err = protocol.Errorf(protocol.CodeInternal, "a router reported %d shards", info.Shards)
 	}

@@ -126,9 +126,9 @@ type Store struct {
 // Serve adds the schedule endpoints to service.
 func (s *Store) Serve(service *mesh.Service) error {
 	return errors.Join(
-		mesh.Endpoint(service, "schedule-add", protocol.SubjectScheduleAdd, s.add),
-		mesh.Endpoint(service, "schedules", protocol.SubjectSchedules, s.list),
-		mesh.Endpoint(service, "schedule-remove", protocol.SubjectScheduleRemove, s.remove),
+		mesh.Handle(service, protocol.OpScheduleAdd, s.add),
+		mesh.Handle(service, protocol.OpSchedules, s.list),
+		mesh.Handle(service, protocol.OpScheduleRemove, s.remove),
 	)
 }
 

@@ -40,7 +40,7 @@ func restrictAllExecutions(sub *protocol.Subscription, u *protocol.User) error {
 	retries := protocol.QueueOptions{
 		MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, BackoffType: sub.BackoffType, BackoffMaxMs: sub.BackoffMaxMs, BackoffJitter: sub.BackoffJitter,
 	}
-	if (protocol.QueueOptions{}).Merge(sub) != retries {
+	if sub.Shared() != retries {
 		return protocol.Errorf(protocol.CodeForbidden, "user %s may use only some executions, so it may not set queue options of route %s for all of them: set only concurrency, timeout_ms, max_retries and the backoff",
 			u.Name, sub.Route)
 	}

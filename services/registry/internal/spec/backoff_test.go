@@ -5,20 +5,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
-func TestBackoff_IsValidatedAndGated(t *testing.T) {
+func TestBackoff_IsValidated(t *testing.T) {
 	t.Parallel()
 	const work, observe = `"execution":"e","route":"r",`, `"kind":"observe","topic":"t",`
 	for fields, want := range map[string]protocol.Code{
 		work + `"backoff_ms":5`:                             "",
 		observe + `"queue_config":{"backoffType":"fixed"}`:  "",
-		observe + `"queue_config":{"backoffJitter":"full"}`: protocol.CodeUnsupported,
-		observe + `"queue_config":{"backoff_max_ms":5}`:     protocol.CodeUnsupported,
-		work + `"backoff_type":"fixed"`:                     protocol.CodeUnsupported,
+		observe + `"queue_config":{"backoffJitter":"full"}`: "",
+		observe + `"queue_config":{"backoff_max_ms":5}`:     "",
+		work + `"backoff_type":"fixed"`:                     "",
 		work + `"backoff_type":"wild"`:                      protocol.CodeInvalidArgs,
 		work + `"backoff_jitter":"wild"`:                    protocol.CodeInvalidArgs,
 		work + `"backoff_max_ms":-1`:                        protocol.CodeInvalidArgs,
@@ -29,12 +28,9 @@ func TestBackoff_IsValidatedAndGated(t *testing.T) {
 		if err := json.Unmarshal([]byte(`{"worker_id":"w","subscriptions":[{"ref":"a",`+fields+`}]}`), &request); err != nil {
 			t.Fatal(err)
 		}
-		w, err := spec.BuildWorker(&request, nil, time.Now())
-		if err == nil {
-			err = spec.RequireBackoffOptions(&w, format.NewGate(format.Current()))
-		}
+		_, err := spec.BuildWorker(&request, nil, time.Now())
 		if protocol.CodeOf(err) != want {
-			t.Errorf("%s at level 1: got %v, want code %q", fields, err, want)
+			t.Errorf("%s: got %v, want code %q", fields, err, want)
 		}
 	}
 }

@@ -144,20 +144,16 @@ func decodePositiveArg[T int | int64](name string, v json.RawMessage, target *T)
 	return nil
 }
 
-// applyObserverOptions validates and copies the options that only observers have: retention,
+// applyObserverOptions validates and copies the options that only observers have:
 // filters and the target function.
 func applyObserverOptions(spec *protocol.SubscriptionSpec, sub *protocol.Subscription, h *protocol.RegisterRequest) error {
 	if sub.Kind != protocol.KindObserve {
-		if spec.Target != nil || spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "target, filters, queue_config and retention require kind %s, but the subscription to %s has kind %s", protocol.KindObserve, sub.Queue, sub.Kind)
+		if spec.Target != nil || spec.Filters != nil || spec.QueueConfig != nil {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "target, filters and queue_config require kind %s, but the subscription to %s has kind %s", protocol.KindObserve, sub.Queue, sub.Kind)
 		}
 		return nil
 	}
-	sub.Retention = spec.Retention
-	err := sub.Retention.Validate()
-	if err != nil {
-		return err
-	}
+	var err error
 	if sub.Filters, err = compileFilters(spec, sub); err != nil {
 		return err
 	}
@@ -194,12 +190,16 @@ func CheckSources(h *protocol.RegisterRequest, isServed func(id string) bool) er
 	return nil
 }
 
-// InactiveWarnings returns a warning for each observer whose worker does not serve its target
-// function.
-func InactiveWarnings(w *protocol.Worker) []string {
+// Warnings returns a warning for each option of w's queues that has no effect, and for each observer whose worker
+// does not serve its target function.
+func Warnings(w *protocol.Worker) []string {
 	var warnings []string
 	for i := range w.Subscriptions {
-		if sub := &w.Subscriptions[i]; sub.Inactive {
+		sub := &w.Subscriptions[i]
+		for _, warning := range protocol.OptionWarnings(sub.Stored.QueueOptions) {
+			warnings = append(warnings, sub.Queue+": "+warning)
+		}
+		if sub.Inactive {
 			warnings = append(warnings, fmt.Sprintf("%s: the observer of %s targets function %s in namespace %s, which its worker does not serve: messages are queued until it does",
 				protocol.CodeObserverNotActive, sub.Queue, sub.Target.ID, sub.Target.Namespace))
 		}

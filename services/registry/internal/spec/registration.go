@@ -18,22 +18,13 @@ import (
 
 // Limits of a registration.
 const (
-	maxPerWorker = 4096                              // applies separately to subscriptions and functions
-	maxText      = 256                               // bytes in a worker name, SDK name or subscription ref (its worker-chosen label)
-	maxMillis    = int64(365 * 24 * time.Hour / 1e6) // one year, for backoff_ms and timeout_ms
+	maxPerWorker = 4096 // applies separately to subscriptions and functions
+	maxText      = 256  // bytes in a worker name, SDK name or subscription ref (its worker-chosen label)
 )
-
-// DefaultTimeoutMs returns the delivery time limit for a subscriber of the queue that sets none.
-func DefaultTimeoutMs(queue string) int64 {
-	if n, ok := scope.ParseSubscriber(queue); ok && n.Kind != scope.KindListener {
-		return protocol.DefaultObserverTimeoutMs
-	}
-	return protocol.DefaultTimeoutMs
-}
 
 // BuildWorker validates a registration and builds the worker's record. h.WorkerID must come from
 // access.WorkerID. For a new worker, before is nil. A subscription whose queue options are unchanged
-// keeps its Since and QueueOptions.
+// keeps its Since and Stored.
 func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.Time) (protocol.Worker, error) {
 	user := userOf(h)
 	w := protocol.Worker{
@@ -68,8 +59,8 @@ func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.
 		}
 		observers[sub.Queue] = true
 		sub.Since = now
-		if old, ok := earlier[sub.ID]; ok && old.Queue == sub.Queue && sameOptions(&old, &sub) {
-			sub.Since, sub.QueueOptions = old.Since, old.QueueOptions
+		if old, ok := earlier[sub.ID]; ok && old.Queue == sub.Queue && old.Shared() == sub.Shared() {
+			sub.Since, sub.Stored = old.Since, old.Stored
 		}
 		w.Subscriptions = append(w.Subscriptions, sub)
 	}
@@ -150,16 +141,15 @@ func buildSubscription(h *protocol.RegisterRequest, requested protocol.Subscript
 	if err := normalizeSource(spec); err != nil {
 		return protocol.Subscription{}, err
 	}
-	tuning, err := applyQueueConfig(spec)
-	if err != nil {
+	if err := applyQueueConfig(spec); err != nil {
 		return protocol.Subscription{}, err
 	}
 	id := subscriptionID(h.WorkerID, spec.Ref)
 	sub := protocol.Subscription{
 		ID: id, Ref: spec.Ref, Worker: h.WorkerID, Kind: cmp.Or(spec.Kind, protocol.KindWork), Execution: spec.Execution,
 		Deliver:            deliverSubject(h, id),
-		ConcurrencyDefault: spec.Concurrency == nil, MaxRetries: spec.MaxRetries, BackoffMs: spec.BackoffMs,
-		Draining: spec.Draining, Tuning: tuning,
+		ConcurrencyDefault: spec.Concurrency == nil,
+		Draining:           spec.Draining, QueueOptions: protocol.NormalizeOptions(spec.QueueOptions, spec.Kind),
 	}
 	if spec.Concurrency != nil {
 		sub.Concurrency = *spec.Concurrency
@@ -178,8 +168,6 @@ func buildSubscription(h *protocol.RegisterRequest, requested protocol.Subscript
 	if err := subscribe(spec, &sub); err != nil {
 		return sub, err
 	}
-	sub.TimeoutMs = cmp.Or(spec.TimeoutMs, DefaultTimeoutMs(sub.Queue))
-	sub.TimeoutDefault = sub.Kind == protocol.KindObserve && spec.TimeoutMs == 0
 	name := cmp.Or(spec.Name, sub.Route, sub.Topic)
 	sub.Name = name
 	if sub.Execution != "" {
@@ -188,19 +176,10 @@ func buildSubscription(h *protocol.RegisterRequest, requested protocol.Subscript
 	if err := scope.CheckSubscription(name); err != nil {
 		return sub, err
 	}
-	if err := applyOrdering(spec, &sub); err != nil {
-		return sub, err
-	}
-	if err := applyBackoff(spec, &sub); err != nil {
-		return sub, err
-	}
-	if err := applyRateLimits(spec, &sub); err != nil {
-		return sub, err
-	}
 	if err := applyObserverOptions(spec, &sub, h); err != nil {
 		return sub, err
 	}
-	err = checkNumbers(&sub)
+	err := checkOptions(&sub)
 	return sub, err
 }
 
@@ -237,7 +216,7 @@ func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 	var name scope.Name
 	user, _ := protocol.SplitWorker(sub.Worker)
 	switch {
-	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1 || spec.BackoffMs != 0):
+	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group, because it is a non-durable subscription: use kind %s instead", sub.Topic, protocol.KindObserve)
 	case sub.Kind == protocol.KindListen:
 		sub.MaxRetries = 1
@@ -266,40 +245,20 @@ func observerID(subscription string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-func checkNumbers(sub *protocol.Subscription) error {
+func checkOptions(sub *protocol.Subscription) error {
 	if sub.Ref == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s has no ref: set ref to an identifier that is unique within the worker", sub.Queue)
 	}
 	if err := checkText("ref", sub.Ref); err != nil {
 		return err
 	}
-	longest := maxMillis
-	if sub.Kind == protocol.KindObserve {
-		longest = protocol.MaxObserverTimeoutMs
+	if sub.Concurrency < 0 || sub.Concurrency > protocol.MaxConcurrency {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid concurrency for subscription to %s: got %d, must be from 0 to %d; 0 pauses", sub.Queue, sub.Concurrency, protocol.MaxConcurrency)
 	}
-	for _, n := range []struct {
-		name       string
-		value, low int64
-		high       int64
-		hint       string
-	}{
-		{"concurrency", int64(sub.Concurrency), 0, protocol.MaxConcurrency, "0 pauses"},
-		{"max_retries", int64(cmp.Or(sub.MaxRetries, 1)), 1, protocol.MaxMaxRetries, "it counts the failed deliveries before dead-lettering"},
-		{"backoff_ms", cmp.Or(sub.BackoffMs, 1), 1, maxMillis, "omit it for the default"},
-		{"timeout_ms", sub.TimeoutMs, 1, longest, "omit it for the default"},
-	} {
-		if n.value < n.low || n.value > n.high {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s for subscription to %s: got %d, must be from %d to %d; %s",
-				n.name, sub.Queue, n.value, n.low, n.high, n.hint)
-		}
+	if err := sub.Validate(sub.Kind); err != nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s: %s", sub.Queue, protocol.AsError(err).Message)
 	}
 	return nil
-}
-
-// sameOptions reports whether a and b set the same queue options.
-func sameOptions(a, b *protocol.Subscription) bool {
-	var unset protocol.QueueOptions
-	return unset.Merge(a) == unset.Merge(b) && a.NoDelay == b.NoDelay
 }
 
 // deliverSubject returns a delivery subject whose final token is last. If the worker accepts frames

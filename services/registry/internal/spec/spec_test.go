@@ -48,10 +48,10 @@ func TestOnMessage_Arguments(t *testing.T) {
 	for args, want := range map[string]protocol.Subscription{
 		`{"topic":"news"}`:              {Queue: "news::observer:a"},
 		`{"queue":"news","group":null}`: {Queue: "news::observer:a"},
-		`{"topic":"news","queue": "news","max_retries":1,"backoff_ms":50}`:     {Queue: "news::observer:a", MaxRetries: 1, BackoffMs: 50},
-		`{"topic":"/topic/news","maxRetries":7,"backoffDelayMs":9}`:            {Queue: "news::observer:a", MaxRetries: 7, BackoffMs: 9},
-		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", MaxRetries: 2},
-		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", BackoffMs: 9007199254},
+		`{"topic":"news","queue": "news","max_retries":1,"backoff_ms":50}`:     {Queue: "news::observer:a", QueueOptions: protocol.QueueOptions{MaxRetries: 1, BackoffMs: 50}},
+		`{"topic":"/topic/news","maxRetries":7,"backoffDelayMs":9}`:            {Queue: "news::observer:a", QueueOptions: protocol.QueueOptions{MaxRetries: 7, BackoffMs: 9}},
+		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", QueueOptions: protocol.QueueOptions{MaxRetries: 2}},
+		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", QueueOptions: protocol.QueueOptions{BackoffMs: 9007199254}},
 	} {
 		got := mustBuild(t, observerRequest(args))
 		if got.Kind != protocol.KindObserve || got.Queue != want.Queue || got.MaxRetries != want.MaxRetries || got.BackoffMs != want.BackoffMs ||
@@ -125,10 +125,10 @@ func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
 	}
 	five := 5
 	sub = mustBuild(t, protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []protocol.SubscriptionSpec{{
-		Ref: "r", Kind: protocol.KindObserve, Topic: "news", MaxRetries: 2, BackoffMs: 20, Concurrency: &five, Type: protocol.TypeFIFO, MaxPriority: 2,
+		Ref: "r", Kind: protocol.KindObserve, Topic: "news", QueueOptions: protocol.QueueOptions{MaxRetries: 2, BackoffMs: 20, Type: protocol.TypeFIFO, MaxPriority: 2}, Concurrency: &five,
 		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
 	}}})
-	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial {
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial.Value {
 		t.Errorf("%+v", sub)
 	}
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
 // overrideWarnings returns a warning for each of w's subscriptions whose ordering differs between a route
@@ -15,7 +14,7 @@ func (c *workerCache) overrideWarnings(w *protocol.Worker) (warnings []string) {
 	defer c.mu.RUnlock()
 	conflicts := func(sub *protocol.Subscription, queue string) bool {
 		for _, other := range c.byQueue[queue] {
-			if other.Ordering().Conflicts(sub.Ordering()) {
+			if protocol.OptionsConflict(other.Ordering(), sub.Ordering()) {
 				return true
 			}
 		}
@@ -23,7 +22,7 @@ func (c *workerCache) overrideWarnings(w *protocol.Worker) (warnings []string) {
 	}
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
-		if sub.Route == "" || sub.Ordering() == (protocol.Ordering{}) {
+		if sub.Route == "" || sub.Ordering() == (protocol.QueueOptions{}) {
 			continue
 		}
 		found := conflicts(sub, scope.ScopedName(scope.AllExecutions, sub.Route))
@@ -35,7 +34,7 @@ func (c *workerCache) overrideWarnings(w *protocol.Worker) (warnings []string) {
 		}
 		if found {
 			warnings = append(warnings, fmt.Sprintf("%s sets (%s) on %s, but another subscription to route %s sets a different ordering: "+
-				"the options of one execution's queue override those for all executions", sub.Name, spec.DescribeOrdering(sub.Ordering()), sub.Queue, sub.Route))
+				"the options of one execution's queue override those for all executions", sub.Name, sub.Ordering().Describe(), sub.Queue, sub.Route))
 		}
 	}
 	return warnings

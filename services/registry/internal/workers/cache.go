@@ -189,7 +189,7 @@ func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		for _, other := range c.byQueue[sub.Queue] {
-			if (protocol.QueueOptions{}).Merge(sub).Merge(other) != (protocol.QueueOptions{}).Merge(other).Merge(sub) {
+			if protocol.OptionsConflict(sub.Shared(), other.Shared()) {
 				warnings = append(warnings, c.differenceLocked(w, sub, other))
 				break
 			}
@@ -206,27 +206,7 @@ func (c *workerCache) differenceLocked(w *protocol.Worker, sub, other *protocol.
 		peer = other.Name + " of worker " + doc.Name
 	}
 	return fmt.Sprintf("%s sets (%s) on %s, but %s sets (%s): the queue keeps the value set last; use the same values",
-		sub.Name, describeOptions(sub), sub.Queue, peer, describeOptions(other))
-}
-
-// describeOptions lists the queue options that sub sets, apart from ordering.
-func describeOptions(sub *protocol.Subscription) string {
-	var parts []string
-	add := func(isSet bool, name string, value any) {
-		if isSet {
-			parts = append(parts, fmt.Sprintf("%s %v", name, value))
-		}
-	}
-	add(sub.MaxRetries > 0, "max_retries", sub.MaxRetries)
-	add(sub.BackoffMs > 0, "backoff_ms", sub.BackoffMs)
-	add(sub.BackoffType != "", "backoff_type", sub.BackoffType)
-	add(sub.BackoffMaxMs > 0, "backoff_max_ms", sub.BackoffMaxMs)
-	add(sub.BackoffJitter != "", "backoff_jitter", sub.BackoffJitter)
-	add(sub.DelayMs > 0 || sub.NoDelay, "delay_ms", sub.DelayMs)
-	add(sub.RateLimit != "", "rate_limit", sub.RateLimit)
-	add(sub.GroupRateLimit != "", "group_rate_limit", sub.GroupRateLimit)
-	add(sub.Retention != "", "retention", sub.Retention)
-	return strings.Join(parts, ", ")
+		sub.Name, sub.Shared().Describe(), sub.Queue, peer, other.Shared().Describe())
 }
 
 // subscribers returns the subscriptions of a queue. Callers must not modify them.

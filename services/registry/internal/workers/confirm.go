@@ -6,7 +6,6 @@ import (
 	"sync"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // confirm waits until the router shards of the worker's old and new topic and priority subscriptions
@@ -80,15 +79,16 @@ func changedQueues(remote bool, before, now *workerDoc) []string {
 	return queues
 }
 
-// appendConfirmed appends the subscription's queue if its shard must know the subscription before the
-// next publish. That applies to a topic subscription. If the mesh has remote brokers, it also applies to
-// a queue with priorities, because the first publish declares a queue and RabbitMQ cannot add priorities
-// afterwards. A subscription to all executions has no single shard.
+// appendConfirmed appends the subscription's queue if its shards must know the subscription before the next publish.
+// That applies to a topic subscription, and to options that change a message when it is stored. If the mesh has remote
+// brokers, it also applies to priorities, because the first publish declares a queue and RabbitMQ cannot add them
+// afterwards.
 func appendConfirmed(queues []string, sub *protocol.Subscription, remote bool) []string {
-	if sub.Topic == "" && (!remote || sub.MaxPriority == 0 || sub.Execution == scope.AllExecutions) {
-		return queues
+	o := sub.Stored.Merge(sub.QueueOptions)
+	if sub.Topic != "" || o.GroupField != "" || o.PriorityField != "" || o.DelayMs.IsSet || remote && o.MaxPriority > 0 {
+		return append(queues, sub.Queue)
 	}
-	return append(queues, sub.Queue)
+	return queues
 }
 
 // queuesToConfirm returns the queues of the subscriptions in docs that appendConfirmed selects.

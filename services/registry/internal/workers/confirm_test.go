@@ -12,8 +12,8 @@ import (
 func TestQueuesToConfirm_IncludesPriorityQueues(t *testing.T) {
 	now := &workerDoc{Worker: protocol.Worker{Subscriptions: []protocol.Subscription{
 		{ID: "1", Execution: "e", Queue: "/queue/e/plain"},
-		{ID: "2", Execution: "e", Queue: "/queue/e/urgent", MaxPriority: 9},
-		{ID: "3", Execution: scope.AllExecutions, Queue: "/queue/*/urgent", MaxPriority: 9},
+		{ID: "2", Execution: "e", Queue: "/queue/e/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},
+		{ID: "3", Execution: scope.AllExecutions, Queue: "/queue/*/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},
 	}}}
 	want := []string{"/queue/e/urgent"}
 	registrytest.Equal(t, "queues of a new worker", queuesToConfirm(true, nil, now), want)

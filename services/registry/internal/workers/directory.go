@@ -8,14 +8,12 @@ package workers
 import (
 	"context"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
@@ -45,7 +43,6 @@ type Options struct {
 // Directory registers, lists and expires workers. It is safe for concurrent use.
 type Directory struct {
 	nc     *nats.Conn
-	admin  *admin.Client
 	store  *store
 	shards *fanout.Client
 	config *meshconfig.Manager
@@ -69,7 +66,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
+		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
 		cache: newWorkerCache(), cursor: o.Bucket.NewCursor(workerKey + ">"), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
@@ -106,10 +103,21 @@ func (d *Directory) Wait() { d.wg.Wait() }
 // InSync reports whether the watch that keeps the cached worker records up to date is working.
 func (d *Directory) InSync() bool { return d.watching.Load() }
 
-// synced returns the cache once it includes the records that other registries have stored so far.
-func (d *Directory) synced(ctx context.Context) *workerCache {
-	d.cursor.CatchUp(ctx)
-	return d.cache
+// synced returns the cache once it includes every change that any registry has confirmed, or UNAVAILABLE.
+func (d *Directory) synced(ctx context.Context) (*workerCache, error) {
+	cached := d.cache.revisions()
+	exists, err := d.cursor.CatchUp(ctx)
+	for id, revision := range cached {
+		if err != nil || exists[workerKey+id] {
+			continue
+		}
+		// A lagging replica can list the keys during an election, so the leader confirms the removal.
+		var doc *workerDoc
+		if doc, err = d.store.worker(ctx, id); err == nil && doc == nil {
+			d.drop(id, revision)
+		}
+	}
+	return d.cache, err
 }
 
 // Size returns the numbers of registered workers, subscriptions and functions.
@@ -117,21 +125,21 @@ func (d *Directory) Size() (workers, subscriptions, functions int) { return d.ca
 
 // Workers returns the registered workers, ordered by id. Callers must not modify the slices inside
 // the returned workers.
-func (d *Directory) Workers(ctx context.Context) []protocol.Worker {
-	docs := d.synced(ctx).all()
+func (d *Directory) Workers(ctx context.Context) ([]protocol.Worker, error) {
+	cache, err := d.synced(ctx)
+	docs := cache.all()
 	all := make([]protocol.Worker, len(docs))
 	for i, doc := range docs {
 		all[i] = doc.Worker
 	}
-	return all
+	return all, err
 }
 
 // Subscriptions returns the subscriptions of all workers, ordered by queue and id.
-func (d *Directory) Subscriptions(ctx context.Context) []protocol.Subscription {
-	infos := d.subscriptionsOf(ctx, "", "")
-	all := slices.Grow([]protocol.Subscription(nil), len(infos)) // nil if there are none
+func (d *Directory) Subscriptions(ctx context.Context) (all []protocol.Subscription, err error) {
+	infos, err := d.subscriptionsOf(ctx, "", "")
 	for _, info := range infos {
 		all = append(all, info.Subscription)
 	}
-	return all
+	return all, err
 }

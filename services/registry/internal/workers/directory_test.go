@@ -32,10 +32,10 @@ func register(t *testing.T, d *Directory, worker string, revision uint64, subs .
 func TestRegister_ChecksBucketWhenCacheIsStale(t *testing.T) {
 	env := registrytest.New(t)
 	a, b := newDirectory(env), newDirectory(env)
-	register(t, a, "w1", 2, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeFIFO})
+	register(t, a, "w1", 2, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}})
 	_, err := b.Register(t.Context(), protocol.RegisterRequest{WorkerID: "w1", Revision: 1})
 	registrytest.WantError(t, err, protocol.CodeConflict, "older than the stored revision 2")
-	reply := register(t, b, "w2", 1, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeConcurrent})
+	reply := register(t, b, "w2", 1, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
 	if len(reply.Refused) != 1 || reply.Refused[0].Error.Code != protocol.CodeConflict {
 		t.Errorf("got refusals %+v, want CONFLICT for the contradicting ordering", reply.Refused)
 	}
@@ -54,7 +54,7 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 			}
 			_, err := d.Deregister(t.Context(), protocol.DeregisterRequest{WorkerID: "w", Revision: revision})
 			registrytest.NoError(t, err)
-			if listed := d.Workers(t.Context()); len(listed) != 0 {
+			if listed, err := d.Workers(t.Context()); err != nil || len(listed) != 0 {
 				t.Errorf("purged %v, revision %d: got %d listed workers after Deregister, want 0", purged, revision, len(listed))
 			}
 		}
@@ -63,7 +63,7 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 
 func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
-	register(t, d, "w", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", MaxRetries: 7}, protocol.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", MaxRetries: 7})
+	register(t, d, "w", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}}, protocol.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	registrytest.NoError(t, d.SuspendExecution(t.Context(), "e"))
 	registrytest.Equal(t, "subscribed executions", d.SubscribedExecutions(), map[string]bool{"e2": true})
 	for execution, want := range map[string]int{"e": 0, "e2": 7} {
@@ -77,9 +77,9 @@ func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 
 func TestDeleteQueueOptions_KeepsLaterOptions(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
-	register(t, d, "w1", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", MaxRetries: 7})
+	register(t, d, "w1", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	limit := time.Now()
-	register(t, d, "w2", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", MaxRetries: 7})
+	register(t, d, "w2", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	registrytest.NoError(t, d.DeleteQueueOptions(t.Context(), "e", limit))
 	for route, want := range map[string]int{"earlier": 0, "later": 7} {
 		policy, err := d.Policy(t.Context(), protocol.PolicyRequest{Queue: scope.ScopedName("e", route)})
@@ -96,7 +96,7 @@ func TestRemoveObserver_DiscardsMessagesAndFreesID(t *testing.T) {
 		r, deletions = deletions[0], deletions[1:]
 		return r, nil
 	})
-	for _, subject := range []string{protocol.SubjectRouterShard + "*." + protocol.VerbSyncWorker, protocol.SubjectDelayedCancel, protocol.SubjectDLQDiscard} {
+	for _, subject := range []string{protocol.SubjectRouterShard + "*." + protocol.VerbSyncWorker, protocol.OpDelayedCancel.Subject, protocol.OpDLQDiscard.Subject} {
 		registrytest.Respond(t, env, subject, func(string, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil })
 	}
 	d, observer := newDirectory(env), protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: "news", ObserverID: "a"}

@@ -54,7 +54,11 @@ func moveSubscriptions(from, to *[]protocol.Subscription, execution string) bool
 // updateWorkers calls change on a copy of every worker record, and stores the copies for which it
 // returns true.
 func (d *Directory) updateWorkers(ctx context.Context, change func(doc *workerDoc) bool) error {
-	for _, doc := range d.synced(ctx).all() {
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return err
+	}
+	for _, doc := range cache.all() {
 		for doc != nil && !doc.Removed {
 			next := *doc
 			if !change(&next) {

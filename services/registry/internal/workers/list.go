@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
-	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
 // ListWorkers lists the workers, ordered by id. A page may be shorter than the limit; More reports
@@ -23,7 +22,11 @@ func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) 
 	if err != nil {
 		return page, err
 	}
-	all := d.synced(ctx).all()
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return page, err
+	}
+	all := cache.all()
 	from := sort.Search(len(all), func(i int) bool { return all[i].ID > q.After })
 	weight := 0
 	for _, doc := range all[from:] {
@@ -57,7 +60,10 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.Subscripti
 			return page, err
 		}
 	}
-	all := d.subscriptionsOf(ctx, q.Execution, q.Topic)
+	all, err := d.subscriptionsOf(ctx, q.Execution, q.Topic)
+	if err != nil {
+		return page, err
+	}
 	from := min(q.Offset, len(all))
 	to := min(from+min(limit, paging.MaxItems), len(all))
 	page.Subscriptions = append(page.Subscriptions, all[from:to]...)
@@ -74,9 +80,9 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.Subscripti
 
 // subscriptionsOf returns the subscriptions that match an execution and a topic. An empty argument
 // matches all.
-func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) []protocol.SubscriptionInfo {
-	var all []protocol.SubscriptionInfo
-	for _, doc := range d.synced(ctx).all() {
+func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) (all []protocol.SubscriptionInfo, _ error) {
+	cache, err := d.synced(ctx)
+	for _, doc := range cache.all() {
 		for _, sub := range doc.Subscriptions {
 			if (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
 				all = append(all, protocol.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
@@ -86,7 +92,7 @@ func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string
 	slices.SortFunc(all, func(a, b protocol.SubscriptionInfo) int {
 		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.ID, b.ID))
 	})
-	return all
+	return all, err
 }
 
 // ListFunctions lists the functions and their workers, ordered by namespace and id.
@@ -98,7 +104,11 @@ func (d *Directory) ListFunctions(ctx context.Context, q protocol.FunctionsReque
 		}
 	}
 	workers := map[protocol.FunctionSpec][]string{}
-	for _, doc := range d.synced(ctx).all() {
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return page, err
+	}
+	for _, doc := range cache.all() {
 		for _, f := range doc.Functions {
 			if q.Namespace == "" || f.Namespace == q.Namespace {
 				workers[f.FunctionSpec] = append(workers[f.FunctionSpec], doc.ID)
@@ -116,46 +126,31 @@ func (d *Directory) ListFunctions(ctx context.Context, q protocol.FunctionsReque
 
 // Policy returns the options that a new subscriber of a queue inherits, or a named
 // queue's definition.
-func (d *Directory) Policy(ctx context.Context, q protocol.PolicyRequest) (protocol.Policy, error) {
+func (d *Directory) Policy(ctx context.Context, q protocol.PolicyRequest) (protocol.QueueOptions, error) {
 	if name, ok := scope.NamedQueue(q.Queue); ok {
 		return d.definedPolicy(ctx, name)
 	}
 	doc, _, err := d.store.policy(ctx, q.Queue)
 	if err != nil {
-		return protocol.Policy{}, err
+		return protocol.QueueOptions{}, err
 	}
-	o := doc.Options
-	p := protocol.Policy{
-		MaxRetries: o.MaxRetries, BackoffMs: o.BackoffMs, TimeoutMs: spec.DefaultTimeoutMs(q.Queue),
-		Type: o.Type, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority, RateLimits: o.RateLimits,
-		Tuning: o.Tuning(),
-	}
-	resolved, err := d.shards.EffectivePolicies(ctx, []protocol.Subscription{{Queue: q.Queue, QueueOptions: o}})
+	resolved, err := d.shards.EffectivePolicies(ctx, []protocol.Subscription{{Queue: q.Queue, Stored: doc.Options}})
 	if e := resolved[0]; e != nil {
-		p.MaxRetries, p.BackoffMs, p.BackoffType, p.Type = e.MaxRetries, e.BackoffMs, e.BackoffType, e.Type
-		p.BackoffMaxMs, p.BackoffJitter = e.BackoffMaxMs, e.BackoffJitter
+		return e.QueueOptions, err
 	}
-	return p, err
+	return doc.Options.QueueOptions, err
 }
 
-func (d *Directory) definedPolicy(ctx context.Context, queue string) (protocol.Policy, error) {
+func (d *Directory) definedPolicy(ctx context.Context, queue string) (protocol.QueueOptions, error) {
 	now, err := d.config.Load(ctx) // another registry may have just defined the queue
 	if err != nil {
-		return protocol.Policy{}, err
+		return protocol.QueueOptions{}, err
 	}
 	def := now.Definition(queue)
 	if def == nil {
-		return protocol.Policy{}, protocol.Errorf(protocol.CodeNotFound, "queue %s is not defined: define it, or list the queues (waybill queue ls)", queue)
+		return protocol.QueueOptions{}, protocol.Errorf(protocol.CodeNotFound, "queue %s is not defined: define it, or list the queues (waybill queue ls)", queue)
 	}
-	p := protocol.Policy{
-		MaxRetries: def.MaxRetries, BackoffMs: def.BackoffMs, TimeoutMs: def.TimeoutMs, OnDeadLetter: def.OnDeadLetter, MaxPriority: uint8(def.MaxPriority),
-		Tuning:     def.Tuning(),
-		RateLimits: def.RateLimits(),
-	}
-	if def.Type == protocol.TypeFIFO {
-		p.Type = protocol.TypeFIFO
-	}
-	return p, nil
+	return *def, nil
 }
 
 // addEffective sets each subscription's effective policy, the options that actually apply on its
@@ -171,7 +166,7 @@ func (d *Directory) addEffective(ctx context.Context, all []*protocol.Subscripti
 			continue
 		}
 		info := all[i]
-		info.Effective, info.Concurrency = e, e.Concurrency
+		info.Effective, info.Concurrency, info.TimeoutMs = e, e.Concurrency, e.TimeoutMs
 		info.MaxRetries, info.BackoffMs = cmp.Or(info.MaxRetries, e.MaxRetries), cmp.Or(info.BackoffMs, e.BackoffMs)
 	}
 	return err

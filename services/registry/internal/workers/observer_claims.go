@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -120,7 +121,7 @@ func (c *observerClaims) releaseUnused(ctx context.Context, doc *claimsDoc) erro
 
 // subscriberQueuesInUse implements observerClaims.inUse. It fails if a shard does not reply.
 func (d *Directory) subscriberQueuesInUse(ctx context.Context) ([]string, error) {
-	queues, err := d.admin.SubscriberQueues(ctx)
+	queues, err := admin.SubscriberQueues(ctx, d.nc)
 	var names []string
 	for i := range queues {
 		if q := &queues[i]; q.Receiving || q.Consumers > 0 || q.Ready+q.InFlight+q.Delayed+q.InHandover > 0 {

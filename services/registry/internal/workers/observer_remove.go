@@ -23,7 +23,11 @@ func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemov
 	if _, err := parseObserverQueue(q.Queue); err != nil {
 		return removed, err
 	}
-	if members := d.synced(ctx).members(q.Queue); len(members) > 0 {
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return removed, err
+	}
+	if members := cache.members(q.Queue); len(members) > 0 {
 		return removed, protocol.Errorf(protocol.CodeConflict, "%s is observed by %s: stop that worker, or wait until it expires", q.Queue, members[0].WorkerName)
 	}
 	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
@@ -52,7 +56,7 @@ func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemov
 // It returns the number of messages that may remain.
 func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRequest, removed *protocol.ObserverRemoveReply, known *bool) (left int64, err error) {
 	messages := admin.Selection{Sources: []admin.Source{{Queue: q.Queue}}, Actor: q.Actor}
-	cancelled, err := d.admin.CancelDelayed(ctx, messages)
+	cancelled, err := admin.CancelDelayed(ctx, d.nc, messages)
 	if err != nil {
 		return 0, err
 	}
@@ -63,7 +67,7 @@ func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRe
 	}
 	removed.Discarded += deleted.Discarded
 	*known = *known || deleted.Known
-	letters, err := d.admin.Discard(ctx, messages)
+	letters, err := admin.Discard(ctx, d.nc, messages)
 	removed.DeadLetters += letters.Count + deleted.DeadLetters
 	return deleted.Remaining + cancelled.Count, err
 }

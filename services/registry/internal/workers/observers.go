@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
@@ -28,7 +29,7 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 			return page, err
 		}
 	}
-	queues, err := d.admin.Queues(ctx, protocol.QueuesRequest{
+	queues, err := admin.Queues(ctx, d.nc, protocol.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
@@ -37,7 +38,9 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 	if queues.More && len(queues.Queues) > 0 {
 		page.Next = queues.Queues[len(queues.Queues)-1].Queue
 	}
-	d.cursor.CatchUp(ctx)
+	if _, err := d.synced(ctx); err != nil {
+		return page, err
+	}
 	weight := 0
 	for i := range queues.Queues {
 		info, ok := d.observer(&queues.Queues[i])

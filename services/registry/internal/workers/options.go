@@ -17,11 +17,11 @@ import (
 // concurrent, until the requesting worker's record is stored. It is written with the queue's
 // options, so two registries cannot accept conflicting registrations at the same time.
 type orderingReservation struct {
-	Worker   string            `json:"worker"`
-	Name     string            `json:"name"`
-	Revision uint64            `json:"revision"` // of the registration
-	Ordering protocol.Ordering `json:"ordering"`
-	Expires  time.Time         `json:"expires"`
+	Worker   string                `json:"worker"`
+	Name     string                `json:"name"`
+	Revision uint64                `json:"revision"` // of the registration
+	Ordering protocol.QueueOptions `json:"ordering"`
+	Expires  time.Time             `json:"expires"`
 }
 
 // optionMerger merges the explicit options of one registration into the stored options of its queues.
@@ -69,13 +69,13 @@ func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protoc
 // ownConflicts returns, by ref, the conflicts among the worker's own subscriptions. Unchanged subscriptions
 // take precedence over changed ones.
 func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
-	conflicts, accepted := map[string]error{}, map[string]protocol.Ordering{}
+	conflicts, accepted := map[string]error{}, map[string]protocol.QueueOptions{}
 	for _, isChanged := range []bool{false, true} {
 		for i := range m.worker.Subscriptions {
 			sub := &m.worker.Subscriptions[i]
 			switch held := accepted[sub.Queue]; {
 			case sub.Since.Equal(changed) != isChanged:
-			case held.Conflicts(sub.Ordering()):
+			case protocol.OptionsConflict(held, sub.Ordering()):
 				conflicts[sub.Ref] = m.orderingConflict(sub, m.worker.ID, m.worker.Name, held)
 			default:
 				accepted[sub.Queue] = held.Merge(sub.Ordering())
@@ -85,11 +85,11 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 	return conflicts
 }
 
-// merge stores the options that sub sets and copies the result to sub.QueueOptions. It returns kv.ErrConflict if
+// merge stores the options that sub sets and copies the result to sub.Stored. It returns kv.ErrConflict if
 // another registration changed the queue's record first.
 func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
 	if sub.Kind == protocol.KindListen { // a non-durable subscriber's queue is private, so its options are not stored
-		sub.QueueOptions = protocol.QueueOptions{UpdatedAt: sub.Since}.Merge(sub)
+		sub.Stored = protocol.StoredOptions{QueueOptions: sub.Shared(), UpdatedAt: sub.Since}
 		return nil
 	}
 	if spec.ServesSomeExecutions(sub, m.worker.Restrictions) {
@@ -101,22 +101,16 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 	}
 	peers := m.cache.subscribers(sub.Queue)
 	for _, peer := range peers { // a reopened execution has subscribers but no stored options
-		doc.Options = doc.Options.Newer(peer.QueueOptions)
+		doc.Options = doc.Options.Newer(peer.Stored)
 	}
 	reserved, err := m.reserve(ctx, sub, &doc, peers)
 	if err != nil {
 		return err
 	}
-	sub.QueueOptions = doc.Options.Merge(sub)
-	if sub.QueueOptions != doc.Options {
-		sub.QueueOptions.UpdatedAt = time.Now().UTC()
-		if earliest := doc.Options.UpdatedAt.Add(time.Nanosecond); sub.QueueOptions.UpdatedAt.Before(earliest) {
-			sub.QueueOptions.UpdatedAt = earliest // another registry's clock is ahead
-		}
-	} else if !reserved {
+	changed := doc.update(doc.Options.Merge(sub.Shared()), doc.Options.Defined)
+	if sub.Stored = doc.Options; !changed && !reserved {
 		return nil
 	}
-	doc.Options = sub.QueueOptions
 	return m.store.putPolicy(ctx, sub.Queue, doc, revision)
 }
 
@@ -125,7 +119,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 // only one worker, or if a registered subscriber of the queue already has the same ordering.
 func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, doc *policyDoc, peers []*protocol.Subscription) (bool, error) {
 	requested, now := sub.Ordering(), time.Now().UTC()
-	if requested == (protocol.Ordering{}) || spec.IsExclusive(sub) { // an exclusive queue has one worker at a time
+	if requested == (protocol.QueueOptions{}) || spec.IsExclusive(sub) { // an exclusive queue has one worker at a time
 		return false, nil
 	}
 	doc.Reservations = slices.DeleteFunc(doc.Reservations, func(r orderingReservation) bool { return r.Expires.Before(now) })
@@ -136,7 +130,7 @@ func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, d
 		protected = protected || peer.Ordering() == requested
 	}
 	for _, holder := range holders {
-		if holder.Worker == m.worker.ID || !holder.Ordering.Conflicts(requested) {
+		if holder.Worker == m.worker.ID || !protocol.OptionsConflict(holder.Ordering, requested) {
 			continue
 		}
 		if err := m.verifyReleased(ctx, sub, holder); err != nil {
@@ -165,7 +159,7 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 		return m.orderingConflict(sub, holder.Worker, holder.Name, holder.Ordering) // the holder's registration is still in progress
 	}
 	for i := range record.Subscriptions {
-		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && other.Ordering().Conflicts(sub.Ordering()) {
+		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && protocol.OptionsConflict(other.Ordering(), sub.Ordering()) {
 			return m.orderingConflict(sub, record.ID, record.Name, other.Ordering())
 		}
 	}
@@ -174,12 +168,12 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 
 // orderingConflict returns the CONFLICT error for sub. The worker with the given id and name holds
 // the conflicting ordering.
-func (m optionMerger) orderingConflict(sub *protocol.Subscription, id, name string, held protocol.Ordering) error {
+func (m optionMerger) orderingConflict(sub *protocol.Subscription, id, name string, held protocol.QueueOptions) error {
 	worker := "worker " + strconv.Quote(name)
 	if hidesWorker(m.worker, id) {
 		worker = "a worker of another user"
 	}
 	return protocol.Errorf(protocol.CodeConflict,
 		"cannot subscribe to %s with (%s): %s is subscribed with (%s); omit the conflicting option, or stop that worker first (a crashed worker counts until its keepalive expires)",
-		sub.Queue, spec.DescribeOrdering(sub.Ordering()), worker, spec.DescribeOrdering(held))
+		sub.Queue, sub.Ordering().Describe(), worker, held.Describe())
 }

@@ -81,7 +81,7 @@ func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refuse
 	err = d.confirm(ctx, before, now)
 	d.ids.releaseIDs(ctx, before, now)
 	warnings := slices.Concat(d.cache.optionWarnings(&now.Worker), d.cache.overrideWarnings(&now.Worker),
-		spec.OrderingWarnings(&now.Worker), now.brokerWarnings, spec.InactiveWarnings(&now.Worker))
+		now.brokerWarnings, spec.Warnings(&now.Worker))
 	r := spec.RegisterReply(&now.Worker, d.presence.interval(), warnings)
 	r.Refused = refused
 	return r, err
@@ -110,7 +110,6 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	}
 	now := time.Now().UTC()
 	var err error
-	settings := d.config.Settings()
 	if next.Worker, err = spec.BuildWorker(h, worker, now); err != nil {
 		return nil, nil, err
 	}
@@ -118,11 +117,6 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 		return nil, nil, err
 	}
 	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, protocol.LimitInFlightMiB)
-	for i := range next.Subscriptions {
-		if sub := &next.Subscriptions[i]; sub.TimeoutDefault {
-			sub.TimeoutMs = settings.Observers.ActivationTimeoutMs
-		}
-	}
 	if next.brokerWarnings, err = d.validateWorker(ctx, &next.Worker, now); err != nil {
 		return nil, nil, err
 	}
@@ -258,8 +252,7 @@ func (d *Directory) changeEvent(doc *workerDoc) protocol.WorkerChanged {
 }
 
 // validateWorker checks with the router shards that the brokers support the subscriptions that
-// changed at the given time, and returns any warnings. Subscriptions on a shard that has no owner
-// are accepted unchecked.
+// changed at the given time, and returns any warnings.
 func (d *Directory) validateWorker(ctx context.Context, w *protocol.Worker, changed time.Time) ([]string, error) {
 	if !d.config.Current().HasRemoteBrokers() {
 		return nil, nil

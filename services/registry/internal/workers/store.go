@@ -43,10 +43,23 @@ type workerDoc struct {
 
 type policyDoc struct {
 	kvdoc.Header
-	Options protocol.QueueOptions `json:"options"`
+	Options protocol.StoredOptions `json:"options"`
 	// Reservations are the ordering options, such as FIFO, that recent registrations requested.
 	// They block conflicting registrations until those workers' records are stored.
 	Reservations []orderingReservation `json:"reservations"`
+}
+
+// update replaces the options and reports whether they have changed.
+func (d *policyDoc) update(o protocol.QueueOptions, defined bool) bool {
+	if o == d.Options.QueueOptions && defined == d.Options.Defined {
+		return false
+	}
+	now := time.Now().UTC()
+	if earliest := d.Options.UpdatedAt.Add(time.Nanosecond); now.Before(earliest) {
+		now = earliest // another registry's clock is ahead
+	}
+	d.Options = protocol.StoredOptions{QueueOptions: o, Defined: defined, UpdatedAt: now}
+	return true
 }
 
 func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {

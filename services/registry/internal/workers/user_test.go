@@ -98,7 +98,7 @@ func TestDeregister_CannotNameAnotherUsersWorker(t *testing.T) {
 
 func TestRegister_EnforcesRestrictionsWithoutSideEffects(t *testing.T) {
 	d, env := newUserDirectory(t)
-	permitted := protocol.SubscriptionSpec{Ref: "ok", Kind: protocol.KindObserve, Topic: "a.news", MaxRetries: 9}
+	permitted := protocol.SubscriptionSpec{Ref: "ok", Kind: protocol.KindObserve, Topic: "a.news", QueueOptions: protocol.QueueOptions{MaxRetries: 9}}
 	for _, sub := range []protocol.SubscriptionSpec{
 		{Execution: "b", Route: "r"},
 		{Kind: protocol.KindListen, Topic: "/topic/b.news"},
@@ -126,11 +126,11 @@ func TestRegister_HidesOtherUsersFromRestrictedUser(t *testing.T) {
 	d, _ := newUserDirectory(t)
 	_, err := d.Register(as(t, "bob"), protocol.RegisterRequest{
 		WorkerID: "w", Name: "secret", Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "b", ID: "f"}}},
-		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Name: "secret", Execution: "a", Route: "r", MaxRetries: 2, Type: protocol.TypeFIFO}},
+		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Name: "secret", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 2, Type: protocol.TypeFIFO}}},
 	})
 	registrytest.NoError(t, err)
-	warned := registerAs(t, d, "alice", "w1", protocol.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", MaxRetries: 3})
-	refused := registerAs(t, d, "alice", "w2", protocol.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", Type: protocol.TypeConcurrent})
+	warned := registerAs(t, d, "alice", "w1", protocol.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 3}})
+	refused := registerAs(t, d, "alice", "w2", protocol.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
 	for _, text := range []string{warned.Warnings[0], refused.Refused[0].Error.Message} {
 		if strings.Contains(text, "secret") || !strings.Contains(text, "another user") {
 			t.Errorf("got %q, want a reference to another user without names", text)

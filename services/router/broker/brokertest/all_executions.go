@@ -57,7 +57,7 @@ func (s *suite) allExecutionsClosed() {
 	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 
-	mustRequest[protocol.Empty](s, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: s.execution})
+	mustRequest[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
 	s.publish(route, []byte("reopened"))
 	d = all.next()
 	equal(s, "message", string(d.Data), "reopened")

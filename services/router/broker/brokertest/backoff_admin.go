@@ -28,7 +28,7 @@ func (s *suite) fifoBackoffAdmin() {
 
 	list := protocol.DelayedListRequest{Execution: s.execution, Limit: 1}
 	for _, want := range []string{first, second} {
-		page, err := request[protocol.DelayedPage](s, protocol.SubjectDelayedList, list)
+		page, err := request[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, list)
 		if err != nil || page.Total != 2 || len(page.Messages) != 1 {
 			s.Fatalf("got %+v, %v; want 1 of 2 delayed messages", page, err)
 		}
@@ -44,9 +44,9 @@ func (s *suite) fifoBackoffAdmin() {
 			s.Fatalf("%s: got %d, %v; want %d", subject, reply.Count, err, want)
 		}
 	}
-	apply(protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: first}, 1)
+	apply(protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: first}, 1)
 	fail("a1", 2, 2)
-	apply(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Execution: s.execution}, 2)
+	apply(protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Execution: s.execution}, 2)
 	d := w.next()
 	equal(s, "payload after the cancellation", string(d.Data), "a2")
 	d.end(protocol.Acknowledged)

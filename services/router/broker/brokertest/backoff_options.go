@@ -31,7 +31,7 @@ func (s *suite) backoffOptions() {
 		var page protocol.DelayedPage
 		s.eventually("the retries of "+queue, func() bool {
 			var err error
-			page, err = request[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue, Limit: messages})
+			page, err = request[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue, Limit: messages})
 			return err == nil && len(page.Messages) == messages
 		})
 		delays := map[time.Duration]bool{}
@@ -41,7 +41,7 @@ func (s *suite) backoffOptions() {
 		if len(delays) < 2 || len(delays) > protocol.JitterSteps {
 			s.Errorf("%s: got the delays %v, want 2 to %d different ones", queue, delays, protocol.JitterSteps)
 		}
-		mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue})
+		mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue})
 	}
 
 	// The second subscriber inherits the hour-long backoff of the first, and caps it.

@@ -66,7 +66,7 @@ func (s *pressure) fill(texts ...string) (lift func()) {
 	// RabbitMQ reports an alarm only after a write, and a publish would wait for its timeout. The first
 	// redrive can also fail because the broker has closed the connections when the limit was applied.
 	s.eventually("a redrive to be refused with "+s.limit.Name, func() bool {
-		_, err := request[protocol.DLQOpReply](s.suite, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: s.fullQueue()})
+		_, err := request[protocol.DLQOpReply](s.suite, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: s.fullQueue()})
 		if err == nil {
 			s.Fatal("a redrive to the full queue succeeded")
 		}
@@ -88,7 +88,7 @@ func (s *pressure) isRefusal(err *protocol.Error) bool {
 func (s *pressure) drain() {
 	s.publish("purged", padded("purged"))
 	lift := s.fill("retried", "rejected", "last")
-	b := mustRequest[protocol.BrokersPage](s.suite, protocol.SubjectBrokers, protocol.BrokersRequest{}).Brokers
+	b := mustRequest[protocol.BrokersPage](s.suite, protocol.OpBrokers.Subject, protocol.BrokersRequest{}).Brokers
 	i := slices.IndexFunc(b, func(b protocol.BrokerInfo) bool { return b.Name == s.Broker })
 	equal(s.suite, "broker unavailable because of the limit", strings.Contains(b[i].UnavailableReason, s.limit.Name), s.limit.BrokerWide)
 	equal(s.suite, "warning about the limit", strings.Contains(strings.Join(b[i].Warnings, "\n"), s.limit.Name), !s.limit.BrokerWide)
@@ -112,7 +112,7 @@ func (s *pressure) drain() {
 	first["last"].end(protocol.Acknowledged)
 	s.awaitEmpty("r", 2)
 	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 2)
-	equal(s.suite, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: s.fullQueue()}), 2)
+	equal(s.suite, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: s.fullQueue()}), 2)
 
 	lift()
 	s.eventually("a publish to succeed", func() bool {
@@ -155,7 +155,7 @@ func (s *pressure) inspect() {
 	}
 	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 1)
 	purge := protocol.QueuePurgeRequest{Queue: scope.ScopedName(s.execution, "purged")}
-	equal(s.suite, "purged", mustRequest[protocol.QueuePurgeReply](s.suite, protocol.SubjectQueuePurge, purge).Ready, 1)
+	equal(s.suite, "purged", mustRequest[protocol.QueuePurgeReply](s.suite, protocol.OpQueuePurge.Subject, purge).Ready, 1)
 }
 
 // restart checks that the mesh stops, starts and delivers under the limit.

@@ -237,8 +237,8 @@ func (s *suite) pastBlockedGroups(b Backlog) {
 		done[d.number()] = true
 		d.end(protocol.Acknowledged)
 	}
-	mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{Execution: s.execution})
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}), each)
+	mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: s.execution})
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}), each)
 	s.drainInOrder(w, b, done, attempts)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], uint64(b.Messages+1))
@@ -261,7 +261,7 @@ func (s *suite) pastBlockedGroupsOverCrash(b Backlog) {
 		s.Restart(s.T)
 	}
 	s.awaitUnblocked(w, last)
-	mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{Execution: s.execution})
+	mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: s.execution})
 	s.drainInOrder(w, b, make(map[int]bool), attempts)
 	s.awaitEmpty("r", 0)
 	equal(s, "extra deliveries", len(w.deliveries), 0)

@@ -65,7 +65,7 @@ func (s *suite) delayedAdmin() {
 		return
 	}
 	for range 2 { // listing has no side effects
-		list := mustRequest[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue})
+		list := mustRequest[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue})
 		if len(list.Messages) != 2 || list.Total != 2 {
 			s.Fatalf("got %+v, want 2 delayed messages", list)
 		}
@@ -74,28 +74,28 @@ func (s *suite) delayedAdmin() {
 			s.Errorf("unexpected first message: %+v", m)
 		}
 	}
-	equal(s, "released", act(protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: first, Actor: "me"}), 1)
+	equal(s, "released", act(protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: first, Actor: "me"}), 1)
 	d := w.next()
 	equal(s, "message", d.id(), first)
 	equal(s, "attempt", d.attempt(), 2)
 	equal(s, "own header", d.Header.Get("x-own"), "kept")
 	d.end(protocol.Rejected)
-	equal(s, "cancelled", act(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}), 1)
+	equal(s, "cancelled", act(protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}), 1)
 	q := s.awaitEmpty("r", 1)
 	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 1)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
-	equal(s, "canceled from an empty queue", act(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}), 0)
+	equal(s, "canceled from an empty queue", act(protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}), 0)
 }
 
 // checkDelayedCountOnly checks a broker that cannot list delayed messages. They are still counted,
 // and release and cancel fail with UNSUPPORTED.
 func (s *suite) checkDelayedCountOnly(queue string) {
 	s.Helper()
-	list := mustRequest[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue})
+	list := mustRequest[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue})
 	if len(list.Messages) != 0 || list.Total != 2 {
 		s.Errorf("got %+v, want a total of 2 and no listed messages", list)
 	}
-	for _, subject := range []string{protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel} {
+	for _, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
 		if _, err := request[protocol.DelayedOpReply](s, subject, protocol.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
 			s.Errorf("%s: %v, want %s", subject, err, protocol.CodeUnsupported)
 		}

@@ -22,7 +22,7 @@ func (s *suite) pausedWorker(route string) *worker {
 	s.Helper()
 	w := s.worker(s.fifo(route))
 	s.await(route, "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, route)}, 1)
+	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, route)}, 1)
 	return w
 }
 
@@ -55,7 +55,7 @@ func (w *worker) expectInOrder(payloads ...string) {
 
 func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads string) {
 	s.Helper()
-	page = mustRequest[protocol.PeekPage](s, protocol.SubjectQueuePeek, protocol.PeekRequest{Queue: queue, Limit: limit})
+	page = mustRequest[protocol.PeekPage](s, protocol.OpQueuePeek.Subject, protocol.PeekRequest{Queue: queue, Limit: limit})
 	all := make([]string, len(page.Messages))
 	for i, m := range page.Messages {
 		all[i] = string(m.Payload)
@@ -66,14 +66,14 @@ func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads 
 // cancel cancels a message and checks the numbers of its canceled copies. None may be delayed.
 func (s *suite) cancel(id string, ready, running int64) {
 	s.Helper()
-	r := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Actor: "alice"})
+	r := mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Actor: "alice"})
 	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, 0, running})
 }
 
 // shardSubject returns the subject of a verb on the router shard that owns a route's queue.
 func (s *suite) shardSubject(route, verb string) string {
 	s.Helper()
-	shards := registryRequest[protocol.Storage](s, protocol.SubjectStorage, protocol.StorageRequest{}).Shards["router"]
+	shards := registryRequest[protocol.Storage](s, protocol.OpStorage.Subject, protocol.StorageRequest{}).Shards["router"]
 	return protocol.SubjectRouterShard + shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route)) + "." + verb
 }
 
@@ -84,7 +84,7 @@ func (s *suite) expectCanceledInHistory(route, id string) {
 	s.Helper()
 	q, actor := protocol.HistoryRequest{MessageID: id}, "alice"
 	if s.AddUser != nil {
-		actor = s.userFor(protocol.SubjectCancel).name
+		actor = s.userFor(protocol.OpCancel.Subject).name
 	}
 	all := slices.Concat(
 		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), q).Histories,
@@ -106,15 +106,15 @@ func (s *suite) pauseAndResume() {
 	w := s.worker(s.fifo("r"))
 	s.publishNumbered(3, protocol.HeaderGroup, "g")
 	running := w.next()
-	s.setPaused(protocol.SubjectQueuePause, selected, 1)
-	s.setPaused(protocol.SubjectQueuePause, selected, 0)
+	s.setPaused(protocol.OpQueuePause.Subject, selected, 1)
+	s.setPaused(protocol.OpQueuePause.Subject, selected, 0)
 	s.publish("r", []byte("3"), protocol.HeaderGroup, "g") // the prefetched messages must return ahead of this one
 	running.end(protocol.Acknowledged)
 	q := s.await("r", "the outcome to be applied", func(q protocol.QueueInfo) bool { return q.Ready == 3 && q.InFlight == 0 })
 	equal(s, "paused", q.Paused, true)
 	equal(s, "consumers", q.Consumers, 1)
 	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Execution: s.execution}, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Execution: s.execution}, 1)
 	w.expectInOrder("1", "2", "3")
 	equal(s, "paused after resuming", s.awaitEmpty("r", 0).Paused, false)
 }
@@ -125,19 +125,19 @@ func (s *suite) controlsOfEveryKind() {
 	s.define(`{}`)
 	workers := []*worker{s.worker(observe(topic, "o")), s.worker(observe(topic, "@g")), s.jobWorker("f")}
 	queues := []string{s.observerQueue(topic, "o"), groupQueue(topic, "g"), jobs}
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Topic: topic}, 2)
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: jobs}, 1)
 	s.publishTopic(topic, []byte("1"))
 	s.enqueue("f", "1")
 	for _, queue := range queues {
 		equal(s, "paused: "+queue, s.wantReady(queue, 1).Paused, true)
 	}
-	equal(s, "purge of the topic", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Topic: topic}), protocol.QueuePurgeReply{Queues: 2, Ready: 2})
-	equal(s, "purge of the jobs", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Queue: jobs}), protocol.QueuePurgeReply{Queues: 1, Ready: 1})
+	equal(s, "purge of the topic", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Topic: topic}), protocol.QueuePurgeReply{Queues: 2, Ready: 2})
+	equal(s, "purge of the jobs", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: jobs}), protocol.QueuePurgeReply{Queues: 1, Ready: 1})
 	s.publishTopic(topic, []byte("2"))
 	s.enqueue("f", "2")
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Topic: topic}, 2)
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: jobs}, 1)
 	running := make([]delivery, len(workers))
 	for i, w := range workers {
 		running[i] = w.next()
@@ -163,7 +163,7 @@ func (s *suite) pausedOverRestart() {
 		equal(s, "peeked", payloads, "0 1")
 	}
 	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
-	s.setPaused(protocol.SubjectQueueResume, selected, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, selected, 1)
 	w.expectInOrder("0", "1")
 }
 
@@ -188,7 +188,7 @@ func (s *suite) peekChangesNothing() {
 		}
 	}
 	equal(s, "counters", fmt.Sprint(s.wantReady(queue, 5).Counters), before)
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
 	running := w.next()
 	s.eventually("the prefetched messages to be listed on every broker", func() bool {
 		_, payloads := s.peek(queue, 0)
@@ -210,13 +210,13 @@ func (s *suite) purgeKeepsRunningAndDelayed() {
 	s.publishNumbered(backlog)
 	s.await("r", "the backlog", func(q protocol.QueueInfo) bool { return q.Ready == backlog && q.Delayed == 1 })
 	purge := protocol.QueuePurgeRequest{Execution: s.execution}
-	equal(s, "purge", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, purge), protocol.QueuePurgeReply{Queues: 1, Ready: backlog})
+	equal(s, "purge", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, purge), protocol.QueuePurgeReply{Queues: 1, Ready: backlog})
 	s.await("r", "the other messages to remain", func(q protocol.QueueInfo) bool { return q.Ready == 0 && q.InFlight == 1 && q.Delayed == 1 })
 	running.end(protocol.Acknowledged)
 	s.publish("r", []byte("later"))
 	w.expectInOrder("later")
 	purge.Delayed = true
-	equal(s, "purge with delayed messages", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, purge), protocol.QueuePurgeReply{Queues: 1, Delayed: 1})
+	equal(s, "purge with delayed messages", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, purge), protocol.QueuePurgeReply{Queues: 1, Delayed: 1})
 	q := s.awaitEmpty("r", 0)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
 	equal(s, "discarded", q.Counters[protocol.CountDiscarded], backlog+1)
@@ -231,12 +231,12 @@ func (s *suite) purgeRetries() {
 	w := s.worker(spec)
 	s.publish("r", []byte("x"))
 	d := w.next()
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
 	d.end(protocol.Failed)
 	s.await("r", "the retry", func(q protocol.QueueInfo) bool {
 		return q.Counters[protocol.CountRetried] == 1 && q.InFlight+q.InHandover == 0 && (q.Delayed == 1 || s.hasFixedDelay() && q.Ready == 1)
 	})
-	reply := mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Queue: queue, Delayed: true})
+	reply := mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: queue, Delayed: true})
 	equal(s, "purged", reply.Ready+reply.Delayed, 1)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
 }
@@ -283,7 +283,7 @@ func (s *suite) cancelStored() {
 	s.wantReady(queue, 3)
 	s.await("later", "the message to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
 	cancel := func(id, queue string) (protocol.CancelReply, error) {
-		return request[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: queue, Actor: "alice"})
+		return request[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: queue, Actor: "alice"})
 	}
 	if reply, err := cancel(scheduled, scope.ScopedName(s.execution, "later")); err != nil || reply.Delayed != 1 {
 		s.Fatalf("got %+v, %v; want one delayed message", reply, err)
@@ -302,7 +302,7 @@ func (s *suite) cancelStored() {
 	if len(remaining) == 2 {
 		s.expectCanceledInHistory("r", ids[1])
 	}
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
 	w.expectInOrder(remaining...)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], uint64(3-len(remaining)))
 }
@@ -318,7 +318,7 @@ func (s *suite) cancelRetry() {
 	id := s.publish("r", []byte("x")).MessageID
 	w.next().end(protocol.Failed)
 	s.await("r", "the retry", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
-	reply := mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
+	reply := mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
 	equal(s, "cancelled", reply.Delayed, 1)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
 }
@@ -328,7 +328,7 @@ func (s *suite) cancelRetry() {
 func (s *suite) controlsRefusePause() {
 	topic := s.topic()
 	w := s.worker(pubSubObserver(topic, "o"))
-	_, err := request[protocol.QueuePauseReply](s, protocol.SubjectQueuePause, protocol.QueuePauseRequest{Topic: topic})
+	_, err := request[protocol.QueuePauseReply](s, protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Topic: topic})
 	s.unsupported("a pause", protocol.AsError(err))
 	s.publishTopic(topic, []byte("x"))
 	s.cancel(w.next().id(), 0, 1)

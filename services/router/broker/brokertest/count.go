@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,9 +31,9 @@ func (s *suite) counters() {
 		}
 	}
 	deadLetters := s.awaitDeadLetters("r", 2)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetters[0].MessageID}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetters[0].MessageID}), 1)
 	w.next().end(protocol.Acknowledged)
-	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
+	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
 	q := s.awaitEmpty("r", 0)
 	for name, want := range map[string]uint64{
 		protocol.CountPublished: 5, protocol.CountDelivered: 10, protocol.CountAcknowledged: 4,
@@ -70,7 +70,7 @@ func (s *suite) routeDepths() {
 	w.deregister()
 	s.await(route, "no consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 0 })
 	redriven := time.Now()
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
 	awaitAge(redriven)
 }
 
@@ -78,7 +78,7 @@ func (s *suite) routeDepths() {
 func (s *suite) awaitDepth(route string, f func(d protocol.RouteDepth) bool) {
 	s.Helper()
 	s.eventually("the depth of the route", func() bool {
-		all, err := mesh.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.SubjectStats, protocol.Empty{}, 0)
+		all, err := meshtest.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.OpStats.Subject, protocol.Empty{}, 0)
 		var sum protocol.RouteDepth
 		for _, one := range all {
 			sum = sum.Add(one.Depths[route])
@@ -109,7 +109,7 @@ func (s *suite) largest() {
 	}
 	deadLetter := s.awaitDeadLetters("r", 1)[0]
 	expect("a dead letter", deadLetter.Payload, rawHeaders(&deadLetter))
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
 	d := w.next()
 	expect("a redriven message", d.Data, d.Header)
 	d.end(protocol.Acknowledged)

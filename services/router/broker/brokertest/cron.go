@@ -20,8 +20,8 @@ func (s *suite) cronTicksOnce() {
 	}
 	w := s.worker(s.fifo("r"))
 	spec := protocol.ScheduleSpec{Name: s.execution, Cron: "* * * * * *", Queue: scope.ScopedName(s.execution, "r")}
-	mustRequest[protocol.ScheduleAddReply](s, protocol.SubjectScheduleAdd, protocol.ScheduleAddRequest{ScheduleSpec: spec})
-	defer mustRequest[protocol.Empty](s, protocol.SubjectScheduleRemove, protocol.ScheduleRemoveRequest{Name: spec.Name})
+	mustRequest[protocol.ScheduleAddReply](s, protocol.OpScheduleAdd.Subject, protocol.ScheduleAddRequest{ScheduleSpec: spec})
+	defer mustRequest[protocol.Empty](s, protocol.OpScheduleRemove.Subject, protocol.ScheduleRemoveRequest{Name: spec.Name})
 	first := w.next()
 	first.end(protocol.Acknowledged)
 

@@ -197,7 +197,7 @@ func (s *suite) disconnectAfterOutcome() {
 	s.publish("f", []byte("follows"), protocol.HeaderGroup, "a")
 	for _, route := range []string{"r", "f"} {
 		s.eventually("the outcomes to arrive", func() bool {
-			all := s.queues(protocol.SubjectQueues, protocol.QueuesRequest{Queue: scope.ScopedName(s.execution, route)})
+			all := s.queues(protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: scope.ScopedName(s.execution, route)})
 			return len(all) == 1 && all[0].InFlight == 0
 		})
 	}

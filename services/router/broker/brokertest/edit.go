@@ -32,12 +32,12 @@ func (s *suite) rejectOne(w *worker, n int64, payload []byte, headers ...string)
 
 func (s *suite) editDeadLetter(q protocol.DLQEditRequest) protocol.DeadLetter {
 	s.Helper()
-	return mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQEdit, q)
+	return mustRequest[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, q)
 }
 
 func (s *suite) wantEditError(code protocol.Code, q protocol.DLQEditRequest) string {
 	s.Helper()
-	_, err := request[protocol.DeadLetter](s, protocol.SubjectDLQEdit, q)
+	_, err := request[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, q)
 	if protocol.CodeOf(err) != code {
 		s.Fatalf("edit with the patch %q and %d bytes: got %v, want %s", q.Patch, len(q.Payload), err, code)
 	}
@@ -46,7 +46,7 @@ func (s *suite) wantEditError(code protocol.Code, q protocol.DLQEditRequest) str
 
 func (s *suite) wantEdited(id, payload, original string, edits uint32) protocol.DeadLetter {
 	s.Helper()
-	l := mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id})
+	l := mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: id})
 	if string(l.Payload) != payload || string(l.OriginalPayload) != original || l.Edits != edits {
 		s.Errorf("got %.80q with the original %.80q after %d edits, want %.80q, %.80q and %d", l.Payload, l.OriginalPayload, l.Edits, payload, original, edits)
 	}
@@ -91,7 +91,7 @@ func (s *suite) edit() {
 	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: []byte{0xff, 0}, Actor: "ada"})
 	s.wantEdited(id, "\xff\x00", original, 3)
 	equal(s, "history", s.eventKinds(id), "attempt dead_lettered edited edited redriven attempt dead_lettered edited") //nolint:dupword // one event for each edit
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
 	d = w.next()
 	equal(s, "payload", string(d.Data), "\xff\x00")
 	d.end(protocol.Acknowledged)
@@ -141,14 +141,14 @@ func (s *suite) editConcurrently() {
 	var editing sync.WaitGroup
 	start := func(errs []error) {
 		for i := range errs {
-			editing.Go(func() { _, errs[i] = request[protocol.DeadLetter](s, protocol.SubjectDLQEdit, appendOne) })
+			editing.Go(func() { _, errs[i] = request[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, appendOne) })
 		}
 	}
 	start(errs[:4])
 	editing.Wait()
 	s.wantEdited(id, "[1,1,1,1]", "[]", 4)
 	start(errs[4:])
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id, Queue: appendOne.Queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id, Queue: appendOne.Queue}), 1)
 	editing.Wait()
 	succeeded := 0
 	for _, err := range errs {
@@ -198,7 +198,7 @@ func (s *suite) editSubscriber() {
 		s.Fatalf("the blocked group delivered %s", d.Data)
 	case <-time.After(3 * protocol.LoadInterval):
 	}
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 2)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 2)
 	for _, want := range []struct {
 		w       *worker
 		payload string
@@ -224,10 +224,10 @@ func (s *suite) editJob() {
 	s.awaitDone(1)
 	s.wantEditError(protocol.CodeInvalidArgs, protocol.DLQEditRequest{MessageID: d.id(), Payload: []byte("no JSON")})
 	edited := s.editDeadLetter(protocol.DLQEditRequest{MessageID: d.id(), Payload: []byte(`{"to":"ada"}`)})
-	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: d.id()}), 1)
+	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: d.id()}), 1)
 	s.wantImport([]protocol.DeadLetter{edited}, 1, 0)
 	s.wantEdited(d.id(), `{"to":"ada"}`, `{"to":""}`, 1)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: d.id()}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: d.id()}), 1)
 	d = w.next()
 	equal(s, "job", string(d.Data), `{"to":"ada"}`)
 	d.end(protocol.Acknowledged)
@@ -243,7 +243,7 @@ func (s *suite) wantImport(letters []protocol.DeadLetter, imported, skipped int6
 			s.Fatal(err)
 		}
 	}
-	got, err := admin.New(s.operator.nc).ImportDeadLetters(s.callContext(), &lines, "ada")
+	got, err := admin.ImportDeadLetters(s.callContext(), s.operator.nc, &lines, "ada")
 	if want := (admin.ImportResult{Imported: imported, Skipped: skipped}); err != nil || got != want {
 		s.Fatalf("import: got %+v and %v, want %+v", got, err, want)
 	}
@@ -259,7 +259,7 @@ func (s *suite) importDeadLetters() {
 	exported := s.awaitDeadLetters("r", 3)
 	s.wantImport(exported, 0, 3)
 	for _, l := range exported[:2] {
-		equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
+		equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
 	}
 	s.wantImport(slices.Concat(exported, exported), 2, 4)
 	s.wantImport(exported, 0, 3)
@@ -267,7 +267,7 @@ func (s *suite) importDeadLetters() {
 		s.Errorf("after the import:\ngot  %+v\nwant %+v", got, exported)
 	}
 	for i, l := range exported {
-		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
 		d := w.next()
 		equal(s, "message id", d.id(), l.MessageID)
 		s.checkUnchanged("imported", d.Data, d.Header, payloads[i])
@@ -291,7 +291,7 @@ func (s *suite) deadLetterRetention() {
 	configure := func(limits string) {
 		s.Helper()
 		change := protocol.ConfigEdit{Change: fmt.Appendf(nil, `{"dead_letters":%s}`, limits)}
-		if _, err := mesh.Request[protocol.ConfigEditReply](s.callContext(), s.serviceConn(), protocol.SubjectConfigEdit, change); err != nil {
+		if _, err := mesh.Request[protocol.ConfigEditReply](s.callContext(), s.serviceConn(), protocol.OpConfigEdit.Subject, change); err != nil {
 			s.Fatal(err)
 		}
 	}

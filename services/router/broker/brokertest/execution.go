@@ -11,7 +11,7 @@ import (
 // is set, its messages are discarded too.
 func (s *suite) close(execution string, purge bool) protocol.Execution {
 	s.Helper()
-	return mustRequest[protocol.Execution](s, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	return mustRequest[protocol.Execution](s, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
 // expectClosed checks that a publish to a route fails with EXECUTION_CLOSED.
@@ -32,7 +32,7 @@ func (s *suite) awaitDeleted(execution string) {
 			return len(s.queues(subject, protocol.QueuesRequest{Execution: execution})) == 0
 		})
 	}
-	subscriptions := mustRequest[protocol.SubscriptionsPage](s, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution})
+	subscriptions := mustRequest[protocol.SubscriptionsPage](s, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
 	equal(s, "subscriptions", len(subscriptions.Subscriptions), 0)
 }
 
@@ -66,13 +66,13 @@ func (s *suite) executionClosed() {
 	s.awaitEmpty("r", 0)
 
 	for _, q := range []protocol.DLQOpRequest{{MessageID: deadLetter.MessageID}, {Queue: deadLetter.Queue}} {
-		_, err := request[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, q)
+		_, err := request[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
 			s.Errorf("redriving %+v: got %v, want %s", q, err, protocol.CodeExecutionClosed)
 		}
 	}
 	equal(s, "dead letters", len(s.deadLetters(s.execution, "dead")), 1)
-	equal(s, "discarded", mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: deadLetter.Queue}).Count, 1)
+	equal(s, "discarded", mustRequest[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: deadLetter.Queue}).Count, 1)
 	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 	s.expectClosed(s.execution, "r")
@@ -115,13 +115,13 @@ func (s *suite) executionReopened() {
 	s.awaitEmpty("r", 0)
 	s.close(s.execution, false)
 	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
-	mustRequest[protocol.Empty](s, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: s.execution})
+	mustRequest[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
 	s.publish("r", []byte("after"))
 	d := w.next()
 	equal(s, "message", string(d.Data), "after")
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
-	_, err := request[protocol.Empty](s, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: s.execution})
+	_, err := request[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
 	equal(s, "reopened twice", protocol.CodeOf(err), protocol.CodeNotFound)
 }
 
@@ -135,7 +135,7 @@ func (s *suite) executionSimilarIDs() {
 	}
 	for _, bad := range []string{"*", ">", "", ".", id + "/r", id + ".r", id + "*", id + ".>", "a b", longestExecutionID + "x", "/queue/" + id, "ä"} {
 		for _, purge := range []bool{false, true} {
-			_, err := request[protocol.Execution](s, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: bad, Purge: purge})
+			_, err := request[protocol.Execution](s, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: bad, Purge: purge})
 			if protocol.CodeOf(err) != protocol.CodeInvalidName {
 				s.Errorf("closing %q: got %v, want %s", bad, err, protocol.CodeInvalidName)
 			}
@@ -175,7 +175,7 @@ func (s *suite) deadLettersByExecution() {
 	}
 	other := s.execution + "-other"
 	equal(s, "listed for another execution", s.listDeadLetters(protocol.DLQListRequest{Execution: other}).Total, 0)
-	equal(s, "discarded for another execution", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Execution: other}), 0)
+	equal(s, "discarded for another execution", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Execution: other}), 0)
 	equal(s, "listed", len(s.listDeadLetters(protocol.DLQListRequest{Execution: s.execution}).DeadLetters), 2)
-	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Execution: s.execution}), 2)
+	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Execution: s.execution}), 2)
 }

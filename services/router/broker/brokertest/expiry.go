@@ -58,7 +58,7 @@ func (s *suite) expiryOfEveryKind() {
 	due := time.Now().Add(time.Hour).UnixMilli()
 	id := publish(0, "3", protocol.HeaderDeliverAt, strconv.FormatInt(due, 10), protocol.HeaderTTL, "1")
 	s.eventually("the release", func() bool {
-		reply, err := request[protocol.DelayedOpReply](s, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: id})
+		reply, err := request[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: id})
 		return err == nil && reply.Count == 1
 	})
 	d := workers[0].next()
@@ -93,7 +93,7 @@ func (s *suite) expirySparesStarted() {
 		equal(s, "retried message", string(retry.Data), "started")
 		retry.end(protocol.Failed)
 		s.awaitDeadLetters(route, 1)
-		mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue})
+		mustRequest[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue})
 		w.expectInOrder("started")
 		s.awaitUnstartedExpiry(queue, 1)
 		return true

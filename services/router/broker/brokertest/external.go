@@ -59,7 +59,7 @@ func (s *suite) checkExternalMessage(route string, headers map[string]any, body 
 	deadLetter := s.awaitDeadLetters(route, 1)[0]
 	equal(s, route+": attempts", deadLetter.Attempts, protocol.DefaultMaxRetries)
 	equal(s, route+": message id", deadLetter.MessageID, id)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty(route, 0)
 }
@@ -108,7 +108,7 @@ func (s *suite) checkTrackedSeparately(spec protocol.SubscriptionSpec, headers m
 	for i := range deadLetters {
 		equal(s, "attempts of a dead letter", attempts[deadLetters[i].MessageID], "12")
 	}
-	equal(s, "redriven", int(s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")})), len(bodies))
+	equal(s, "redriven", int(s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")})), len(bodies))
 	for range bodies {
 		w.next().end(protocol.Acknowledged)
 	}

@@ -336,7 +336,7 @@ func (s *suite) groupFieldKept() {
 	equal(s, "after the dead letter", string(again.Data), `{"g":"a","n":1}`)
 	queue := s.observerQueue(topic, "a")
 	s.eventually("the dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("the redriven message", func() bool { return s.queueNamed(queue).Ready == 1 })
 	s.consistently("the redriven message waits for its group", func() bool { return len(w.deliveries) == 0 })
 	again.end(protocol.Acknowledged)

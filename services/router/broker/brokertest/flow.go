@@ -84,7 +84,7 @@ func (s *suite) isolation() {
 	}
 	for _, execution := range ids { // one at a time, to detect a redrive that affects another execution
 		queue := scope.ScopedName(execution, "tasks")
-		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 2*rounds)
+		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 2*rounds)
 		q := s.settled(queue, rounds)
 		equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 3*rounds)
 		equal(s, "failed", q.Counters[protocol.CountFailed], rounds)

@@ -144,14 +144,14 @@ func (s *suite) jobDefined() {
 			s.Errorf("queue name %q: got %v, want %s", name, refused, code)
 		}
 	}
-	equal(s, "policy", mustRequest[protocol.Policy](s, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
-	page := mustRequest[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{Queue: s.execution})
+	equal(s, "policy", mustRequest[protocol.QueueOptions](s, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
+	page := mustRequest[protocol.DefinitionsPage](s, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{Queue: s.execution})
 	want := protocol.DefaultQueueDefinition()
 	want.MaxRetries, want.MaxPriority = 4, 5
-	if len(page.Queues) != 1 || page.Queues[0].Config != want {
+	if len(page.Queues) != 1 || page.Queues[0].Options != want.QueueOptions {
 		s.Errorf("got definition %+v, want %+v", page.Queues, want)
 	}
-	all := mustRequest[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{})
+	all := mustRequest[protocol.DefinitionsPage](s, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{})
 	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
 		s.Errorf("the default queue is not listed")
 	}
@@ -351,7 +351,7 @@ func (s *suite) jobTimeout() {
 	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.JobsQueue(s.execution)})
 	equal(s, "reason", page.DeadLetters[0].Reason, protocol.ReasonTimeout)
 	s.define(`{"max_retries": 1, "timeout_ms": null}`)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: scope.JobsQueue(s.execution)}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.JobsQueue(s.execution)}), 1)
 	d := w.next()
 	equal(s, "attempt", d.attempt(), 1)
 	equal(s, "function", d.Header.Get(protocol.HeaderFunction), "f")
@@ -420,7 +420,7 @@ func (s *suite) jobNamespaces() {
 func (s *suite) jobQueueRemoved() {
 	s.define(`{}`)
 	s.enqueue("f", "{}")
-	_, err := request[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution})
+	_, err := request[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
 		s.Errorf("removing a queue with a job: %v, want CONFLICT", err)
 	}
@@ -428,13 +428,13 @@ func (s *suite) jobQueueRemoved() {
 	if refused == nil || refused.Code != protocol.CodeConflict || !strings.Contains(refused.Message, "message_group_field") {
 		s.Errorf("adding message groups to a non-empty queue: got %v, want CONFLICT", refused)
 	}
-	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
+	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
 	equal(s, "removed", removed.Removed, true)
 	equal(s, "discarded", removed.Discarded, 1)
 	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
 		s.Errorf("job for a removed queue: got %v, want NOT_FOUND", refused)
 	}
-	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)
+	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)
 	s.define(`{"max_priority": 3}`)
 	w := s.jobWorker("f")
 	s.enqueue("f", "1")

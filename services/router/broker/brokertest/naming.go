@@ -91,7 +91,7 @@ func (s *suite) longNames() {
 		w.next().end(protocol.Failed)
 		w.next().end(protocol.Failed)
 		s.eventually("the dead letter", func() bool { return len(s.deadLetters(execution, route)) == 1 })
-		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
+		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
 		w.next().end(protocol.Acknowledged)
 	}
 }

@@ -61,7 +61,7 @@ func (s *suite) optionsRemovedWithObserver() {
 	w := s.worker(observe(topic, "@g"))
 	equal(s, "inherited type", s.queueNamed(queue).Type, protocol.TypeFIFO)
 	w.leave(queue)
-	mustRequest[protocol.ObserverRemoveReply](s, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+	mustRequest[protocol.ObserverRemoveReply](s, protocol.OpObserverRemove.Subject, protocol.ObserverRemoveRequest{Queue: queue})
 	s.worker(protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: topic, Group: "g"})
 	equal(s, "type after removal", s.queueNamed(queue).Type, "")
 }

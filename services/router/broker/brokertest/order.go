@@ -111,7 +111,7 @@ func (s *suite) fifoKeepsPlace() {
 			continue
 		}
 		s.awaitDeadLetters("r", 2)
-		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: s.deadLetters(s.execution, "r")[0].MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: s.deadLetters(s.execution, "r")[0].MessageID}), 1)
 		s.consistently("the redriven message goes last", func() bool { return len(w.deliveries) == 0 })
 		d.end(protocol.Acknowledged)
 	}
@@ -282,7 +282,7 @@ func (s *suite) fifoObservedBlocks() {
 	queue := s.observerQueue(topic, "strict")
 	s.eventually("the group to be blocked", func() bool { return s.queueNamed(queue).BlockedGroups == 1 && s.queueNamed(queue).Dead == 1 })
 	s.consistently("the group waits", func() bool { return len(blocked.deliveries) == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}), 1)
 	for _, name := range []string{"A", "B"} {
 		d := blocked.next()
 		equal(s, "message", string(d.Data), name)
@@ -320,14 +320,14 @@ func (s *suite) blocked() {
 	publish("A", "B", "C")
 	expect("A", protocol.Rejected)
 	deadLetter := block()
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("A", protocol.Rejected) // dead-lettered again
 	equal(s, "the same dead letter", block(), deadLetter)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("A", protocol.Acknowledged) // the redriven message goes first
 	expect("B", protocol.Rejected)
 	deadLetter = block()
-	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("C", protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "blocked groups", q.BlockedGroups, 0)
@@ -383,7 +383,7 @@ func (s *suite) blockedOverRestart() {
 	s.Restart(s.T)
 	s.await("r", "the group to be blocked", func(q protocol.QueueInfo) bool { return q.BlockedGroups == 1 && q.Consumers == 1 })
 	s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	d := w.next()
 	equal(s, "message", string(d.Data), "A")
 	s.Restart(s.T)
@@ -613,7 +613,7 @@ func (s *suite) priorityAfterBacklog() {
 	// The request goes to the shard, because the registry accepts a subscription unchecked if the shard
 	// is slow to reply. The shard counts a publish before it confirms it, so broker counts may lag.
 	nc, subject := s.serviceConn(), s.shardSubject("r", protocol.VerbValidate)
-	q := protocol.ValidateRequest{Subscriptions: []protocol.Subscription{{Queue: scope.ScopedName(s.execution, "r"), MaxPriority: spec.MaxPriority}}}
+	q := protocol.ValidateRequest{Subscriptions: []protocol.Subscription{{Queue: scope.ScopedName(s.execution, "r"), QueueOptions: protocol.QueueOptions{MaxPriority: spec.MaxPriority}}}}
 	var err error
 	s.eventually("a reply on "+subject, func() bool {
 		_, err = mesh.Request[protocol.ValidateReply](s.callContext(), nc, subject, q)

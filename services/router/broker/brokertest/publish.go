@@ -232,7 +232,7 @@ func (s *suite) routeForms() {
 		equal(s, "payload", string(d.Data), form)
 		d.end(protocol.Acknowledged)
 	}
-	pages := mustRequest[protocol.SubscriptionsPage](s, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: s.execution})
+	pages := mustRequest[protocol.SubscriptionsPage](s, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: s.execution})
 	if len(pages.Subscriptions) != 1 || pages.Subscriptions[0].Queue != "/queue/"+s.execution+"/scraping.tasks" {
 		body, err := json.Marshal(pages)
 		s.Errorf("subscriptions: %s (%v)", body, err)

@@ -179,13 +179,13 @@ func (s *suite) topicNoDLQ() {
 	s.worker(pubSubObserver(topic, "a"))
 	letter := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000000", Queue: s.observerQueue(topic, "a")}
 	for what, err := range map[string]error{
-		"list":    expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Topic: topic}),
-		"of one":  expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}),
-		"unknown": expectError[protocol.DLQPage](s, protocol.SubjectDLQList, protocol.DLQListRequest{Topic: s.topic()}),
-		"redrive": expectError[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}),
-		"edit":    expectError[protocol.DeadLetter](s, protocol.SubjectDLQEdit, protocol.DLQEditRequest{MessageID: letter.MessageID, Queue: letter.Queue, Payload: []byte("x")}),
-		"import":  mustRequest[protocol.DLQImportReply](s, protocol.SubjectDLQImport, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{letter}}).Refusal,
-		"discard": expectError[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
+		"list":    expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Topic: topic}),
+		"of one":  expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}),
+		"unknown": expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Topic: s.topic()}),
+		"redrive": expectError[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}),
+		"edit":    expectError[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, protocol.DLQEditRequest{MessageID: letter.MessageID, Queue: letter.Queue, Payload: []byte("x")}),
+		"import":  mustRequest[protocol.DLQImportReply](s, protocol.OpDLQImport.Subject, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{letter}}).Refusal,
+		"discard": expectError[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
 	} {
 		s.unsupported(what, protocol.AsError(err))
 	}

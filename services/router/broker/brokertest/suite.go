@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -59,7 +60,7 @@ func (s *suite) logQueuesOnFailure() {
 	}
 	for _, q := range requested {
 		for _, subject := range queueSubjects {
-			page, err := mesh.Gather[json.RawMessage](ctx, s.operator.nc, subject, q, 0)
+			page, err := meshtest.Gather[json.RawMessage](ctx, s.operator.nc, subject, q, 0)
 			s.Logf("%s of %+v: %s %v", subject, q, page, err)
 		}
 	}
@@ -167,7 +168,7 @@ func (s *suite) queueNamed(name string) protocol.QueueInfo {
 }
 
 // queueSubjects are the queue-listing subjects of the router, retry and dlq services.
-var queueSubjects = []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues}
+var queueSubjects = []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject}
 
 // queues lists a service's queues. It retries while the service or one of its shards is
 // unavailable.
@@ -178,7 +179,7 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 		ctx, cancel := context.WithTimeout(s.Context(), requestTimeout)
 		defer cancel()
 		var err error
-		pages, err = mesh.GatherUntil(ctx, s.operator.nc, subject, q, time.Second, coverAllShards)
+		pages, err = meshtest.GatherUntil(ctx, s.operator.nc, subject, q, time.Second, coverAllShards)
 		if code := protocol.CodeOf(err); err != nil && code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
 			s.Fatalf("listing queues: %v", err)
 		}
@@ -275,7 +276,7 @@ func (s *suite) settled(queue string, dead int64) protocol.QueueInfo {
 func (s *suite) listDeadLetters(q protocol.DLQListRequest) (page protocol.DLQPage) {
 	s.Helper()
 	s.eventually(fmt.Sprintf("the brokers to be available for dead letter request %+v", q), func() bool {
-		page = mustRequest[protocol.DLQPage](s, protocol.SubjectDLQList, q)
+		page = mustRequest[protocol.DLQPage](s, protocol.OpDLQList.Subject, q)
 		return len(page.UnavailableBrokers) == 0
 	})
 	return page
@@ -287,7 +288,7 @@ func (s *suite) deadLetters(execution, route string) []protocol.DeadLetter {
 	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.ScopedName(execution, route)})
 	whole := make([]protocol.DeadLetter, 0, len(page.DeadLetters))
 	for _, l := range page.DeadLetters {
-		whole = append(whole, mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: l.MessageID}))
+		whole = append(whole, mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: l.MessageID}))
 	}
 	return whole
 }

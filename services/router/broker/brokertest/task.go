@@ -10,7 +10,7 @@ import (
 func (s *suite) awaitTask(t protocol.Task) protocol.Task {
 	s.Helper()
 	s.eventually("the task to end", func() bool {
-		t = mustRequest[protocol.Task](s, protocol.SubjectTaskShow, protocol.TaskRequest{ID: t.ID})
+		t = mustRequest[protocol.Task](s, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: t.ID})
 		return t.State != protocol.TaskRunning
 	})
 	if t.State != protocol.TaskCompleted {
@@ -45,12 +45,12 @@ func (in *incident) selectiveTasks(all protocol.DLQSelector) {
 		q.Selector.Error = errorText
 		return mustRequest[protocol.Task](s, subject, q)
 	}
-	equal(s, "redriven", s.awaitTask(start(protocol.SubjectTaskRedrive, "HTTP 429", 2)).Done, 2)
+	equal(s, "redriven", s.awaitTask(start(protocol.OpTaskRedrive.Subject, "HTTP 429", 2)).Done, 2)
 	in.wantRedriven(0, 3)
-	equal(s, "discarded", s.awaitTask(start(protocol.SubjectTaskDiscard, "HTTP 503", 2)).Done, 2)
+	equal(s, "discarded", s.awaitTask(start(protocol.OpTaskDiscard.Subject, "HTTP 503", 2)).Done, 2)
 	in.wantFound(all, 4, 5, 6, 7, 8, 9, 10, 11)
 
-	first, second := start(protocol.SubjectTaskRedrive, "HTTP 503", 6), start(protocol.SubjectTaskRedrive, "HTTP 503", 6)
+	first, second := start(protocol.OpTaskRedrive.Subject, "HTTP 503", 6), start(protocol.OpTaskRedrive.Subject, "HTTP 503", 6)
 	equal(s, "redriven by two tasks", s.awaitTask(first).Done+s.awaitTask(second).Done, 6)
 	in.wantRedriven(4, 5, 7, 8, 10, 11)
 	q := s.settled(in.queue, 2)

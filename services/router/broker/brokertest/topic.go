@@ -13,7 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -34,7 +34,7 @@ func (s *suite) topicPrefix() string { return "topic." + s.execution + "." }
 // observer timeout of 30 s on a loaded machine. The subscription therefore uses the suite's
 // timeout, and cases that test delivery timeouts set their own.
 func observe(topic, id string) protocol.SubscriptionSpec {
-	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1}
+	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}
 	spec.TimeoutMs = testTimeout.Milliseconds()
 	if id != "" && id[0] == '@' {
 		spec.ObserverID, spec.Group = "", id[1:]
@@ -132,9 +132,9 @@ func (s *suite) topicRefused() {
 		"kind":        {Ref: "r", Kind: "peep", Topic: "t"},
 		"route":       {Ref: "r", Kind: protocol.KindObserve, Topic: "t", Route: "r"},
 		"no topic":    {Ref: "r", Kind: protocol.KindListen},
-		"retries":     {Ref: "r", Kind: protocol.KindListen, Topic: "t", MaxRetries: 3},
+		"retries":     {Ref: "r", Kind: protocol.KindListen, Topic: "t", QueueOptions: protocol.QueueOptions{MaxRetries: 3}},
 		"a queue":     {Ref: "r", Execution: "e", Route: "r", Topic: "t"},
-		"too long":    {Ref: "r", Kind: protocol.KindObserve, Topic: "t", TimeoutMs: protocol.MaxObserverTimeoutMs + 1},
+		"too long":    {Ref: "r", Kind: protocol.KindObserve, Topic: "t", QueueOptions: protocol.QueueOptions{TimeoutMs: protocol.MaxObserverTimeoutMs + 1}},
 		"a listeners": {Ref: "r", Kind: protocol.KindListen, Topic: "t", ObserverID: "x"},
 	} {
 		w := s.unregistered()
@@ -372,7 +372,7 @@ func (s *suite) listenerGone() {
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 0)
 	s.eventually("the listener's messages to be discarded", func() bool { return s.counter(protocol.CountDiscarded) >= before+4 })
 	s.eventually("the listener's queue to be deleted", func() bool { return s.queueNamed(queue).Counters[protocol.CountPublished] == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("a dead letter again", func() bool {
 		deadLetters := s.listDeadLetters(protocol.DLQListRequest{Queue: queue}).DeadLetters
 		return len(deadLetters) == 1 && deadLetters[0].Reason == protocol.ReasonListenerGone && deadLetters[0].Generation == 1
@@ -382,7 +382,7 @@ func (s *suite) listenerGone() {
 // counter returns the sum of a counter over the whole mesh.
 func (s *suite) counter(name string) (n uint64) {
 	s.Helper()
-	all, err := mesh.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.SubjectStats, protocol.Empty{}, 0)
+	all, err := meshtest.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.OpStats.Subject, protocol.Empty{}, 0)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -445,13 +445,13 @@ func (s *suite) topicDeadLetters() {
 	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
 	equal(s, "of one", list(protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}), 1)
 	equal(s, "of another topic", list(protocol.DLQListRequest{Topic: topic + ".x"}), 0)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}), 1)
 	d := a.next()
 	equal(s, "message id", d.id(), ack.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Rejected)
 	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 2)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}), 2)
 	a.next().end(protocol.Acknowledged)
 	b.next().end(protocol.Acknowledged)
 	s.settled(s.observerQueue(topic, "a"), 0)

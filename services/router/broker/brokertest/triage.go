@@ -84,7 +84,7 @@ func (s *suite) search(q protocol.DLQSearchRequest) (all []protocol.DeadLetter) 
 	s.Helper()
 	s.eventually("the brokers to be available for a search", func() bool {
 		for all, q.After = nil, ""; ; {
-			page := mustRequest[protocol.DLQSearchPage](s, protocol.SubjectDLQSearch, q)
+			page := mustRequest[protocol.DLQSearchPage](s, protocol.OpDLQSearch.Subject, q)
 			if q.Limit > 0 && len(page.DeadLetters) > q.Limit {
 				s.Errorf("got a page of %d dead letters, want at most %d", len(page.DeadLetters), q.Limit)
 			}
@@ -101,7 +101,7 @@ func (s *suite) causes(selector protocol.DLQSelector) (reply protocol.DLQCausesR
 	s.Helper()
 	s.eventually("the brokers to be available for grouping", func() bool {
 		reply, _ = triage.CollectCauses(s.Context(), protocol.DLQCausesRequest{Selector: selector}, func(_ context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-			return mustRequest[protocol.DLQCausesReply](s, protocol.SubjectDLQCauses, q), nil
+			return mustRequest[protocol.DLQCausesReply](s, protocol.OpDLQCauses.Subject, q), nil
 		})
 		return len(reply.UnavailableBrokers) == 0
 	})
@@ -177,7 +177,7 @@ func (s *suite) exportPages() {
 		s.awaitEmpty(strconv.Itoa(r), count/routes)
 	}
 	q := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Execution: s.execution}, Limit: 1, Full: true}
-	mustRequest[protocol.DLQSearchPage](s, protocol.SubjectDLQSearch, q)
+	mustRequest[protocol.DLQSearchPage](s, protocol.OpDLQSearch.Subject, q)
 	listed := s.listDeadLetters(protocol.DLQListRequest{Execution: s.execution})
 	equal(s, "total during a search", listed.Total, count)
 	equal(s, "listed during a search", len(listed.DeadLetters), count)

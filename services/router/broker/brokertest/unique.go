@@ -54,7 +54,7 @@ func (s *suite) awaitOnlyDelayed() {
 
 func (s *suite) releaseDelayed(id string) {
 	s.Helper()
-	equal(s, "released", mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: id}).Count, 1)
+	equal(s, "released", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: id}).Count, 1)
 }
 
 // slowRetryWorker returns a worker of the route "r" whose retries wait for an hour.
@@ -101,15 +101,15 @@ func (s *suite) uniqueReleased() {
 	}
 	queue := scope.ScopedName(s.execution, "r")
 	s.takeKey("first", protocol.HeaderDelayMs, anHour)
-	equal(s, "cancelled", mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}).Count, 1)
+	equal(s, "cancelled", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}).Count, 1)
 	s.takeKey("cancelled while delayed", protocol.HeaderTTL, "1")
 	s.await("r", "the expiry", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountExpiredUnstarted] == 1 })
 	s.takeKey("expired")
-	equal(s, "purged", mustRequest[protocol.QueuePurgeReply](s, protocol.SubjectQueuePurge, protocol.QueuePurgeRequest{Queue: queue}).Ready, 1)
+	equal(s, "purged", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: queue}).Ready, 1)
 	id := s.takeKey("purged")
 	w := s.worker(s.on("r"))
 	w.next()
-	equal(s, "cancelled", mustRequest[protocol.CancelReply](s, protocol.SubjectCancel, protocol.CancelRequest{MessageID: id, Queue: queue}).Running, 1)
+	equal(s, "cancelled", mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: queue}).Running, 1)
 	s.takeKey("cancelled while running")
 	w.next().end(protocol.Rejected)
 	s.awaitEmpty("r", 1)
@@ -128,12 +128,12 @@ func (s *suite) uniqueRedrive() {
 		w.next().end(protocol.Rejected)
 		s.awaitEmpty("r", int64(i+1))
 	}
-	exported := mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: ids[1]})
-	mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: ids[1]})
-	mustRequest[protocol.DLQImportReply](s, protocol.SubjectDLQImport, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
+	exported := mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: ids[1]})
+	mustRequest[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: ids[1]})
+	mustRequest[protocol.DLQImportReply](s, protocol.OpDLQImport.Subject, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
 	for i, id := range ids[:2] {
 		dead := int64(len(ids) - i - 1)
-		reply := mustRequest[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, all)
+		reply := mustRequest[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, all)
 		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused, reply.KeyHeld}, [...]int64{1, dead, dead})
 		d := w.next()
 		s.wantKeyHeld("redriven", id)
@@ -141,7 +141,7 @@ func (s *suite) uniqueRedrive() {
 		s.awaitEmpty("r", dead)
 	}
 	newer := s.takeKey("newer", protocol.HeaderDelayMs, anHour)
-	_, err := request[protocol.DLQOpReply](s, protocol.SubjectDLQRedrive, all)
+	_, err := request[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, all)
 	equal(s, "code", protocol.CodeOf(err), protocol.CodeConflict)
 	s.wantKeyHeld("after a refused redrive", newer)
 }

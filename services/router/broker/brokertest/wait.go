@@ -85,7 +85,7 @@ func (s *suite) waitNeverEarly() {
 	s.publish(route(0), []byte("0"))
 	finish(rejected, 1)
 	redriven.Store(true)
-	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, route(rejected))}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, route(rejected))}), 1)
 	finish(stages, 0)
 }
 
@@ -104,14 +104,14 @@ func (s *suite) waitExplainsBlocked() {
 	spec.OnDeadLetter = protocol.DeadLetterBlock
 	w := s.worker(spec)
 	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
-	s.setPaused(protocol.SubjectQueuePause, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
 	s.publishNumbered(2, protocol.HeaderGroup, "g")
 	s.awaitWarning(queue + " is paused")
-	s.setPaused(protocol.SubjectQueueResume, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
 	w.next().end(protocol.Rejected)
 	s.awaitWarning("blocked by a dead letter")
 	s.awaitDeadLetters("r", 1)
-	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
 	w.next().end(protocol.Rejected)
 	equal(s, "dead letters of the queue", s.awaitFinished(1).DeadByQueue[queue], 1)
 

@@ -57,7 +57,7 @@ func (s *suite) worker(specs ...protocol.SubscriptionSpec) *worker {
 // on returns a subscription to a route of the test's execution, with a 1 ms backoff where the
 // broker supports it.
 func (s *suite) on(route string) protocol.SubscriptionSpec {
-	return s.dropFastBackoff([]protocol.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, BackoffMs: 1}})[0]
+	return s.dropFastBackoff([]protocol.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}})[0]
 }
 
 // unregistered returns a connected worker that has not registered yet.

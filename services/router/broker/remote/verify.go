@@ -71,7 +71,7 @@ func (s *topology) verify(p *queueState) {
 // reportMissing logs a missing queue and lists it in the broker's warnings for warningDuration.
 func (s *topology) reportMissing(p *queueState) {
 	s.log.Error("queue or topic binding is missing on the broker; recreating it", "queue", p.queue, "topic", p.topic)
-	warning := fmt.Sprintf("queue %q or its topic binding was missing on the broker at %s; messages may have been lost (run `waybill reconcile`)",
+	warning := fmt.Sprintf("queue %q or its topic binding was missing on the broker at %s; messages may have been lost (run `waybill mesh reconcile`)",
 		p.queue, time.Now().UTC().Format(time.RFC3339))
 	discard := slog.New(slog.DiscardHandler)
 	s.owner.warnings.SetWarnings(discard, warning, warning)

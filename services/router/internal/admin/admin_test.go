@@ -10,13 +10,13 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 var errDown = protocol.Errorf(protocol.CodeUnavailable, "broker is down")
@@ -107,7 +107,7 @@ type fakeShard struct {
 	err          error
 	infos        []protocol.QueueInfo
 	queues       []brokerpool.Queue
-	totals       report.Totals
+	totals       Totals
 	ops          []adminOp
 	unreconciled int
 }
@@ -116,7 +116,7 @@ func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.Store
 	return s.err
 }
 func (*fakeShard) Name() string                                        { return "router-00" }
-func (s *fakeShard) Totals(context.Context) (report.Totals, error)     { return s.totals, s.err }
+func (s *fakeShard) Totals(context.Context) (Totals, error)            { return s.totals, s.err }
 func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 1, s.err }
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
@@ -194,37 +194,39 @@ func stored(number byte, at int64) driver.StoredMessage {
 
 func idOf(number byte) string { return protocol.MessageID{number}.String() }
 
-func TestListDeadLetters_MergesQueuesInTheirOwnOrder(t *testing.T) {
+func TestSearchDirect_MergesQueuesInTheirOwnOrder(t *testing.T) {
 	f := newFixture(t)
-	for skip, want := range [][]string{{idOf(3), idOf(1), idOf(2)}, {idOf(1), idOf(2)}} {
-		page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{Limit: 10, Skip: skip})
+	q := protocol.DLQSearchRequest{Limit: 10}
+	for _, want := range [][]string{{idOf(3), idOf(1), idOf(2)}, {idOf(1), idOf(2)}} {
+		page, err := f.searchDirect(t.Context(), q)
 		var got []string
 		for _, d := range page.DeadLetters {
 			got = append(got, d.MessageID)
 		}
-		if err != nil || page.Total != 3 || !slices.Equal(got, want) || len(page.UnavailableBrokers) != 1 {
-			t.Errorf("skip %d: got %v of %d, unavailable %q and %v, want %v of 3 and one unavailable broker", skip, got, page.Total, page.UnavailableBrokers, err, want)
+		if err != nil || q.After == "" && page.Total != 3 || !slices.Equal(got, want) || len(page.UnavailableBrokers) != 1 {
+			t.Fatalf("after %q: got %v of %d, unavailable %q and %v, want %v of 3 and one unavailable broker", q.After, got, page.Total, page.UnavailableBrokers, err, want)
 		}
+		q.After = page.Cursors[0]
 	}
 }
 
-func TestListDeadLetters_CachedLookupSearchesOnlyKnownLocations(t *testing.T) {
+func TestSearchDirect_CachedLookupSearchesOnlyKnownLocations(t *testing.T) {
 	f := newFixture(t)
 	for i, step := range []struct {
 		cachedOnly bool
 		want       int
 	}{{true, 0}, {false, 1}, {true, 1}} {
-		page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{MessageID: idOf(3), CachedOnly: step.cachedOnly})
+		page, err := f.searchDirect(t.Context(), protocol.DLQSearchRequest{Selector: protocol.DLQSelector{MessageIDs: []string{idOf(3)}}, Limit: 1, Recent: step.cachedOnly})
 		if err != nil || len(page.DeadLetters) != step.want {
 			t.Errorf("step %d: got %d dead letters and %v, want %d", i, len(page.DeadLetters), err, step.want)
 		}
 	}
 }
 
-func TestListDeadLetters_TruncatesOversizedPayload(t *testing.T) {
+func TestSearchDirect_TruncatesOversizedPayload(t *testing.T) {
 	f := newFixture(t)
 	f.up.dead["b"][0].Message.Body = make([]byte, 1<<20)
-	page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{Queue: "b", Limit: 1, Payloads: true})
+	page, err := f.searchDirect(t.Context(), protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: "b"}, Limit: 1, Full: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -244,15 +246,15 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 		{opRedrive, failure, adminOp{ledger.Redriven, 1, false}},
 		{opDiscard, nil, adminOp{ledger.Discarded, 1, false}},
 		{opDiscard, failure, adminOp{ledger.Discarded, 1, true}},
-		{report.OpRelease, failure, adminOp{ledger.Discarded, 0, false}},
-		{report.OpCancel, nil, adminOp{ledger.Discarded, 2, false}},
-		{report.OpCancel, failure, adminOp{ledger.Discarded, 2, true}},
+		{shardhost.OpRelease, failure, adminOp{ledger.Discarded, 0, false}},
+		{shardhost.OpCancel, nil, adminOp{ledger.Discarded, 2, false}},
+		{shardhost.OpCancel, failure, adminOp{ledger.Discarded, 2, true}},
 	} {
 		f := newFixture(t)
 		f.up.opErr = c.err
 		var err error
 		if c.action == opRedrive || c.action == opDiscard {
-			_, err = f.ApplyDeadLetterOp(t.Context(), protocol.BrokerDLQOpRequest{Action: c.action, Queue: "b"})
+			_, err = (&Triage{Messages: f.Messages}).Apply(t.Context(), protocol.DLQApplyRequest{Action: c.action, Selector: protocol.DLQSelector{Queue: "b"}, Limit: 1})
 		} else {
 			q := protocol.BrokerDelayedOpRequest{Action: c.action}
 			q.Queue = "b"
@@ -261,15 +263,6 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 		if !errors.Is(err, c.err) || !slices.Equal(f.shard.ops, []adminOp{c.want}) {
 			t.Errorf("%s: got %v and %v, want %v and %v", c.action, f.shard.ops, err, c.want, c.err)
 		}
-	}
-}
-
-func TestApplyDeadLetterOp_RefusesRedriveIntoClosedExecution(t *testing.T) {
-	f := newFixture(t)
-	f.shard.queues[1].ExecutionClosed = true
-	got, err := f.ApplyDeadLetterOp(t.Context(), protocol.BrokerDLQOpRequest{Action: opRedrive})
-	if err != nil || got.Count != 1 || got.Refused != 2 || len(got.UnavailableBrokers) != 1 {
-		t.Errorf("got %+v and %v, want 1 redriven, 2 refused and one unavailable broker", got, err)
 	}
 }
 
@@ -377,7 +370,7 @@ func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
 
 func TestStats_CombinesLedgersAndBrokers(t *testing.T) {
 	f := newFixture(t)
-	f.shard.totals = report.Totals{InFlight: 1, InHandover: 2, Remote: report.RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
+	f.shard.totals = Totals{InFlight: 1, InHandover: 2, Remote: RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
 	stats, err := f.Stats(t.Context(), protocol.Empty{})
 	if err != nil {
 		t.Fatal(err)

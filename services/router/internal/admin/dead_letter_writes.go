@@ -37,7 +37,8 @@ type DeadLetterWrites struct {
 // eachQueue calls f for the named queue, or for all queues if name is empty, on each remote broker
 // that has dead letters for it. It returns the brokers that could not be queried.
 func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
-	queues, unreachable, err := w.Messages.selectDeadLetterQueues(ctx, name, "", "", false, protocol.MessageID{})
+	unreachable := pendingBrokers(w.Messages.Placement())
+	queues, err := w.Messages.deadLetterQueues(ctx, name, "", "")
 	if err != nil {
 		return nil, err
 	}

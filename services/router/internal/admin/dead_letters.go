@@ -4,19 +4,19 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // Operations on dead letters.
@@ -25,100 +25,88 @@ const (
 	opDiscard = "discard"
 )
 
-// queueMatcher returns a predicate that matches the given queue, or else the queues of the given
-// topic, or else all queues.
-func queueMatcher(queue, topic string) func(string) bool {
-	return func(name string) bool {
-		switch {
-		case queue != "":
-			return name == queue
-		case topic != "":
-			return scope.SubscribedTopic(name) == topic
-		}
-		return true
-	}
-}
+// maxDirect limits a direct search, because each page reads the queues from their start.
+const maxDirect = 10_000
 
-// ListDeadLetters returns a page of the dead letters on remote brokers.
-func (a *Messages) ListDeadLetters(ctx context.Context, q protocol.BrokerDLQListRequest) (protocol.BrokerDLQPage, error) {
-	page := protocol.BrokerDLQPage{DeadLetters: []protocol.DeadLetter{}}
-	var all []orderedDeadLetter
-	id, err := parseMessageID("dead letter", q.MessageID)
+// searchDirect serves a direct search. Its cursor is the number of dead letters on earlier pages.
+func (a *Messages) searchDirect(ctx context.Context, q protocol.DLQSearchRequest) (page triage.Page, err error) {
+	skip, err := strconv.Atoi(cmp.Or(q.After, "0"))
+	if err != nil || skip < 0 {
+		return page, triage.InvalidCursorError(q.After)
+	}
+	if skip >= maxDirect {
+		return page, protocol.Errorf(protocol.CodeLimitExceeded, "a list that includes dead letters on a remote broker is limited to %d entries: search or export them instead", maxDirect)
+	}
+	queues, err := a.deadLetterQueues(ctx, q.Selector.Queue, q.Selector.Topic, q.Selector.Execution)
+	if protocol.CodeOf(err) == protocol.CodeUnsupported {
+		page.Unsupported, err = protocol.AsError(err), nil
+	}
 	if err != nil {
 		return page, err
 	}
-	queues, unreachable, err := a.selectDeadLetterQueues(ctx, q.Queue, q.Topic, q.Execution, q.CachedOnly, id)
-	if err != nil {
-		return page, err
-	}
+	slices.SortFunc(queues, func(a, b brokerpool.Queue) int { return cmp.Compare(queueKey(&a), queueKey(&b)) })
+	var all []searchItem
+	unreachable := pendingBrokers(a.Placement())
 	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
-		total, found, err := listDeadLetters(ctx, rq, id, &q)
-		page.Total += total
-		all = append(all, withSortKeys(found)...)
+		items, total, err := readHead(ctx, rq, &q, skip+q.Limit+1)
+		if all = append(all, items...); skip == 0 {
+			page.Total += total
+		}
 		return err
 	})
-	if err != nil {
-		return page, err
-	}
-	page.UnavailableBrokers = unreachable.messages()
-	slices.SortStableFunc(all, func(a, b orderedDeadLetter) int { return cmp.Compare(a.sortKey, b.sortKey) })
-	for _, item := range all[max(0, min(q.Skip, len(all))):] {
-		page.DeadLetters, page.Order = append(page.DeadLetters, item.deadLetter), append(page.Order, item.sortKey)
+	slices.SortStableFunc(all, func(a, b searchItem) int { return cmp.Compare(a.cursor.at.FailedAt, b.cursor.at.FailedAt) })
+	for i := skip; i < min(skip+q.Limit, len(all)); i++ {
+		page.DeadLetters, page.Cursors = append(page.DeadLetters, all[i].letter), append(page.Cursors, strconv.Itoa(i+1))
 	}
 	a.truncatePayloads(page.DeadLetters)
-	page.DeadLetters = report.TrimToPage(page.DeadLetters)
-	page.Order = page.Order[:len(page.DeadLetters)]
-	return page, nil
-}
-
-// selectDeadLetterQueues returns the remote queues that match a request, and the brokers that are
-// not connected. If cachedOnly is set, it returns only the queues in which id was seen recently.
-func (a *Messages) selectDeadLetterQueues(ctx context.Context, queue, topic, execution string, cachedOnly bool, id protocol.MessageID) ([]brokerpool.Queue, unreachableBrokers, error) {
-	queues, err := a.deadLetterQueues(ctx, queue, topic)
-	queues = slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool { return !shardhost.InExecution(rq.QueueName, execution) })
-	if !cachedOnly {
-		return queues, pendingBrokers(a.Placement()), err
+	page.DeadLetters = shardhost.TrimToPage(page.DeadLetters)
+	page.Cursors, page.UnavailableBrokers = page.Cursors[:len(page.DeadLetters)], unreachable.messages()
+	if end := skip + len(page.DeadLetters); end < len(all) {
+		page.Next = strconv.Itoa(end)
 	}
-	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool { return !rq.DeadLetterLocations.Has(id, rq.QueueName) }), unreachableBrokers{}, err
+	return page, err
 }
 
-// listDeadLetters returns the queue's number of dead letters and those that q selects.
-func listDeadLetters(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, q *protocol.BrokerDLQListRequest) (int64, []protocol.DeadLetter, error) {
+// readHead returns the first n matching dead letters of a queue, and the number of all its dead letters. The times
+// in the items' cursors never decrease, so that sorting keeps the queue's order: a dead letter can be written some
+// time after its failure.
+func readHead(ctx context.Context, rq *brokerpool.Queue, q *protocol.DLQSearchRequest, n int) (items []searchItem, total int64, err error) {
+	id := onlyID(q.Selector)
+	if q.Recent && !rq.DeadLetterLocations.Has(id, rq.QueueName) {
+		return nil, 0, nil
+	}
 	depth, err := rq.Depth(ctx, rq.QueueName, nil)
-	if err != nil || depth.Dead == 0 || q.Limit <= 0 && id == (protocol.MessageID{}) {
-		return depth.Dead, nil, err
+	if err != nil || depth.Dead == 0 {
+		return nil, 0, err
 	}
-	found, err := readDeadLetters(ctx, rq, id, q.Limit, q.Payloads)
-	return depth.Dead, found, err
+	found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, n, id)
+	var item searchItem
+	for i := range found {
+		rq.DeadLetterLocations.Add(found[i].Message.ID, rq.QueueName)
+		item.letter = brokerpool.DescribeDeadLetter(&found[i], q.Full)
+		item.cursor.at.FailedAt = max(item.cursor.at.FailedAt, item.letter.LastFailure.UnixNano())
+		items = append(items, item)
+	}
+	return items, depth.Dead, err
 }
 
-// orderedDeadLetter is a dead letter with a key for merging it with those of other queues.
-type orderedDeadLetter struct {
-	deadLetter protocol.DeadLetter
-	sortKey    int64 // returned in the page's Order field
-}
-
-// withSortKeys assigns non-decreasing sort keys that preserve a queue's order. A dead letter can be
-// written some time after its failure, so sorting by failure time alone would make a page depend on
-// how many dead letters were read.
-func withSortKeys(deadLetters []protocol.DeadLetter) []orderedDeadLetter {
-	all, sortKey := make([]orderedDeadLetter, len(deadLetters)), int64(0)
-	for i := range deadLetters {
-		sortKey = max(sortKey, deadLetters[i].LastFailure.UnixNano())
-		all[i] = orderedDeadLetter{deadLetters[i], sortKey}
+// onlyID returns the message id of a valid selector that has exactly one, and otherwise the zero id.
+func onlyID(s protocol.DLQSelector) (id protocol.MessageID) {
+	if len(s.MessageIDs) == 1 {
+		id, _ = uuid.Parse(s.MessageIDs[0])
 	}
-	return all
+	return id
 }
 
 // deadLetterQueues returns the matching remote queues that can have dead letters. It returns an
 // error if the named queue or topic is on a broker without a DLQ and was never on a remote broker
 // with one.
-func (a *Messages) deadLetterQueues(ctx context.Context, queue, topic string) ([]brokerpool.Queue, error) {
+func (a *Messages) deadLetterQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
 	noDLQ, err := a.Shard.BrokerWithoutDLQ(ctx, queue, topic)
 	if err != nil {
 		return nil, err
 	}
-	queues, err := a.Shard.RemoteQueues(ctx, queueMatcher(queue, topic))
+	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool { return shardhost.MatchesScope(name, queue, topic, execution) })
 	if err != nil {
 		return nil, err
 	}
@@ -145,24 +133,6 @@ func parseMessageID(noun, text string) (protocol.MessageID, error) {
 	return id, nil
 }
 
-// readDeadLetters reads up to limit dead letters or, if id is not zero, the one with that id.
-func readDeadLetters(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, limit int, payloads bool) ([]protocol.DeadLetter, error) {
-	byID := id != (protocol.MessageID{})
-	found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, limit, id)
-	for i := range found {
-		rq.DeadLetterLocations.Add(found[i].Message.ID, rq.QueueName)
-	}
-	deadLetters := make([]protocol.DeadLetter, 0, len(found))
-	for i := range found {
-		deadLetter := report.DescribeDeadLetter(&found[i], byID)
-		if payloads {
-			deadLetter.Payload = found[i].Message.Body
-		}
-		deadLetters = append(deadLetters, deadLetter)
-	}
-	return deadLetters, err
-}
-
 // replyOverheadBytes exceeds the size of a reply with one dead letter, excluding the payload. It
 // covers the error text and both encodings of the headers.
 const replyOverheadBytes = 512 << 10
@@ -175,41 +145,6 @@ func (a *Messages) truncatePayloads(deadLetters []protocol.DeadLetter) {
 			dl.Payload, dl.Truncated = dl.Payload[:maxBytes], true
 		}
 	}
-}
-
-// ApplyDeadLetterOp redrives or discards the dead letters that are currently on remote brokers.
-// Dead letters of a closed execution are not redriven.
-func (a *Messages) ApplyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQOpRequest) (protocol.DLQOpReply, error) {
-	var reply protocol.DLQOpReply
-	if q.Action != opRedrive && q.Action != opDiscard {
-		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
-	}
-	id, err := parseMessageID("dead letter", q.MessageID)
-	if err != nil {
-		return reply, err
-	}
-	queues, unreachable, err := a.selectDeadLetterQueues(ctx, q.Queue, q.Topic, q.Execution, q.CachedOnly, id)
-	if err != nil {
-		return reply, err
-	}
-	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return a.applyDeadLetterOpToQueue(ctx, rq, id, &q, &reply) })
-	reply.UnavailableBrokers = unreachable.messages()
-	return reply, err
-}
-
-func (a *Messages) applyDeadLetterOpToQueue(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, q *protocol.BrokerDLQOpRequest, reply *protocol.DLQOpReply) error {
-	if rq.ExecutionClosed && q.Action == opRedrive {
-		n, err := countDeadLetters(ctx, rq, id)
-		reply.Refused += n
-		return err
-	}
-	action := driver.Discard
-	if q.Action == opRedrive {
-		action = driver.Redrive
-	}
-	result, err := a.removeDeadLetters(ctx, rq, action, driver.Visit{ID: id, Actor: q.Actor, Decide: func(*driver.StoredMessage) driver.Action { return action }})
-	reply.Count += result.Changed
-	return err
 }
 
 // removeDeadLetters runs a visit that redrives or discards dead letters, as action indicates, and
@@ -239,15 +174,4 @@ func (a *Messages) traceDecisions(request trace.SpanContext, queue string, decid
 		}
 		return action
 	}
-}
-
-// countDeadLetters returns the number of dead letters with the given id, or of all dead letters if
-// id is zero.
-func countDeadLetters(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID) (int64, error) {
-	if id != (protocol.MessageID{}) {
-		found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, 1, id)
-		return int64(len(found)), err
-	}
-	depth, err := rq.Depth(ctx, rq.QueueName, nil)
-	return depth.Dead, err
 }

@@ -8,19 +8,14 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // storingQueues returns the matching remote queues on brokers that store messages.
 func (a *Messages) storingQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
-	matches := queueMatcher(queue, topic)
-	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool {
-		return matches(name) && (execution == "" || tombstone.ExecutionOf(name) == execution)
-	})
+	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool { return shardhost.MatchesScope(name, queue, topic, execution) })
 	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool { return rq.Capabilities().TopicsOnly }), err
 }
 
@@ -41,7 +36,7 @@ func (a *Messages) ListDelayed(ctx context.Context, q protocol.DelayedListReques
 	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
 		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 	})
-	page.Messages = report.TrimToPage(page.Messages[:min(len(page.Messages), max(q.Limit, 0))])
+	page.Messages = shardhost.TrimToPage(page.Messages[:min(len(page.Messages), max(q.Limit, 0))])
 	return page, nil
 }
 
@@ -56,15 +51,15 @@ func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *p
 		return nil
 	}
 	for i := range found {
-		page.Messages = append(page.Messages, report.DescribeDelayed(&found[i]))
+		page.Messages = append(page.Messages, shardhost.DescribeDelayed(found[i].Message, &found[i].Meta, found[i].SizeBytes()))
 	}
 	return err
 }
 
 // ApplyDelayedOp releases or cancels delayed messages on remote brokers.
 func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedOpRequest) (reply protocol.DelayedOpReply, err error) {
-	if q.Action != report.OpRelease && q.Action != report.OpCancel {
-		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, report.OpRelease, report.OpCancel)
+	if err := shardhost.CheckDelayedOp(q.Action); err != nil {
+		return reply, err
 	}
 	id, err := parseMessageID("delayed message", q.MessageID)
 	if err != nil {
@@ -79,7 +74,7 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedO
 		markReleased := func(ctx context.Context, all []driver.StoredMessage) error {
 			return a.Shard.MarkReleased(ctx, rq.ID, q.Actor, all)
 		}
-		release, end := q.Action == report.OpRelease, a.Shard.BeginAdminOp(rq.QueueName)
+		release, end := q.Action == shardhost.OpRelease, a.Shard.BeginAdminOp(rq.QueueName)
 		n, err := applyDelayedOp(ctx, rq, driver.AdminOp{Redrive: release, ID: id, Actor: q.Actor, MarkReleased: markReleased})
 		reply.Count += n
 		if release {

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -13,12 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
-
-// defaultQueueListLimit is the page size for a request without a limit.
-const defaultQueueListLimit = 1000
 
 // ListQueues returns a page of the queues in this router's shards, with their message counts. If a
 // consumed queue appears empty, it queries again; see emptyQueueAttempts.
@@ -45,24 +40,18 @@ func appearsEmpty(q protocol.QueueInfo) bool {
 }
 
 func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-	page, s := protocol.QueuesPage{Instance: r.Instance}, &survey{r.HeldShards(ctx)}
+	s := &survey{r.HeldShards(ctx)}
 	found, err := collect(s, func(shard ReportShard) ([]protocol.QueueInfo, error) { return shard.ListQueues(ctx, q) })
 	if err != nil {
-		return page, err
+		return protocol.QueuesPage{}, err
 	}
-	page.Queues = slices.Concat(found...)
-	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
-	if limit := cmp.Or(max(q.Limit, 0), defaultQueueListLimit); len(page.Queues) > limit {
-		page.Queues, page.More = page.Queues[:limit:limit], true
-	}
+	page := shardhost.PageOfQueues(slices.Concat(found...), q.Limit)
 	if err := r.addRemoteDepths(ctx, s, page.Queues); err != nil {
 		return page, err
 	}
-	page.ShardCoverage = r.coverage(s)
+	page.Instance, page.ShardCoverage = r.Instance, r.coverage(s)
 	for i := range page.Queues {
 		info := &page.Queues[i]
-		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
-		info.Topic = scope.SubscribedTopic(info.Queue)
 		if info.Ready == 0 && info.PartialReason == "" {
 			info.OldestReadyMs = 0 // the estimate is from an earlier poll
 		}

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 const (
@@ -31,7 +30,7 @@ type ReportShard interface {
 	ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error)
 	// RemoteQueues returns snapshots of the matching queues on remote brokers.
 	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
-	Totals(ctx context.Context) (report.Totals, error)
+	Totals(ctx context.Context) (Totals, error)
 	// DepthTargets returns the queues whose depths must be cached.
 	DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error)
 	// PendingOps returns the number of unconfirmed publishes to a broker, plus the queues that

@@ -8,18 +8,17 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // Stats returns the router's counters and gauges, summed over its open shards. It includes those whose
 // leases have expired, so that monitoring continues during an outage.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
 	s := &survey{r.Shards()}
-	found, err := collect(s, func(shard ReportShard) (report.Totals, error) { return shard.Totals(ctx) })
+	found, err := collect(s, func(shard ReportShard) (Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
 		return protocol.Stats{}, err
 	}
-	var sum report.Totals
+	var sum Totals
 	for i := range found {
 		sum.Merge(&found[i])
 	}
@@ -78,7 +77,7 @@ func namedCounters(sum *shardhost.Counts) map[string]uint64 {
 }
 
 // addBrokerGauges adds each broker's availability and cached depths to out.
-func addBrokerGauges(out *protocol.Stats, p *brokerpool.Placement, remote *report.RemoteTotals) {
+func addBrokerGauges(out *protocol.Stats, p *brokerpool.Placement, remote *RemoteTotals) {
 	if len(p.Brokers) == 0 {
 		return
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 const (
@@ -98,7 +97,7 @@ func (t *Triage) newScan(ctx context.Context, q protocol.DLQSelector, after stri
 
 // matches reports whether the selector selects a dead letter.
 func (s *scan) matches(m *driver.StoredMessage) bool {
-	letter := report.DescribeDeadLetter(m, false)
+	letter := brokerpool.DescribeDeadLetter(m, false)
 	if m.Position.FailedAt == 0 { // its time is that of the read, which no task would select
 		letter.LastFailure = time.Time{}
 	}
@@ -160,7 +159,7 @@ func (t *Triage) Causes(ctx context.Context, q protocol.DLQCausesRequest) (proto
 	var causes triage.Causes
 	next, err := s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		return rq.VisitDeadLetters(ctx, rq.QueueName, s.newVisit(after, func(m *driver.StoredMessage) driver.Action {
-			causes.Add(new(report.DescribeDeadLetter(m, false)))
+			causes.Add(new(brokerpool.DescribeDeadLetter(m, false)))
 			return driver.Keep
 		}))
 	})
@@ -176,13 +175,19 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 	if !valid {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
 	}
-	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	timeout := scanTimeout
+	if q.Direct {
+		timeout = shardhost.BrokerRequestTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	s, err := t.newScan(ctx, q.Selector, q.After)
 	if err != nil {
 		return reply, err
 	}
-	s.failedBefore = q.FailedBefore
+	if s.failedBefore = q.FailedBefore; q.Direct {
+		clear(s.unreachable) // the caller has found the message on a connected broker
+	}
 	selected := 0
 	reply.Next, err = s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		if selected > 0 || len(s.unreachable) > 0 { // an error in another queue would hide the count
@@ -199,7 +204,9 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 			selected++
 			return action
 		})
-		v.Actor = q.Actor
+		if v.Actor = q.Actor; q.Direct {
+			v.ID, v.Page = onlyID(q.Selector), nil
+		}
 		result, err := t.Messages.removeDeadLetters(ctx, rq, action, v)
 		reply.Count += result.Changed
 		return result, err
@@ -213,6 +220,9 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 
 // Search returns the next matching dead letters.
 func (t *Triage) Search(ctx context.Context, q protocol.DLQSearchRequest) (triage.Page, error) {
+	if q.Direct {
+		return t.Messages.searchDirect(ctx, q)
+	}
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
 	s, err := t.newScan(ctx, q.Selector, q.After)
@@ -254,7 +264,7 @@ type searchItem struct {
 // insert adds a dead letter at offset i, and reports whether the page is still within its limits.
 func (p *searchPage) insert(i int, rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) bool {
 	rq.DeadLetterLocations.Add(m.Message.ID, rq.QueueName)
-	letters := []protocol.DeadLetter{report.DescribeDeadLetter(m, p.full)}
+	letters := []protocol.DeadLetter{brokerpool.DescribeDeadLetter(m, p.full)}
 	p.Messages.truncatePayloads(letters)
 	item := searchItem{letters[0], cursor, triage.EncodedSize(&letters[0]) + 2*len(cursor.String())}
 	p.items, p.bytes = slices.Insert(p.items, i, item), p.bytes+item.bytes

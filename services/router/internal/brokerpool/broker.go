@@ -1,12 +1,15 @@
 package brokerpool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -175,4 +178,11 @@ func (c *circuitBreaker) close(ctx context.Context) error {
 	c.closed = true
 	c.mu.Unlock()
 	return driverutil.RunWithContext(ctx, c.requests.Wait)
+}
+
+// DescribeDeadLetter returns the wire form of a dead letter on a remote broker. full adds the headers and payload.
+func DescribeDeadLetter(m *driver.StoredMessage, full bool) protocol.DeadLetter {
+	l := shardhost.DescribeDeadLetter(m.Message, &m.Meta, triage.CauseOf(m.Meta.Reason, m.Meta.Error), full)
+	l.SizeBytes, l.LastFailure = m.SizeBytes(), cmp.Or(l.LastFailure, l.PublishedAt) // other programs record no failure
+	return l
 }

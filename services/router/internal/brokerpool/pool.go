@@ -89,7 +89,7 @@ func readConfig(ctx context.Context, conn *nats.Conn) (protocol.StoredConfig, er
 	ctx, cancel := context.WithTimeout(ctx, configTimeout)
 	defer cancel()
 	// ctx may name the user who changed the configuration, and users receive masked passwords.
-	return mesh.Query[protocol.StoredConfig](mesh.WithUser(ctx, ""), conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	return mesh.Query[protocol.StoredConfig](mesh.WithUser(ctx, ""), conn, protocol.OpConfig.Subject, protocol.ConfigRequest{})
 }
 
 // Close closes all connections.

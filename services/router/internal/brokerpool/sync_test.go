@@ -16,7 +16,7 @@ func TestSync_RequestsConfigurationWithoutUser(t *testing.T) {
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	users := make(chan string, 1)
-	if _, err := nc.Subscribe(protocol.SubjectConfig, func(m *nats.Msg) {
+	if _, err := nc.Subscribe(protocol.OpConfig.Subject, func(m *nats.Msg) {
 		users <- m.Header.Get(protocol.HeaderUser)
 		_ = m.Respond([]byte(`{"placement": {"revision": 1}}`)) // a failure makes Sync fail
 	}); err != nil {

@@ -81,7 +81,7 @@ func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	var requests atomic.Int64 // the handover ends with the third request to the retry service
-	meshtest.Respond(t, nc, protocol.SubjectDelayedCancel, func(protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+	meshtest.Respond(t, nc, protocol.OpDelayedCancel.Subject, func(protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
 		if requests.Add(1) < 3 {
 			return protocol.DelayedOpReply{InHandover: 1}, nil
 		}

@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
@@ -23,10 +21,9 @@ import (
 const (
 	requestTimeout = time.Minute
 	purgeTimeout   = 10 * time.Minute
-	// settleTimeout limits the wait for a shard without an owner, or a message that is changing its place.
+	// settleTimeout limits the wait for a message that is changing its place.
 	settleTimeout = 15 * time.Second
 	retryInterval = 100 * time.Millisecond
-	maxActorLen   = 128 // bytes
 )
 
 // Coordinator serves the operators' requests on one router. It sends each to the shards that may own
@@ -40,18 +37,18 @@ type Coordinator struct {
 // Serve adds the coordinator's endpoints to s.
 func (c *Coordinator) Serve(s *mesh.Service) error {
 	return errors.Join(
-		mesh.Endpoint(s, "queue-pause", protocol.SubjectQueuePause, c.pauseWith(VerbPause)),
-		mesh.Endpoint(s, "queue-resume", protocol.SubjectQueueResume, c.pauseWith(VerbResume)),
-		mesh.Endpoint(s, "queue-purge", protocol.SubjectQueuePurge, c.purge),
-		mesh.Endpoint(s, "queue-peek", protocol.SubjectQueuePeek, c.peek),
-		mesh.Endpoint(s, "cancel", protocol.SubjectCancel, c.cancel),
+		mesh.Handle(s, protocol.OpQueuePause, c.pauseWith(VerbPause)),
+		mesh.Handle(s, protocol.OpQueueResume, c.pauseWith(VerbResume)),
+		mesh.Handle(s, protocol.OpQueuePurge, c.purge),
+		mesh.Handle(s, protocol.OpQueuePeek, c.peek),
+		mesh.Handle(s, protocol.OpCancel, c.cancel),
 	)
 }
 
 func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
 	return func(ctx context.Context, r protocol.QueuePauseRequest) (sum protocol.QueuePauseReply, err error) {
 		selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-		if err := cmp.Or(checkSelector(selector), checkActor(r.Actor)); err != nil {
+		if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor)); err != nil {
 			return sum, err
 		}
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -79,13 +76,13 @@ func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.Queu
 
 // hasDeadLetters reports whether the dlq service replies that it has dead letters of the queue.
 func (c *Coordinator) hasDeadLetters(ctx context.Context, queue string) bool {
-	page, err := mesh.Request[protocol.DLQPage](ctx, c.Conn, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: queue, Limit: 1})
+	page, err := mesh.Call(ctx, c.Conn, protocol.OpDLQList, protocol.DLQListRequest{Queue: queue, Limit: 1})
 	return err == nil && page.Total > 0
 }
 
 func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (sum protocol.QueuePurgeReply, err error) {
 	selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-	if err := cmp.Or(checkSelector(selector), checkActor(r.Actor)); err != nil {
+	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor)); err != nil {
 		return sum, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
@@ -116,7 +113,7 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 }
 
 func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
-	return mesh.Request[protocol.DelayedOpReply](ctx, c.Conn, protocol.SubjectDelayedCancel, r)
+	return mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, r)
 }
 
 func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
@@ -134,7 +131,7 @@ func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protoco
 }
 
 func (c *Coordinator) cancel(ctx context.Context, r protocol.CancelRequest) (protocol.CancelReply, error) {
-	if err := checkActor(r.Actor); err != nil {
+	if err := shardhost.CheckActor(r.Actor); err != nil {
 		return protocol.CancelReply{}, err
 	}
 	id, err := uuid.Parse(r.MessageID)
@@ -228,7 +225,7 @@ func repeatWhileMoving(ctx context.Context, id uuid.UUID, search func() (moving 
 			return err
 		}
 		if time.Now().After(deadline) || !mesh.Sleep(ctx, retryInterval) {
-			return protocol.Errorf(protocol.CodeUnavailable, "message %s is waiting for the retry or dlq service: check them with `waybill stats` and cancel it again", id)
+			return protocol.Errorf(protocol.CodeUnavailable, "message %s is waiting for the retry or dlq service: check them with `waybill mesh stats` and cancel it again", id)
 		}
 	}
 }
@@ -249,7 +246,7 @@ func reasonsOf(unchecked []Unchecked) (reasons []string) {
 
 func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 	if len(unchecked) == 0 {
-		return protocol.Errorf(protocol.CodeNotFound, "message %s is not ready, delayed or running: see `waybill history %[1]s`, and use `waybill dlq discard` for a dead letter", id)
+		return protocol.Errorf(protocol.CodeNotFound, "message %s is not ready, delayed or running: see `waybill message history %[1]s`, and use `waybill dlq discard` for a dead letter", id)
 	}
 	code := protocol.CodeUnsupported
 	if slices.ContainsFunc(unchecked, func(u Unchecked) bool { return u.Queue == "" }) {
@@ -261,34 +258,8 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns
 // one reply per shard, which is zero if that request failed, and the first error.
 func send[R any](ctx context.Context, c *Coordinator, selector protocol.QueuesRequest, verb string, request any) ([]R, error) {
-	routers := shardhost.NewRouterShards(c.ShardCount())
-	shards := routers.All()
-	switch {
-	case selector.Queue != "":
-		shards = []string{routers.ForQueue(selector.Queue)}
-	case selector.Topic != "":
-		shards = []string{routers.ForQueue(selector.Topic + "::")}
-	}
-	replies, errs := make([]R, len(shards)), make([]error, len(shards))
-	var requests sync.WaitGroup
-	for i, shard := range shards {
-		requests.Go(func() { replies[i], errs[i] = sendToOwner[R](ctx, c.Conn, shard, verb, request) })
-	}
-	requests.Wait()
-	return replies, cmp.Or(errs...)
-}
-
-// sendToOwner sends a request to a shard, and waits if the shard is changing its owner.
-func sendToOwner[R any](ctx context.Context, nc *nats.Conn, shard, verb string, request any) (R, error) {
-	for deadline := time.Now().Add(settleTimeout); ; {
-		reply, err := mesh.Request[R](ctx, nc, protocol.SubjectRouterShard+shard+"."+verb, request)
-		if !mesh.IsUndelivered(err) {
-			return reply, err
-		}
-		if time.Now().After(deadline) || !mesh.Sleep(ctx, retryInterval) {
-			return reply, protocol.Errorf(protocol.CodeUnavailable, "no router owns shard %s: check the routers with `waybill stats`", shard)
-		}
-	}
+	shards := shardhost.NewRouterShards(c.ShardCount()).Select(selector.Queue, selector.Topic)
+	return mesh.FanOut(shards, func(shard string) (R, error) { return mesh.RequestOwner[R](ctx, c.Conn, shard, verb, request) })
 }
 
 func incomplete(err error, progress string, n int64) error {
@@ -323,11 +294,4 @@ func checkSelector(r protocol.QueuesRequest) error {
 func checkQueue(name string) error {
 	_, err := scope.Ledger{}.Parse(name)
 	return err
-}
-
-func checkActor(actor string) error {
-	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
-	}
-	return nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // Peeker reads the ready messages of a shard's queues without changing them.
@@ -178,7 +178,7 @@ func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit i
 }
 
 func describe(stored *driver.StoredMessage) protocol.ReadyMessage {
-	d := report.DescribeDeadLetter(stored, true)
+	d := brokerpool.DescribeDeadLetter(stored, true)
 	m := protocol.ReadyMessage{
 		MessageID: d.MessageID, Attempt: d.Attempts, Generation: d.Generation, PublishedAt: d.PublishedAt, SizeBytes: d.SizeBytes,
 		Group: d.Group, Priority: d.Priority, Headers: d.Headers, HeadersBase64: d.HeadersBase64, Payload: d.Payload,

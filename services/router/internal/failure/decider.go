@@ -134,7 +134,7 @@ func (dc *Decider) sendBatch() {
 	dc.queued = slices.Delete(dc.queued, 0, n)
 	request := q.buildRequest()
 	dc.requests = append(dc.requests, q)
-	if err := dc.Request(protocol.SubjectDecide, strconv.FormatUint(q.id, 10), request); err != nil {
+	if err := dc.Request(protocol.OpDecide.Subject, strconv.FormatUint(q.id, 10), request); err != nil {
 		dc.retryBatch(len(dc.requests)-1, err.Error())
 	}
 }

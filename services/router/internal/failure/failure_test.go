@@ -18,7 +18,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -292,7 +291,7 @@ func TestMover_SettlesTransferredMessageOnlyAfterCommit(t *testing.T) {
 }
 
 func TestPausedAdmin_RepliesAfterCommit(t *testing.T) {
-	for action, want := range map[string]string{report.OpRelease: "return m", report.OpCancel: "discarded m"} {
+	for action, want := range map[string]string{shardhost.OpRelease: "return m", shardhost.OpCancel: "discarded m"} {
 		f := newFixture(t)
 		admin := PausedAdmin{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker}
 		f.Backlog.Pause(f.NewEntry(f.Builtin, "q", 0, "m"))

@@ -11,11 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -66,7 +64,7 @@ func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64)
 	}) {
 		pa.Backlog.RecordDelaySpan(e)
 		switch {
-		case step.Action == report.OpCancel:
+		case step.Action == shardhost.OpCancel:
 			pa.Tracker.ForgetRequeues(e)
 			pa.Backlog.Settle(e, pa.Queues.Of(e), ledger.Discarded)
 			cancelled++
@@ -122,7 +120,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := report.DescribeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
+	described := shardhost.DescribeDelayed(m, &meta, len(m.Body))
 	described.SizeBytes = size
 	return described
 }

@@ -46,7 +46,7 @@ type Options struct {
 	// shard has an owner. The caller must pass the replies to HandleProbeReply.
 	ProbeInbox string
 	// Definition returns the definition of a named queue.
-	Definition func(name string) (*protocol.QueueDefinition, error)
+	Definition func(name string) (*protocol.QueueOptions, error)
 	// LeaseState returns the state of this router's lease on a shard.
 	LeaseState func(shard string) lease.State
 }

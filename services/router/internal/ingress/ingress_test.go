@@ -46,11 +46,11 @@ func newFixture(t *testing.T) *fixture {
 	f.Ingress = New(Options{
 		Conn: f, Replier: publish.NewReplier(f, log), Log: log, MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.",
 		LeaseState: func(string) lease.State { return f.lease },
-		Definition: func(name string) (*protocol.QueueDefinition, error) {
+		Definition: func(name string) (*protocol.QueueOptions, error) {
 			if name != "jobs" {
 				return nil, protocol.Errorf(protocol.CodeNotFound, "not defined")
 			}
-			return &protocol.QueueDefinition{Type: protocol.TypeFIFO, MessageGroupField: "user", PriorityField: "rank"}, nil
+			return &protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "user", PriorityField: "rank"}, nil
 		},
 	})
 	f.SetShards([]string{"router-00"})

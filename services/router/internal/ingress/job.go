@@ -87,7 +87,7 @@ func (j *jobHeaders) addTo(h map[string][]string) map[string][]string {
 
 // setJobOrdering validates that the job's payload is JSON and sets its group and priority from the
 // fields that the queue definition names. An empty payload becomes null.
-func (p *request) setJobOrdering(d *protocol.QueueDefinition, document *filter.Document) error {
+func (p *request) setJobOrdering(d *protocol.QueueOptions, document *filter.Document) error {
 	if len(p.Message.Body) == 0 {
 		p.Message.Body = []byte("null")
 	}
@@ -98,7 +98,7 @@ func (p *request) setJobOrdering(d *protocol.QueueDefinition, document *filter.D
 	if group != "" {
 		p.Message.Group = group
 	}
-	if d.PriorityField != "" {
+	if d.PriorityField != "" && document.Member(d.PriorityField) != "" {
 		p.Message.Priority = publish.ParsePriority(document.Member(d.PriorityField))
 	}
 	return nil

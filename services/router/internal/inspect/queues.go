@@ -72,20 +72,19 @@ func (in *Inspector) listByName(r protocol.QueuesRequest) []protocol.QueueInfo {
 	return infos
 }
 
-// withPolicy returns info with the options that a new subscription would inherit. Named queues and
-// listeners have no such options.
+// withPolicy returns info with the options that a new subscription would inherit.
+// Listeners have no such options.
 func (in *Inspector) withPolicy(info protocol.QueueInfo) protocol.QueueInfo {
-	_, isNamed := scope.NamedQueue(info.Queue)
-	if name, _ := scope.ParseSubscriber(info.Queue); !isNamed && name.Kind != scope.KindListener {
+	if name, _ := scope.ParseSubscriber(info.Queue); name.Kind != scope.KindListener {
 		info.Effective = new(in.effectivePolicy(&protocol.Subscription{Queue: info.Queue}))
 	}
 	return info
 }
 
 // isListed reports whether a queue without messages appears in listings. It does if it has a
-// consumer, is paused, is bound to a topic, or is an explicitly defined job queue.
+// consumer, is paused, is bound to a topic, or was explicitly defined.
 func (in *Inspector) isListed(q *queue.Queue) bool {
-	return len(q.Consumers) > 0 || q.Paused || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
+	return len(q.Consumers) > 0 || q.Paused || q.OwnOptions().Defined || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
 }
 
 // describeQueue describes a ledger queue, even if the shard has no state for it yet.
@@ -97,7 +96,7 @@ func (in *Inspector) describeQueue(at *ledger.Queue) protocol.QueueInfo {
 	info := in.info(&queue.Queue{Name: at.Name, Stored: at})
 	info.Consumers = in.Queues.Routes.ConsumerCount(at.Name)
 	options := in.Queues.Routes.Options(at.Name) // a queue with options of its own always has state
-	info.RateLimits = options.RateLimits
+	info.RateLimit, info.GroupRateLimit = options.RateLimit, options.GroupRateLimit
 	if options.Type == protocol.TypeFIFO {
 		info.Type = options.Type
 	}

@@ -42,7 +42,7 @@ func (in *Inspector) validateSubscription(sub *protocol.Subscription, reply *pro
 	if err == nil {
 		reply.Warnings = append(reply.Warnings, subscriptionWarnings(r, sub)...)
 	}
-	if sub.MaxPriority > 0 && q.Defaults().FIFO && q.Options.Merge(sub).Type == "" {
+	if sub.MaxPriority > 0 && q.Defaults().FIFO && q.Options.Merge(sub.QueueOptions).Type == "" {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority on %s has no effect because the broker's queue_mode is fifo: set the type concurrent", sub.Queue))
 	}
 	if err != nil {
@@ -69,8 +69,8 @@ func (in *Inspector) routePriorityWarnings(route string, sub *protocol.Subscript
 			if queue.RouteOf(name) != route {
 				continue
 			}
-			q, o := in.Queues.GetOrTemporary(name), in.Queues.Routes.Options(name).Merge(sub)
-			o.Ordering = o.Ordering.Merge(q.OwnOptions().Ordering)
+			q, o := in.Queues.GetOrTemporary(name), in.Queues.Routes.Options(name).Merge(sub.QueueOptions)
+			o = o.Merge(q.OwnOptions().QueueOptions)
 			limit, late := lacksPriorities(r, q, o, sub)
 			if !late || q.Remote() != r || o.MaxPriority != sub.MaxPriority {
 				continue
@@ -90,12 +90,12 @@ func (in *Inspector) routePriorityWarnings(route string, sub *protocol.Subscript
 // priorities behind a longer backlog is refused. Once they are enabled, further subscribers are
 // accepted, or a backlog would lock out the workers that must drain it.
 func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *protocol.Subscription, reply *protocol.ValidateReply) error {
-	limit, late := lacksPriorities(r, q, q.Options.Merge(sub), sub)
+	limit, late := lacksPriorities(r, q, q.Options.Merge(sub.QueueOptions), sub)
 	if !late {
 		return nil
 	}
 	if backlog := in.remoteBacklog(r, sub.Queue); limit == 0 && q.Policy.MaxPriority == 0 && backlog > queue.RemotePrefetch {
-		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first, or run `waybill reconcile --accept-loss --queue %s` if the messages were deleted on the broker; %s",
+		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first, or run `waybill mesh reconcile --accept-loss --queue %s` if the messages were deleted on the broker; %s",
 			sub.Queue, r.Name(), backlog, queue.RemotePrefetch, sub.Queue, priorityRemedy)
 	}
 	if r.Info().ImmutableQueues {
@@ -152,15 +152,18 @@ func subscriptionWarnings(r *stores.Remote, sub *protocol.Subscription) (warning
 // effectivePolicy returns the options that apply to sub on its queue's broker.
 func (in *Inspector) effectivePolicy(sub *protocol.Subscription) protocol.EffectivePolicy {
 	q := in.Queues.GetOrTemporary(sub.Queue)
-	own := q.OwnOptions().Newer(sub.QueueOptions)
-	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub), q.Defaults())
-	e := protocol.EffectivePolicy{Concurrency: sub.Concurrency, MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType}
-	e.BackoffMaxMs, e.BackoffJitter = p.BackoffMaxMs, p.BackoffJitter
+	own := q.OwnOptions().Newer(sub.Stored)
+	if q.Jobs != nil && q.Jobs.Definition != nil {
+		own.QueueOptions = *q.Jobs.Definition
+	}
+	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults())
+	e := protocol.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
+	e.TimeoutMs = q.TimeoutMs(p)
 	if sub.ConcurrencyDefault {
 		e.Concurrency = q.Defaults().Concurrency
 	}
-	if p.FIFO {
-		e.Type = protocol.TypeFIFO
+	if !p.FIFO {
+		e.Type = ""
 	}
 	r := q.Remote()
 	if r == nil {

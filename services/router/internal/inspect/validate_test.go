@@ -20,22 +20,22 @@ func validate(f *shardtest.Fixture, sub protocol.Subscription) (warnings string,
 func TestValidate_ReportsObserverBackoffThatBrokerCannotApply(t *testing.T) {
 	for name, c := range map[string]struct {
 		delay  driver.Delay
-		tuning protocol.Tuning
+		tuning protocol.QueueOptions
 		warns  bool
 		code   protocol.Code
 	}{
 		"unset":         {delay: driver.DelayFixed},
-		"fixed":         {delay: driver.DelayFixed, tuning: protocol.Tuning{BackoffType: protocol.BackoffFixed}},
-		"linear":        {delay: driver.DelayFixed, tuning: protocol.Tuning{BackoffType: protocol.BackoffLinear}, warns: true},
-		"cap":           {delay: driver.DelayFixed, tuning: protocol.Tuning{BackoffMaxMs: 5000}, code: protocol.CodeUnsupported},
-		"jitter":        {delay: driver.DelayFixed, tuning: protocol.Tuning{BackoffJitter: protocol.JitterFull}, code: protocol.CodeUnsupported},
-		"without delay": {delay: driver.DelayNone, tuning: protocol.Tuning{BackoffType: protocol.BackoffFixed}, warns: true},
-		"in the mesh":   {delay: driver.DelayMesh, tuning: protocol.Tuning{BackoffType: protocol.BackoffLinear}},
+		"fixed":         {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffFixed}},
+		"linear":        {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffLinear}, warns: true},
+		"cap":           {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffMaxMs: 5000}, code: protocol.CodeUnsupported},
+		"jitter":        {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffJitter: protocol.JitterFull}, code: protocol.CodeUnsupported},
+		"without delay": {delay: driver.DelayNone, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffFixed}, warns: true},
+		"in the mesh":   {delay: driver.DelayMesh, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffLinear}},
 	} {
 		f, b := shardtest.New(t), shardtest.NewBroker("remote")
 		b.Config.Capabilities.Delay = c.delay
 		f.UseBroker(b)
-		warnings, code := validate(f, protocol.Subscription{Queue: "orders::observer:a", Tuning: c.tuning})
+		warnings, code := validate(f, protocol.Subscription{Queue: "orders::observer:a", QueueOptions: c.tuning})
 		shardtest.Equal(t, name+": warning", strings.Contains(warnings, "backoff_type"), c.warns)
 		shardtest.Equal(t, name+": code", code, c.code)
 	}
@@ -60,7 +60,7 @@ func TestValidate_WarnsOfExistingQueuesInAllExecutions(t *testing.T) {
 		f.UseBroker(b)
 		b.Store.Declared["/queue/a/r"], b.Store.Declared["/queue/b/r"] = true, true
 		f.Ledger.Count("/queue/a/r", ledger.Published, c.backlog)
-		warnings, code := validate(f, protocol.Subscription{Queue: "/queue/*/" + c.route, Type: c.kind, MaxPriority: 5})
+		warnings, code := validate(f, protocol.Subscription{Queue: "/queue/*/" + c.route, QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 5}})
 		shardtest.Equal(t, name+": warnings", strings.Count(warnings, "applies only among"), c.want)
 		shardtest.Equal(t, name+": code", code, "")
 	}

@@ -82,7 +82,7 @@ func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
 	f.migrator.ApplyPlacement(f.Placement(builtin.Name, from))
 	f.tick(time.Second)
 	q := f.Queues.Lookup("q")
-	shardtest.Equal(t, "serial FIFO with a backlog", q.Policy.FIFO && q.Policy.Serial, true)
+	shardtest.Equal(t, "serial FIFO with a backlog", q.Policy.FIFO && q.Policy.Serial.Value, true)
 	from.Held.Ready = 0
 	f.tick(time.Second)
 	shardtest.Equal(t, "FIFO default after draining", q.Defaults().FIFO, false)

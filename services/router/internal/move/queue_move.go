@@ -325,7 +325,7 @@ func (m *queueMove) releaseSource(source string) {
 }
 
 func (m *queueMove) shortfallReason() string {
-	return "the brokers report fewer messages of " + m.name + " than its counters expect; see `waybill reconcile`"
+	return "the brokers report fewer messages of " + m.name + " than its counters expect; see `waybill mesh reconcile`"
 }
 
 // inspectTarget sets keep if the target has messages of the queue, and otherwise sets emptyAt.

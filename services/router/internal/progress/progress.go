@@ -143,7 +143,7 @@ func (s *queueState) addTo(r *progress.Report) {
 	var warning string
 	switch {
 	case unseen > 0 && s.expected.Missing > 0:
-		warning = "is missing messages on its broker: run `waybill reconcile`"
+		warning = "is missing messages on its broker: run `waybill mesh reconcile`"
 	case ready == 0:
 	case s.Paused:
 		warning = "is paused: resume it with `waybill queue resume`"

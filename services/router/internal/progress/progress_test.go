@@ -118,7 +118,7 @@ func TestReport_WarnsOfMissingMessages(t *testing.T) {
 	f.Ledger.Count(name, ledger.Published, 1)
 	f.putMetadata(t, "missing/"+name, "1")
 	f.accounts.Open()
-	if r := f.report(); r.IsIdle() || !strings.Contains(strings.Join(r.Warnings, ""), "waybill reconcile") {
+	if r := f.report(); r.IsIdle() || !strings.Contains(strings.Join(r.Warnings, ""), "waybill mesh reconcile") {
 		t.Errorf("got %+v, want a pending message and a warning that names the remedy", r)
 	}
 }

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"fmt"
 	"math"
 	"strconv"
 	"time"
@@ -34,6 +35,7 @@ type Consumer struct {
 
 	functionQueue        *functionQueue // set only in a job queue
 	requestedConcurrency int            // set by a job worker; 0 means the queue's concurrency
+	warnedLimit          int            // see warnIfLimited
 
 	FrameSubject                 string // subject for batched deliveries; empty if the worker does not accept them
 	Timeout                      int64  // nanoseconds
@@ -83,23 +85,24 @@ func (c *Consumer) applyDefaults() {
 
 // updateTimeout computes the timeout for the consumer's future deliveries.
 func (c *Consumer) updateTimeout() {
-	ms := c.TimeoutMs
-	if c.TimeoutDefault {
-		ms = c.Source.table.Settings().Observers.ActivationTimeoutMs
-	}
-	if ms <= 0 {
-		ms = protocol.DefaultTimeoutMs
-	}
-	if c.VisibilityMs > 0 {
-		ms = min(ms, c.VisibilityMs)
-	}
+	ms := c.Source.TimeoutMs(c.Policy())
 	c.Timeout = min(ms, math.MaxInt64/int64(time.Millisecond)) * int64(time.Millisecond)
 	c.TimeoutText = strconv.FormatInt(ms, 10)
 }
 
 // Policy returns the retry policy for the consumer's deliveries.
 func (c *Consumer) Policy() Policy {
-	return ResolvePolicy(c.Source.Options.Merge(&c.Subscription), c.Source.Defaults())
+	return ResolvePolicy(c.Source.Options.Merge(c.QueueOptions), c.Source.Defaults())
+}
+
+// warnIfLimited warns the worker if its queue's concurrency is lower than its own. A subscription to all executions
+// can use its concurrency in other queues.
+func (c *Consumer) warnIfLimited() {
+	if limit := c.Source.Policy.QueueConcurrency; limit > 0 && limit < c.Concurrency && c.shared == nil && c.warnedLimit != limit {
+		c.warnedLimit = limit
+		c.Source.table.Warn(c.Worker, fmt.Sprintf("%s has queue_concurrency %d across all workers, which limits this worker's concurrency of %d: raise it with `waybill queue define %[1]s --queue-concurrency N`",
+			c.Source.Name, limit, c.Concurrency))
+	}
 }
 
 // hasCapacity reports whether the consumer can accept another delivery now.

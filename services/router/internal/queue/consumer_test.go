@@ -108,14 +108,14 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 		t.Fatal(err)
 	}
 	defaults := remote.Info().Defaults
-	if p := ResolvePolicy(noOptions, defaults); !p.FIFO || !p.Serial || p.MaxRetries != 5 {
+	if p := ResolvePolicy(noOptions.QueueOptions, defaults); !p.FIFO || !p.Serial.Value || p.MaxRetries != 5 {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}
-	explicit := protocol.QueueOptions{Ordering: protocol.Ordering{Type: protocol.TypeConcurrent}, MaxRetries: 3}
-	if p := ResolvePolicy(explicit, defaults); p != defaultPolicy {
+	explicit := protocol.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}}
+	if p := ResolvePolicy(explicit.QueueOptions, defaults); p != defaultPolicy {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}
-	if p := ResolvePolicy(noOptions, builtinDefaults); p != defaultPolicy {
+	if p := ResolvePolicy(noOptions.QueueOptions, builtinDefaults); p != defaultPolicy {
 		t.Errorf("builtin: got %+v, want %+v", p, defaultPolicy)
 	}
 }

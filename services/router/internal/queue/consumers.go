@@ -38,7 +38,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []protocol.Subs
 		}
 		c.FrameSubject = frames
 		now[sub.ID] = c
-		cs.Queues.adoptOptions(c.Source, sub.QueueOptions)
+		cs.Queues.adoptOptions(c.Source, sub.Stored)
 		// The first consumer declares the queue on its broker, which may not allow later changes. By then the
 		// queue must have both its own options and those of its route.
 		cs.Queues.Routes.ServeNewQueues()
@@ -80,7 +80,7 @@ func (cs *Consumers) ApplySettings() {
 // deliveries if w has unsubscribed, or if q is a job queue, in which w has a separate consumer for
 // each function.
 func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
-	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name, MaxRetries: q.Policy.MaxRetries, BackoffMs: q.Policy.BackoffMs}
+	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name}
 	if q.Jobs != nil {
 		sub = q.Jobs.subscription(w, "", "", nil)
 	}

@@ -84,7 +84,7 @@ func (g *fifoGroup) clearOutstanding(e *broker.Entry) bool {
 // GroupID returns the id of e's message group. A serial queue, which delivers all its messages one
 // at a time, has the single group 0.
 func (q *Queue) GroupID(e *broker.Entry) uint64 {
-	if q.Policy.Serial {
+	if q.Policy.Serial.Value {
 		return 0
 	}
 	return e.Group

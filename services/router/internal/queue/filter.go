@@ -73,7 +73,7 @@ func (q *Queue) ReceivesUnmodified() bool {
 // hasInitialDelay reports whether the first delivery of a message published now must be delayed,
 // either by the queue's configured delay or to keep it behind earlier delayed messages.
 func (q *Queue) hasInitialDelay() bool {
-	return q.Policy.DelayMs > 0 || q.filtering.Get().lastDue > q.table.Clock.Wall
+	return q.Policy.DelayMs.Value > 0 || q.filtering.Get().lastDue > q.table.Clock.Wall
 }
 
 // NewCopy describes how q stores its copy of a message published to its topic: the FIFO group and
@@ -92,10 +92,19 @@ func (q *Queue) NewCopy(d *filter.Document) broker.Copy {
 // nextInitialDue returns the due time of a message published now. In a FIFO queue due times never
 // decrease, even if the delay is shortened.
 func (q *Queue) nextInitialDue() int64 {
-	due := q.table.Clock.Wall + q.Policy.DelayMs*int64(time.Millisecond)
+	due := q.table.Clock.Wall + q.Policy.DelayMs.Value*int64(time.Millisecond)
 	if q.Policy.FIFO {
 		due = max(due, q.filtering.Get().lastDue)
 		q.filtering.Edit().lastDue = due
 	}
 	return due
+}
+
+// InitialDue returns the due time that the queue's delay gives a message published now, or 0 if it has none. A message
+// on a remote broker gets its due time when it arrives from there.
+func (q *Queue) InitialDue() int64 {
+	if !q.hasInitialDelay() || q.IsRemote() {
+		return 0
+	}
+	return q.nextInitialDue()
 }

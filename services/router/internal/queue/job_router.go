@@ -20,7 +20,7 @@ type JobRouter struct {
 	Stores    *stores.Set
 	Queues    *Table
 	// Definition returns the definition of a named queue.
-	Definition func(name string) (*protocol.QueueDefinition, error)
+	Definition func(name string) (*protocol.QueueOptions, error)
 	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
 	UpdateDemand func(q *Queue)
 
@@ -37,7 +37,7 @@ func (jr *JobRouter) Open() {
 
 // ApplyDefinition applies a named queue's definition: its concurrency, retry and ordering options.
 // If config is nil, the queue keeps its jobs but delivers none until it is defined again.
-func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefinition) {
+func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions) {
 	queue := scope.JobsQueue(name)
 	if config == nil && jr.Queues.Lookup(queue) == nil {
 		return
@@ -49,11 +49,11 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefiniti
 		return
 	}
 	q.Jobs.hasWorkers = jr.hasWorkers(q)
-	q.setPolicy(q.Jobs.policy())
 	for _, c := range q.Consumers {
 		served := protocol.DeclaredFunction{FunctionSpec: c.functionQueue.function, Concurrency: c.requestedConcurrency}
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, &served))
 	}
+	q.setPolicy(ResolvePolicy(*config, builtinDefaults))
 	jr.UpdateDemand(q)
 	jr.Queues.MarkDispatchable(q)
 }
@@ -126,9 +126,11 @@ func (jr *JobRouter) hasWorkers(q *Queue) bool {
 func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
 	hasCapacity := func(c *Consumer) bool { return c.hasCapacity(jr.Clock.Now) }
 	switch {
+	case q.atConcurrencyLimit():
+		return false
 	case q.Jobs == nil:
 		return slices.ContainsFunc(q.Consumers, hasCapacity)
-	case q.Jobs.Definition == nil || q.InFlight >= q.Jobs.Definition.Concurrency:
+	case q.Jobs.Definition == nil:
 		return false
 	}
 	for f, serving := range jr.workersByFunction {
@@ -188,6 +190,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	c.functionQueue, c.FrameSubject, c.requestedConcurrency = fq, jw.FrameSubject, f.Concurrency
 	fq.consumers = append(fq.consumers, c)
 	q.Consumers = append(q.Consumers, c)
+	c.warnIfLimited()
 	q.Jobs.updateActive(fq)
 }
 

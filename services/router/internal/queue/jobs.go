@@ -17,7 +17,7 @@ import (
 // there until a worker registers.
 type JobState struct {
 	Name       string
-	Definition *protocol.QueueDefinition // nil if not received yet or removed
+	Definition *protocol.QueueOptions // nil if not received yet or removed
 	byFunction map[protocol.FunctionSpec]*functionQueue
 	active     []*functionQueue // the function queues that have both jobs and consumers
 	hasWorkers bool             // some worker may receive jobs from this queue; valid while Definition is set
@@ -53,7 +53,7 @@ func headerOf(m *broker.Message, name string) string {
 }
 
 // placeholderDefinition is used until a queue's definition arrives.
-var placeholderDefinition = protocol.DefaultQueueDefinition()
+var placeholderDefinition = protocol.DefaultQueueDefinition().QueueOptions
 
 // maxUnservedListed is the maximum number of functions without a worker that Unserved returns.
 const maxUnservedListed = 100
@@ -71,15 +71,6 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 	}
 }
 
-// policy returns the retry, ordering and priority options of the queue's definition.
-func (j *JobState) policy() Policy {
-	d := j.Definition
-	p := Policy{MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority), Tuning: d.Tuning()}
-	p.FIFO = d.Type == protocol.TypeFIFO
-	p.RateLimits = d.RateLimits()
-	return p
-}
-
 // subscription builds the subscription through which w receives the queue's jobs for the function
 // f. f is nil for a consumer that only accounts for jobs already in flight and receives no new
 // ones.
@@ -90,14 +81,10 @@ func (j *JobState) subscription(w *workers.Worker, id, deliver string, f *protoc
 	}
 	sub := protocol.Subscription{
 		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.Name), Deliver: deliver,
-		Concurrency: d.Concurrency, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, TimeoutMs: d.TimeoutMs,
-		OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority), Tuning: d.Tuning(),
-	}
-	if d.Type == protocol.TypeFIFO {
-		sub.Type = protocol.TypeFIFO
+		Concurrency: d.QueueConcurrency, QueueOptions: *d,
 	}
 	if f != nil && f.Concurrency > 0 {
-		sub.Concurrency = min(sub.Concurrency, f.Concurrency)
+		sub.Concurrency = f.Concurrency
 	}
 	return sub
 }

@@ -13,23 +13,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// Policy holds retry and ordering options. A delivery uses its subscription's policy, or the
-// queue's if the subscription is no longer known.
+// Policy holds options with the defaults of the queue's broker applied. A delivery uses the retry options of its
+// subscription's policy, or the queue's if the subscription is no longer known.
 type Policy struct {
-	MaxRetries int
-	BackoffMs  int64
-
-	// The remaining fields, except the backoff options, apply only to a queue as a whole.
-	FIFO         bool
-	OnDeadLetter protocol.OnDeadLetter
-	MaxPriority  uint8
-	protocol.RateLimits
-	protocol.Tuning
+	protocol.QueueOptions
+	FIFO bool
 }
 
 // defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are
 // replaced and never modified.
-var defaultPolicy = Policy{MaxRetries: protocol.DefaultMaxRetries, BackoffMs: protocol.DefaultBackoffMs}
+var defaultPolicy = ResolvePolicy(protocol.QueueOptions{}, builtinDefaults)
 
 // builtinDefaults apply to queues on the builtin broker.
 var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
@@ -38,13 +31,10 @@ var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Co
 // from d, the defaults of the queue's broker.
 func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
 	if o.Type == "" && d.FIFO {
-		o.Type, o.Serial = protocol.TypeFIFO, o.GroupField == ""
+		o.Type, o.Serial = protocol.TypeFIFO, protocol.Some(o.GroupField == "")
 	}
-	return Policy{
-		MaxRetries: cmp.Or(o.MaxRetries, d.MaxRetries), BackoffMs: cmp.Or(o.BackoffMs, protocol.DefaultBackoffMs),
-		FIFO: o.Type == protocol.TypeFIFO, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority, RateLimits: o.RateLimits,
-		Tuning: o.Tuning(),
-	}
+	o.MaxRetries, o.BackoffMs = cmp.Or(o.MaxRetries, d.MaxRetries), cmp.Or(o.BackoffMs, protocol.DefaultBackoffMs)
+	return Policy{QueueOptions: o, FIFO: o.Type == protocol.TypeFIFO}
 }
 
 // AdjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
@@ -96,12 +86,12 @@ func (q *Queue) DropInheritedFIFO() {
 }
 
 // ApplyOptions derives the queue's policy from its options and its current broker.
-func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(*q.Options, q.Defaults())) }
+func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(q.Options.QueueOptions, q.Defaults())) }
 
 // setPolicy applies p to the queue and regroups its messages if the ordering changed.
 func (q *Queue) setPolicy(p Policy) {
 	q.requeueDeferred()
-	renumbered := q.Policy.Serial != p.Serial
+	renumbered := q.Policy.Serial.Value != p.Serial.Value && (q.Jobs == nil || q.Policy != &defaultPolicy) // a definition arrives after the blocks are restored
 	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
 		q.table.UnblockGroups(q.Name)
 	}
@@ -119,6 +109,9 @@ func (q *Queue) setPolicy(p Policy) {
 		q.enableGroups()
 	}
 	q.ready.SetMaxPriority(p.MaxPriority)
+	for _, c := range q.Consumers {
+		c.warnIfLimited()
+	}
 }
 
 // optionsKeyPrefix, followed by a queue name, is the key under which the shard stores the queue's
@@ -127,18 +120,49 @@ func (q *Queue) setPolicy(p Policy) {
 const optionsKeyPrefix = "options/"
 
 // noOptions is shared by all queues on which no subscriber has set an option.
-var noOptions protocol.QueueOptions
+var noOptions protocol.StoredOptions
 
 // HasOptions reports whether a subscriber has set an option of the queue.
 func (q *Queue) HasOptions() bool { return q.OwnOptions() != &noOptions }
 
 // adoptOptions replaces and persists the queue's options if o is newer.
-func (tb *Table) adoptOptions(q *Queue, o protocol.QueueOptions) {
+func (tb *Table) adoptOptions(q *Queue, o protocol.StoredOptions) {
 	if !o.UpdatedAt.After(q.OwnOptions().UpdatedAt) {
 		return
 	}
 	q.setOwnOptions(&o)
 	tb.persistOptions(q)
+}
+
+// SetOptions applies the options that an operator has set for a queue, or for a route in all executions, unless the
+// shard has newer ones.
+func (tb *Table) SetOptions(name string, o protocol.StoredOptions) {
+	if route, ok := scope.RouteOfAllExecutions(name); ok {
+		tb.Routes.adoptOptions(route, o)
+		for _, q := range tb.byName {
+			if execution, own := splitRouteQueue(q.Name); own == route {
+				tb.Routes.apply(q, execution, nil)
+			}
+		}
+		return
+	}
+	q := tb.GetOrCreate(name)
+	tb.adoptOptions(q, o)
+	tb.Routes.ServeNewQueues()
+	tb.Routes.apply(q, "", nil)
+}
+
+// TimeoutMs returns the time limit of a delivery from q under the policy p.
+func (q *Queue) TimeoutMs(p Policy) int64 {
+	if p.TimeoutMs == 0 && q.Topic != "" && q.Kind != scope.KindListener {
+		p.TimeoutMs = q.table.Settings().Observers.ActivationTimeoutMs
+	}
+	return cmp.Or(p.TimeoutMs, protocol.DefaultTimeoutMs)
+}
+
+// atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
+func (q *Queue) atConcurrencyLimit() bool {
+	return q.Policy.QueueConcurrency > 0 && q.InFlight >= q.Policy.QueueConcurrency
 }
 
 // ClearOptions drops the options of a queue that is being deleted.
@@ -177,14 +201,15 @@ func (tb *Table) RestoreOptions() []*Queue {
 		if !found {
 			continue
 		}
-		var o protocol.QueueOptions
+		var o protocol.StoredOptions
 		if err := json.Unmarshal(value, &o); err != nil {
 			tb.Log.Error("failed to read queue options", "queue", name, "error", err)
 			continue
 		}
 		q, p := tb.GetOrCreate(name), defaultPolicy
 		q.setOwnOptions(&o)
-		p.Tuning = ResolvePolicy(*q.Options, q.Defaults()).Tuning // setPolicy would unblock groups if Serial appeared to change
+		resolved := ResolvePolicy(q.Options.QueueOptions, q.Defaults())
+		p.Serial, p.GroupField, p.DelayMs = resolved.Serial, resolved.GroupField, resolved.DelayMs // setPolicy would unblock groups if Serial appeared to change
 		q.Policy = &p
 		restored = append(restored, q)
 	}
@@ -207,12 +232,12 @@ func (tb *Table) RestoreGroup(m *broker.Message, meta *broker.Meta) {
 // initial delay.
 func (tb *Table) ApplyArrivalOptions(q *Queue, e *broker.Entry, m *broker.Message) {
 	if field := q.Policy.GroupField; field != "" {
-		e.Group = message.GroupHash(tb.document.Input(m.Body).Member(field))
+		e.Group = cmp.Or(message.GroupHash(tb.document.Input(m.Body).Member(field)), e.Group)
 	}
-	if q.Policy.DelayMs == 0 || e.Attempt > 1 || e.Generation > 0 || !IsScheduled(e) {
+	if q.Policy.DelayMs.Value == 0 || e.Attempt > 1 || e.Generation > 0 || !IsScheduled(e) {
 		return
 	}
-	due := m.PublishedAt + q.Policy.DelayMs*int64(time.Millisecond)
+	due := m.PublishedAt + q.Policy.DelayMs.Value*int64(time.Millisecond)
 	if q.Policy.FIFO {
 		due = max(due, q.filtering.Get().lastDue)
 		q.filtering.Edit().lastDue = due

@@ -3,6 +3,7 @@
 package queue
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -36,9 +37,9 @@ type Queue struct {
 	Consumers    []*Consumer
 	nextConsumer int // round-robin position
 	filtering    lazy.Value[filterState]
-	Jobs         *JobState              // nil unless this is a job queue
-	Options      *protocol.QueueOptions // set explicitly by subscribers, including those of its route; replaced, never modified
-	Policy       *Policy                // shared between queues; replaced, never modified
+	Jobs         *JobState               // nil unless this is a job queue
+	Options      *protocol.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
+	Policy       *Policy                 // shared between queues; replaced, never modified
 
 	Limiter *RateLimiter // nil unless the queue has a rate limit
 
@@ -163,7 +164,7 @@ func (q *Queue) TotalConcurrency() int {
 	n := 0
 	if q.Jobs != nil {
 		if d := q.Jobs.Definition; d != nil && q.Jobs.hasWorkers {
-			n = d.Concurrency
+			n = d.QueueConcurrency
 		}
 		return n
 	}
@@ -172,7 +173,7 @@ func (q *Queue) TotalConcurrency() int {
 			n += c.Concurrency
 		}
 	}
-	return n
+	return min(n, cmp.Or(q.Policy.QueueConcurrency, n))
 }
 
 // prefetchLimit returns how many bodies to load ahead of delivery, in proportion to the queue's
@@ -196,7 +197,7 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window += RemotePrefetch
 	case d.Window == 0, q.Paused:
 		d.Window = 0
-	case q.Policy.Serial, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
+	case q.Policy.Serial.Value, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
 	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0:
 		d.Window += RemotePrefetch
@@ -218,7 +219,7 @@ func (q *Queue) MoveDemand(ordered bool) broker.Demand {
 // remote broker at a time. It is 1 for a serial queue, which delivers all its messages one at a
 // time.
 func (q *Queue) FifoPrefetch() int {
-	if q.Policy.Serial {
+	if q.Policy.Serial.Value {
 		return 1
 	}
 	return 2 * RemotePrefetch

@@ -113,7 +113,7 @@ func TestJobRouter_JobWithoutWorkerDoesNotBlockOthers(t *testing.T) {
 		served.FunctionSpec = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}
 		f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w" + function}, Functions: []protocol.ServedFunction{served}})
 	}
-	f.Jobs.ApplyDefinition("jobs", new(protocol.DefaultQueueDefinition()))
+	f.Jobs.ApplyDefinition("jobs", new(protocol.DefaultQueueDefinition().QueueOptions))
 	for _, function := range []string{"a", "b"} {
 		e := f.Enqueue(scope.JobsQueue("jobs"), 0, function)
 		f.Builtin.Messages[e].Headers = map[string][]string{protocol.HeaderFunction: {function}}
@@ -194,7 +194,7 @@ func TestJobRouter_RestrictedWorkerGetsOnlyPermittedQueues(t *testing.T) {
 		})
 	}
 	enqueue := func(name string) {
-		f.Jobs.ApplyDefinition(name, new(protocol.DefaultQueueDefinition()))
+		f.Jobs.ApplyDefinition(name, new(protocol.DefaultQueueDefinition().QueueOptions))
 		e := f.Enqueue(scope.JobsQueue(name), 0, name)
 		f.Builtin.Messages[e].Headers = map[string][]string{protocol.HeaderFunction: {"f"}}
 	}

@@ -67,7 +67,7 @@ func (l *RateLimiter) Limits() protocol.RateLimits {
 // but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
 	p := q.Policy
-	if q.Limiter == nil && p.RateLimits == (protocol.RateLimits{}) {
+	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" {
 		return
 	}
 	l := &RateLimiter{owner: q, queue: newPace(p.RateLimit)}

@@ -28,8 +28,8 @@ func newLimitedShard(t *testing.T) *limitedShard {
 func (f *limitedShard) setLimits(ofQueue, ofGroup protocol.RateLimit) {
 	f.version++
 	sub := shardtest.FIFO("q", "")
-	sub.QueueOptions.UpdatedAt = time.Unix(f.version, 0)
-	sub.QueueOptions.RateLimits = protocol.RateLimits{RateLimit: ofQueue, GroupRateLimit: ofGroup}
+	sub.Stored.UpdatedAt = time.Unix(f.version, 0)
+	sub.Stored.RateLimit, sub.Stored.GroupRateLimit = ofQueue, ofGroup
 	f.Subscribe("w", sub)
 }
 

@@ -22,16 +22,16 @@ const (
 
 // routeOptions is the stored form of a route's options.
 type routeOptions struct {
-	protocol.QueueOptions
+	protocol.StoredOptions
 	// UnusedSince is when the shard first had neither a subscription to all executions nor a queue for the
 	// route, in Unix nanoseconds, or 0.
 	UnusedSince int64 `json:"unused_since,omitempty"`
 }
 
 // adoptOptions marks a route as used, and replaces its options if o is newer.
-func (rs *Routes) adoptOptions(route string, o protocol.QueueOptions) {
+func (rs *Routes) adoptOptions(route string, o protocol.StoredOptions) {
 	if stored := rs.options[route]; o.UpdatedAt.After(stored.UpdatedAt) || stored.UnusedSince != 0 {
-		rs.storeOptions(route, &routeOptions{QueueOptions: stored.Newer(o)})
+		rs.storeOptions(route, &routeOptions{StoredOptions: stored.Newer(o)})
 	}
 }
 
@@ -46,10 +46,10 @@ func (rs *Routes) ExpireOptions() {
 	hasQueue := sync.OnceValue(rs.routesWithQueues)
 	for route, o := range rs.options {
 		switch {
-		case rs.byRoute[route] != nil || hasQueue()[route]:
-			rs.adoptOptions(route, o.QueueOptions)
+		case o.Defined || rs.byRoute[route] != nil || hasQueue()[route]:
+			rs.adoptOptions(route, o.StoredOptions)
 		case o.UnusedSince == 0:
-			rs.storeOptions(route, &routeOptions{o.QueueOptions, now.Wall})
+			rs.storeOptions(route, &routeOptions{o.StoredOptions, now.Wall})
 		case now.Wall-o.UnusedSince >= int64(routeOptionsRetention):
 			rs.storeOptions(route, nil)
 		}
@@ -110,7 +110,7 @@ func (rs *Routes) restoreOptions() {
 
 // WithRouteOptions returns the options of the named queue, given those that its own subscribers have set.
 // An option that they have left unset comes from the subscriptions to its route in all executions.
-func (tb *Table) WithRouteOptions(name string, own *protocol.QueueOptions) *protocol.QueueOptions {
+func (tb *Table) WithRouteOptions(name string, own *protocol.StoredOptions) *protocol.StoredOptions {
 	if len(tb.Routes.options) == 0 {
 		return own
 	}
@@ -118,22 +118,12 @@ func (tb *Table) WithRouteOptions(name string, own *protocol.QueueOptions) *prot
 	if !found {
 		return own
 	}
-	layered := stored.QueueOptions
-	// The encoding omits unset options, so decoding it replaces exactly those that are set.
-	data, err := json.Marshal(own)
-	if err == nil {
-		err = json.Unmarshal(data, &layered)
-	}
-	if err != nil {
-		tb.Log.Error("failed to combine route and queue options", "queue", name, "error", err)
-		return own
-	}
-	return &layered
+	return &protocol.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
 }
 
 // OwnOptions returns the options that the subscribers of this queue alone have set. The caller must not
 // modify them.
-func (q *Queue) OwnOptions() *protocol.QueueOptions {
+func (q *Queue) OwnOptions() *protocol.StoredOptions {
 	if q.table != nil && q.table.Routes.ownOptions[q] != nil {
 		return q.table.Routes.ownOptions[q]
 	}
@@ -141,7 +131,7 @@ func (q *Queue) OwnOptions() *protocol.QueueOptions {
 }
 
 // setOwnOptions recomputes q.Options, and the consumers' settings that depend on it.
-func (q *Queue) setOwnOptions(own *protocol.QueueOptions) {
+func (q *Queue) setOwnOptions(own *protocol.StoredOptions) {
 	if q.Options = q.table.WithRouteOptions(q.Name, own); q.Options != own {
 		q.table.Routes.ownOptions[q] = own
 	}

@@ -21,7 +21,7 @@ type Routes struct {
 
 	table      *Table
 	options    map[string]routeOptions                           // by route; see Table.WithRouteOptions
-	ownOptions map[*Queue]*protocol.QueueOptions                 // of the queues whose route has options
+	ownOptions map[*Queue]*protocol.StoredOptions                // of the queues whose route has options
 	byRoute    map[string]map[*routeSubscription]struct{}        // without empty sets
 	byWorker   map[*workers.Worker]map[string]*routeSubscription // by subscription id
 	created    []*Queue                                          // new queues that ServeNewQueues has not seen
@@ -41,7 +41,7 @@ type routeSubscription struct {
 
 func (rs *Routes) open(tb *Table) {
 	rs.table, rs.options = tb, make(map[string]routeOptions)
-	rs.ownOptions = make(map[*Queue]*protocol.QueueOptions)
+	rs.ownOptions = make(map[*Queue]*protocol.StoredOptions)
 	rs.byRoute = make(map[string]map[*routeSubscription]struct{})
 	rs.byWorker = make(map[*workers.Worker]map[string]*routeSubscription)
 }
@@ -85,7 +85,7 @@ func (rs *Routes) SyncWorker(w workers.RouteWorker) {
 			rs.byRoute[s.Route] = make(map[*routeSubscription]struct{})
 		}
 		rs.byRoute[s.Route][s] = struct{}{}
-		rs.adoptOptions(s.Route, s.QueueOptions)
+		rs.adoptOptions(s.Route, s.Stored)
 		changed[s.Route] = append(changed[s.Route], s)
 	}
 	for id, s := range previous {
@@ -162,7 +162,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 	q.rebuildFilters()
 	q.setOwnOptions(q.OwnOptions()) // the route's options may have changed
 	q.ApplyOptions()
-	if hadConsumers || len(q.Consumers) > 0 {
+	if hadConsumers || len(q.Consumers) > 0 || q.Options.Defined && q.Topic == "" { // a broker must learn the options before the first publish
 		rs.UpdateDemand(q)
 	}
 	rs.table.MarkDispatchable(q)

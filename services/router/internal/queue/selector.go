@@ -41,6 +41,10 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	if q.Paused || q.Hold != HoldNone || q.HeldForMove || q.awaitsRecovery() || q.Limiter.throttle() {
 		return false
 	}
+	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency.
+	if q.atConcurrencyLimit() || q.Policy.QueueConcurrency > 0 && q.IsRecovering() {
+		return false
+	}
 	if q.Jobs != nil {
 		return sel.deliverJob(q)
 	}
@@ -150,12 +154,10 @@ func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer
 }
 
 // deliverJob delivers the next job of a job queue, or sets it aside until a worker for its function
-// is available, and reports whether it did either. It delivers nothing while recovering from a
-// failover, because the deliveries of the shard's previous owner may already use the queue's whole
-// concurrency.
+// is available, and reports whether it did either.
 func (sel *Selector) deliverJob(q *Queue) bool {
 	j := q.Jobs
-	if j.Definition == nil || q.InFlight >= j.Definition.Concurrency || q.IsRecovering() {
+	if j.Definition == nil {
 		return false
 	}
 	first := q.ready.Peek()

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/freelist"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Ledger is the part of the shard's durable log (ledger.Ledger) that stores queue counters and
@@ -42,6 +43,8 @@ type Table struct {
 	// Settings returns the deployment-wide configuration, such as the default delivery timeout of
 	// topic subscribers.
 	Settings func() protocol.Settings
+	// Warn sends a line of text to a worker's log.
+	Warn func(w *workers.Worker, text string)
 	// OnCreated is called for each new queue.
 	OnCreated func(queue string)
 	// UnblockGroups resumes all FIFO message groups of a queue that are blocked by a dead letter.

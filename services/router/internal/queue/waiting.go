@@ -46,8 +46,9 @@ func (q *Queue) IdleConsumers() (idle IdleConsumers) {
 	}
 	idle.Refusing = idle.Any && !accepting && q.deliverableCount() > 0
 	if j := q.Jobs; j != nil {
-		idle.Any = j.hasWorkers && (j.Definition == nil || q.InFlight < j.Definition.Concurrency)
+		idle.Any = j.hasWorkers
 	}
+	idle.Any = idle.Any && !q.atConcurrencyLimit()
 	return idle
 }
 

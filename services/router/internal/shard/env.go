@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/handover"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -37,7 +36,7 @@ type Env struct {
 	Builtin         *builtin.Broker
 	Brokers         *brokerpool.Pool
 	Depths          *brokerpool.DepthCache
-	HandoverTargets *handover.Targets
+	HandoverTargets *Targets
 	Limits          *limits.Enforcer
 	StallThreshold  time.Duration // see stall.Detector
 

@@ -21,7 +21,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/handover"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -64,7 +63,7 @@ func (f *fixture) newEnv() *Env {
 	env := &Env{
 		StallThreshold: time.Minute,
 		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
-		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
+		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(),
 	}
@@ -153,7 +152,7 @@ func (f *fixture) subscribe(queue string) *nats.Subscription {
 	f.t.Helper()
 	deliveries := f.newInbox()
 	f.SyncConsumers(&workers.Worker{ID: "w", Name: "w"}, "", []protocol.Subscription{{
-		ID: "s", Worker: "w", Queue: queue, Deliver: deliveries.Subject, Concurrency: 1, TimeoutMs: longTimeout.Milliseconds(),
+		ID: "s", Worker: "w", Queue: queue, Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{TimeoutMs: longTimeout.Milliseconds()},
 	}})
 	return deliveries
 }

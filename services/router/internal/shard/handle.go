@@ -250,7 +250,7 @@ func (o *Handle) WorkerLost(w *workers.Worker) {
 
 // ApplyDefinition applies the definition of a job queue. If d is nil, the queue keeps its jobs but
 // delivers none.
-func (o *Handle) ApplyDefinition(name string, d *protocol.QueueDefinition) {
+func (o *Handle) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
 }
 
@@ -284,15 +284,15 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	if err := scope.CheckQueue(q.Queue); err != nil {
 		return protocol.ShardDefineReply{}, err
 	}
-	if q.Config != nil {
-		if err := q.Config.Validate(); err != nil {
+	if q.Options != nil {
+		if err := q.Options.Validate(protocol.KindWork); err != nil {
 			return protocol.ShardDefineReply{}, err
 		}
 	}
 	if !q.Check {
-		o.env.Definitions.Apply(q.Queue, q.Config, q.Revision)
+		o.env.Definitions.Apply(q.Queue, q.Options, q.Revision)
 	}
-	if q.Config == nil {
+	if q.Options == nil {
 		if err := o.awaitTransfer(ctx, scope.JobsQueue(q.Queue)); err != nil {
 			return protocol.ShardDefineReply{}, err
 		}
@@ -301,10 +301,18 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
-	if err == nil && q.Config == nil && !q.Check && q.Queue != protocol.DefaultQueue { // the default queue outlives its definition
+	if err == nil && q.Options == nil && !q.Check && q.Queue != protocol.DefaultQueue { // the default queue outlives its definition
 		err = o.exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
 	}
 	return reply, err
+}
+
+// SetOptions applies the options of a route or an observer's queue. It returns once they are committed.
+func (o *Handle) SetOptions(ctx context.Context, q protocol.SetOptionsRequest) (protocol.Empty, error) {
+	return protocol.Empty{}, o.commit(ctx, func() error {
+		o.shard.queues.SetOptions(q.Queue, q.Options)
+		return nil
+	})
 }
 
 // Revalidate reports which of a worker's deliveries are still assigned to it. The worker must

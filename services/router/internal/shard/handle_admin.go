@@ -11,9 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // RemoteQueues returns snapshots of the shard's matching queues on remote brokers.
@@ -115,8 +115,8 @@ func (o *Handle) ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]pr
 }
 
 // Totals returns the sums of the counters and depths of the shard's queues.
-func (o *Handle) Totals(ctx context.Context) (report.Totals, error) {
-	return queryShard(ctx, o, func(sh *shard) report.Totals {
+func (o *Handle) Totals(ctx context.Context) (admin.Totals, error) {
+	return queryShard(ctx, o, func(sh *shard) admin.Totals {
 		t := sh.inspector.Totals()
 		t.Paused = sh.controls.Pauses.Count()
 		return t
@@ -173,7 +173,7 @@ func (o *Handle) EntryState(ctx context.Context, q protocol.EntryRequest) (proto
 // ListPaused returns a page of the delayed messages that the shard holds itself.
 func (o *Handle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
 	page, err := queryShard(ctx, o, func(sh *shard) shardhost.PausedPage { return sh.pausedAdmin.List(&q) })
-	if fit := report.TrimToPage(page.Messages); len(fit) < len(page.Messages) {
+	if fit := shardhost.TrimToPage(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
 	return page, err
@@ -182,8 +182,8 @@ func (o *Handle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) 
 // ApplyToPaused releases or cancels delayed messages that the shard holds itself. It returns once
 // that is committed.
 func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if step.Action != report.OpRelease && step.Action != report.OpCancel {
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, report.OpRelease, report.OpCancel)
+	if err := shardhost.CheckDelayedOp(step.Action); err != nil {
+		return shardhost.AdminBatchResult{}, err
 	}
 	committed := make(chan int64, 1)
 	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.Apply(&step, committed) })

@@ -50,7 +50,7 @@ func (sh *shard) wireQueues() {
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
 		OnCreated: sh.tombstones.TrackQueue, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
 		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries,
-		Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
+		Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
 	}
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
@@ -229,6 +229,10 @@ func (sh *shard) requestReport(worker string, now int64, q protocol.InFlightRequ
 	}
 	reply := sh.env.WorkerInbox.Subject(workers.Reply{Worker: worker, Shard: sh.handle.name, Requested: now})
 	return sh.env.Conn.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbInFlight), reply, data)
+}
+
+func (sh *shard) warn(w *workers.Worker, text string) {
+	_ = sh.env.Conn.Publish(protocol.WorkerSubject(w.ID, protocol.VerbWarn), []byte(text)) // a warning is not worth a retry
 }
 
 // requester returns a function that publishes a request as JSON without waiting.

@@ -146,9 +146,9 @@ func (f *Fixture) Subscribe(id string, sub protocol.Subscription) *workers.Worke
 
 // FIFO returns a subscription that makes the queue with the given name FIFO.
 func FIFO(name string, onDeadLetter protocol.OnDeadLetter) protocol.Subscription {
-	options := protocol.QueueOptions{UpdatedAt: time.Unix(1, 0)}
+	options := protocol.StoredOptions{UpdatedAt: time.Unix(1, 0)}
 	options.Type, options.OnDeadLetter = protocol.TypeFIFO, onDeadLetter
-	return protocol.Subscription{Queue: name, Concurrency: 10, QueueOptions: options}
+	return protocol.Subscription{Queue: name, Concurrency: 10, Stored: options}
 }
 
 // NewEntry puts a message into a store and returns its entry, which has not joined its queue. The

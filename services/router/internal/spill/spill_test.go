@@ -163,7 +163,7 @@ func (f *fixture) commit() (all []*broker.Entry) {
 
 // serve defines the named queue "jobs" and registers a worker that runs one job per function at a time.
 func (f *fixture) serve(functions ...string) (name string) {
-	d := protocol.DefaultQueueDefinition()
+	d := protocol.DefaultQueueDefinition().QueueOptions
 	f.Jobs.ApplyDefinition("jobs", &d)
 	w := workers.JobWorker{Worker: &workers.Worker{ID: "w"}, Namespace: protocol.DefaultNamespace}
 	for _, id := range functions {

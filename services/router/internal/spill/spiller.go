@@ -130,7 +130,7 @@ func (s *Spiller) starvedQueues(r *stores.Remote) map[*queue.Queue][]*broker.Ent
 }
 
 func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
-	if q.IsFIFO() && (q.Policy.Serial || s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
+	if q.IsFIFO() && (q.Policy.Serial.Value || s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
 		return false // a serial queue has one group, and order across two brokers is up to package migrate
 	}
 	return s.Queues.WorkersLoaded && !q.HeldForMove && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)

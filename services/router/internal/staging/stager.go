@@ -173,6 +173,7 @@ func (st *Stager) stage(p *Publication) error {
 		return err
 	}
 	st.Queues.Routes.ServeNewQueues() // before the publish declares the queue on a remote broker
+	st.applyOptions(p, q)
 	st.applyPriorityField(p, q)
 	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.Segments.PublishTag(q)
 	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p}
@@ -247,6 +248,23 @@ func (st *Stager) hasPriorities(q *queue.Queue) bool {
 		declared, _ = r.Store.MaxPriority(q.Name)
 	}
 	return q.Policy.MaxPriority > 0 || declared > 0
+}
+
+// applyOptions applies the options of a route or named queue that change a message: its delay, and the payload fields
+// that replace the publisher's group and priority. The ingress has already read the fields of a job.
+func (st *Stager) applyOptions(p *Publication, q *queue.Queue) {
+	p.Due = max(p.Due, q.InitialDue())
+	o := q.Policy
+	if q.Jobs != nil || o.GroupField == "" && o.PriorityField == "" {
+		return
+	}
+	payload := st.document.Input(p.Message.Body)
+	if group := payload.Member(o.GroupField); o.GroupField != "" && group != "" && len(group) <= protocol.MaxGroup {
+		p.Message.Group = group
+	}
+	if priority := payload.Member(o.PriorityField); o.PriorityField != "" && priority != "" {
+		p.Message.Priority = publish.ParsePriority(priority)
+	}
 }
 
 // applyPriorityField sets the priority of a publish that has none from a field of its payload. It

@@ -92,7 +92,7 @@ func (f *fixture) receive(group uint64) {
 func (f *fixture) jobs(functions ...string) {
 	served := protocol.ServedFunction{Deliver: "deliver.f"}
 	served.FunctionSpec, served.Concurrency = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "served"}, 1
-	f.Jobs.ApplyDefinition("j", new(protocol.DefaultQueueDefinition()))
+	f.Jobs.ApplyDefinition("j", new(protocol.DefaultQueueDefinition().QueueOptions))
 	f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w"}, Functions: []protocol.ServedFunction{served}})
 	for _, function := range functions {
 		f.Builtin.Messages[f.Enqueue(scope.JobsQueue("j"), 0, "x")].Headers = map[string][]string{protocol.HeaderFunction: {function}}

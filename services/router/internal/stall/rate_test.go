@@ -14,7 +14,7 @@ import (
 func TestRateLimit_IsNoStall(t *testing.T) {
 	for _, limits := range []protocol.RateLimits{{RateLimit: "1/1h"}, {GroupRateLimit: "1/1h"}} {
 		f, sub := newFixture(t), shardtest.FIFO("q", "")
-		sub.QueueOptions.RateLimits = limits
+		sub.Stored.RateLimit, sub.Stored.GroupRateLimit = limits.RateLimit, limits.GroupRateLimit
 		f.remote(sub)
 		f.Enqueue("q", 1, "a")
 		f.Enqueue("q", 1, "b")

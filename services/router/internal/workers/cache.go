@@ -93,7 +93,7 @@ func (c *Cache) refresh(ctx context.Context) error {
 func (c *Cache) fetchPage(ctx context.Context, after string) (protocol.WorkersPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	return mesh.Query[protocol.WorkersPage](ctx, c.opts.Conn, protocol.SubjectWorkers, protocol.WorkersRequest{After: after})
+	return mesh.Call(ctx, c.opts.Conn, protocol.OpWorkers, protocol.WorkersRequest{After: after})
 }
 
 // removeUnlisted removes the workers that the registry did not list. It keeps workers that changed

@@ -30,8 +30,8 @@ type Definitions struct {
 
 // definition is the cached definition of one named queue.
 type definition struct {
-	config   *protocol.QueueDefinition // nil if the queue was removed
-	revision uint64                    // revision of the configuration it came from
+	config   *protocol.QueueOptions // nil if the queue was removed
+	revision uint64                 // revision of the configuration it came from
 }
 
 var (
@@ -41,7 +41,7 @@ var (
 
 // Get returns the definition of a named queue. It returns NOT_FOUND if the queue is not defined,
 // and UNAVAILABLE before the first refresh.
-func (d *Definitions) Get(name string) (*protocol.QueueDefinition, error) {
+func (d *Definitions) Get(name string) (*protocol.QueueOptions, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if config := d.queues[name].config; config != nil {
@@ -77,7 +77,7 @@ func (d *Definitions) refresh(ctx context.Context) error {
 	var all protocol.DefinitionsPage
 	after := ""
 	for more := true; more; {
-		page, err := mesh.Query[protocol.DefinitionsPage](ctx, d.opts.Conn, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after})
+		page, err := mesh.Call(ctx, d.opts.Conn, protocol.OpDefinitions, protocol.DefinitionsRequest{After: after})
 		if err != nil {
 			return err
 		}
@@ -99,13 +99,13 @@ func (d *Definitions) applyAll(all *protocol.DefinitionsPage) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
-		all.Queues = append(all.Queues, protocol.DefinedQueue{Queue: protocol.DefaultQueue, Config: protocol.DefaultQueueDefinition()})
+		all.Queues = append(all.Queues, protocol.DefinedQueue{Queue: protocol.DefaultQueue, Options: protocol.DefaultQueueDefinition().QueueOptions})
 	}
 	listed := make(map[string]bool, len(all.Queues))
 	for i := range all.Queues {
 		q := &all.Queues[i]
 		listed[q.Queue] = true
-		d.applyLocked(q.Queue, definition{config: &q.Config, revision: all.Revision})
+		d.applyLocked(q.Queue, definition{config: &q.Options, revision: all.Revision})
 	}
 	for name := range d.queues {
 		if !listed[name] {
@@ -143,7 +143,7 @@ func (d *Definitions) Loaded() bool {
 }
 
 // Apply stores a definition that the registry sent directly. A nil definition removes the queue.
-func (d *Definitions) Apply(name string, queue *protocol.QueueDefinition, revision uint64) {
+func (d *Definitions) Apply(name string, queue *protocol.QueueOptions, revision uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.revision = max(d.revision, revision)

@@ -37,7 +37,7 @@ type Shard interface {
 	// WorkerReconnected reports that w, or this router, has reconnected while w had deliveries in flight.
 	WorkerReconnected(w *Worker)
 	// ApplyDefinition replaces a job queue's definition. d is nil if the queue was removed.
-	ApplyDefinition(name string, d *protocol.QueueDefinition)
+	ApplyDefinition(name string, d *protocol.QueueOptions)
 	// SettingsChanged reports that Settings.Current has changed.
 	SettingsChanged()
 }

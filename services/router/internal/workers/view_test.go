@@ -42,7 +42,7 @@ func (s *fakeShard) WorkersLoaded()              { s.addf("loaded") }
 func (s *fakeShard) WorkerLost(w *Worker)        { s.addf("%s lost", w.ID) }
 func (s *fakeShard) WorkerReconnected(w *Worker) { s.addf("%s reconnected", w.ID) }
 func (s *fakeShard) SettingsChanged()            { s.addf("settings") }
-func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueDefinition) {
+func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	s.addf("%s defined: %t", name, d != nil)
 }
 
@@ -122,7 +122,7 @@ func TestView_DetachIgnoresReplacedShard(t *testing.T) {
 	reopened := new(fakeShard)
 	v.Attach(0, reopened)
 	v.Detach(0, old)
-	v.Definitions.Apply("q", &protocol.QueueDefinition{}, 1)
+	v.Definitions.Apply("q", &protocol.QueueOptions{}, 1)
 	if !v.Workers.Sync(0, &protocol.WorkerChanged{Worker: workerRecord(1, "a")}) {
 		t.Error("attached shard: got false from Sync, want true")
 	}
@@ -155,7 +155,7 @@ func TestWorkerCache_RefreshReadsAllPages(t *testing.T) {
 	if err := v.Workers.refresh(t.Context()); err == nil || v.Workers.Loaded() || v.Workers.RefreshedSince(0) {
 		t.Fatalf("without a registry: got %v, want an error and an unloaded cache", err)
 	}
-	serve(t, conn, protocol.SubjectWorkers, func(q protocol.WorkersRequest) protocol.WorkersPage {
+	serve(t, conn, protocol.OpWorkers.Subject, func(q protocol.WorkersRequest) protocol.WorkersPage {
 		return protocol.WorkersPage{Workers: []protocol.Worker{{ID: q.After + "w"}}, More: q.After == "", Settings: &protocol.Settings{Revision: 4}}
 	})
 	before := v.opts.Clock.Now()
@@ -185,7 +185,7 @@ func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
 		t.Error("without a registry: got nil, want an error")
 	}
 	expect("q", protocol.CodeUnavailable)
-	serve(t, conn, protocol.SubjectDefinitions, func(q protocol.DefinitionsRequest) protocol.DefinitionsPage {
+	serve(t, conn, protocol.OpDefinitions.Subject, func(q protocol.DefinitionsRequest) protocol.DefinitionsPage {
 		return protocol.DefinitionsPage{Revision: 1, Queues: []protocol.DefinedQueue{{Queue: q.After + "q"}}, More: q.After == ""}
 	})
 	if err := v.Definitions.refresh(t.Context()); err != nil {
@@ -198,7 +198,7 @@ func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
 
 func TestDefinitions_StaleListingKeepsNewerChange(t *testing.T) {
 	v, shard := newTestView(nil)
-	v.Definitions.Apply("q", &protocol.QueueDefinition{}, 5)
+	v.Definitions.Apply("q", &protocol.QueueOptions{}, 5)
 	if err := v.Definitions.applyAll(&protocol.DefinitionsPage{Revision: 4}); err == nil {
 		t.Error("stale listing: got nil, want an error")
 	}

@@ -45,7 +45,7 @@ export function queuePage({ id: queue, query, signal }) {
 }
 
 /** Returns a named queue's effective options. The page works without them, for example after the queue was removed. */
-const loadPolicy = (queue, signal) => get(`/job-queues/${encodeURIComponent(queueName(queue))}`, {}, signal).then((q) => q.effective ?? q.config, () => ({}));
+const loadPolicy = (queue, signal) => get(`/job-queues/${encodeURIComponent(queueName(queue))}`, {}, signal).then((q) => q.effective ?? q.options, () => ({}));
 
 const queueNotices = (q) => [
   q.stall && notice('bad', `This queue has been stalled for ${duration(Math.max(0, Date.now() - new Date(q.stall.since)))}`,

@@ -1,6 +1,4 @@
-// Package handover finds the retry and DLQ shards to which a router shard hands over (transfers)
-// its delayed messages and dead letters.
-package handover
+package shard
 
 import (
 	"context"

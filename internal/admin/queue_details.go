@@ -1,0 +1,69 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// QueueDetails holds the options and message counts of a queue.
+type QueueDetails struct {
+	protocol.DefinedQueue
+
+	Counts protocol.QueueInfo `json:"counts"`
+}
+
+// ShowNamedQueue returns a named queue, or NOT_FOUND if it is not defined.
+func ShowNamedQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDetails, error) {
+	if err := scope.CheckQueue(name); err != nil {
+		return nil, err
+	}
+	defined, err := mesh.Call(ctx, nc, protocol.OpDefinitions, protocol.DefinitionsRequest{Queue: name, Effective: true})
+	if err != nil {
+		return nil, err
+	}
+	if len(defined.Queues) == 0 {
+		return nil, protocol.Errorf(protocol.CodeNotFound, "named queue %s is not defined (run `waybill queue define`)", name)
+	}
+	q := &QueueDetails{DefinedQueue: defined.Queues[0], Counts: protocol.QueueInfo{Queue: scope.JobsQueue(name), Named: name}}
+	page, err := Queues(ctx, nc, protocol.QueuesRequest{Queue: q.Counts.Queue})
+	if err == nil && len(page.Queues) > 0 {
+		q.Counts = page.Queues[0]
+	}
+	return q, cmp.Or(err, page.Missing.Err())
+}
+
+// ShowQueue returns the queue with a name that DefinableName accepts, or NOT_FOUND. A route in all executions has
+// options but no messages.
+func ShowQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDetails, error) {
+	queue, err := DefinableName(name)
+	if err != nil {
+		return nil, err
+	}
+	if name, ok := scope.NamedQueue(queue); ok {
+		return ShowNamedQueue(ctx, nc, name)
+	}
+	q := &QueueDetails{DefinedQueue: protocol.DefinedQueue{Queue: queue}}
+	if !strings.HasPrefix(queue, scope.QueuePrefix+scope.AllExecutions) {
+		page, err := Queues(ctx, nc, protocol.QueuesRequest{Queue: queue})
+		if err := cmp.Or(err, page.Missing.Err()); err != nil {
+			return nil, err
+		}
+		if len(page.Queues) == 0 {
+			return nil, unknownName(ctx, nc, "queue", queue)
+		}
+		q.Counts, q.Effective = page.Queues[0], page.Queues[0].Effective
+	}
+	if q.Effective != nil {
+		q.Options = q.Effective.QueueOptions
+		return q, nil
+	}
+	q.Options, err = mesh.Call(ctx, nc, protocol.OpPolicy, protocol.PolicyRequest{Queue: queue})
+	return q, err
+}

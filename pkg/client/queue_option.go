@@ -1,0 +1,194 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// QueueOption sets one of the protocol.QueueOptions. It has the same meaning in Define and as the WorkOption of a
+// subscription. The queue stores the value, and an omitted option never changes the queue.
+type QueueOption struct {
+	values any // encodes as a JSON object of options
+}
+
+func option(name string, value any) QueueOption { return QueueOption{map[string]any{name: value}} }
+
+func fifoWith(name string, value any) QueueOption {
+	return QueueOption{map[string]any{"type": protocol.TypeFIFO, name: value}}
+}
+
+func (q QueueOption) work(o *workOptions) error {
+	o.queue = append(o.queue, q)
+	return nil
+}
+
+// encodeOptions returns the JSON value of each option. The last of several values applies, except for the type.
+func encodeOptions(opts []QueueOption) (map[string]json.RawMessage, error) {
+	values := map[string]json.RawMessage{}
+	for _, opt := range opts {
+		before := string(values["type"])
+		encoded, err := json.Marshal(opt.values)
+		if err == nil && opt.values != nil {
+			err = json.Unmarshal(encoded, &values)
+		}
+		if err != nil {
+			return nil, protocol.AsError(err)
+		}
+		if before != "" && before != string(values["type"]) {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
+		}
+	}
+	return values, nil
+}
+
+// subscriptionOptions returns the valid options of a subscription of the given kind.
+func subscriptionOptions(kind protocol.Kind, opts []QueueOption) (o protocol.QueueOptions, err error) {
+	values, err := encodeOptions(opts)
+	for name, value := range values {
+		if string(value) == "null" {
+			return o, protocol.Errorf(protocol.CodeInvalidArgs, "a subscription cannot reset %.64q: pass Reset to Define", name)
+		}
+		err = cmp.Or(err, o.Set(name, value))
+	}
+	return o, cmp.Or(err, o.Validate(kind))
+}
+
+// Define sets options of a queue and returns when they are stored and in effect. Other options keep their values.
+// changed reports whether the queue had different options. queue is one of:
+//
+//   - NAME, a named queue, which Define creates if necessary
+//   - EXECUTION/ROUTE, or */ROUTE for the route in all executions
+//   - TOPIC::observer:ID or TOPIC::@GROUP, for which a secured mesh requires the role operator
+//
+// Define returns INVALID_ARGS if an option is invalid, and UNSUPPORTED if the queue's broker lacks it. It returns
+// CONFLICT if a registered worker has set another ordering, or if a named queue has another MaxPriority.
+func (c *Client) Define(ctx context.Context, queue string, opts ...QueueOption) (changed bool, err error) {
+	values, err := encodeOptions(opts)
+	if err != nil {
+		return false, err
+	}
+	body, err := json.Marshal(protocol.DefineRequest{Queue: queue, Options: values})
+	if err != nil {
+		return false, protocol.AsError(err)
+	}
+	msg, err := c.request(ctx, fmt.Sprintf("define the queue %.200q", queue), &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
+	if err != nil {
+		return false, err
+	}
+	var reply protocol.DefineReply
+	if err := json.Unmarshal(msg.Data, &reply); err != nil {
+		return false, protocol.Errorf(protocol.CodeInternal, "invalid reply from the registry: %v", err)
+	}
+	for _, warning := range reply.Warnings {
+		c.log.Warn("registry warning", "queue", queue, "warning", warning)
+	}
+	return reply.Changed, nil
+}
+
+// Options sets all options that o sets. It suits options that come from a configuration file.
+func Options(o protocol.QueueOptions) QueueOption { return QueueOption{o} }
+
+// FIFO delivers the messages of each group (see MessageGroup) in order, one at a time. Messages
+// without a group form a single group. A failed message blocks its group until it is retried, so
+// later messages never overtake it. Different groups are handled concurrently, up to the
+// Concurrency limit. An observer is Serial unless it also has Grouped or GroupField.
+//
+// A handler that runs past its Timeout blocks its group until it returns, so handlers should honor
+// their context.
+func FIFO() QueueOption { return option("type", protocol.TypeFIFO) }
+
+// Serial is like FIFO, but delivers all messages one at a time, regardless of their groups.
+func Serial() QueueOption { return fifoWith("serial", true) }
+
+// Grouped is like FIFO, but uses the publishers' groups in every kind of queue.
+func Grouped() QueueOption { return fifoWith("serial", false) }
+
+// GroupField is like FIFO, but takes each message's group from the named field of its JSON payload. If the field is
+// not a number or a non-empty string, a named queue refuses the job, and other queues use the publisher's group.
+func GroupField(name string) QueueOption { return fifoWith("group_field", name) }
+
+// Concurrent turns FIFO order off for the queue. Merely omitting the FIFO option is not enough,
+// because the queue remembers its ordering. Subscribing fails with CONFLICT while another
+// registered subscriber has requested FIFO order.
+func Concurrent() QueueOption { return option("type", protocol.TypeConcurrent) }
+
+// OnDeadLetter sets how a FIFO queue treats the rest of a group after one of its messages is
+// dead-lettered. The default is protocol.DeadLetterContinue.
+func OnDeadLetter(policy protocol.OnDeadLetter) QueueOption { return option("on_dead_letter", policy) }
+
+// MaxPriority enables priorities: messages with a higher Priority are delivered first, and
+// priorities above n are treated as n. n must be 1 to 255. A FIFO queue ignores this option.
+func MaxPriority(n int) QueueOption { return option("max_priority", n) }
+
+// PriorityField takes each message's priority from the named field of its JSON payload, if it has that field. It
+// needs MaxPriority, and does not apply to observers.
+func PriorityField(name string) QueueOption { return option("priority_field", name) }
+
+// QueueConcurrency limits the queue's deliveries in flight across all workers, whereas Concurrency limits one worker.
+// A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
+func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }
+
+// RateLimit limits the deliveries of the queue across all of its workers. With "100/1m", at most 100
+// deliveries, including retries, start in any minute, and they are spread evenly. The queue stores the
+// limit, and protocol.RateLimitNone removes it. Listen does not accept this option.
+func RateLimit(limit protocol.RateLimit) QueueOption { return option("rate_limit", limit) }
+
+// GroupRateLimit is like RateLimit, but limits each message group separately. A group that has reached
+// its limit does not delay the others. It requires FIFO or GroupField.
+func GroupRateLimit(limit protocol.RateLimit) QueueOption { return option("group_rate_limit", limit) }
+
+// InitialDelay delays the first delivery of each message until d after it was published. The resolution is one
+// millisecond. The default is 0.
+func InitialDelay(d time.Duration) QueueOption {
+	return option("delay_ms", min(d.Milliseconds(), d.Nanoseconds())) // a negative fraction must stay invalid
+}
+
+// Timeout limits the duration of an attempt, measured from when the mesh sends the delivery. On
+// expiry, the handler's context is canceled and the attempt fails. The resolution and minimum are
+// one millisecond. The default is 30 s for an observer, and otherwise 30 minutes. A subscription's timeout
+// applies only to its own deliveries.
+func Timeout(d time.Duration) QueueOption { return option("timeout_ms", d.Milliseconds()) }
+
+// MaxRetries sets the number of failed attempts after which a message is dead-lettered. It includes
+// the first attempt, so n must be at least 1. The default is protocol.DefaultMaxRetries, unless the
+// queue's broker is configured with another default.
+func MaxRetries(n int) QueueOption { return option("max_retries", n) }
+
+// Backoff sets the delay before the second attempt. BackoffType, BackoffMax and BackoffJitter
+// determine the later delays, which double by default. The resolution and minimum are one
+// millisecond. The default is protocol.DefaultBackoffMs.
+func Backoff(d time.Duration) QueueOption { return option("backoff_ms", d.Milliseconds()) }
+
+// BackoffType sets how the retry delay grows from the initial Backoff. The default is
+// protocol.BackoffExponential.
+func BackoffType(growth protocol.BackoffType) QueueOption { return option("backoff_type", growth) }
+
+// BackoffMax caps the retry delay at d, which must be at least the Backoff. It does not shorten a delay
+// that a handler requests with RetryAfter. The resolution and minimum are one millisecond. The default
+// is one hour or the Backoff, whichever is longer.
+func BackoffMax(d time.Duration) QueueOption { return option("backoff_max_ms", d.Milliseconds()) }
+
+// BackoffJitter shortens each retry delay at random, so that messages that failed together are not
+// retried together. The default is protocol.JitterNone.
+func BackoffJitter(mode protocol.Jitter) QueueOption { return option("backoff_jitter", mode) }
+
+// Retention sets how long an observer's queue keeps receiving its topic after its last subscriber
+// goes offline, from 0 to one year. The observer misses messages published after that. The default
+// is the mesh's subscriber_retention_ms (30 s) on the builtin broker and unlimited on other durable
+// brokers. On a broker that stores no messages, Observe returns UNSUPPORTED unless d is 0.
+func Retention(d time.Duration) QueueOption { return option("retention", d.String()) }
+
+// RetainForever keeps an offline observer's queue receiving its topic until an operator removes it.
+// The backlog counts against the mesh's quotas. See also Retention.
+func RetainForever() QueueOption { return option("retention", protocol.RetentionForever) }
+
+// Reset makes Define restore the default of the option with the given JSON name, such as "queue_concurrency".
+// Subscriptions do not accept it.
+func Reset(name string) QueueOption { return option(name, nil) }

@@ -1,0 +1,94 @@
+package workers
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// Define sets options of a route or of an observer's queue, given by its full name. It returns once they are stored and
+// the routers apply them. It returns CONFLICT if they contradict the ordering that a registered worker has set.
+func (d *Directory) Define(ctx context.Context, queue string, patch protocol.OptionPatch) (protocol.DefineReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
+	defer cancel()
+	reply, err := d.tryDefine(ctx, queue, patch)
+	for errors.Is(err, kv.ErrConflict) {
+		reply, err = d.tryDefine(ctx, queue, patch)
+	}
+	return reply, err
+}
+
+// tryDefine is like Define, but returns kv.ErrConflict if another request has changed the queue's record first.
+func (d *Directory) tryDefine(ctx context.Context, queue string, patch protocol.OptionPatch) (reply protocol.DefineReply, err error) {
+	doc, revision, err := d.store.policy(ctx, queue)
+	if err != nil {
+		return reply, err
+	}
+	next, err := patchOptions(queue, doc.Options.QueueOptions, patch)
+	if err != nil {
+		return reply, err
+	}
+	overrides, err := d.checkSubscribers(ctx, queue, next, doc.Reservations)
+	if err != nil {
+		return reply, err
+	}
+	unsupported, err := d.shards.Validate(ctx, []protocol.Subscription{{Queue: queue, QueueOptions: next}})
+	if err != nil {
+		return reply, err
+	}
+	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(protocol.OptionWarnings(next), overrides, unsupported)}
+	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed {
+		if err := d.store.putPolicy(ctx, queue, doc, revision); err != nil {
+			return reply, err
+		}
+	}
+	// An earlier identical request may not have reached the shards.
+	return reply, d.shards.SetOptions(ctx, protocol.SetOptionsRequest{Queue: queue, Options: doc.Options})
+}
+
+// patchOptions returns the valid, normalized result of a patch.
+func patchOptions(queue string, stored protocol.QueueOptions, patch protocol.OptionPatch) (protocol.QueueOptions, error) {
+	kind := protocol.KindWork
+	if scope.SubscribedTopic(queue) != "" {
+		kind = protocol.KindObserve
+	}
+	// The default of Serial does not apply to a queue that already uses its publishers' groups.
+	stored.Serial.IsSet = stored.Type == protocol.TypeFIFO && stored.GroupField == ""
+	next, err := patch.WithResets().Apply(stored)
+	return protocol.NormalizeOptions(next, kind), cmp.Or(err, next.Validate(kind))
+}
+
+// checkSubscribers returns CONFLICT if next contradicts the ordering of a worker that is registered or registering. It
+// returns a warning if a subscriber sets another option to a different value.
+func (d *Directory) checkSubscribers(ctx context.Context, queue string, next protocol.QueueOptions, reservations []orderingReservation) (warnings []string, err error) {
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var orderings []protocol.QueueOptions
+	for _, r := range reservations {
+		record := cache.worker(r.Worker)
+		if r.Expires.After(time.Now()) && !cache.hasEnded(r.Worker) && (record == nil || record.Revision < r.Revision) {
+			orderings = append(orderings, r.Ordering)
+		}
+	}
+	for _, sub := range cache.subscribers(queue) {
+		orderings = append(orderings, sub.Ordering())
+		if protocol.OptionsConflict(next, sub.QueueOptions) {
+			warnings = []string{fmt.Sprintf("a subscriber sets (%s): it keeps its own retry options and timeout, and sets the others again when it restarts; remove them from the worker", sub.Describe())}
+		}
+	}
+	for _, held := range orderings {
+		if next.Merge(held) != next {
+			return nil, protocol.Errorf(protocol.CodeConflict, "cannot change the ordering of %s: a worker is subscribed with (%s); stop that worker first (a crashed worker counts until its keepalive expires)", queue, held.Describe())
+		}
+	}
+	return warnings, nil
+}
