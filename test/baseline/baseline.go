@@ -1,5 +1,6 @@
 // Package baseline provides the source code of the release that the working tree must stay compatible
-// with. The file BASELINE in the repository root names that release in one line: VERSION COMMIT.
+// with. The file BASELINE in the repository root names that release in one line: VERSION COMMIT. Between a
+// compatibility break and the next release, it has the word none instead.
 package baseline
 
 import (
@@ -17,12 +18,12 @@ import (
 
 const fileName = "BASELINE"
 
-var fileFormat = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40})\r?\n?$`)
+var fileFormat = regexp.MustCompile(`^(?:none|(\d+\.\d+\.\d+) ([0-9a-f]{40}))\r?\n?$`)
 
 // Release is the baseline of a checkout.
 type Release struct {
 	Version string // such as 0.1.0
-	Commit  string // the full hash
+	Commit  string // the full hash, or "" if there is no baseline
 	Root    string // the absolute path of the checkout, which contains the file BASELINE
 }
 
@@ -52,11 +53,11 @@ func Read() (Release, error) {
 // Export returns a directory that holds the files of the baseline's commit. The directory is in the
 // user's cache, so that Go's build cache serves every checkout. The first call creates it, and fails
 // if the checkout lacks the commit. Several processes may call Export at the same time. Callers must
-// not change the files.
+// not change the files. Without a baseline, Export returns the checkout itself.
 func Export(ctx context.Context) (dir string, err error) {
 	r, err := Read()
-	if err != nil {
-		return "", err
+	if err != nil || r.Commit == "" {
+		return r.Root, err
 	}
 	return toolcache.Install("baseline", []string{r.Commit}, func(dir string) error {
 		files, err := r.archive(ctx)

@@ -18,13 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -112,22 +106,5 @@ func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
 }
 
 func TestStates_ExplainEmptyMeshAndFailures(t *testing.T) {
-	browse(t, "states.mjs", startMesh(t).HTTP(), "LEVEL_1_URL="+startUnfinalizedMesh(t).HTTP())
-}
-
-// startUnfinalizedMesh starts a mesh at the first format level, as after an upgrade from 0.1.0.
-func startUnfinalizedMesh(t *testing.T) *up.Mesh {
-	t.Helper()
-	first := startMesh(t)
-	nc, err := nats.Connect(first.NATS(), nats.Timeout(harness.Timeout))
-	must(t, err)
-	defer nc.Close()
-	js, err := jetstream.New(nc)
-	must(t, err)
-	record, err := layout.Read(meshtest.Context(t), js)
-	must(t, err)
-	record.Level = format.First
-	must(t, layout.Write(meshtest.Context(t), js, record))
-	must(t, first.Stop(meshtest.Context(t)))
-	return startMesh(t, func(o *up.Options) { o.Data = first.Data() })
+	browse(t, "states.mjs", startMesh(t).HTTP())
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // Baseline returns the build of the release that the file BASELINE names. It fails the test if the
-// checkout lacks that commit.
+// checkout lacks that commit. Without a baseline, it returns Current.
 func Baseline(t testing.TB) *Build {
 	t.Helper()
 	b, err := baselineBuild()
@@ -32,8 +32,8 @@ func Baseline(t testing.TB) *Build {
 
 var baselineBuild = sync.OnceValues(func() (*Build, error) {
 	release, err := baseline.Read()
-	if err != nil {
-		return nil, err
+	if err != nil || release.Commit == "" {
+		return Current, err
 	}
 	source, err := baseline.Export(context.Background())
 	return &Build{Version: release.Version, source: source}, err

@@ -17,12 +17,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/nats-io/nats.go"
-
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -42,7 +38,12 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	if *update {
 		pack(t, createSavedData(t, harness.Baseline(t)), release.Commit)
 	}
-	dir, commit := unpack(t)
+	var dir, commit string
+	if release.Commit == "" {
+		dir = createSavedData(t, harness.Current)
+	} else {
+		dir, commit = unpack(t, savedData)
+	}
 	if commit != release.Commit {
 		t.Fatalf("got saved data of commit %s, want that of the baseline, %s: move the baseline with `make baseline`", commit, release.Commit)
 	}
@@ -63,78 +64,13 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	if strings.Contains(run(t, b, url, "message", "delayed", "ls", "--json"), "/queue/saved/delayed") {
 		run(t, b, url, "message", "delayed", "release", "saved/delayed")
 	}
-	consumeSavedData(t, url, dir)
+	consumeSavedData(t, url, dir, map[string][]string{"dead": {"dead"}})
 	run(t, b, url, "mesh", "reconcile")
-	checkFinalize(t, b, url)
-}
-
-// checkFinalize finalizes the upgrade of the saved mesh, and then uses a task, which needs level 2.
-func checkFinalize(t *testing.T, b *harness.Build, url string) {
-	t.Helper()
-	run(t, b, url, "pub", "queue", "saved/dead", "again")
-	run(t, b, url, "work", "saved/dead", "--count", "1", "--exec", "exit 65")
-	harness.Await(t, "the dead letter is stored", func() bool { return strings.Contains(run(t, b, url, "dlq", "ls", "--json"), "rejected") })
 	run(t, b, url, "mesh", "upgrade", "finalize")
-	harness.Await(t, "the dlq service has the new level", func() bool { return b.Run(t, url, "task", "ls").Code == 0 })
-	expect(t, b, url, "redrove 1 dead letter", "dlq", "redrive", "saved/dead", "--rate", "10")
 }
 
-func TestSavedData_HasCausesAfterFinalize(t *testing.T) {
-	dir, _ := unpack(t)
-	b := harness.Current
-	url, _ := startSecured(t, b, dir)
-	const id = "01900000-0000-7000-8000-000000000001"
-	export := filepath.Join(dir, "export.jsonl")
-	must(t, os.WriteFile(export, []byte(`{"message_id":"`+id+`","queue":"/queue/saved/dead"}`), 0o600))
-	refusal := regexp.MustCompile(`UNSUPPORTED: .*needs format level 2.*waybill mesh upgrade finalize`)
-	for _, args := range [][]string{
-		{"dlq", "causes"}, {"dlq", "edit", id, "--patch", "[]"}, {"dlq", "import", export},
-		{"dlq", "redrive", "saved/dead", "--rate", "1"}, {"dlq", "discard", "saved/dead", "--limit", "1"},
-		{"task", "ls"}, {"task", "show", "any"}, {"task", "pause", "any"}, {"task", "resume", "any"}, {"task", "cancel", "any"},
-		{"queue", "pause", "saved/ready"}, {"queue", "resume", "saved/ready"}, {"queue", "peek", "saved/ready"},
-		{"queue", "purge", "saved/ready", "--yes"}, {"cancel", id},
-		{"schedule", "add", "any", "@daily", "--topic", "any"}, {"schedule", "ls"},
-		{"pub", "queue", "saved/ready", "x", "--unique-key", "any"},
-		{"queue", "define", "limited", "--rate-limit", "1/1s"}, {"work", "saved/limited", "--rate-limit", "1/1s"},
-		{"execution", "wait", "saved"},
-		{"pub", "queue", "saved/ready", "x", "--ttl", "1h"}, {"queue", "define", "any", "--backoff-jitter", "full"},
-		{"work", "--all-executions", "any"},
-	} {
-		if result := b.Run(t, url, args...); result.Code == 0 || !refusal.MatchString(result.Stderr) {
-			t.Errorf("%v before finalizing: got %+v, want %s", args, result, refusal)
-		}
-	}
-	run(t, b, url, "mesh", "upgrade", "finalize")
-	harness.Await(t, "the dlq service has the new level", func() bool { return strings.Contains(b.Run(t, url, "dlq", "causes").Stdout, "exit status 65") })
-	expect(t, b, url, `"payload":"ZGVhZA=="`, "dlq", "export", "saved/dead")
-}
-
-// Until the upgrade is finalized, an old router that cannot read publish frames may own any shard.
-func TestSavedData_AnnouncesPublishFramesAfterFinalize(t *testing.T) {
-	dir, _ := unpack(t)
-	url, _ := startSecured(t, harness.Current, dir)
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
-	defer cancel()
-	auth := natsauth.Options{NKey: filepath.Join(dir, "admin.nk")}
-	user, err := auth.MeshUser()
-	must(t, err)
-	nc, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: url, Auth: auth, Options: []nats.Option{nats.CustomInboxPrefix(protocol.InboxPrefix + user)}})
-	must(t, err)
-	defer nc.Close()
-	announcesFrames := func() bool {
-		info, err := mesh.Request[protocol.ShardInfo](ctx, nc, protocol.SubjectShardInfo, nil)
-		must(t, err)
-		return info.Frames
-	}
-	if announcesFrames() {
-		t.Error("got publish frames announced before finalizing, want none")
-	}
-	run(t, harness.Current, url, "mesh", "upgrade", "finalize")
-	harness.Await(t, "the router announces publish frames", announcesFrames)
-}
-
-// consumeSavedData receives the saved messages as the saved user "worker".
-func consumeSavedData(t *testing.T, url, dir string) {
+// consumeSavedData receives the saved messages as the saved user "worker". more has those of further routes.
+func consumeSavedData(t *testing.T, url, dir string, more map[string][]string) {
 	t.Helper()
 	c := harness.Connect(t, url, client.Auth(natsauth.Options{NKey: filepath.Join(dir, "worker.nk")}), client.Name("saved"))
 	ctx, serial := t.Context(), client.Concurrency(1)
@@ -167,7 +103,9 @@ func consumeSavedData(t *testing.T, url, dir string) {
 	expectMessages(work("saved", "ready"), "ready-1 header", "ready-2")
 	expectMessages(work("saved", "fifo"), "fifo-1 g", "fifo-2 g", "fifo-3 g")
 	expectMessages(work("saved", "delayed"), "delayed")
-	expectMessages(work("saved", "dead"), "dead")
+	for route, want := range more {
+		expectMessages(work("saved", route), want...)
+	}
 	expectMessages(work("closed", "ready"), "closed")
 	expectMessages(observe(client.ObserverID("billing")), "event-1", "event-2", "event-3")
 	expectMessages(observe(client.ConsumerGroup("mailers")), "event-1", "event-2", "event-3")
@@ -205,13 +143,13 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	do("pub queue closed/ready closed")
 	do("execution close closed")
 	do("queue define turns --group-field session")
-	do(`enqueue turns turn {"session":"s","n":1}`)
-	do(`enqueue turns turn {"session":"s","n":2}`)
+	do(`pub job turns turn {"session":"s","n":1}`)
+	do(`pub job turns turn {"session":"s","n":2}`)
 
 	// The worker's name lets the test reclaim the observer's id within the grace period.
 	t.Setenv("NATS_NKEY", filepath.Join(dir, "worker.nk"))
 	var subscribers []*harness.Process
-	for _, identity := range []string{"--id=billing", "--group=mailers"} {
+	for _, identity := range []string{"--id=billing", "--consumer-group=mailers"} {
 		subscribers = append(subscribers, b.Spawn(t, url, "observe", "orders", identity, "--name=saved", "--retention=forever", "--concurrency=0"))
 	}
 	t.Setenv("NATS_NKEY", filepath.Join(dir, "admin.nk"))
@@ -252,10 +190,10 @@ func pack(t *testing.T, dir, commit string) {
 	must(t, os.WriteFile(savedData, packed.Bytes(), 0o644))
 }
 
-// unpack extracts savedData into a temporary directory.
-func unpack(t *testing.T) (dir, commit string) {
+// unpack extracts saved data into a temporary directory.
+func unpack(t *testing.T, file string) (dir, commit string) {
 	t.Helper()
-	packed, err := os.ReadFile(savedData)
+	packed, err := os.ReadFile(file)
 	must(t, err)
 	decompressor, err := gzip.NewReader(bytes.NewReader(packed))
 	must(t, err)

@@ -79,7 +79,7 @@ var examples = map[string]string{
 	"work":      "waybill work run-1/parse\nwaybill work run-1/parse --exec './parse.sh' --concurrency 4 --max-retries 5 --backoff 500ms\nwaybill work run-1 parse --count 1 --json\nwaybill work --function text::upper --exec 'tr a-z A-Z'",
 	"observe":   "waybill observe orders.created --id billing --exec './bill.sh'\nwaybill observe orders.created --consumer-group mailers\nwaybill observe orders.created --ephemeral",
 	"call":      "waybill call text::upper hello",
-	"pub job":   "waybill pub job default text::upper '{\"text\": \"a\"}'\nwaybill enqueue turns harness::turn '{\"session_id\": \"s1\"}' --receipt r-1 --namespace app",
+	"pub job":   "waybill pub job default text::upper '{\"text\": \"a\"}'\nwaybill pub job turns harness::turn '{\"session_id\": \"s1\"}' --receipt r-1 --namespace app",
 
 	"observer match": "waybill observer match --filter urgent.json --document '{\"input\": {\"priority\": \"low\"}}' --explain",
 
@@ -157,19 +157,19 @@ var examples = map[string]string{
 	"cluster verify":        "waybill cluster verify",
 	"cluster remove":        "waybill cluster remove n3",
 
-	"mesh stats":          "waybill mesh stats\nwaybill stats --watch --interval 1s",
-	"mesh ready":          "waybill mesh ready\nwaybill ready --name n1 --wait 2m",
-	"mesh reconcile":      "waybill mesh reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
-	"message history":     "waybill message history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
+	"mesh stats":          "waybill mesh stats\nwaybill mesh stats --watch --interval 1s",
+	"mesh ready":          "waybill mesh ready\nwaybill mesh ready --node n1 --wait 2m",
+	"mesh reconcile":      "waybill mesh reconcile\nwaybill mesh reconcile --accept-loss --queue run-1/parse",
+	"message history":     "waybill message history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill message history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"mesh audit":          "waybill mesh audit\nwaybill mesh audit --actor alice --action dlq --since 24h\nwaybill mesh audit --limit 0 --json",
-	"mesh diagnose":       "waybill mesh diagnose\nwaybill diagnose --json",
+	"mesh diagnose":       "waybill mesh diagnose\nwaybill mesh diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
 	"broker drain":        "waybill broker drain orders",
 	"broker move":         "waybill broker move '/queue/orders-*/**' --to orders --dry-run\nwaybill broker move '**' --to builtin --rate 500",
 	"broker retire":       "waybill broker retire orders\nwaybill broker retire orders --force",
 	"broker capabilities": "waybill broker capabilities\nwaybill broker capabilities builtin --json",
 
-	"mesh bench": "waybill mesh bench\nwaybill bench --duration 10s --size 1024",
+	"mesh bench": "waybill mesh bench\nwaybill mesh bench --duration 10s --size 1024",
 }
 
 // details holds the long help of the commands that need more than their summary line.

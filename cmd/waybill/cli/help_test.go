@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/alecthomas/kong"
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
@@ -86,12 +89,44 @@ func TestWords_SplitsShellLine(t *testing.T) {
 	for line, want := range map[string][]string{
 		`waybill pub topic t '{"a": 1}'`:               {"pub", "topic", "t", `{"a": 1}`},
 		"echo hello | waybill pub queue e r -":         {"pub", "queue", "e", "r", "-"},
-		"source <(waybill --completion bash)":          {"completion", "bash"},
-		"waybill --completion fish > ~/waybill.fish":   {"completion", "fish"},
+		"source <(waybill --completion bash)":          {"--completion", "bash"},
+		"waybill --completion fish > ~/waybill.fish":   {"--completion", "fish"},
 		"waybill work e r --exec './do it' --count 1 ": {"work", "e", "r", "--exec", "./do it", "--count", "1"},
 	} {
 		if diff := cmp.Diff(want, words(line)); diff != "" {
 			t.Errorf("%s: %s", line, diff)
 		}
+	}
+}
+
+func TestCommands_StayFewAndConsistent(t *testing.T) {
+	root := mustParser(t).Model
+	if n := len(root.Children); n > 25 {
+		t.Errorf("got %d top-level commands, want at most 25", n)
+	}
+	isSwitch := map[string]bool{}
+	for _, command := range root.Leaves(true) {
+		for _, f := range command.Flags {
+			if strings.HasSuffix(f.Name, "-ms") || len(f.Aliases) > 0 {
+				t.Errorf("%s --%s: want a duration instead of milliseconds, and no alias", pathOf(command), f.Name)
+			}
+			if other, seen := isSwitch[f.Name]; seen && other != f.IsBool() {
+				t.Errorf("%s --%s: the flag takes a value in only some commands", pathOf(command), f.Name)
+			}
+			isSwitch[f.Name] = f.IsBool()
+		}
+	}
+}
+
+func TestOptionFlags_MatchQueueOptions(t *testing.T) {
+	names := func(options reflect.Type) (all []string) {
+		for f := range options.Fields() {
+			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+			all = append(all, strings.TrimSuffix(f.Name, "Ms")+" "+name)
+		}
+		return all
+	}
+	if diff := cmp.Diff(names(reflect.TypeFor[protocol.QueueOptions]()), names(reflect.TypeFor[optionFlags]())); diff != "" {
+		t.Errorf("optionFlags must have a flag for each option (-options +flags):\n%s", diff)
 	}
 }
