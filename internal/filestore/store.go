@@ -1,4 +1,4 @@
-// Package filestore verifies and reads the files of the embedded nats-server. No other package knows their format,
+// Package filestore verifies and repairs the files of the embedded nats-server. No other package knows their format,
 // which is private to the server and can change with any release.
 //
 // The server truncates a block at the first record that it cannot read, and accepts missing blocks. That is correct

@@ -64,7 +64,7 @@ func compareLedgers(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	check := ledger.HandoverCheck{Conn: o.Conn, Streams: map[string]string{}, Files: o.Local, AcceptLoss: o.AcceptLoss, Logger: o.Logger}
+	check := ledger.HandoverCheck{Conn: o.Conn, Streams: map[string]string{}, AcceptLoss: o.AcceptLoss, Logger: o.Logger}
 	for _, store := range record.Stores() {
 		for _, shard := range store.Shards {
 			if slices.Contains(existing, store.Name) {

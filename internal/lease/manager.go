@@ -17,7 +17,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -44,7 +43,6 @@ type Handle interface {
 
 // LocalServer is an unclustered NATS server in this process. *natsserver.Server implements it.
 type LocalServer interface {
-	jslog.Files
 	// Subscribers returns the number of subscriptions that match a subject.
 	Subscribers(subject string) int
 	// ProbeStore reports whether the server could store a message now. It writes nothing, and returns

@@ -61,10 +61,6 @@ var ErrIncomplete = errors.New("commits were purged while the stream was read, o
 // The zero value is ready to use. Memory use depends on the number of unfinished handovers, not on
 // the size of the streams.
 type Cut struct {
-	// scanFiles, if set, is a faster source of the first frames of a range, which Scan does not pass to
-	// visit. See jslog.ScanFiles.
-	scanFiles func(Range, func(jslog.Frame) bool)
-
 	ranges []Range
 	logs   map[string]*logSummary // by ledger
 	pairs  map[pairID]*pair
@@ -117,15 +113,6 @@ type step struct {
 func (c *Cut) Scan(r Range, read func(from uint64) ([]jslog.Message, error), visit func([]jslog.Message) error) error {
 	c.ranges = append(c.ranges, r)
 	from, seen := r.First, uint64(0)
-	if c.scanFiles != nil {
-		c.scanFiles(r, func(f jslog.Frame) bool {
-			if c.addFrame(&r, f.Seq, f.Data) != nil {
-				return false
-			}
-			from, seen = f.Seq+1, seen+1
-			return true
-		})
-	}
 	for from <= r.End {
 		frames, err := read(from)
 		if err != nil {

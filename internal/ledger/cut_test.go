@@ -203,7 +203,7 @@ func TestScanStreams_StartsOverAfterPurge(t *testing.T) {
 	cut, complete, err := scanStreams(readRanges, func(string, uint64) ([]jslog.Message, error) {
 		compact()
 		return slices.Clone(m.streams["a"]), nil
-	}, nil, true)
+	}, true)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -46,8 +45,6 @@ type Options struct {
 	// Throttle, if set, paces messages transferred from other ledgers so that they do not fill the
 	// storage faster than compaction frees it. See lease.Manager.Throttle.
 	Throttle *Throttle
-	// Files, if set, lets Open read the log from the disk instead of requesting it from NATS.
-	Files jslog.Files
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
 	AcceptLoss bool

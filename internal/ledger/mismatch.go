@@ -80,8 +80,6 @@ type HandoverCheck struct {
 	Conn *nats.Conn
 	// Streams maps each ledger of the mesh to its stream. It omits ledgers whose stream does not exist.
 	Streams map[string]string
-	// Files, if set, lets Run read the streams from the disk instead of requesting them from NATS.
-	Files jslog.Files
 	// AcceptLoss makes the ledgers agree instead of returning an error. Messages that are in neither
 	// ledger stay lost, and those in both are delivered twice.
 	AcceptLoss bool
@@ -107,10 +105,6 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 		return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]jslog.Message, error) {
 			return jslog.ReadFrames(ctx, h.Conn, stream, from, checkReadBytes)
 		})
-	}, func(r Range, f func(jslog.Frame) bool) {
-		if !h.AcceptLoss { // the server decides which frames are lost
-			jslog.ScanFiles(ctx, h.Conn, h.Files, r.Stream, r.First, r.End, f)
-		}
 	}, h.AcceptLoss)
 	if err != nil {
 		return err
@@ -135,12 +129,11 @@ func (h HandoverCheck) Run(ctx context.Context) error {
 // true, it starts over when a running instance has purged frames in the meantime. Without those frames,
 // an unfinished handover can look finished, and its repair would make the receiver drop the message.
 func scanStreams(
-	readRanges func() ([]Range, error), read func(stream string, from uint64) ([]jslog.Message, error),
-	scanFiles func(Range, func(jslog.Frame) bool), repeat bool,
+	readRanges func() ([]Range, error), read func(stream string, from uint64) ([]jslog.Message, error), repeat bool,
 ) (*Cut, bool, error) {
 	ranges, err := readRanges()
 	for err == nil {
-		cut, complete := &Cut{scanFiles: scanFiles}, true
+		cut, complete := &Cut{}, true
 		for _, r := range ranges {
 			err := cut.Scan(r, func(from uint64) ([]jslog.Message, error) { return read(r.Stream, from) }, func([]jslog.Message) error { return nil })
 			if errors.Is(err, ErrIncomplete) {

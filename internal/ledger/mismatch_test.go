@@ -97,3 +97,29 @@ func TestRenewSecret_KeepsMessages(t *testing.T) {
 		t.Errorf("got %d messages and the same secret: %t; want 2 messages and a new secret", messages, secret == old)
 	}
 }
+
+func TestHandoverCheck_ReportsMissingReceiver(t *testing.T) {
+	source := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, source)
+	jslogtest.MakeStream(t, nc)
+	transferOne(t, source)
+	frames, err := jslog.ReadFrames(t.Context(), source, jslogtest.StreamName, 1, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range frames {
+		if m.Subject != "wb.log.test.test-00" { // only the sender is restored
+			continue
+		}
+		if _, err := nc.Request(m.Subject, m.Data, testTimeout); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err = ledger.HandoverCheck{
+		Conn: nc, Streams: map[string]string{"test-00": jslogtest.StreamName}, Logger: slog.New(slog.DiscardHandler),
+	}.Run(t.Context())
+	if got, ok := errors.AsType[*ledger.CorruptionError](err); !ok || got.Ledger != "test-01" {
+		t.Errorf("got %v, want a CorruptionError for test-01", err)
+	}
+}

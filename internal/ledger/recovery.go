@@ -31,8 +31,6 @@ type recovery struct {
 	log        *slog.Logger
 	acceptLoss bool       // skip unreadable records
 	classifier Classifier // may be nil
-	// readFiles, if set, is a faster source of the first frames of a range. See jslog.Log.ReadFiles.
-	readFiles func(from, to uint64, f func(jslog.Frame) bool)
 
 	mark        []byte // unique value that identifies this recovery's epoch record
 	state       *state
@@ -100,27 +98,10 @@ func (t *recovery) replay(ctx context.Context) error {
 		return t.replayWithoutNewest(ctx, newest.Seq, err)
 	}
 	t.nextOrdinal = h.lowWatermark
-	from := t.replayFiles(max(1, h.lowWatermarkSeq), newest.Seq)
-	if err := t.readTo(ctx, from, newest.Seq); err != nil {
+	if err := t.readTo(ctx, max(1, h.lowWatermarkSeq), newest.Seq); err != nil {
 		return err
 	}
 	return t.checkTail(ctx, newest.Seq)
-}
-
-// replayFiles applies the frames that readFiles provides, and returns the sequence at which the replay
-// must continue. It stops before an invalid frame, so that only the server's replies cause errors.
-func (t *recovery) replayFiles(from, to uint64) uint64 {
-	if t.readFiles == nil {
-		return from
-	}
-	t.readFiles(from, to, func(s jslog.Frame) bool {
-		if t.applyFrame(s) != nil {
-			return false
-		}
-		from = s.Seq + 1
-		return true
-	})
-	return from
 }
 
 // replayWithoutNewest handles an unreadable newest frame. If loss is accepted, it replays from the

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -55,9 +54,6 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
 	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss}
-	if !o.AcceptLoss { // the server decides which frames are lost
-		t.readFiles = func(from, to uint64, f func(jslog.Frame) bool) { r.store.ReadFiles(ctx, o.Files, from, to, f) }
-	}
 	t.classifier, _ = owner.(Classifier)
 	if err := r.store.watchElections(); err != nil {
 		return nil, err

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"time"
 
@@ -131,9 +130,4 @@ func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) 
 		}
 	}
 	return replicas, state
-}
-
-// ReadFiles reads a stream's messages from its files; see filestore.Store.ReadFiles.
-func (s *Server) ReadFiles(stream, subject string, first, last uint64) iter.Seq2[uint64, []byte] {
-	return s.files.ReadFiles(stream, subject, first, last)
 }

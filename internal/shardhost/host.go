@@ -256,7 +256,7 @@ func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 		AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Local: h.o.Local, Memory: h.o.InMemory, Gate: h.gate, Logger: h.o.Logger,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
-				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance, Files: h.o.Local,
+				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
 				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {

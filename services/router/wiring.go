@@ -77,7 +77,7 @@ func (s *Service) wire(context.Context) error {
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{
-		Conn: s.ledgerConn, Owner: o.Instance, Files: o.Local,
+		Conn: s.ledgerConn, Owner: o.Instance,
 		BodyCache: ledger.NewBodyCache(o.BodyCacheBytes), Reporter: h.loads, AcceptLoss: o.AcceptLoss, Gate: s.gate, Logger: s.log,
 	}
 	s.lifecycle.Add("brokers", env.Brokers.Close)
