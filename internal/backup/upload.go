@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
@@ -88,10 +89,7 @@ func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConf
 	// Without concurrency, the compressor has no goroutines and need not be closed after a failure.
 	u.compressor = s2.NewWriter(u.send, s2.WriterConcurrency(1), s2.WriterBlockSize(uploadBlockSize))
 	u.archive = archive.NewWriter(u.compressor)
-	if err := u.writeEntry(&archive.Header{Name: "state.json"}, nil, stateEntry); err != nil {
-		return u, err
-	}
-	return u, nil
+	return u, u.writeEntry(&archive.Header{Name: "state.json"}, nil, stateEntry)
 }
 
 // restoreRequest sends a request of the restore API. It returns the subject for the snapshot's chunks,
@@ -104,13 +102,10 @@ func restoreRequest(ctx context.Context, nc *nats.Conn, subject string, body []b
 		return "", err
 	}
 	var reply struct {
-		Error   *jetstream.APIError `json:"error"`
-		Subject string              `json:"deliver_subject"`
+		Subject string `json:"deliver_subject"`
 	}
-	if err := json.Unmarshal(m.Data, &reply); err != nil || reply.Error == nil {
-		return reply.Subject, err
-	}
-	return "", reply.Error
+	err = jswait.DecodeReply(m.Data, &reply)
+	return reply.Subject, err
 }
 
 // add uploads the messages of a batch, up to the stream's last sequence.

@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -67,7 +68,7 @@ func (i *Inspector) layout(ctx context.Context) *layout.Record {
 }
 
 func unstartedServices(r *layout.Record) []string {
-	return slices.DeleteFunc([]string{routerService, "retry", "dlq"}, r.HasStarted)
+	return slices.DeleteFunc(layout.ShardedServices(), r.HasStarted)
 }
 
 // observation holds the replies from which a status is derived.
@@ -205,17 +206,11 @@ func callJetStream(ctx context.Context, nc *nats.Conn, operation string, request
 		}
 	}
 	msg, err := nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+operation, body)
+	if err == nil {
+		err = jswait.DecodeReply(msg.Data, reply)
+	}
 	if err != nil {
 		return fmt.Errorf("JetStream request %s: %w", operation, err)
-	}
-	var result struct {
-		Error *jetstream.APIError `json:"error"`
-	}
-	if err := cmp.Or(json.Unmarshal(msg.Data, &result), json.Unmarshal(msg.Data, reply)); err != nil {
-		return fmt.Errorf("malformed response to JetStream request %s: %w", operation, err)
-	}
-	if result.Error != nil {
-		return fmt.Errorf("JetStream request %s: %w", operation, result.Error)
 	}
 	return nil
 }

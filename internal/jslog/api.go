@@ -13,27 +13,18 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
-type apiError struct {
-	Code        int    `json:"code"`
-	ErrCode     int    `json:"err_code"`
-	Description string `json:"description"`
+// apiError is a JetStream API error with a shorter text.
+type apiError struct{ cause *jetstream.APIError }
+
+func (e apiError) Error() string {
+	return fmt.Sprintf("JetStream: %s (%d)", e.cause.Description, e.cause.ErrorCode)
 }
 
-func (e *apiError) Error() string { return fmt.Sprintf("JetStream: %s (%d)", e.Description, e.ErrCode) }
+func (e apiError) Unwrap() error { return e.cause }
 
 // IsStorageFull reports whether a write failed because the server, disk, account or stream is full.
 func IsStorageFull(err error) bool {
-	code := 0
-	if refused, ok := errors.AsType[*apiError](err); ok {
-		code = refused.ErrCode
-	} else if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
-		code = int(refused.ErrorCode)
-	}
-	switch code {
-	case errCodeNoResources, errCodeNoStorage, errCodeNotStored, errCodeAccountFull:
-		return true
-	}
-	return false
+	return jswait.HasCode(err, errCodeNoResources, errCodeNoStorage, errCodeNotStored, errCodeAccountFull)
 }
 
 // StreamState is the subset of JetStream's stream state that Waybill uses.
@@ -64,64 +55,46 @@ func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, a
 	if err != nil {
 		return err
 	}
-	reply, err := jswait.RequestLeader(ctx, conn, verb, data)
-	if err != nil {
-		return err
+	err = jswait.CallLeader(ctx, conn, verb, data, answer)
+	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
+		return apiError{refused}
 	}
-	var failed struct {
-		Error *apiError `json:"error"`
-	}
-	if err := json.Unmarshal(reply, &failed); err != nil {
-		return err
-	}
-	if failed.Error != nil {
-		return failed.Error
-	}
-	return json.Unmarshal(reply, answer)
+	return err
 }
 
 // NewestOf requests a subject's newest frame from the stream's leader. The sequence is 0 if there
 // is no frame.
 func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Frame, error) {
-	return getFrame(ctx, conn, stream, map[string]any{"last_by_subj": subject})
+	m, err := getMessage(ctx, conn, stream, map[string]any{"last_by_subj": subject})
+	return Frame{m.Seq, m.Data}, err
 }
 
-// getFrame requests the frame that selector describes from the stream's leader. The sequence is 0 if
-// there is no such frame.
-func getFrame(ctx context.Context, conn *nats.Conn, stream string, selector map[string]any) (Frame, error) {
+// getMessage requests the message that selector describes from the stream's leader. The sequence is 0 if
+// there is no such message.
+func getMessage(ctx context.Context, conn *nats.Conn, stream string, selector map[string]any) (Message, error) {
 	var got struct {
-		Message struct {
-			Seq  uint64 `json:"seq"`
-			Data []byte `json:"data"`
-		} `json:"message"`
+		Message Message `json:"message"`
 	}
-	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, selector, &got)
-	refused, ok := errors.AsType[*apiError](err)
-	switch {
-	case ok && refused.ErrCode == errCodeNotFound:
-		return Frame{}, nil
+	switch err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, selector, &got); {
+	case jswait.HasCode(err, jetstream.JSErrCodeMessageNotFound):
+		return Message{}, nil
 	case err != nil:
-		return Frame{}, err
+		return Message{}, err
 	case got.Message.Seq == 0:
-		return Frame{}, errors.New("ledger: JetStream reply has no message")
+		return Message{}, errors.New("ledger: JetStream reply has no message")
 	}
-	return Frame{got.Message.Seq, got.Message.Data}, nil
+	return got.Message, nil
 }
 
 // OldestStored returns the stream sequence of the oldest frame in the named ledger, which is one
 // log within the stream. It returns 0 if there is no frame or no stream.
 func OldestStored(ctx context.Context, conn *nats.Conn, stream, name string) (uint64, error) {
-	var got struct {
-		Message struct {
-			Seq uint64 `json:"seq"`
-		} `json:"message"`
-	}
-	service := shardmap.ServiceOf(name)
-	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, map[string]any{"seq": 1, "next_by_subj": shardmap.Subject(service, name)}, &got)
-	if e, ok := errors.AsType[*apiError](err); ok && (e.ErrCode == errCodeNotFound || e.ErrCode == int(jetstream.JSErrCodeStreamNotFound)) {
+	subject := shardmap.Subject(shardmap.ServiceOf(name), name)
+	m, err := getMessage(ctx, conn, stream, map[string]any{"seq": 1, "next_by_subj": subject})
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return 0, nil
 	}
-	return got.Message.Seq, err
+	return m.Seq, err
 }
 
 // Purge removes the frames below the sequence seq from a stream.

@@ -17,9 +17,11 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -28,9 +30,8 @@ const (
 	headerSequence = "Nats-Sequence"
 	headerStatus   = "Status"
 
-	errCodeFenced   = 10071 // wrong last sequence; the description includes the actual one
-	errCodeBusy     = 10164 // an earlier write to the subject is still in progress
-	errCodeNotFound = 10037 // message not found
+	errCodeFenced = 10071 // wrong last sequence; the description includes the actual one
+	errCodeBusy   = 10164 // an earlier write to the subject is still in progress
 
 	errCodeNoResources = 10023 // the server has reached a resource limit
 	errCodeNoStorage   = 10047 // the server's storage is full
@@ -165,20 +166,20 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		return 0, errNoResponders
 	}
 	var ack struct {
-		Seq   uint64    `json:"seq"`
-		Error *apiError `json:"error"`
+		Seq   uint64              `json:"seq"`
+		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &ack); err != nil {
 		return 0, fmt.Errorf("malformed commit acknowledgment: %w", err)
 	}
 	if ack.Error != nil {
-		if ack.Error.ErrCode == errCodeFenced {
+		if ack.Error.ErrorCode == errCodeFenced {
 			return 0, parseFencedError(ack.Error)
 		}
-		if ack.Error.ErrCode == errCodeBusy {
+		if ack.Error.ErrorCode == errCodeBusy {
 			return 0, ErrBusy
 		}
-		return 0, ack.Error
+		return 0, apiError{ack.Error}
 	}
 	if ack.Seq == 0 {
 		return 0, errors.New("JetStream's commit acknowledgment has no sequence number")
@@ -187,7 +188,7 @@ func parseAck(m *nats.Msg) (uint64, error) {
 }
 
 // parseFencedError extracts the sequence from a description such as "wrong last sequence: 42".
-func parseFencedError(e *apiError) error {
+func parseFencedError(e *jetstream.APIError) error {
 	_, number, _ := strings.Cut(e.Description, ": ")
 	last, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
@@ -249,20 +250,16 @@ func (s *Log) Newest(ctx context.Context) (Frame, error) {
 // sequence before the stream's first one, because a purge never removes a ledger's newest
 // frame.
 func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
-	wait := s.NewBackoff()
-	for {
-		info, err := StreamInfo(ctx, s.conn, s.stream, s.subject)
-		if err == nil {
-			gone := slices.DeleteFunc(info.Deleted, func(seq uint64) bool { return seq <= after })
-			if after == 0 && info.First > 1 {
-				gone = slices.Insert(gone, 0, info.First-1)
-			}
-			return gone, nil
-		}
-		if err := s.Sleep(ctx, wait.NextBackOff()); err != nil {
-			return nil, err
-		}
+	request := func() (StreamState, error) { return StreamInfo(ctx, s.conn, s.stream, s.subject) }
+	info, err := backoff.Retry(ctx, request, backoff.WithBackOff(s.NewBackoff()), backoff.WithMaxElapsedTime(0))
+	if err != nil {
+		return nil, err
 	}
+	gone := slices.DeleteFunc(info.Deleted, func(seq uint64) bool { return seq <= after })
+	if after == 0 && info.First > 1 {
+		gone = slices.Insert(gone, 0, info.First-1)
+	}
+	return gone, nil
 }
 
 // Read calls f with up to n of the ledger's frames in order, starting at sequence from, until f
@@ -293,11 +290,11 @@ func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) 
 
 // readFromLeader is like readSome but requests a single frame from the stream's leader.
 func (s *Log) readFromLeader(ctx context.Context, from uint64, f func(Frame) bool) (took int, last uint64, err error) {
-	frame, err := getFrame(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+	frame, err := getMessage(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
 	switch {
 	case err != nil || frame.Seq == 0:
 		return 0, 0, err
-	case !f(frame):
+	case !f(Frame{frame.Seq, frame.Data}):
 		return 1, 0, nil
 	default:
 		return 1, frame.Seq, nil
@@ -313,36 +310,49 @@ func (s *Log) readSome(ctx context.Context, from uint64, n int, f func(Frame) bo
 	case <-ctx.Done():
 		return 0, 0, context.Cause(ctx)
 	}
+	err = s.readDirect(ctx, from, n, readBytes, func(seq uint64, m *nats.Msg) (bool, error) {
+		took, last = took+1, 0
+		more := f(Frame{seq, m.Data})
+		if more {
+			last = seq
+		}
+		return more, nil
+	})
+	return took, last, err
+}
+
+// readDirect requests up to n frames or about maxBytes from any replica, starting at the sequence from.
+// It calls f with each one until f returns false or an error.
+func (s *Log) readDirect(ctx context.Context, from uint64, n, maxBytes int, f func(seq uint64, m *nats.Msg) (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	sub, err := s.conn.SubscribeSync(s.conn.NewInbox())
 	if err != nil {
-		return 0, 0, err
+		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
 	_ = sub.SetPendingLimits(-1, -1)
-	request := fmt.Sprintf(`{"seq":%d,"batch":%d,"max_bytes":%d,"next_by_subj":%q}`, from, n, readBytes, s.subject)
+	request := fmt.Sprintf(`{"seq":%d,"batch":%d,"max_bytes":%d,"next_by_subj":%q}`, from, n, maxBytes, s.subject)
 	if err := s.conn.PublishRequest("$JS.API.DIRECT.GET."+s.stream, sub.Subject, []byte(request)); err != nil {
-		return 0, 0, err
+		return err
 	}
 	for {
 		m, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
-			return took, last, err
+			return err
 		}
 		switch status := m.Header.Get(headerStatus); {
 		case status == "204" || status == "404":
-			return took, last, nil
+			return nil
 		case status != "":
-			return took, last, fmt.Errorf("failed to read the log: %s %s", status, m.Header.Get("Description"))
+			return fmt.Errorf("failed to read the log: %s %s", status, m.Header.Get("Description"))
 		}
 		seq, err := strconv.ParseUint(m.Header.Get(headerSequence), 10, 64)
 		if err != nil {
-			return took, last, err
+			return err
 		}
-		took, last = took+1, seq
-		if !f(Frame{seq, m.Data}) {
-			return took, 0, nil
+		if more, err := f(seq, m); !more || err != nil {
+			return err
 		}
 	}
 }
@@ -355,14 +365,10 @@ func (*Log) NewBackoff() backoff.BackOff {
 
 // Sleep waits for d. If ctx ends first, it returns the cause.
 func (*Log) Sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
+	if !mesh.Sleep(ctx, d) {
 		return context.Cause(ctx)
-	case <-t.C:
-		return nil
 	}
+	return nil
 }
 
 // MaxFrame returns the maximum frame size in bytes.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -14,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -169,11 +169,10 @@ func serverLimit(ctx context.Context, nc *nats.Conn) (int64, error) {
 		size := math.Sqrt(fits * tooLarge)
 		update["max_bytes"] = int64(size)
 		err := jetStreamRequest(ctx, nc, "STREAM.UPDATE."+stream, update, &struct{}{})
-		refused, ok := errors.AsType[*apiError](err)
 		switch {
-		case ok && refused.ErrCode == errCodeSubjectOverlap:
+		case jswait.HasCode(err, errCodeSubjectOverlap):
 			fits = size
-		case ok && (refused.ErrCode == errCodeNoStorage || refused.ErrCode == errCodeStreamTooLarge):
+		case jswait.HasCode(err, errCodeNoStorage, errCodeStreamTooLarge):
 			tooLarge = size
 		default:
 			return unlimitedStorage, err

@@ -36,7 +36,9 @@ func Ensure[T any](ctx context.Context, log *slog.Logger, open func(ctx context.
 	nextLog := start.Add(ensureQuietPeriod)
 	for {
 		timeout := min(max(time.Since(start)/5, minAttemptTimeout), maxAttemptTimeout)
-		resource, err := ensureOnce(ctx, timeout, open)
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		resource, err := open(attempt)
+		cancel()
 		if err == nil || !isTransient(err) {
 			return resource, err
 		}
@@ -52,29 +54,18 @@ func Ensure[T any](ctx context.Context, log *slog.Logger, open func(ctx context.
 	}
 }
 
-func ensureOnce[T any](ctx context.Context, timeout time.Duration, open func(ctx context.Context) (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return open(ctx)
-}
-
 // isTransient reports whether a JetStream request may succeed later because NATS is starting,
 // electing a leader or short of servers. That includes a missing stream, because a new stream is not
 // immediately visible on every server.
 func isTransient(err error) bool {
-	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
-		switch refused.ErrorCode {
-		case 10004, // the cluster returned incomplete results
-			10005, // too few servers for the replicas
-			10008, // the cluster is temporarily unavailable
-			10009, // the server is not the leader
-			10118, // the stream is offline
-			10202: // a change of the cluster's members is in progress
-			return true
-		default: // other codes are classified like any error
-		}
-	}
-	return slices.ContainsFunc([]error{
+	return HasCode(err,
+		10004, // the cluster returned incomplete results
+		10005, // too few servers for the replicas
+		10008, // the cluster is temporarily unavailable
+		10009, // the server is not the leader
+		10118, // the stream is offline
+		10202, // a change of the cluster's members is in progress
+	) || slices.ContainsFunc([]error{
 		context.DeadlineExceeded, nats.ErrTimeout, nats.ErrNoResponders,
 		nats.ErrConnectionReconnecting, nats.ErrReconnectBufExceeded, nats.ErrDisconnected,
 		jetstream.ErrNoStreamResponse, jetstream.ErrStreamNotFound, jetstream.ErrBucketNotFound,

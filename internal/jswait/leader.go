@@ -114,22 +114,11 @@ func isFromLeader(body []byte) bool {
 func LeaderInfo(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	var reply struct {
-		jetstream.StreamInfo
-
-		Error *jetstream.APIError `json:"error"`
-	}
-	body, err := RequestLeader(ctx, js.Conn(), "STREAM.INFO."+name, nil)
-	if err == nil {
-		err = json.Unmarshal(body, &reply)
-	}
-	if reply.Error != nil {
-		err = reply.Error
-	}
-	if err != nil {
+	var info jetstream.StreamInfo
+	if err := CallLeader(ctx, js.Conn(), "STREAM.INFO."+name, nil, &info); err != nil {
 		return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
 	}
-	return &reply.StreamInfo, nil
+	return &info, nil
 }
 
 func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -174,8 +163,16 @@ type kvRead func(context.Context) (jetstream.KeyValueEntry, error)
 // calls fromReplica after delay and then once per replicaResendInterval, because each
 // request goes to a random replica, which may be the one that has failed.
 func hedge(ctx context.Context, delay time.Duration, fromLeader, fromReplica kvRead) (jetstream.KeyValueEntry, error) {
+	isAnswer := func(err error) bool { return errors.Is(err, jetstream.ErrKeyNotFound) }
+	return Hedge(ctx, delay, replicaResendInterval, fromLeader, fromReplica, isAnswer)
+}
+
+// Hedge calls primary and returns its result, unless backup has one earlier. It calls backup concurrently,
+// after delay and then once per interval. An error of backup counts only if isFinal reports true for it.
+// Hedge cancels the remaining calls and waits for them.
+func Hedge[R any](ctx context.Context, delay, interval time.Duration, primary, backup func(context.Context) (R, error), isFinal func(error) bool) (R, error) {
 	type result struct {
-		entry jetstream.KeyValueEntry
+		value R
 		err   error
 	}
 	first := make(chan result, 1)
@@ -183,23 +180,23 @@ func hedge(ctx context.Context, delay time.Duration, fromLeader, fromReplica kvR
 	defer reads.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	start := func(read kvRead, final bool) {
+	start := func(read func(context.Context) (R, error), isPrimary bool) {
 		reads.Go(func() {
-			if entry, err := read(ctx); final || err == nil || errors.Is(err, jetstream.ErrKeyNotFound) {
+			if value, err := read(ctx); isPrimary || err == nil || isFinal(err) {
 				select {
-				case first <- result{entry, err}:
+				case first <- result{value, err}:
 				default:
 				}
 			}
 		})
 	}
-	start(fromLeader, true)
-	for wait := delay; ; wait = replicaResendInterval {
+	start(primary, true)
+	for wait := delay; ; wait = interval {
 		select {
 		case r := <-first:
-			return r.entry, r.err
+			return r.value, r.err
 		case <-time.After(wait):
-			start(fromReplica, false)
+			start(backup, false)
 		}
 	}
 }
@@ -219,17 +216,12 @@ func AllowStale(ctx context.Context) context.Context {
 func GetFromLeader(ctx context.Context, nc *nats.Conn, bucket, key string) (jetstream.KeyValueEntry, error) {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	body, err := RequestLeader(ctx, nc, "STREAM.MSG.GET.KV_"+bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, bucket, key))
-	if err != nil {
-		return nil, err
-	}
 	entry := &storedEntry{bucket: bucket, key: key}
-	switch err := json.Unmarshal(body, entry); {
-	case err != nil:
-		return nil, fmt.Errorf("malformed reply from JetStream: %w", err)
-	case entry.Error != nil && entry.Error.ErrorCode != jetstream.JSErrCodeMessageNotFound:
-		return nil, entry.Error
-	case entry.Error != nil, bytes.Contains(entry.Message.Header, []byte("KV-Operation:")): // a delete or purge marker
+	err := CallLeader(ctx, nc, "STREAM.MSG.GET.KV_"+bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, bucket, key), entry)
+	switch {
+	case err != nil && !HasCode(err, jetstream.JSErrCodeMessageNotFound):
+		return nil, err
+	case err != nil, bytes.Contains(entry.Message.Header, []byte("KV-Operation:")): // a delete or purge marker
 		return nil, jetstream.ErrKeyNotFound
 	default:
 		return entry, nil
@@ -238,7 +230,6 @@ func GetFromLeader(ctx context.Context, nc *nats.Conn, bucket, key string) (jets
 
 // storedEntry is the reply to STREAM.MSG.GET, as a jetstream.KeyValueEntry.
 type storedEntry struct {
-	Error   *jetstream.APIError `json:"error"`
 	Message struct {
 		Seq    uint64    `json:"seq"`
 		Header []byte    `json:"hdrs"`

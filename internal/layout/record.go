@@ -147,7 +147,7 @@ func Write(ctx context.Context, js jetstream.JetStream, r *Record) error {
 		return err
 	}
 	ack, err := js.Publish(ctx, "$KV."+MeshBucket+"."+recordKey, data, jetstream.WithExpectLastSequencePerSubject(r.Revision))
-	if hasCode(err, errCodeWrongSequence, errCodeWriteInProgress) {
+	if jswait.HasCode(err, errCodeWrongSequence, errCodeWriteInProgress) {
 		return errChanged
 	}
 	if err != nil {

@@ -3,7 +3,6 @@ package layout
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -196,7 +196,7 @@ func (s *Store) Create(ctx context.Context, js jetstream.JetStream) (stream jets
 // the account requires max_bytes.
 func (s *Store) CreateWith(ctx context.Context, js jetstream.JetStream, create func(jetstream.StreamConfig) error) error {
 	config := s.Config
-	if err := create(config); !hasCode(err, errCodeMaxBytesRequired) {
+	if err := create(config); !jswait.HasCode(err, errCodeMaxBytesRequired) {
 		return err
 	}
 	account, err := js.AccountInfo(ctx)
@@ -250,10 +250,4 @@ func (s *Store) check(actual *jetstream.StreamConfig) error {
 		}
 	}
 	return nil
-}
-
-// hasCode reports whether err is a JetStream error with one of the codes.
-func hasCode(err error, codes ...jetstream.ErrorCode) bool {
-	refused, ok := errors.AsType[*jetstream.APIError](err)
-	return ok && slices.Contains(codes, refused.ErrorCode)
 }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -105,29 +105,7 @@ func (f *ServerInfo) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 // One request is not enough when services start together. NATS 2.15 subscribes to JetStream's replies
 // while it routes its first API request, and drops a reply to another client that is sent meanwhile.
 func accountInfo(ctx context.Context, js jetstream.JetStream) (*jetstream.AccountInfo, error) {
-	type result struct {
-		account *jetstream.AccountInfo
-		err     error
-	}
-	first := make(chan result, 1)
-	var requests sync.WaitGroup
-	defer requests.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	for {
-		requests.Go(func() {
-			account, err := js.AccountInfo(ctx)
-			select {
-			case first <- result{account, err}:
-			default:
-			}
-		})
-		select {
-		case r := <-first:
-			return r.account, r.err
-		case <-time.After(probeResendInterval):
-		}
-	}
+	return jswait.Hedge(ctx, probeResendInterval, probeResendInterval, js.AccountInfo, js.AccountInfo, func(error) bool { return true })
 }
 
 func (f *ServerInfo) missingFeature(what, remedy string) error {

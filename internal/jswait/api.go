@@ -1,0 +1,43 @@
+package jswait
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// CallLeader is like RequestLeader, but decodes the reply with DecodeReply.
+func CallLeader(ctx context.Context, nc *nats.Conn, verb string, request []byte, reply any) error {
+	body, err := RequestLeader(ctx, nc, verb, request)
+	if err != nil {
+		return err
+	}
+	return DecodeReply(body, reply)
+}
+
+// DecodeReply decodes the body of a JetStream API reply into reply, or returns the *jetstream.APIError
+// that the body carries.
+func DecodeReply(body []byte, reply any) error {
+	var status struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := cmp.Or(json.Unmarshal(body, &status), json.Unmarshal(body, reply)); err != nil {
+		return fmt.Errorf("malformed reply from JetStream: %w", err)
+	}
+	if status.Error != nil {
+		return status.Error
+	}
+	return nil
+}
+
+// HasCode reports whether err is a JetStream API error with one of the codes.
+func HasCode(err error, codes ...jetstream.ErrorCode) bool {
+	refused, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && slices.Contains(codes, refused.ErrorCode)
+}
