@@ -37,12 +37,12 @@ func LoadNode(certFile, keyFile, caFile string, log *slog.Logger) (*tls.Config, 
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to load the cluster's CA file %s: %v", caFile, err)
 	}
-	if err := verifyNode(r.certificate(), authorities); err != nil {
+	if err := verifyNode(r.Certificate(), authorities); err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "other nodes would reject the certificate %s: %v; issue one with `waybill init --renew-certificate`", certFile, err)
 	}
 	config := r.ServerConfig()
 	config.MinVersion = tls.VersionTLS13
-	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return r.certificate(), nil }
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return r.Certificate(), nil }
 	config.RootCAs, config.ServerName = authorities, NodeName
 	config.ClientCAs, config.ClientAuth = authorities, tls.RequireAndVerifyClientCert
 	config.VerifyConnection = func(state tls.ConnectionState) error { return checkNodeName(state.PeerCertificates[0]) }

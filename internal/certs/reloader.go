@@ -53,20 +53,16 @@ func Load(certFile, keyFile string, log *slog.Logger) (*Reloader, error) {
 func (r *Reloader) ServerConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return r.certificate(), nil },
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return r.Certificate(), nil },
 	}
 }
 
-// Certificate returns the certificate for a client's handshake. It reloads the files as ServerConfig
-// does. The result must not be modified.
-func (r *Reloader) Certificate() *tls.Certificate { return r.certificate() }
-
 // Leaf returns the certificate that the next handshake would use. It must not be modified.
-func (r *Reloader) Leaf() *x509.Certificate { return r.certificate().Leaf }
+func (r *Reloader) Leaf() *x509.Certificate { return r.Certificate().Leaf }
 
-// certificate reloads the files if their contents have changed, and returns the last valid
-// certificate. Reading them costs little compared with a handshake.
-func (r *Reloader) certificate() *tls.Certificate {
+// Certificate reloads the files if their contents have changed, and returns the last valid
+// certificate, which must not be modified. Reading them costs little compared with a handshake.
+func (r *Reloader) Certificate() *tls.Certificate {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	contents, err := ReadPair(r.certFile, r.keyFile)

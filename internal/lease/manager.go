@@ -120,9 +120,7 @@ type Manager struct {
 // NewManager returns a Manager that is idle until Start.
 func NewManager(o Options) *Manager {
 	o.Lease = cmp.Or(o.Lease, DefaultTTL)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.Logger = o.Logger.With("service", o.Service)
 	peers := newPeerView(o.Instance, o.Lease)
 	return &Manager{

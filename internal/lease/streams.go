@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -12,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/jswait"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
@@ -88,17 +91,10 @@ func (set *streamSet) expect(tails map[string]uint64) {
 
 // pollAll polls every stream concurrently and returns one of the errors. It must not be called
 // while run is running.
-func (set *streamSet) pollAll(ctx context.Context) (err error) {
-	results := make(chan error, len(set.streams))
-	for _, s := range set.streams {
-		go func() {
-			_, err := set.poll(ctx, s)
-			results <- err
-		}()
-	}
-	for range set.streams {
-		err = cmp.Or(err, <-results)
-	}
+func (set *streamSet) pollAll(ctx context.Context) error {
+	_, err := mesh.FanOut(slices.Collect(maps.Values(set.streams)), func(s *stream) (jetstream.StreamState, error) {
+		return set.poll(ctx, s)
+	})
 	return err
 }
 

@@ -3,6 +3,8 @@ package ledger
 import (
 	"maps"
 	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // A message enters a ledger by a publish or a handover (a transfer from another ledger). It leaves
@@ -17,8 +19,8 @@ type Audit struct {
 	Seq          uint64 // sequence of the newest frame
 	LowWatermark uint64 // sequence of the oldest frame that is still needed
 	Queues       []QueueAudit
-	Sending      []Handovers // per destination, the handovers that are not yet done
-	Receiving    []Handovers // per sender, the handovers received
+	Sending      []protocol.AuditHandovers // per destination, the handovers that are not yet done
+	Receiving    []protocol.AuditHandovers // per sender, the handovers received
 }
 
 // QueueAudit holds the audit results of one queue.
@@ -32,20 +34,6 @@ type QueueAudit struct {
 	// field.
 	OnBroker bool
 }
-
-// Handovers describes the handovers exchanged with one other ledger. Handovers are numbered
-// consecutively per pair of ledgers.
-type Handovers struct {
-	Ledger string
-	// Below and Spans describe sets of handover numbers. For a receiver, Below is the lowest number
-	// not yet received, and Spans lists the numbers received above Below. For a sender, Below is
-	// the next number to assign, and Spans lists the lower numbers whose handover is unfinished.
-	Below uint64
-	Spans []Span
-}
-
-// Span is an inclusive range of handover numbers.
-type Span struct{ First, Last uint64 }
 
 // Audit scans all entries and returns a snapshot of the ledger.
 func (l *Ledger) Audit() Audit {
@@ -65,24 +53,24 @@ func (l *Ledger) Audit() Audit {
 		}
 	}
 	for dest, t := range l.senders {
-		a.Sending = append(a.Sending, Handovers{Ledger: dest, Below: t.last + 1, Spans: mergeSpans(outstanding[dest])})
+		a.Sending = append(a.Sending, protocol.AuditHandovers{Ledger: dest, Below: t.last + 1, Spans: mergeSpans(outstanding[dest])})
 	}
 	for sender, w := range l.receivers {
-		a.Receiving = append(a.Receiving, Handovers{Ledger: sender, Below: w.low, Spans: mergeSpans(slices.Collect(maps.Keys(w.seen)))})
+		a.Receiving = append(a.Receiving, protocol.AuditHandovers{Ledger: sender, Below: w.low, Spans: mergeSpans(slices.Collect(maps.Keys(w.seen)))})
 	}
 	return a
 }
 
 // mergeSpans sorts numbers and merges consecutive ones into spans.
-func mergeSpans(numbers []uint64) []Span {
+func mergeSpans(numbers []uint64) []protocol.AuditSpan {
 	slices.Sort(numbers)
-	var all []Span
+	var all []protocol.AuditSpan
 	for _, n := range numbers {
 		if k := len(all); k > 0 && n <= all[k-1].Last+1 {
 			all[k-1].Last = n
 			continue
 		}
-		all = append(all, Span{n, n})
+		all = append(all, protocol.AuditSpan{First: n, Last: n})
 	}
 	return all
 }

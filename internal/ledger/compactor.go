@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -98,10 +99,7 @@ type Compactable interface {
 
 // Run sweeps periodically until ctx ends. It logs errors and retries at the next interval.
 func (j *Compactor) Run(ctx context.Context) {
-	log, every := j.Logger, j.Interval
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log, every := cmp.Or(j.Logger, slog.New(slog.DiscardHandler)), j.Interval
 	if every == 0 {
 		every = max(minSweepInterval, DefaultSweepInterval*time.Duration(min(j.slack(), DefaultSlack))/DefaultSlack)
 	}
@@ -207,12 +205,7 @@ func (j *Compactor) exceedsSlack(frames, bytes, live int64) bool {
 // share returns this stream's part of an allowance for all of the service's streams.
 func (j *Compactor) share(total int64) int64 { return total / int64(max(j.Streams, 1)) }
 
-func (j *Compactor) slack() int64 {
-	if j.Slack == 0 {
-		return DefaultSlack
-	}
-	return j.Slack
-}
+func (j *Compactor) slack() int64 { return cmp.Or(j.Slack, DefaultSlack) }
 
 // readWatermarks reads the newest frame of each ledger in the stream and returns their total live
 // size and the lowest sequence that is still needed.

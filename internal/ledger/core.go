@@ -24,7 +24,7 @@ type Ledger struct {
 	name  string
 	env   env
 	store store
-	owner hooks
+	owner Hooks
 	log   *slog.Logger
 	gate  *format.Gate
 	kinds *[256]kindInfo // tests replace the table
@@ -54,16 +54,6 @@ type env interface {
 	spawn(work func(context.Context) func())
 }
 
-// hooks is Owner without the generic Handle method.
-type hooks interface {
-	Opened(l *Ledger)
-	Committed(c *Commit)
-	Loaded(e *Entry, m *message.Message, meta message.Meta, err error)
-	Incoming(m *message.Message, meta *message.Meta) error
-	Tick(now time.Time) time.Time
-	Closed(err error, tags []any)
-}
-
 // maxBatchSize returns the record bytes allowed per commit, given the maximum size of a frame (the
 // log message that holds a commit).
 func maxBatchSize(frame int) int { return frame/2 - headroom }
@@ -85,7 +75,7 @@ func MaxPayloadSize(natsPayload int64) int {
 func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) - payloadReserve }
 
 // newLedger returns a ledger for the recovered state s. The defaults of o must be filled in.
-func newLedger(o *Options, s *state, st store, e env, owner hooks) *Ledger {
+func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"crypto/sha256"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -96,9 +97,7 @@ func (d *dedupIndex) bucket(start int64) *dedupBucketKeys {
 	if i > 0 && d.buckets[i-1].start == start {
 		return &d.buckets[i-1]
 	}
-	d.buckets = append(d.buckets, dedupBucketKeys{})
-	copy(d.buckets[i+1:], d.buckets[i:])
-	d.buckets[i] = dedupBucketKeys{start: start}
+	d.buckets = slices.Insert(d.buckets, i, dedupBucketKeys{start: start})
 	return &d.buckets[i]
 }
 

@@ -12,7 +12,7 @@ import (
 type inbox struct {
 	state    *state
 	stage    *stage
-	owner    hooks
+	owner    Hooks
 	throttle *Throttle
 	log      *slog.Logger
 

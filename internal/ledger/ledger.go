@@ -61,11 +61,16 @@ type Options struct {
 // Owner is the service logic attached to an open ledger. All methods are called from the ledger's
 // goroutine, and only they may call the methods of Ledger.
 type Owner[E any] interface {
+	Hooks
+	// Handle receives the events passed to Running.Send, in order.
+	Handle(events []E)
+}
+
+// Hooks holds the methods of an Owner that do not depend on its event type.
+type Hooks interface {
 	// Opened is called once, after replay and before any other method. l.Entries returns the
 	// recovered entries.
 	Opened(l *Ledger)
-	// Handle receives the events passed to Running.Send, in order.
-	Handle(events []E)
 	// Committed is called for each record that the ledger had staged (queued for a commit), after
 	// the record is committed and applied. c is only valid during the call. Records rewritten by
 	// compaction are not reported.
@@ -100,7 +105,6 @@ type Commit struct {
 	Entries   []*Entry         // for KindAccept, one per destination queue, in order; otherwise the affected entry
 	Message   *message.Message // set for KindAccept
 	Seq       uint64           // stream sequence of the frame
-	Handover  bool             // KindAccept: the message came from another ledger or from Ledger.Adopt.
 	Duplicate bool             // KindAccept: a duplicate publish was not stored; ID and Seq refer to the original
 	ID        protocol.MessageID
 	Tag       any

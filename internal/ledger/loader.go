@@ -15,7 +15,7 @@ type loader struct {
 	env     env
 	fetcher *fetcher
 	bodies  *BodyCache
-	owner   hooks
+	owner   Hooks
 	fenced  func() // called when a newer owner is discovered
 
 	queue []*loadRequest // requests that have not been started

@@ -1,7 +1,6 @@
 package ledger
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 
@@ -242,10 +241,7 @@ func (r *record) decodePlain(f *pbwire.Reader, intern message.Interner) {
 	case 11:
 		r.name = intern(f.Slice())
 	case 12:
-		r.value = bytes.Clone(f.Slice())
-		if r.value == nil {
-			r.value = []byte{}
-		}
+		r.value = append([]byte{}, f.Slice()...) // not nil, even if it is empty
 	case 13:
 		r.counts = decodeCounters(f)
 	case 14:

@@ -18,8 +18,7 @@ type commitResult struct {
 	written bool   // the commit is in the log at seq
 	seq     uint64 // sequence of the commit or of the barrier
 	barrier header
-	mark    []byte // unique value of the barrier
-	err     error  // ErrStale or the context's error
+	err     error // ErrStale or the context's error
 }
 
 // resolve determines whether the pending commit was written. A commit can still reach the log after
@@ -61,7 +60,7 @@ func (l *Ledger) onResolved(v commitResult) {
 func (l *Ledger) retryCommit(v commitResult) {
 	f := l.pending
 	l.begin(&v.barrier, v.seq)
-	l.apply(&record{kind: kindBarrier, value: v.mark})
+	l.apply(&record{kind: kindBarrier})
 	l.end()
 	l.pending = nil
 	l.compaction.committed(&v.barrier, f.compacts)
@@ -81,15 +80,11 @@ func (l *Ledger) retryCommit(v commitResult) {
 type resolver struct {
 	store  store
 	epoch  uint64
-	frame  []byte // the unconfirmed frame
-	after  uint64 // sequence that the frame was to follow
-	header header // header for a barrier at the same position
-	tried  []barrier
+	frame  []byte       // the unconfirmed frame
+	after  uint64       // sequence that the frame was to follow
+	header header       // header for a barrier at the same position
+	tried  [][]byte     // the barrier frames that were sent
 	full   *atomic.Bool // set while storage is full
-}
-
-type barrier struct {
-	frame, mark []byte
 }
 
 // run retries until the outcome is known or ctx ends.
@@ -125,12 +120,11 @@ func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
 	if newest.Seq > r.after {
 		return r.classify(newest)
 	}
-	b := r.barrier()
-	seq, err := r.store.Append(ctx, r.after, b.frame)
+	seq, err := r.store.Append(ctx, r.after, r.barrier())
 	if err != nil {
 		return commitResult{}, err // the next attempt checks the newest frame, whatever the error
 	}
-	return r.barrierResult(b, seq), nil
+	return commitResult{seq: seq, barrier: r.header}, nil
 }
 
 // classify determines the outcome from the newest frame, which is past r.after.
@@ -139,8 +133,8 @@ func (r *resolver) classify(newest jslog.Frame) (commitResult, error) {
 		return commitResult{written: true, seq: newest.Seq}, nil
 	}
 	for _, b := range r.tried {
-		if bytes.Equal(newest.Data, b.frame) {
-			return r.barrierResult(b, newest.Seq), nil
+		if bytes.Equal(newest.Data, b) {
+			return commitResult{seq: newest.Seq, barrier: r.header}, nil
 		}
 	}
 	h, _, err := decodeFrame(newest.Data)
@@ -150,16 +144,10 @@ func (r *resolver) classify(newest jslog.Frame) (commitResult, error) {
 	return commitResult{}, errUnresolved
 }
 
-func (r *resolver) barrierResult(b barrier, seq uint64) commitResult {
-	return commitResult{seq: seq, barrier: r.header, mark: b.mark}
-}
-
 // barrier returns a new, unique barrier frame and adds it to r.tried.
-func (r *resolver) barrier() barrier {
-	mark := []byte(nuid.Next())
+func (r *resolver) barrier() []byte {
 	frame := appendFrameHeader(nil, &r.header)
-	frame = appendRecord(frame, &record{kind: kindBarrier, value: mark})
-	b := barrier{frame: sealFrame(frame), mark: mark}
-	r.tried = append(r.tried, b)
-	return b
+	frame = sealFrame(appendRecord(frame, &record{kind: kindBarrier, value: []byte(nuid.Next())}))
+	r.tried = append(r.tried, frame)
+	return frame
 }

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -12,7 +13,6 @@ import (
 // Running is a handle to an open ledger. Its methods are safe for concurrent use.
 type Running[E any] struct {
 	ledger *Ledger
-	epoch  uint64
 	owner  Owner[E]
 	clock  func() time.Time
 	store  *natsStore
@@ -64,7 +64,6 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.ledger = newLedger(&o, t.state, r.store, r, owner)
-	r.epoch = t.state.epoch
 	r.ledger.recordAcceptedLoss(t)
 	if err := r.store.subscribe(r.ledger); err != nil {
 		r.cancel(err)
@@ -79,9 +78,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 }
 
 func (o Options) withDefaults() Options {
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.Logger = o.Logger.With("shard", o.Name)
 	if o.Now == nil {
 		o.Now = time.Now
@@ -266,9 +263,6 @@ func (r *Running[E]) CommitErr() error {
 	}
 	return nil
 }
-
-// Epoch returns the current owner's epoch. The epoch increases each time the ledger is opened.
-func (r *Running[E]) Epoch() uint64 { return r.epoch }
 
 // Full reports whether commits are failing because storage is full. The ledger keeps retrying.
 func (r *Running[E]) Full() bool { return r.ledger.full.Load() }

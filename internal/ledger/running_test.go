@@ -27,9 +27,11 @@ func TestOpen_RestoresUnsettledEntries(t *testing.T) {
 	l.stop()
 
 	l = openLedger(t, nc, "test-00")
-	if l.Epoch() != 2 {
-		t.Errorf("epoch %d, want 2", l.Epoch())
-	}
+	l.do(func(led *ledger.Ledger) {
+		if led.Epoch() != 2 {
+			t.Errorf("epoch %d, want 2", led.Epoch())
+		}
+	})
 	l.do(func(led *ledger.Ledger) {
 		n := 0
 		for e := range led.Entries() {

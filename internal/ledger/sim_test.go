@@ -338,7 +338,7 @@ func (o *simOwner) Committed(c *Commit) {
 		switch c.Kind {
 		case KindAccept:
 			o.checkLive(e)
-			if !c.Handover {
+			if c.Tag != nil { // a handover has no tag
 				s.acked = true
 			}
 		case KindSettle:

@@ -263,7 +263,7 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 	l.bodies.attach(r.message, r.Size, overhead, l.touched)
 	l.notifyOwner(Commit{
 		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,
-		Seq: l.seq, Handover: r.origin != nil, Tag: r.tag,
+		Seq: l.seq, Tag: r.tag,
 	})
 	if r.dedup != nil {
 		l.notifyDuplicates(r)

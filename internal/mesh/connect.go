@@ -50,7 +50,6 @@ const (
 	dialTimeout           = 2 * time.Second
 	reconnectMin          = 50 * time.Millisecond
 	reconnectMax          = time.Second
-	reconnectFactor       = 2
 	// maxReplies is the capacity of a synchronous subscription, which receives the replies to one request.
 	// The largest is a read of 512 frames. With the default of nats.go, each request allocates 512 KiB.
 	maxReplies = 2048
@@ -102,11 +101,7 @@ func (o ConnectOptions) address() string {
 }
 
 func (o ConnectOptions) options(node *nodewatch.Watcher) []nats.Option {
-	log := o.Logger
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
-	log = log.With("connection", o.Name)
+	log := cmp.Or(o.Logger, slog.New(slog.DiscardHandler)).With("connection", o.Name)
 	opts := []nats.Option{
 		nats.Name(o.Name),
 		nats.Timeout(dialTimeout),
@@ -162,11 +157,8 @@ func logAsync(log *slog.Logger, sub *nats.Subscription, err error) {
 // delay is jitter, so that clients do not all reconnect to a restarted server at once.
 func reconnectDelay(attempt int) time.Duration {
 	d := reconnectMin
-	for range attempt - 1 {
-		if d *= reconnectFactor; d >= reconnectMax {
-			d = reconnectMax
-			break
-		}
+	for ; attempt > 1 && d < reconnectMax; attempt-- {
+		d = min(2*d, reconnectMax)
 	}
 	return d/2 + rand.N(d/2) //nolint:gosec // jitter needs no cryptographic randomness
 }

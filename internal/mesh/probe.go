@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,10 +36,7 @@ type ServerInfo struct {
 
 // LogValue returns the server's URL, version, cluster and max_payload as a group of log attributes.
 func (f *ServerInfo) LogValue() slog.Value {
-	cluster := f.Cluster
-	if cluster == "" {
-		cluster = "none"
-	}
+	cluster := cmp.Or(f.Cluster, "none")
 	return slog.GroupValue(slog.String("url", f.URL), slog.String("version", f.Version),
 		slog.String("cluster", cluster), slog.Int64("max_payload", f.MaxPayload))
 }

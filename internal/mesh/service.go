@@ -66,9 +66,7 @@ type ServiceOptions struct {
 func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Version = semanticVersion(o.Version)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	s := &Service{nc: nc, o: o, id: nuid.Next(), started: time.Now().UTC()}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.pauses.started = time.Now()
@@ -109,9 +107,6 @@ func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandle
 	}
 }
 
-// Instance returns the instance ID.
-func (s *Service) Instance() string { return s.o.Instance }
-
 // Conn returns the connection on which the service receives requests.
 func (s *Service) Conn() *nats.Conn { return s.nc }
 
@@ -132,20 +127,13 @@ func (s *Service) Stop(ctx context.Context) error { return s.stop.Stop(ctx) }
 // waitForHandlers waits for all handlers to return. It cancels their context afterwards, or as soon
 // as ctx ends.
 func (s *Service) waitForHandlers(ctx context.Context) error {
-	done := make(chan struct{})
-	go func() {
-		s.requests.Wait()
-		close(done)
-	}()
 	defer s.cancel()
-	select {
-	case <-done:
+	stop := context.AfterFunc(ctx, s.cancel)
+	s.requests.Wait()
+	if stop() {
 		return nil
-	case <-ctx.Done():
-		s.cancel()
-		<-done
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // takeSubs prevents further subscriptions and returns the existing ones.

@@ -192,8 +192,3 @@ func addSystemUser(so *server.Options) nats.Option {
 
 // IsClustered reports whether the server is a cluster node.
 func (s *Server) IsClustered() bool { return s.system != nil }
-
-// SystemConn returns an in-process connection to the NATS system account, which can monitor all
-// nodes and change the cluster's membership. It returns nil unless the server is a cluster node.
-// The server closes the connection when it stops.
-func (s *Server) SystemConn() *nats.Conn { return s.system }

@@ -3,6 +3,7 @@
 package natsserver
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -59,10 +60,7 @@ func lockError(dir string, f *os.File, err error) error {
 	}
 	holder := make([]byte, 32)
 	n, _ := f.ReadAt(holder, 0)
-	pid := strings.TrimSpace(string(holder[:n]))
-	if pid == "" {
-		pid = "unknown"
-	}
+	pid := cmp.Or(strings.TrimSpace(string(holder[:n])), "unknown")
 	return protocol.Errorf(protocol.CodeConflict,
 		"data directory %s is in use by another process (pid %s); stop that process or choose another directory with --data", dir, pid)
 }

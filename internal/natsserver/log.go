@@ -1,12 +1,12 @@
 package natsserver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -21,8 +21,7 @@ type logger struct {
 	log     *slog.Logger
 	clients *slog.Logger // rate-limited, for warnings and errors about one client
 
-	mu         sync.Mutex
-	firstFatal string
+	firstFatal atomic.Pointer[string] // nil until a fatal message is logged
 
 	unwritable    atomic.Bool // a stream can no longer be written
 	duplicateName atomic.Bool // a cluster node with this server's name has connected
@@ -57,9 +56,7 @@ var routineWarnings = []string{
 }
 
 func newLogger(log *slog.Logger) *logger {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	return &logger{log: log, clients: logthrottle.New(log)}
 }
 
@@ -89,11 +86,8 @@ func (l *logger) Errorf(format string, v ...any) {
 
 func (l *logger) Fatalf(format string, v ...any) {
 	l.logf(slog.LevelError, format, v)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.firstFatal == "" {
-		l.firstFatal = fmt.Sprintf(format, v...)
-	}
+	text := fmt.Sprintf(format, v...)
+	l.firstFatal.CompareAndSwap(nil, &text)
 }
 
 func (l *logger) logf(level slog.Level, format string, v []any) {
@@ -111,11 +105,4 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		}
 	}
 	log.Log(context.Background(), level, "nats-server log", "text", text)
-}
-
-// fatal returns the first fatal message, or "" if there was none.
-func (l *logger) fatal() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.firstFatal
 }

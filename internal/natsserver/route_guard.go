@@ -8,11 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
 const (
@@ -55,12 +55,10 @@ func (g *routeGuard) Check(c server.ClientAuthentication) bool {
 // learn waits until the cluster holds a mesh or ctx ends, and then stores the mesh's storage id in
 // the identity file in dir.
 func (g *routeGuard) learn(ctx context.Context, js jetstream.JetStream, dir string, log *slog.Logger) {
-	record, err := layout.Read(ctx, js)
-	for err != nil {
-		if !mesh.Sleep(ctx, storageIDInterval) {
-			return
-		}
-		record, err = layout.Read(ctx, js)
+	read := func() (*layout.Record, error) { return layout.Read(ctx, js) }
+	record, err := backoff.Retry(ctx, read, backoff.WithBackOff(backoff.NewConstantBackOff(storageIDInterval)), backoff.WithMaxElapsedTime(0))
+	if err != nil {
+		return
 	}
 	id := g.initial
 	if id.StorageID == record.StorageID {

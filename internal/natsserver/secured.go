@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/auditlog"
+	"github.com/waybill-mq/waybill/internal/filestore"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -55,11 +56,7 @@ func (s *Server) secureStore(ctx context.Context, js jetstream.JetStream, store 
 		return err
 	}
 	// If a power failure lost the marker, the next start would remove the users again.
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return filestore.SyncPaths(dir)
 }
 
 // admitUsers opens and seeds the user store. The logins of users wait until it has done so.

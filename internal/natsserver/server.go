@@ -375,8 +375,8 @@ func (o Options) server(name string) *server.Options {
 // ctx only afterwards, because the server must not be shut down while it is starting.
 func startServer(ctx context.Context, srv *server.Server, log *logger) error {
 	srv.Start()
-	if text := log.fatal(); text != "" {
-		return listenError(text)
+	if text := log.firstFatal.Load(); text != nil {
+		return listenError(*text)
 	}
 	if !srv.ReadyForConnections(readyTimeout) {
 		return protocol.Errorf(protocol.CodeUnavailable, "NATS started but is not accepting connections")

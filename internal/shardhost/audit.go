@@ -38,7 +38,7 @@ func auditRequest[O Owner[O]]() Request[O, protocol.Empty, protocol.LedgerAudit]
 func NewAuditReply(name string, a *ledger.Audit) protocol.LedgerAudit {
 	result := protocol.LedgerAudit{
 		Ledger: name, Seq: a.Seq, LowWatermark: a.LowWatermark, Queues: len(a.Queues),
-		Sending: handovers(a.Sending), Receiving: handovers(a.Receiving),
+		Sending: a.Sending, Receiving: a.Receiving,
 	}
 	sums := map[string]*ledger.QueueAudit{}
 	for i := range a.Queues {
@@ -104,18 +104,6 @@ func routes(sums map[string]*ledger.QueueAudit) map[string]protocol.AuditRoute {
 	result := make(map[string]protocol.AuditRoute, len(sums))
 	for name, sum := range sums {
 		result[name] = protocol.AuditRoute{Counters: ledger.CountersByName(&sum.Counters), Owned: sum.Owned, InHandover: sum.InHandover, OnBroker: sum.OnBroker}
-	}
-	return result
-}
-
-func handovers(all []ledger.Handovers) []protocol.AuditHandovers {
-	result := make([]protocol.AuditHandovers, 0, len(all))
-	for _, h := range all {
-		spans := make([]protocol.AuditSpan, 0, len(h.Spans))
-		for _, s := range h.Spans {
-			spans = append(spans, protocol.AuditSpan(s))
-		}
-		result = append(result, protocol.AuditHandovers{Ledger: h.Ledger, Below: h.Below, Spans: spans})
 	}
 	return result
 }
