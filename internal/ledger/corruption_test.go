@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
@@ -139,4 +140,21 @@ func checkReopens(t *testing.T, nc *nats.Conn, live int) {
 		}
 	})
 	l.stop()
+}
+
+func TestOpen_ReportsPurgedFrames(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	for range 4 {
+		l.publish(1, "q")
+	}
+	l.stop()
+	if err := jslog.Purge(t.Context(), nc, jslogtest.StreamName, 3); err != nil {
+		t.Fatal(err)
+	}
+	_, err := tryOpen(t, nc, "test-00")
+	if _, ok := errors.AsType[*ledger.CorruptionError](err); !ok {
+		t.Errorf("got %v, want a CorruptionError", err)
+	}
 }
