@@ -1,6 +1,7 @@
 package scope
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 
@@ -43,9 +44,7 @@ const DefaultAMQPPrefix = "iii"
 // NewAMQP returns the RabbitMQ strategy with the given queue prefix, or with DefaultAMQPPrefix if
 // prefix is empty. The prefix must pass CheckAMQPPrefix.
 func NewAMQP(prefix string) (AMQP, error) {
-	if prefix == "" {
-		prefix = DefaultAMQPPrefix
-	}
+	prefix = cmp.Or(prefix, DefaultAMQPPrefix)
 	return AMQP{prefix: prefix + "."}, CheckAMQPPrefix(prefix)
 }
 
@@ -98,47 +97,4 @@ func (a AMQP) base(n Name) (base, end string) {
 	default:
 		return amqpTopic + n.Topic, ""
 	}
-}
-
-// Parse converts a RabbitMQ name produced by Format back to a Name. It returns INVALID_NAME for any
-// other name.
-func (a AMQP) Parse(name string) (Name, error) { return parse(a, amqpName, name, a.read) }
-
-func (a AMQP) read(name string) Name {
-	if rest, ok := strings.CutPrefix(name, a.prefix+amqpJobs); ok {
-		return readJobs(rest)
-	}
-	name, dead := strings.CutSuffix(name, dlqDotSuffix)
-	name, delay := cutDelay(name)
-	n := a.readQueue(name, dead)
-	n.Dead, n.DelayMs = dead, delay
-	return n
-}
-
-func (a AMQP) readQueue(name string, dead bool) Name {
-	if rest, ok := strings.CutPrefix(name, amqpQueue); ok {
-		execution, route, _ := strings.Cut(rest, ":")
-		return QueueName(execution, route)
-	}
-	if topic, ok := strings.CutPrefix(name, amqpTopic); ok {
-		return TopicName(topic)
-	}
-	rest := strings.TrimPrefix(name, a.prefix)
-	if !dead {
-		rest = strings.TrimSuffix(rest, amqpMember)
-	}
-	if n, ok := cutMember(KindGroup, rest, "."+groupPrefix); ok {
-		return n
-	}
-	n, _ := cutMember(KindObserver, rest, "."+observerPrefix)
-	return n
-}
-
-func readJobs(rest string) Name {
-	rest, delay := cutDelay(rest)
-	rest = strings.TrimSuffix(rest, amqpMember)
-	queue, dead := strings.CutSuffix(rest, amqpJobDead)
-	n := JobsName(queue)
-	n.Dead, n.DelayMs = dead, delay
-	return n
 }

@@ -1,6 +1,7 @@
 package scope
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -44,16 +45,11 @@ const (
 // NewPulsar returns the strategy for a Pulsar namespace. Empty arguments select the defaults. Both
 // must pass CheckToken and must not contain -partition-.
 func NewPulsar(tenant, namespace string) (Pulsar, error) {
-	if tenant == "" {
-		tenant = DefaultPulsarTenant
-	}
-	if namespace == "" {
-		namespace = DefaultPulsarNamespace
-	}
+	tenant, namespace = cmp.Or(tenant, DefaultPulsarTenant), cmp.Or(namespace, DefaultPulsarNamespace)
 	if space := tenant + "/" + namespace; strings.Contains(space, pulsarPartition) {
 		return Pulsar{}, protocol.Errorf(protocol.CodeInvalidName, "%s contains %s, which Pulsar clients treat as a partition suffix: use another namespace", quoted(space), pulsarPartition)
 	}
-	return Pulsar{prefix: "persistent://" + tenant + "/" + namespace + "/"}, firstError(CheckToken(tenant), CheckToken(namespace))
+	return Pulsar{prefix: "persistent://" + tenant + "/" + namespace + "/"}, cmp.Or(CheckToken(tenant), CheckToken(namespace))
 }
 
 // Format returns the Pulsar topic for n. It returns UNSUPPORTED for a retry queue or a listener (a
@@ -87,36 +83,5 @@ func pulsarLocal(n Name) string {
 		return pulsarGroup + n.Topic + pulsarMember + n.Member
 	default:
 		return pulsarTopic + n.Topic
-	}
-}
-
-// Parse converts a Pulsar topic produced by Format back to a Name. It returns INVALID_NAME for any
-// other name.
-func (p Pulsar) Parse(name string) (Name, error) { return parse(p, pulsarName, name, p.read) }
-
-func (p Pulsar) read(name string) Name {
-	local := strings.ReplaceAll(strings.TrimPrefix(name, p.prefix), pulsarEscaped, pulsarPartition)
-	local, dead := strings.CutSuffix(local, dlqDashSuffix)
-	n := pulsarRead(local)
-	n.Dead = dead
-	return n
-}
-
-func pulsarRead(local string) Name {
-	kind, rest, _ := strings.Cut(local, ":")
-	switch kind + ":" {
-	case pulsarQueue:
-		execution, route, _ := strings.Cut(rest, ":")
-		return QueueName(execution, route)
-	case pulsarTopic:
-		return TopicName(rest)
-	case pulsarJobs:
-		return JobsName(rest)
-	case pulsarGroup:
-		n, _ := cutMember(KindGroup, rest, pulsarMember)
-		return n
-	default:
-		n, _ := cutMember(KindObserver, rest, pulsarMember)
-		return n
 	}
 }

@@ -1,7 +1,5 @@
 package scope
 
-import "strings"
-
 // STOMP is the naming Strategy for Artemis. The names are:
 //
 //	route           /queue/<execution>/<route>
@@ -51,34 +49,4 @@ func (STOMP) Format(n Name) (string, error) {
 	default:
 		return TopicPrefix + n.Topic, nil
 	}
-}
-
-// Parse converts an Artemis destination produced by Format back to a Name. It returns INVALID_NAME
-// for any other name.
-func (s STOMP) Parse(name string) (Name, error) { return parse(s, stompName, name, s.read) }
-
-func (STOMP) read(name string) Name {
-	if topic, ok := strings.CutPrefix(name, TopicPrefix); ok {
-		return TopicName(topic)
-	}
-	name, dead := strings.CutSuffix(name, dlqDotSuffix)
-	n := stompQueue(name)
-	n.Dead = dead
-	return n
-}
-
-func stompQueue(name string) Name {
-	if rest, ok := strings.CutPrefix(name, stompObserver); ok {
-		n, _ := cutMember(KindObserver, rest, "/")
-		return n
-	}
-	if rest, ok := strings.CutPrefix(name, stompGroup); ok {
-		n, _ := cutMember(KindGroup, rest, "/")
-		return n
-	}
-	if queue, ok := strings.CutPrefix(name, stompJobs); ok {
-		return JobsName(queue)
-	}
-	execution, route, _ := strings.Cut(strings.TrimPrefix(name, QueuePrefix), "/")
-	return QueueName(execution, route)
 }

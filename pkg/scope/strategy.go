@@ -1,7 +1,7 @@
 package scope
 
 import (
-	"strconv"
+	"cmp"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -79,7 +79,7 @@ func (n Name) Check() error {
 	switch n.Kind {
 	case KindQueue:
 		only.Execution, only.Route = n.Execution, n.Route
-		err = firstError(CheckExecution(n.Execution), CheckRoute(n.Route))
+		err = cmp.Or(CheckExecution(n.Execution), CheckRoute(n.Route))
 	case KindJobs:
 		only.Route = n.Route
 		err = CheckQueue(n.Route)
@@ -88,13 +88,13 @@ func (n Name) Check() error {
 		err = CheckTopic(n.Topic)
 	case KindObserver:
 		only.Topic, only.Member = n.Topic, n.Member
-		err = firstError(CheckTopic(n.Topic), CheckObserver(n.Member))
+		err = cmp.Or(CheckTopic(n.Topic), CheckObserver(n.Member))
 	case KindGroup:
 		only.Topic, only.Member = n.Topic, n.Member
-		err = firstError(CheckTopic(n.Topic), CheckGroup(n.Member))
+		err = cmp.Or(CheckTopic(n.Topic), CheckGroup(n.Member))
 	case KindListener:
 		only.Topic, only.Member = n.Topic, n.Member
-		err = firstError(CheckTopic(n.Topic), CheckToken(n.Member))
+		err = cmp.Or(CheckTopic(n.Topic), CheckToken(n.Member))
 	default:
 		return protocol.Errorf(protocol.CodeInvalidName, "invalid name kind %s: must be queue, topic, observer, group, listener or jobs", quoted(string(n.Kind)))
 	}
@@ -110,21 +110,11 @@ func (n Name) Check() error {
 	return nil
 }
 
-func firstError(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// Strategy maps Names to the names used on one broker. Format and Parse are inverses, so distinct
-// Names never collide on the broker. Both return INVALID_NAME for an invalid name. Format returns
+// Strategy maps Names to the names used on one broker. Distinct Names never collide on the
+// broker. Format returns INVALID_NAME for an invalid name. It returns
 // UNSUPPORTED if the broker has no such queue.
 type Strategy interface {
 	Format(name Name) (string, error)
-	Parse(name string) (Name, error)
 }
 
 // Suffixes and markers of generated names. User names cannot contain @ or end in these suffixes, so
@@ -146,20 +136,6 @@ func parse(s Strategy, broker, name string, read func(string) Name) (Name, error
 		return Name{}, protocol.Errorf(protocol.CodeInvalidName, "%s is not a Waybill name on %s", quoted(name), broker)
 	}
 	return n, nil
-}
-
-// cutDelay removes a .retry.<milliseconds> suffix from name. The delay is 0 if there is no such
-// suffix.
-func cutDelay(name string) (rest string, milliseconds int64) {
-	rest, digits, found := cutLast(name, retryInfix)
-	if !found {
-		return name, 0
-	}
-	milliseconds, err := strconv.ParseInt(digits, 10, 64)
-	if err != nil {
-		return name, 0
-	}
-	return rest, milliseconds
 }
 
 // tooLong returns the error for a name that exceeds a broker's length limit.

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-func strategies(t testing.TB) map[string]scope.Strategy {
+func strategies(t testing.TB) map[string]scope.Reversible {
 	t.Helper()
 	amqp, err := scope.NewAMQP("")
 	if err != nil {
@@ -20,7 +20,7 @@ func strategies(t testing.TB) map[string]scope.Strategy {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return map[string]scope.Strategy{"ledger": scope.Ledger{}, "amqp": amqp, "stomp": scope.STOMP{}, "pulsar": pulsar}
+	return map[string]scope.Reversible{"ledger": scope.Ledger{}, "amqp": amqp, "stomp": scope.STOMP{}, "pulsar": pulsar}
 }
 
 // These names exist on brokers and must never change.
@@ -179,7 +179,7 @@ func TestStrategy_ParsesOnlyCanonicalNames(t *testing.T) {
 
 func checkParse(t interface {
 	Fatalf(format string, args ...any)
-}, strategy scope.Strategy, text string) {
+}, strategy scope.Reversible, text string) {
 	name, err := strategy.Parse(text)
 	if err != nil {
 		if protocol.CodeOf(err) != protocol.CodeInvalidName || name != (scope.Name{}) {
