@@ -2,7 +2,6 @@ package config
 
 import (
 	"encoding/json"
-	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -16,10 +15,7 @@ type adapterKind struct {
 	example string
 	// location returns a human-readable identity of the broker, without secrets. Two configurations
 	// with the same location refer to the same broker. It is nil for builtin.
-	location func(config json.RawMessage) (string, error)
-	// namePrefix returns the prefix of queues that belong to no execution. It is nil if queue names
-	// do not depend on the configuration.
-	namePrefix func(config json.RawMessage) string
+	location func(protocol.Adapter) (string, error)
 	// topicsOnly is set if the broker supports topics but not queues.
 	topicsOnly bool
 }
@@ -28,7 +24,7 @@ type adapterKind struct {
 func adapters() []adapterKind {
 	return []adapterKind{
 		{name: AdapterBuiltin, keys: builtinKeys(), example: `{name: builtin}`},
-		{name: AdapterRabbitMQ, keys: rabbitKeys(), location: rabbitLocation, namePrefix: rabbitPrefix, example: `{name: rabbitmq, config: {amqp_url: "amqp://host:5672/vhost"}}`},
+		{name: AdapterRabbitMQ, keys: rabbitKeys(), location: rabbitLocation, example: `{name: rabbitmq, config: {amqp_url: "amqp://host:5672/vhost"}}`},
 		{name: AdapterArtemis, keys: artemisKeys(), location: artemisLocation, example: `{name: artemis, config: {url: "stomp://host:61613"}}`},
 		{name: AdapterPulsar, keys: pulsarKeys(), location: pulsarLocation, example: `{name: pulsar, config: {url: "pulsar://host:6650", admin_url: "http://host:8080"}}`},
 		{name: AdapterRedis, keys: redisKeys(), location: redisLocation, topicsOnly: true, example: `{name: redis, config: {redis_url: "redis://host:6379"}}`},
@@ -47,14 +43,25 @@ func adapterKeys(wanted func(k *adapterKind) bool) map[string][]Key {
 	return all
 }
 
-// exampleOf returns an example entry for the named kind of adapter.
-func exampleOf(name string) string {
+// kindOf returns the named kind of adapter, or the zero value if the name is unknown.
+func kindOf(name string) adapterKind {
 	for _, k := range adapters() {
 		if k.name == name {
-			return k.example
+			return k
 		}
 	}
-	return ""
+	return adapterKind{}
+}
+
+// textOption returns the value of a string key in the config of a, or the key's default if it is not set.
+func textOption(a protocol.Adapter, name string) string {
+	var given options
+	_ = json.Unmarshal(a.Config, &given) // an adapter without a config has the defaults
+	text, isSet := given[name].(string)
+	if k := findKey(kindOf(a.Name).keys, name); !isSet && k != nil {
+		text, _ = k.Default.(string)
+	}
+	return text
 }
 
 func isAnyKind(*adapterKind) bool { return true }
@@ -62,23 +69,17 @@ func isAnyKind(*adapterKind) bool { return true }
 func isRemoteKind(k *adapterKind) bool { return k.location != nil }
 
 // IsTopicsOnly reports whether the named kind of adapter supports topics but not queues.
-func IsTopicsOnly(name string) bool {
-	return slices.ContainsFunc(adapters(), func(k adapterKind) bool { return k.name == name && k.topicsOnly })
-}
+func IsTopicsOnly(name string) bool { return kindOf(name).topicsOnly }
 
 // IsRemote reports whether a stores its messages on a broker other than builtin.
-func IsRemote(a protocol.Adapter) bool {
-	return slices.ContainsFunc(adapters(), func(k adapterKind) bool { return k.name == a.Name && isRemoteKind(&k) })
-}
+func IsRemote(a protocol.Adapter) bool { return kindOf(a.Name).location != nil }
 
 // BrokerLocation returns the identity of a remote adapter's broker, without secrets. Adapters with
 // the same location refer to the same broker, as do those whose locations differ only in their
 // addresses and share one of them.
 func BrokerLocation(a protocol.Adapter) (string, error) {
-	for _, k := range adapters() {
-		if k.name == a.Name && isRemoteKind(&k) {
-			return k.location(a.Config)
-		}
+	if location := kindOf(a.Name).location; location != nil {
+		return location(a)
 	}
 	return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.64q is not a remote broker", a.Name)
 }
@@ -86,10 +87,5 @@ func BrokerLocation(a protocol.Adapter) (string, error) {
 // SameQueueNames reports whether two adapters of the same kind would give their queues the same
 // names on one broker.
 func SameQueueNames(a, b protocol.Adapter) bool {
-	for _, k := range adapters() {
-		if k.name == a.Name && k.namePrefix != nil {
-			return k.namePrefix(a.Config) == k.namePrefix(b.Config)
-		}
-	}
-	return true
+	return a.Name != AdapterRabbitMQ || queuePrefix(a) == queuePrefix(b)
 }

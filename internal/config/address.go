@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -15,16 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/brokerurl"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// decodeConfig decodes the config of a over the defaults in c. It reports false if a is not of the
-// named kind or cannot be decoded.
-func decodeConfig[C any](name string, a protocol.Adapter, c C) (C, bool) {
-	if a.Name != name {
-		return c, false
-	}
-	read := len(a.Config) == 0 || json.Unmarshal(a.Config, &c) == nil
-	return c, read
-}
 
 // atSignAfterHost matches a URL in which part of a password may have been parsed as the host
 // or path, both of which are printed.

@@ -320,7 +320,7 @@ func (c *checker) choice(k *Key, at string, given map[string]any) any {
 		if value, isSet := given[choiceName]; isSet {
 			is = "invalid value " + formatValue(value)
 		}
-		c.errorf(join(at, choiceName), "%s: must be %s, for example %s", is, oneOf(k.choices()), exampleOf(bestChoice(k, given)))
+		c.errorf(join(at, choiceName), "%s: must be %s, for example %s", is, oneOf(k.choices()), kindOf(bestChoice(k, given)).example)
 		return nil
 	}
 	if !c.skipDefaults {
@@ -348,7 +348,7 @@ func suggestChoice(problems []Problem, chosen, fits string) {
 		return
 	}
 	for i := range problems {
-		problems[i].Text += "; the key belongs to " + fits + ": also set the name, for example " + exampleOf(fits)
+		problems[i].Text += "; the key belongs to " + fits + ": also set the name, for example " + kindOf(fits).example
 	}
 }
 
@@ -382,12 +382,7 @@ func bestChoice(k *Key, given map[string]any) (best string) {
 
 // withChoiceName returns a copy of given with the Choice's name set.
 func withChoiceName(given map[string]any, name string) map[string]any {
-	all := maps.Clone(given)
-	if all == nil {
-		all = map[string]any{}
-	}
-	all[choiceName] = name
-	return all
+	return mergeMap(given, map[string]any{choiceName: name})
 }
 
 // mismatchScore measures how badly the checked keys fit. An unknown key outweighs all other

@@ -89,9 +89,9 @@ func TestCheck_RabbitMQKeys(t *testing.T) {
 		return config.Document{"adapter": map[string]any{"name": "rabbitmq", "config": settings}, "run_jobs_in": "worker"}
 	}
 	r := config.Check(adapter(map[string]any{}))
-	got, is := config.RabbitMQOf(r.Config.Adapter)
-	want := config.RabbitMQ{AMQPURL: "amqp://localhost:5672", Prefix: "iii", MaxAttempts: 3, PrefetchCount: 10, QueueMode: "standard"}
-	if !is || got != want || len(r.Problems)+len(r.Warnings) > 0 || r.Config.RunJobsIn != "worker" {
+	got := string(r.Config.Adapter.Config)
+	const want = `{"amqp_url":"amqp://localhost:5672","delay":"native","max_attempts":3,"prefetch_count":10,"prefix":"iii","queue_mode":"standard"}`
+	if r.Config.Adapter.Name != "rabbitmq" || got != want || len(r.Problems)+len(r.Warnings) > 0 || r.Config.RunJobsIn != "worker" {
 		t.Errorf("defaults: got %+v, problems %v, warnings %v", got, r.Problems, r.Warnings)
 	}
 	for mode, warned := range map[string]int{"fifo": 0, "standard": 0, "x": 1, "FIFO": 1} {

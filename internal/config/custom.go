@@ -1,7 +1,6 @@
 package config
 
 import (
-	"encoding/json"
 	"fmt"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -24,14 +23,8 @@ func customKeys() []Key {
 	}
 }
 
-// custom is the configuration of the custom adapter.
-type custom struct {
-	Driver string `json:"driver"`
-	URL    string `json:"url"`
-}
-
 func checkDriverName(name string) error {
-	if example := exampleOf(name); example != "" {
+	if example := kindOf(name).example; example != "" {
 		return fmt.Errorf("must not be the name of an adapter: configure that adapter directly, for example %s", example)
 	}
 	return scope.CheckToken(name)
@@ -39,16 +32,15 @@ func checkDriverName(name string) error {
 
 // DriverName returns the name of the driver that an adapter selects.
 func DriverName(a protocol.Adapter) string {
-	if c, ok := decodeConfig(AdapterCustom, a, custom{}); ok {
-		return c.Driver
+	if a.Name == AdapterCustom {
+		return textOption(a, "driver")
 	}
 	return a.Name
 }
 
 // customLocation identifies a broker by its URL without credentials and query, and by its driver.
-func customLocation(config json.RawMessage) (string, error) {
-	c, _ := decodeConfig(AdapterCustom, protocol.Adapter{Name: AdapterCustom, Config: config}, custom{})
-	at, err := parseURL(c.URL)
+func customLocation(a protocol.Adapter) (string, error) {
+	at, err := parseURL(textOption(a, "url"))
 	if err != nil {
 		return "", protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid URL")
 	}
@@ -56,5 +48,5 @@ func customLocation(config json.RawMessage) (string, error) {
 	if masked := redact.URL(address); masked != address { // the path may contain a token
 		address = uniqueName(masked, address)
 	}
-	return fmt.Sprintf("%s (%s)", address, c.Driver), nil
+	return fmt.Sprintf("%s (%s)", address, textOption(a, "driver")), nil
 }

@@ -28,10 +28,8 @@ func diffValues(at string, before, after any) []protocol.ConfigDifference {
 		return []protocol.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
 	}
 	var all []protocol.ConfigDifference
-	names := maps.Clone(was)
-	if names == nil {
-		names = map[string]any{}
-	}
+	names := map[string]any{}
+	maps.Copy(names, was)
 	maps.Copy(names, is)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		all = append(all, diffValues(join(at, name), was[name], is[name])...)

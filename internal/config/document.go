@@ -35,11 +35,7 @@ func (d Document) JSON() json.RawMessage {
 	if d == nil {
 		return json.RawMessage("{}")
 	}
-	data, err := json.Marshal(map[string]any(d))
-	if err != nil { // a document holds only encodable values
-		panic(err)
-	}
-	return data
+	return mustMarshal(d)
 }
 
 // Merge returns the result of applying change to d as a JSON merge patch: objects are merged
@@ -133,7 +129,7 @@ func normalize(value any) (any, error) {
 		}
 		return normalizeFloat(f), nil
 	case map[string]any:
-		return normalizeMapAny(v)
+		return normalizeMap(v)
 	case []any:
 		out := make([]any, len(v))
 		for i, inner := range v {
@@ -148,11 +144,6 @@ func normalize(value any) (any, error) {
 	default:
 		return nil, fmt.Errorf("unsupported value %v (put strings in quotes)", v)
 	}
-}
-
-func normalizeMapAny(m map[string]any) (any, error) {
-	out, err := normalizeMap(m)
-	return out, err
 }
 
 func normalizeMap(m map[string]any) (map[string]any, error) {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -102,17 +103,7 @@ func (k *Key) topLevelKeys() []Key {
 
 // choices returns the valid names of a Choice, with aliases last.
 func (k *Key) choices() []string {
-	names := make([]string, 0, len(k.Choices)+len(k.Aliases))
-	for name := range k.Choices {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	aliases := make([]string, 0, len(k.Aliases))
-	for name := range k.Aliases {
-		aliases = append(aliases, name)
-	}
-	slices.Sort(aliases)
-	return append(names, aliases...)
+	return append(slices.Sorted(maps.Keys(k.Choices)), slices.Sorted(maps.Keys(k.Aliases))...)
 }
 
 // resolveAlias returns the choice that name refers to and whether that choice exists.

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"encoding/json"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -13,24 +11,6 @@ const (
 	DefaultPulsarAdminURL = "http://localhost:8080"
 	DefaultPulsarDelayMs  = 1000
 )
-
-// Pulsar is the configuration of the Pulsar adapter.
-type Pulsar struct {
-	URL       string `json:"url"`
-	AdminURL  string `json:"admin_url"`
-	Tenant    string `json:"tenant"`
-	Namespace string `json:"namespace"`
-	DelayMs   int64  `json:"negative_ack_redelivery_delay_ms"`
-}
-
-// PulsarOf returns the Pulsar configuration of a. It reports false if a is another kind of adapter
-// or cannot be decoded.
-func PulsarOf(a protocol.Adapter) (Pulsar, bool) {
-	return decodeConfig(AdapterPulsar, a, Pulsar{
-		URL: DefaultPulsarURL, AdminURL: DefaultPulsarAdminURL, DelayMs: DefaultPulsarDelayMs,
-		Tenant: scope.DefaultPulsarTenant, Namespace: scope.DefaultPulsarNamespace,
-	})
-}
 
 func pulsarKeys() []Key {
 	return []Key{
@@ -51,11 +31,10 @@ func pulsarKeys() []Key {
 }
 
 // pulsarLocation identifies a Pulsar broker by its server, tenant and namespace.
-func pulsarLocation(config json.RawMessage) (string, error) {
-	c, _ := PulsarOf(protocol.Adapter{Name: AdapterPulsar, Config: config})
-	server, _, err := splitURL("url", c.URL, "6650", "6651")
+func pulsarLocation(a protocol.Adapter) (string, error) {
+	server, _, err := splitURL("url", textOption(a, "url"), "6650", "6651")
 	if err != nil {
 		return "", err
 	}
-	return server + "/" + c.Tenant + "/" + c.Namespace, nil
+	return server + "/" + textOption(a, "tenant") + "/" + textOption(a, "namespace"), nil
 }

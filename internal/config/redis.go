@@ -1,24 +1,9 @@
 package config
 
-import (
-	"encoding/json"
-
-	"github.com/waybill-mq/waybill/pkg/protocol"
-)
+import "github.com/waybill-mq/waybill/pkg/protocol"
 
 // DefaultRedisURL is the default Redis URL.
 const DefaultRedisURL = "redis://localhost:6379"
-
-// Redis is the configuration of the Redis adapter.
-type Redis struct {
-	URL string `json:"redis_url"`
-}
-
-// RedisOf returns the Redis configuration of a. It reports false if a is another kind of adapter or
-// cannot be decoded.
-func RedisOf(a protocol.Adapter) (Redis, bool) {
-	return decodeConfig(AdapterRedis, a, Redis{URL: DefaultRedisURL})
-}
 
 func redisKeys() []Key {
 	return []Key{
@@ -31,8 +16,7 @@ func redisKeys() []Key {
 
 // redisLocation identifies a Redis broker by its server only, because all databases share the same
 // channels.
-func redisLocation(config json.RawMessage) (string, error) {
-	c, _ := RedisOf(protocol.Adapter{Name: AdapterRedis, Config: config})
-	server, _, err := splitURL("redis_url", c.URL, "6379", "6379")
+func redisLocation(a protocol.Adapter) (string, error) {
+	server, _, err := splitURL("redis_url", textOption(a, "redis_url"), "6379", "6379")
 	return server, err
 }

@@ -10,9 +10,9 @@ import (
 
 func TestCheck_RedisKeys(t *testing.T) {
 	c := config.Check(mustParse(t, "adapter: {name: redis}"))
-	got, is := config.RedisOf(c.Config.Adapter)
+	got := string(c.Config.Adapter.Config)
 	location, err := config.BrokerLocation(c.Config.Adapter)
-	if !is || c.Err() != nil || err != nil || got.URL != "redis://localhost:6379" || location != "redis://localhost:6379" {
+	if c.Err() != nil || err != nil || got != `{"redis_url":"redis://localhost:6379"}` || location != "redis://localhost:6379" {
 		t.Errorf("defaults: got %+v at %s: %v, %v", got, location, c.Err(), err)
 	}
 	for text, want := range map[string]string{

@@ -1,9 +1,6 @@
 package config
 
-import (
-	"encoding/json"
-	"os"
-)
+import "os"
 
 // Sources holds the configuration that a process was started with.
 type Sources struct {
@@ -40,22 +37,18 @@ type Overrides struct {
 
 // Document returns the overrides as a partial configuration.
 func (o Overrides) Document() Document {
-	var keys struct {
-		Observers struct {
-			ActivationTimeoutMs *int64 `json:"activation_timeout_ms,omitempty"`
-			ObserverGraceMs     *int64 `json:"observer_grace_ms,omitempty"`
-		} `json:"observers,omitzero"`
-		SubscriberRetentionMs *int64 `json:"subscriber_retention_ms,omitempty"`
+	set, observers := Document{}, map[string]any{}
+	if o.ActivationTimeoutMs != nil {
+		observers["activation_timeout_ms"] = *o.ActivationTimeoutMs
 	}
-	keys.Observers.ActivationTimeoutMs, keys.Observers.ObserverGraceMs = o.ActivationTimeoutMs, o.ObserverGraceMs
-	keys.SubscriberRetentionMs = o.SubscriberRetentionMs
-	data, err := json.Marshal(keys)
-	if err != nil { // integers are always encodable
-		panic(err)
+	if o.ObserverGraceMs != nil {
+		observers["observer_grace_ms"] = *o.ObserverGraceMs
 	}
-	set, err := ParseDocument(data)
-	if err != nil {
-		panic(err)
+	if len(observers) > 0 {
+		set["observers"] = observers
+	}
+	if o.SubscriberRetentionMs != nil {
+		set["subscriber_retention_ms"] = *o.SubscriberRetentionMs
 	}
 	return set
 }
