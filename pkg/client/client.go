@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -361,12 +362,12 @@ func (c *Client) roundTrip(ctx context.Context, msg *nats.Msg, request func(cont
 	}
 }
 
-// withDefaultTimeout applies defaultRequestTimeout to ctx if ctx has no deadline.
-func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies timeout to ctx if ctx has no deadline.
+func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, defaultRequestTimeout)
+	return context.WithTimeout(ctx, timeout)
 }
 
 func requestError(ctx context.Context, subject string, err error) error {
@@ -401,13 +402,13 @@ func sendError(err error) error {
 // replyError returns the error in a reply, or nil if the reply is not an error. An error without a
 // code gets the code fallback.
 func replyError(reply *nats.Msg, fallback protocol.Code) error {
-	if headerOf(reply, protocol.HeaderServiceErrorCode) == "" && headerOf(reply, protocol.HeaderServiceError) == "" {
+	if reply.Header.Get(protocol.HeaderServiceErrorCode) == "" && reply.Header.Get(protocol.HeaderServiceError) == "" {
 		return nil
 	}
 	if e := protocol.ParseErrorBody(reply.Data); e != nil {
 		return e
 	}
-	return protocol.Errorf(fallback, "%s", headerOf(reply, protocol.HeaderServiceError))
+	return protocol.Errorf(fallback, "%s", reply.Header.Get(protocol.HeaderServiceError))
 }
 
 func defaultName() string {
@@ -416,4 +417,21 @@ func defaultName() string {
 		host = "unknown"
 	}
 	return fmt.Sprintf("%s/%s", host, filepath.Base(os.Args[0]))
+}
+
+// callRegistry sends q to the registry as JSON and decodes the reply. action names the operation in a
+// FORBIDDEN error.
+func (c *Client) callRegistry(ctx context.Context, action, subject string, q, reply any) error {
+	body, err := json.Marshal(q)
+	if err != nil {
+		return protocol.AsError(err)
+	}
+	msg, err := c.request(ctx, action, &nats.Msg{Subject: subject, Data: body})
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(msg.Data, reply); err != nil {
+		return protocol.Errorf(protocol.CodeInternal, "invalid reply from the registry: %v", err)
+	}
+	return nil
 }

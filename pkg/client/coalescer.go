@@ -104,10 +104,7 @@ func (o *coalescer) begin(destination, subject, producer string) (f *publishFram
 	o.lastID++
 	*f = publishFrame{members: &frameMembers{id: o.lastID}, subject: subject, producer: producer, data: f.data[:0]}
 	o.frames[destination] = f
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	trySignal(o.wake)
 	return f
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -116,19 +115,6 @@ func (d *Delivery) withDeadline(ctx context.Context) (context.Context, context.C
 }
 
 func (d *Delivery) isOverdue() bool { return !d.deadline.IsZero() && !time.Now().Before(d.deadline) }
-
-// intHeader returns the integer value of a header, or 0 if it is absent or invalid.
-func intHeader(msg *nats.Msg, name string) int {
-	v := headerOf(msg, name)
-	if v == "" {
-		return 0
-	}
-	n, err := strconv.Atoi(v)
-	if err != nil {
-		return 0
-	}
-	return n
-}
 
 // Reject marks err as permanent. When a Handler returns the result, the message is dead-lettered
 // immediately with err's text.

@@ -81,7 +81,7 @@ func (c *Client) deniesSubscription(ctx context.Context, subject string) (denied
 	if !c.secured {
 		return false, nil
 	}
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	if err := c.waitConnected(ctx); err != nil {
 		return false, err

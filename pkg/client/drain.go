@@ -51,3 +51,12 @@ func drainSubscription(ctx context.Context, sub *nats.Subscription) {
 	}
 	waitFor(ctx, closed, maxCancelGrace)
 }
+
+// awaitHandlers waits until ended is closed. After the drain timeout, it cancels the handlers and waits
+// for a grace period. It reports whether the handlers have ended.
+func (c *Client) awaitHandlers(ctx context.Context, ended <-chan struct{}, cancel context.CancelCauseFunc) bool {
+	timeout, grace := drainTimes(ctx, c.drainTimeout)
+	finished := waitFor(ctx, ended, timeout)
+	cancel(errShutdown)
+	return finished || waitFor(ctx, ended, grace)
+}

@@ -31,10 +31,7 @@ func (c *Client) failoverTimeout() time.Duration {
 
 // withFailoverTimeout applies failoverTimeout to ctx if ctx has no deadline.
 func (c *Client) withFailoverTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, c.failoverTimeout())
+	return withDefaultTimeout(ctx, c.failoverTimeout())
 }
 
 // withOutageCause adds the reason that the mesh stores no messages, if one is known, to an UNAVAILABLE or

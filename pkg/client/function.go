@@ -106,7 +106,7 @@ func (f *Function) start(ctx context.Context, subject string) error {
 // receive queues an incoming call. It never blocks.
 func (f *Function) receive(msg *nats.Msg) {
 	call := &functionCall{msg: msg}
-	if ms := intHeader(msg, protocol.HeaderTimeout); ms > 0 {
+	if ms, err := strconv.Atoi(msg.Header.Get(protocol.HeaderTimeout)); err == nil && ms > 0 {
 		call.deadline = time.Now().Add(time.Duration(ms) * time.Millisecond)
 	}
 	if !f.limiter.submit(call) {
@@ -211,13 +211,7 @@ func (f *Function) drain(ctx context.Context) error {
 
 // finish waits for running calls until the drain timeout expires and then cancels them.
 func (f *Function) finish(ctx context.Context) error {
-	timeout, grace := drainTimes(ctx, f.c.drainTimeout)
-	defer f.cancel(errShutdown)
-	if waitFor(ctx, f.limiter.ended, timeout) {
-		return nil
-	}
-	f.cancel(errShutdown)
-	if waitFor(ctx, f.limiter.ended, grace) {
+	if f.c.awaitHandlers(ctx, f.limiter.ended, f.cancel) {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeTimeout, "calls of %s are still running after their context was canceled", f.spec.ID)
@@ -236,7 +230,7 @@ func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (
 	target := protocol.FunctionSpec{Namespace: namespace, ID: id}
 	ctx, span := c.tracer.StartCall(ctx, trace.SpanKindClient, target)
 	defer func() { tracing.EndCall(span, err) }()
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	msg := &nats.Msg{Subject: subject, Data: input}
 	if deadline, ok := ctx.Deadline(); ok {
@@ -280,7 +274,7 @@ func (c *Client) requestWorker(ctx context.Context, msg *nats.Msg) (*nats.Msg, e
 	}
 	select {
 	case reply := <-replies:
-		if len(reply.Data) == 0 && headerOf(reply, protocol.HeaderStatus) == protocol.StatusNoResponders {
+		if len(reply.Data) == 0 && reply.Header.Get(protocol.HeaderStatus) == protocol.StatusNoResponders {
 			return nil, nats.ErrNoResponders
 		}
 		return reply, nil

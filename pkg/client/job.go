@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/nats-io/nats.go"
@@ -14,10 +15,8 @@ import (
 // Define). The payload is the function's input. A job stays queued until a client serves the
 // function with Handle. If a name is invalid, publishing to the destination returns INVALID_NAME.
 func Job(queue, namespace, function string) Destination {
-	for _, err := range []error{scope.CheckQueue(queue), scope.CheckNamespace(namespace), scope.CheckFunction(function)} {
-		if err != nil {
-			return Destination{err: err}
-		}
+	if err := cmp.Or(scope.CheckQueue(queue), scope.CheckNamespace(namespace), scope.CheckFunction(function)); err != nil {
+		return Destination{err: err}
 	}
 	return Destination{
 		subject:  protocol.PublishJobSubject(namespace, queue),

@@ -212,12 +212,3 @@ func setHeader(msg *nats.Msg, name, value string) {
 	}
 	msg.Header[name] = []string{value}
 }
-
-// headerOf returns a header's first value, or "" if it is absent. NATS header names are
-// case-sensitive.
-func headerOf(msg *nats.Msg, name string) string {
-	if v := msg.Header[name]; len(v) > 0 {
-		return v[0]
-	}
-	return ""
-}

@@ -42,10 +42,7 @@ func (o *outbox) put(shard string, outcome *frame.Outcome) {
 		o.flush()
 		return
 	}
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	trySignal(o.wake)
 }
 
 // append adds an outcome to the shard's batch and returns the batch's size in bytes.

@@ -34,14 +34,9 @@ type publishRetry struct {
 // publishWithRetry publishes m until it succeeds, fails permanently or runs out of time. All
 // attempts share one trace span, so that the message's later spans have the right parent whichever
 // attempt was stored.
-func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message) (*Receipt, error) {
+func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message) (receipt *Receipt, err error) {
 	ctx, span := c.tracePublish(ctx, &m)
-	receipt, err := c.retryLoop(ctx, from, m)
-	endPublish(span, receipt, err)
-	return receipt, err
-}
-
-func (c *Client) retryLoop(ctx context.Context, from *producer, m Message) (*Receipt, error) {
+	defer func() { endPublish(span, receipt, err) }()
 	r := publishRetry{c: c, m: m, from: from, generatedID: m.DedupID == "", backoff: minPublishBackoff}
 	if r.generatedID {
 		r.m.DedupID = c.sender.nextID()

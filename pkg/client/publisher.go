@@ -411,7 +411,7 @@ func (p *Publisher) receive(msg *nats.Msg) {
 
 // onFrameRefused treats the publishes of a refused frame as if no router had received them.
 func (p *Publisher) onFrameRefused(id string, msg *nats.Msg) {
-	if headerOf(msg, protocol.HeaderStatus) == "" && !p.framesRefused.Swap(true) { // for example after a downgrade of the mesh
+	if msg.Header.Get(protocol.HeaderStatus) == "" && !p.framesRefused.Swap(true) {
 		p.c.log.Warn("a router refused a publish frame; sending publishes individually", "reply", string(msg.Data))
 	}
 	first, number := p.lookup(id)
@@ -486,10 +486,7 @@ func (p *Publisher) release(slot int) {
 	p.calls[slot].Store(nil)
 	p.freeSlots <- slot
 	if p.waiting.Load() {
-		select {
-		case p.slotFreed <- struct{}{}:
-		default:
-		}
+		trySignal(p.slotFreed)
 	}
 }
 

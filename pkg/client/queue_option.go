@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -74,17 +72,10 @@ func (c *Client) Define(ctx context.Context, queue string, opts ...QueueOption) 
 	if err != nil {
 		return false, err
 	}
-	body, err := json.Marshal(protocol.DefineRequest{Queue: queue, Options: values})
-	if err != nil {
-		return false, protocol.AsError(err)
-	}
-	msg, err := c.request(ctx, fmt.Sprintf("define the queue %.200q", queue), &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
-	if err != nil {
-		return false, err
-	}
+	q := protocol.DefineRequest{Queue: queue, Options: values}
 	var reply protocol.DefineReply
-	if err := json.Unmarshal(msg.Data, &reply); err != nil {
-		return false, protocol.Errorf(protocol.CodeInternal, "invalid reply from the registry: %v", err)
+	if err := c.callRegistry(ctx, fmt.Sprintf("define the queue %.200q", queue), protocol.SubjectDefine, q, &reply); err != nil {
+		return false, err
 	}
 	for _, warning := range reply.Warnings {
 		c.log.Warn("registry warning", "queue", queue, "warning", warning)

@@ -14,7 +14,7 @@ import (
 // parseReceipt decodes the reply to a publish. It reuses equal strings from previous to avoid
 // allocations.
 func parseReceipt(msg *nats.Msg, previous *Receipt) (*Receipt, error) {
-	if headerOf(msg, protocol.HeaderStatus) != "" {
+	if msg.Header.Get(protocol.HeaderStatus) != "" {
 		return nil, errNoRouter
 	}
 	// This runs once per message, so try the fast parser before encoding/json.

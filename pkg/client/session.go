@@ -191,14 +191,7 @@ func (p *session) isUnregistered(item any) bool {
 
 // isRegistryRejection reports whether err is a rejection by the registry rather than a transport
 // failure.
-func isRegistryRejection(err error) bool {
-	switch protocol.CodeOf(err) {
-	case "", protocol.CodeUnavailable, protocol.CodeTimeout:
-		return false
-	default:
-		return true
-	}
-}
+func isRegistryRejection(err error) bool { return protocol.CodeOf(err) != "" && !isTransient(err) }
 
 func (p *session) locked(f func()) {
 	p.mu.Lock()
@@ -321,10 +314,7 @@ func (p *session) start() error {
 // requestRegistration schedules a new registration in the background, for example after a reconnect
 // or when the registry does not know this worker.
 func (p *session) requestRegistration() {
-	select {
-	case p.renew <- struct{}{}:
-	default:
-	}
+	trySignal(p.renew)
 }
 
 // onReconnect shows the mesh at once that the worker is alive, and schedules a new registration.
@@ -409,7 +399,7 @@ func (p *session) connection() uint64 { return p.c.nc.Stats().Reconnects }
 
 func (p *session) onKeepaliveReply(msg *nats.Msg) {
 	var reply protocol.KeepaliveReply
-	if headerOf(msg, protocol.HeaderStatus) == "" && json.Unmarshal(msg.Data, &reply) == nil && !reply.Known {
+	if msg.Header.Get(protocol.HeaderStatus) == "" && json.Unmarshal(msg.Data, &reply) == nil && !reply.Known {
 		p.requestRegistration()
 	}
 }
@@ -442,7 +432,7 @@ func (p *session) resendOutcomes(ctx context.Context) {
 // reregister registers the workers and functions that the registry has already accepted. It omits
 // new ones, whose callers register them and receive any rejection.
 func (p *session) reregister(ctx context.Context) error {
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	if err := p.lockRegistration(ctx); err != nil {
 		return err
@@ -458,17 +448,9 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 	if d == nil {
 		return errClosed()
 	}
-	body, err := json.Marshal(d.request)
-	if err != nil {
-		return protocol.AsError(err)
-	}
-	reply, err := p.c.request(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRegister, Data: body})
-	if err != nil {
-		return err
-	}
 	var registered protocol.RegisterReply
-	if err := json.Unmarshal(reply.Data, &registered); err != nil {
-		return protocol.Errorf(protocol.CodeInternal, "invalid reply from the registry: %v", err)
+	if err := p.c.callRegistry(ctx, actionWork, protocol.SubjectRegister, d.request, &registered); err != nil {
+		return err
 	}
 	return p.apply(ctx, d, &registered)
 }
@@ -505,7 +487,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 	}
 	for _, w := range p.workers {
 		if included(w) {
-			d.workers[w.ref] = w
+			d.workers[w.spec.Ref] = w
 			d.request.Subscriptions = append(d.request.Subscriptions, w.declaration())
 			d.all = append(d.all, w)
 		}
@@ -724,11 +706,7 @@ func (p *session) deregister(ctx context.Context) {
 	p.mu.Lock()
 	deregister := protocol.DeregisterRequest{WorkerID: p.id, Revision: p.revision}
 	p.mu.Unlock()
-	body, err := json.Marshal(deregister)
-	if err != nil {
-		return
-	}
-	if _, err := p.c.request(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectDeregister, Data: body}); err != nil {
+	if err := p.c.callRegistry(ctx, actionWork, protocol.SubjectDeregister, deregister, new(protocol.Empty)); err != nil {
 		p.c.log.Debug("failed to deregister", "error", err)
 	}
 }

@@ -81,7 +81,7 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 		return info, nil
 	}
 	const timedOut = "no router replied in time; the message was not sent (check `waybill mesh stats`)"
-	ctx, cancel := withDefaultTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	select {
 	case s.fetching <- struct{}{}:

@@ -106,7 +106,7 @@ func (w *Worker) spanDestination() *tracing.Destination {
 // isUnsampled reports whether msg has no trace context because the client chose not to sample it.
 // Such a publish is marked, so that the router does not start a trace for it either.
 func (c *Client) isUnsampled(ctx context.Context, msg *nats.Msg) bool {
-	return headerOf(msg, protocol.HeaderTraceparent) == "" && (c.tracer != nil || tracing.IsUnsampled(ctx))
+	return msg.Header.Get(protocol.HeaderTraceparent) == "" && (c.tracer != nil || tracing.IsUnsampled(ctx))
 }
 
 // traceHandler returns the handler's context and starts its span. The span is nil if the delivery
@@ -137,7 +137,7 @@ func endHandler(span trace.Span, end settlement) {
 
 // injectTrace adds the trace of ctx to a message that carries none.
 func injectTrace(ctx context.Context, msg *nats.Msg) {
-	if !trace.SpanContextFromContext(ctx).IsValid() || headerOf(msg, protocol.HeaderTraceparent) != "" {
+	if !trace.SpanContextFromContext(ctx).IsValid() || msg.Header.Get(protocol.HeaderTraceparent) != "" {
 		return
 	}
 	if msg.Header == nil {

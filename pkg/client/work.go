@@ -15,7 +15,6 @@ import (
 // Worker handles the deliveries of one subscription to a route or topic.
 type Worker struct {
 	c           *Client
-	ref         string
 	spec        protocol.SubscriptionSpec
 	handler     Handler
 	limiter     *limiter[*Delivery]
@@ -46,8 +45,12 @@ type Worker struct {
 // stored value. Work returns CONFLICT if an ordering option contradicts one that another registered
 // worker has set.
 func (c *Client) Work(ctx context.Context, execution, route string, h Handler, opts ...WorkOption) (*Worker, error) {
-	spec, err := workSpec(execution, route, h, opts)
+	spec, err := routeSpec(h, opts)
 	if err != nil {
+		return nil, err
+	}
+	spec.Execution = execution
+	if spec.Route, err = scope.Route(execution, route); err != nil {
 		return nil, err
 	}
 	return c.subscribe(ctx, spec, h)
@@ -57,8 +60,7 @@ func (c *Client) Work(ctx context.Context, execution, route string, h Handler, o
 func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, h Handler) (*Worker, error) {
 	w := c.newWorker(spec, h)
 	w.destination = w.spanDestination()
-	w.ref = c.session.nextRef()
-	w.spec.Ref = w.ref
+	w.spec.Ref = c.session.nextRef()
 	if err := c.session.addWorker(ctx, w); err != nil {
 		w.draining.Store(true)
 		return nil, errors.Join(err, w.drain(ctx))
@@ -75,16 +77,6 @@ func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
 	}
 	w.limiter = newLimiter(&c.pool, limit, w.run)
 	return w
-}
-
-func workSpec(execution, route string, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
-	spec, err := routeSpec(h, opts)
-	if err != nil {
-		return spec, err
-	}
-	spec.Execution = execution
-	spec.Route, err = scope.Route(execution, route)
-	return spec, err
 }
 
 // routeSpec is like newSpec, but rejects the options that apply only to topics.
@@ -274,13 +266,7 @@ func (w *Worker) drain(ctx context.Context) error {
 // finish waits for handlers until the drain timeout expires and then cancels them. It requeues the
 // messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
-	timeout, grace := drainTimes(ctx, w.c.drainTimeout)
-	defer w.parents.cancelAll(errShutdown)
-	if waitFor(ctx, w.limiter.ended, timeout) {
-		return nil
-	}
-	w.parents.cancelAll(errShutdown)
-	if waitFor(ctx, w.limiter.ended, grace) {
+	if w.c.awaitHandlers(ctx, w.limiter.ended, w.parents.cancelAll) {
 		return nil
 	}
 	held := w.c.session.tracker.runningOn(w)

@@ -1,6 +1,9 @@
 package filter
 
-import "strings"
+import (
+	"cmp"
+	"strings"
+)
 
 // test is an operator with its operand.
 type test interface {
@@ -58,14 +61,11 @@ func (t *ordered) passes(d *Document, n uint32) bool {
 	if n == none || d.tape.nodes[n].kind != t.literal.kind {
 		return false
 	}
-	order := 0
-	switch v := d.value(n); {
-	case v.kind == text:
+	var order int
+	if v := d.value(n); v.kind == text {
 		order = compare(v.text, t.literal.text)
-	case v.number < t.literal.number:
-		order = -1
-	case v.number > t.literal.number:
-		order = 1
+	} else {
+		order = cmp.Compare(v.number, t.literal.number)
 	}
 	return order < 0 && t.less || order == 0 && t.eq || order > 0 && t.more
 }

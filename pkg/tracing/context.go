@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"maps"
+	"slices"
 	"strings"
 
 	"go.opentelemetry.io/otel/propagation"
@@ -35,13 +36,7 @@ func (h Headers) Set(name, value string) {
 }
 
 // Keys returns the header names.
-func (h Headers) Keys() []string {
-	names := make([]string, 0, len(h))
-	for name := range h {
-		names = append(names, name)
-	}
-	return names
-}
+func (h Headers) Keys() []string { return slices.Collect(maps.Keys(h)) }
 
 // UnsampledParent is a placeholder traceparent for a message that had no trace and was not chosen
 // by the sampler. Its trace id is the maximum, so ratio-based samplers do not choose it either.

@@ -37,7 +37,6 @@ func makesSpans(t trace.Tracer) bool {
 
 // operation describes one kind of span.
 type operation struct {
-	name       string
 	nameIndex  int // index into Destination.names
 	kind       []trace.SpanStartOption
 	attributes []attribute.KeyValue
@@ -48,8 +47,8 @@ var operations = []string{"publish", "deliver", "process", "delay", "dead_letter
 
 func newOperation(name string, kind trace.SpanKind, what ...attribute.KeyValue) *operation {
 	return &operation{
-		name: name, nameIndex: slices.Index(operations, name),
-		kind: []trace.SpanStartOption{trace.WithSpanKind(kind)}, attributes: append(what, semconv.MessagingOperationName(name)),
+		nameIndex: slices.Index(operations, name),
+		kind:      []trace.SpanStartOption{trace.WithSpanKind(kind)}, attributes: append(what, semconv.MessagingOperationName(name)),
 	}
 }
 
@@ -151,15 +150,10 @@ func (t *Tracer) PublishFor(headers map[string][]string, to *Destination, size i
 
 // EndPublish ends the span of a publish with err or, on success, the message id. span may be nil.
 func EndPublish(span trace.Span, id string, err error) {
-	if span == nil {
-		return
-	}
-	if err != nil {
-		fail(span, string(protocol.AsError(err).Code), err.Error())
-	} else {
+	if span != nil && err == nil {
 		span.SetAttributes(semconv.MessagingMessageID(id))
 	}
-	span.End()
+	EndCall(span, err)
 }
 
 // Deliver starts the span of an attempt. headers must carry a sampled trace. The span links to the
@@ -250,14 +244,10 @@ func (t *Tracer) StartAdmin(ctx context.Context, action string) (context.Context
 
 // EndAdmin ends the span of an admin operation that affected count messages. span may be nil.
 func EndAdmin(span trace.Span, count int64, err error) {
-	if span == nil {
-		return
+	if span != nil {
+		span.SetAttributes(keyCount.Int64(count))
 	}
-	span.SetAttributes(keyCount.Int64(count))
-	if err != nil {
-		fail(span, string(protocol.AsError(err).Code), err.Error())
-	}
-	span.End()
+	EndCall(span, err)
 }
 
 // RecordAdmin records a redrive or discard of one message as a child of action. It returns the span
