@@ -87,16 +87,16 @@ func nextPageSize(limit, have int) int {
 
 // Redrive returns the selected dead letters to their queues and resets their attempts.
 func Redrive(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
-	return dlqOp(ctx, nc, protocol.OpDLQRedrive.Subject, s)
+	return applyToSources(ctx, nc, protocol.OpDLQRedrive.Subject, s)
 }
 
 // Discard permanently deletes the selected dead letters.
 func Discard(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
-	return dlqOp(ctx, nc, protocol.OpDLQDiscard.Subject, s)
+	return applyToSources(ctx, nc, protocol.OpDLQDiscard.Subject, s)
 }
 
-// dlqOp sends one request per source and sums the replies. It stops at the first error.
-func dlqOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DLQOpReply, error) {
+// applyToSources sends one request per source and sums the replies. It stops at the first error.
+func applyToSources(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DLQOpReply, error) {
 	var sum protocol.DLQOpReply
 	for _, source := range orAll(s.Sources) {
 		reply, err := mesh.Request[protocol.DLQOpReply](ctx, nc, subject, protocol.DLQOpRequest{

@@ -5,7 +5,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -56,18 +55,9 @@ func CancelDelayed(ctx context.Context, nc *nats.Conn, s Selection) (protocol.De
 	return delayedOp(ctx, nc, protocol.OpDelayedCancel.Subject, s)
 }
 
-// delayedOp sends one request per source and sums the replies. It stops at the first error.
+// delayedOp applies an operation to delayed messages. Its requests and counts are encoded like those of
+// dead letters.
 func delayedOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DelayedOpReply, error) {
-	var sum protocol.DelayedOpReply
-	for _, source := range orAll(s.Sources) {
-		reply, err := mesh.Request[protocol.DelayedOpReply](ctx, nc, subject, protocol.DelayedOpRequest{
-			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
-			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
-		})
-		if err != nil {
-			return sum, err
-		}
-		sum.Count += reply.Count
-	}
-	return sum, nil
+	sum, err := applyToSources(ctx, nc, subject, s)
+	return protocol.DelayedOpReply{Count: sum.Count}, err
 }

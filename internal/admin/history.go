@@ -192,13 +192,7 @@ func handoverRank(t protocol.History) int {
 }
 
 func lastChange(t protocol.History) time.Time {
-	last := t.EndedAt
-	for _, at := range []time.Time{t.DecidedAt, t.AcceptedAt} {
-		if at.After(last) {
-			last = at
-		}
-	}
-	return last
+	return slices.MaxFunc([]time.Time{t.EndedAt, t.DecidedAt, t.AcceptedAt}, time.Time.Compare)
 }
 
 func newQueueHistory(ctx context.Context, nc *nats.Conn, t protocol.History) QueueHistory {

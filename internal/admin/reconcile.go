@@ -219,7 +219,7 @@ func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.Ledge
 			if to == nil {
 				continue
 			}
-			if missing := missingHandovers(sent, received(to, name)); len(missing) > 0 {
+			if missing := missingHandovers(sent, handoversWith(to.Receiving, name)); len(missing) > 0 {
 				r.addGap(Gap{
 					Location: name + " → " + sent.Ledger, Equation: "every completed message transfer between services was received", Left: count(missing), Right: 0,
 					Hint: fmt.Sprintf("message transfers %v, which %s marked as done but %s never received", missing, name, sent.Ledger),
@@ -231,7 +231,7 @@ func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.Ledge
 			if from == nil {
 				continue
 			}
-			if given, highest := nextOf(from, name), highestOf(got); highest >= given {
+			if given, highest := handoversWith(from.Sending, name).Below, highestOf(got); highest >= given {
 				r.addGap(Gap{
 					Location: got.Ledger + " → " + name, Equation: "every message transfer received from another service was sent", Left: int64(highest), Right: int64(given) - 1,
 					Hint: fmt.Sprintf("message transfer %d, which %s received but %s never sent", highest, name, got.Ledger),
@@ -241,22 +241,14 @@ func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.Ledge
 	}
 }
 
-func received(a *protocol.LedgerAudit, from string) protocol.AuditHandovers {
-	for _, h := range a.Receiving {
-		if h.Ledger == from {
+// handoversWith returns the entry of all for the given ledger, or an empty one.
+func handoversWith(all []protocol.AuditHandovers, ledger string) protocol.AuditHandovers {
+	for _, h := range all {
+		if h.Ledger == ledger {
 			return h
 		}
 	}
 	return protocol.AuditHandovers{Below: 1}
-}
-
-func nextOf(a *protocol.LedgerAudit, to string) uint64 {
-	for _, h := range a.Sending {
-		if h.Ledger == to {
-			return h.Below
-		}
-	}
-	return 1
 }
 
 func highestOf(h protocol.AuditHandovers) uint64 {
@@ -459,11 +451,7 @@ func (r *Reconciliation) checkBrokers(audits map[string]*protocol.LedgerAudit) {
 				r.Routes[i].Live += one.Stored
 			}
 		}
-		for _, name := range a.UnavailableBrokers {
-			if !slices.Contains(r.UnavailableBrokers, name) {
-				r.UnavailableBrokers = append(r.UnavailableBrokers, name)
-			}
-		}
+		r.UnavailableBrokers = appendUnique(r.UnavailableBrokers, a.UnavailableBrokers)
 	}
 	slices.Sort(r.UnavailableBrokers)
 	slices.SortFunc(r.Brokers, func(a, b BrokerBalance) int {
