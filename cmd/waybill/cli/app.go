@@ -72,6 +72,11 @@ func (a *app) show(value any, printText func()) error {
 		printText()
 		return nil
 	}
+	return a.printJSON(value)
+}
+
+// printJSON writes value to stdout as indented JSON.
+func (a *app) printJSON(value any) error {
 	e := json.NewEncoder(a.stdout)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", "  ")
@@ -96,12 +101,17 @@ func withStartHint(err error) error {
 
 // request calls a function of package admin with the default timeout.
 func request[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
+	return requestWithin(a, requestTimeout, send, q)
 }
 
 // longRequest is like request, for bulk operations and for listings of any length.
 func longRequest[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
-	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
+	return requestWithin(a, longTimeout, send, q)
+}
+
+// requestWithin is like request with the given timeout.
+func requestWithin[Q, R any](a *app, timeout time.Duration, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, timeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
 }
 
 // withAdmin calls do with a new connection and a context that expires after

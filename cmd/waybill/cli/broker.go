@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ type brokerLsCmd struct {
 func (c *brokerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (*brokerLsCmd) list(a *app) error {
-	all, err := brokers(a, true)
+	all, err := request(a, admin.Brokers, true)
 	if err != nil {
 		return err
 	}
@@ -54,10 +55,6 @@ func (*brokerLsCmd) list(a *app) error {
 	})
 }
 
-func brokers(a *app, withCounts bool) ([]protocol.BrokerInfo, error) {
-	return request(a, admin.Brokers, withCounts)
-}
-
 func stateOf(b *protocol.BrokerInfo) string {
 	if b.Replaced {
 		return string(b.State) + ", replaced"
@@ -75,12 +72,7 @@ func unavailableSince(b *protocol.BrokerInfo) string {
 	return ago(b.Since)
 }
 
-func orDash(text string) string {
-	if text == "" {
-		return "-"
-	}
-	return text
-}
+func orDash(text string) string { return cmp.Or(text, "-") }
 
 type brokerDrainCmd struct {
 	Broker string `arg:"" help:"Name of the broker to drain, as written in the configuration."`
@@ -108,7 +100,7 @@ func (c *brokerRetireCmd) Run(a *app) error {
 // the messages on the broker once the user has confirmed that. A broker that the configuration has
 // replaced with another drains automatically, so abandoning it is the only change allowed.
 func changeBroker(a *app, name string, state protocol.BrokerState, abandon *confirmFlag) error {
-	all, err := brokers(a, false)
+	all, err := request(a, admin.Brokers, false)
 	if err != nil {
 		return err
 	}

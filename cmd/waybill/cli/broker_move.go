@@ -2,9 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -26,9 +23,7 @@ func (c *brokerMoveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	t, err := withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.Task, error) {
-		return mesh.Call(ctx, nc, protocol.OpTaskMove, protocol.BrokerMoveRequest{Pattern: c.Pattern, To: c.To, Rate: rate, DryRun: c.DryRun, Actor: actorName()})
-	})
+	t, err := longRequest(a, mesh.Sender(protocol.OpTaskMove), protocol.BrokerMoveRequest{Pattern: c.Pattern, To: c.To, Rate: rate, DryRun: c.DryRun, Actor: actorName()})
 	total := plural(t.Total, "message", "messages")
 	switch {
 	case err != nil:

@@ -127,9 +127,7 @@ type verification struct {
 func (*clusterVerifyCmd) Run(a *app) error {
 	v := verification{Problems: []string{}}
 	for q := new(protocol.VerifyRequest); q != nil; {
-		part, err := withAdmin(a, verifyPartTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.VerifyReply, error) {
-			return mesh.Call(ctx, nc, protocol.OpClusterVerify, *q)
-		})
+		part, err := requestWithin(a, verifyPartTimeout, mesh.Sender(protocol.OpClusterVerify), *q)
 		if err != nil {
 			return err
 		}

@@ -358,8 +358,5 @@ func (c *configRollbackCmd) Run(a *app) error {
 type configSchemaCmd struct{}
 
 func (*configSchemaCmd) Run(a *app) error {
-	e := json.NewEncoder(a.stdout)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	return e.Encode(config.Schema(up.Keys(&up.Options{})))
+	return a.printJSON(config.Schema(up.Keys(&up.Options{})))
 }

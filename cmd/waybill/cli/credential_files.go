@@ -9,10 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nkeys"
-
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/internal/users"
-	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -103,16 +101,8 @@ func (f credentialFiles) generate(lifetime time.Duration) (protocol.Credential, 
 	if f.Key == "" {
 		return c, contents, nil
 	}
-	pair, err := nkeys.CreateUser()
-	if err != nil {
-		return c, nil, err
-	}
-	seed, err := pair.Seed()
-	if err != nil {
-		return c, nil, err
-	}
-	contents[f.Key] = natsauth.FormatKey(f.user, seed)
-	c.Key, err = pair.PublicKey()
+	user, keyFile, err := setup.NewUser(f.user, "")
+	c.Key, contents[f.Key] = user.Credential.Key, keyFile
 	return c, contents, err
 }
 

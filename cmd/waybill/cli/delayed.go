@@ -115,19 +115,20 @@ func delayReason(w *protocol.DelayedMessage) string {
 
 // applyToDelayed releases or cancels the selected delayed messages and prints their number.
 func (c *selection) applyToDelayed(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
+	c.Actor = actorName()
 	var reply protocol.DelayedOpReply
 	err := a.withProgress(done, c.delayedCounter(a), func() (err error) {
-		reply, err = longRequest(a, op, c.byOperator())
+		reply, err = longRequest(a, op, admin.Selection(*c))
 		return err
 	})
 	if err == nil && reply.Count == 0 {
-		err = checkExists(a, c.sources)
+		err = checkExists(a, c.Sources)
 	}
 	if err != nil {
 		return err
 	}
 	next := a.command("message delayed ls")
-	if reply.Count == 0 && c.message != "" {
+	if reply.Count == 0 && c.MessageID != "" {
 		return notFound(c.describe("no delayed messages"), next)
 	}
 	return a.show(reply, func() {
@@ -141,11 +142,11 @@ func (c *selection) applyToDelayed(a *app, op func(context.Context, *nats.Conn, 
 // delayedCounter returns a function that counts the selected delayed messages, or nil if a single
 // message is selected.
 func (c *selection) delayedCounter(a *app) func(context.Context) (int64, error) {
-	if c.message != "" {
+	if c.MessageID != "" {
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := listDelayed(a, c.sources, 1)
+		page, err := listDelayed(a, c.Sources, 1)
 		return page.Total, err
 	}
 }
@@ -167,7 +168,7 @@ type delayedCancelCmd struct {
 
 func (c *delayedCancelCmd) Run(a *app) error {
 	of, err := c.resolve(a)
-	if err == nil && of.message == "" {
+	if err == nil && of.MessageID == "" {
 		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.delayedCounter(a)))
 	}
 	if err != nil {

@@ -2,7 +2,7 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
+	"encoding/base64"
 	"maps"
 	"slices"
 	"strconv"
@@ -197,11 +197,7 @@ func payloadText(b []byte) string {
 	case utf8.Valid(b):
 		return printable(string(b))
 	default:
-		encoded, err := json.Marshal(b)
-		if err != nil {
-			return "(binary)"
-		}
-		return "(binary, base64) " + strings.Trim(string(encoded), `"`)
+		return "(binary, base64) " + base64.StdEncoding.EncodeToString(b)
 	}
 }
 
@@ -213,12 +209,8 @@ type target struct {
 	Execution string `help:"Select the messages of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 }
 
-// selection is a resolved target. Exactly one of its fields is set.
-type selection struct {
-	message string
-	sources []admin.Source
-	all     bool
-}
+// selection is a target whose names have been resolved.
+type selection admin.Selection
 
 func (t *target) resolve(a *app) (selection, error) {
 	switch {
@@ -227,19 +219,19 @@ func (t *target) resolve(a *app) (selection, error) {
 	case t.All && t.What != "":
 		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q cannot be combined with --all", t.What)
 	case t.All:
-		return selection{all: true}, nil
+		return selection{All: true}, nil
 	case t.What == "" && t.Execution == "":
 		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs, "no messages selected: specify EXECUTION/ROUTE, a named queue, a topic, a message id, or --all")
 	}
 	if id, err := uuid.Parse(t.What); err == nil {
-		return selection{message: id.String()}, nil
+		return selection{MessageID: id.String()}, nil
 	}
 	sources, err := resolveSources(a, t.What, t.Execution)
 	if len(sources) > 1 && slices.Contains(sources, admin.Source{Execution: t.What}) {
 		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs,
 			"%q is ambiguous and nothing was changed: use %s", t.What, explicitForms(sources))
 	}
-	return selection{sources: sources}, err
+	return selection{Sources: sources}, err
 }
 
 // explicitForms returns the command-line arguments that select each of the sources unambiguously,
@@ -259,27 +251,22 @@ func explicitForms(sources []admin.Source) string {
 	return strings.Join(forms, " or ")
 }
 
-// byOperator converts c to an admin.Selection that records the current user as the actor.
-func (c *selection) byOperator() admin.Selection {
-	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
-}
-
 // deletion returns the confirmation for applying action to the selected messages.
 func (c *selection) deletion(a *app, action string, counter func(context.Context) (int64, error)) deletion {
-	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.sources) }}
+	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.Sources) }}
 }
 
 // describe returns text followed by a description of the selection, such as "no dead letters in all
 // queues".
 func (c *selection) describe(text string) string {
-	if c.message != "" {
-		return text + " with message id " + c.message
+	if c.MessageID != "" {
+		return text + " with message id " + c.MessageID
 	}
-	if c.all {
+	if c.All {
 		return text + " in all queues"
 	}
 	var of []string
-	for _, s := range c.sources {
+	for _, s := range c.Sources {
 		switch {
 		case s.Execution != "":
 			of = append(of, "in execution "+s.Execution)
@@ -300,19 +287,20 @@ func notFound(text, next string) error {
 
 // applyToDeadLetters redrives or discards the selected dead letters and prints their number.
 func (c *selection) applyToDeadLetters(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), done string) error {
+	c.Actor = actorName()
 	var reply protocol.DLQOpReply
 	err := a.withProgress(done, c.deadLetterCounter(a), func() (err error) {
-		reply, err = longRequest(a, op, c.byOperator())
+		reply, err = longRequest(a, op, admin.Selection(*c))
 		return err
 	})
 	if err == nil && reply.Count == 0 {
-		err = checkExists(a, c.sources)
+		err = checkExists(a, c.Sources)
 	}
 	if err != nil {
 		return err
 	}
 	next := a.command("dlq ls")
-	if reply.Count+reply.Refused == 0 && c.message != "" {
+	if reply.Count+reply.Refused == 0 && c.MessageID != "" {
 		return notFound(c.describe("no dead letters"), next)
 	}
 	return a.show(reply, func() {
@@ -326,11 +314,11 @@ func (c *selection) applyToDeadLetters(a *app, op func(context.Context, *nats.Co
 // deadLetterCounter returns a function that counts the selected dead letters, or nil if a single
 // message is selected.
 func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, error) {
-	if c.message != "" {
+	if c.MessageID != "" {
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := request(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
+		page, err := request(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: c.Sources, Limit: 1})
 		return page.Total, err
 	}
 }

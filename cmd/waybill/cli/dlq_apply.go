@@ -123,20 +123,20 @@ func (f *dlqApplyFlags) request(a *app) (q protocol.TaskStartRequest, err error)
 // applies the action directly if there is no bulk work, or if the mesh cannot start a task.
 func (action *dlqAction) runPlain(a *app, t target) error {
 	of, err := t.resolve(a)
-	if err == nil && of.message == "" && action.confirm != nil {
+	if err == nil && of.MessageID == "" && action.confirm != nil {
 		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.deadLetterCounter(a)))
 	}
 	if err != nil {
 		return suggestCauseFlag(err, t.What)
 	}
-	q := protocol.TaskStartRequest{All: of.all, Actor: actorName()}
-	if len(of.sources) == 1 {
-		q.Selector = protocol.DLQSelector{Queue: of.sources[0].Queue, Topic: of.sources[0].Topic, Execution: of.sources[0].Execution}
+	q := protocol.TaskStartRequest{All: of.All, Actor: actorName()}
+	if len(of.Sources) == 1 {
+		q.Selector = protocol.DLQSelector{Queue: of.Sources[0].Queue, Topic: of.Sources[0].Topic, Execution: of.Sources[0].Execution}
 	}
 	if action.kind == protocol.TaskRedrive {
 		q.MaxFailedPercent = 100
 	}
-	if of.message != "" || len(of.sources) > 1 || !action.suitsTask(a, q) {
+	if of.MessageID != "" || len(of.Sources) > 1 || !action.suitsTask(a, q) {
 		return of.applyToDeadLetters(a, action.direct, action.past)
 	}
 	started, err := action.start(a, q)

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"time"
-
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -16,10 +14,7 @@ type enqueueCmd struct {
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	DedupID   string   `name:"dedup-id" help:"Deduplication id. Another job with the same id within two minutes is ignored." placeholder:"ID"`
 
-	pubOrder
-	pubSchedule
-	pubUnique
-	pubExpiry
+	deliveryFlags
 }
 
 func (c *enqueueCmd) Run(a *app) error {
@@ -27,7 +22,7 @@ func (c *enqueueCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, pubOrder: c.pubOrder, pubSchedule: c.pubSchedule, pubUnique: c.pubUnique, pubExpiry: c.pubExpiry}
+	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, deliveryFlags: c.deliveryFlags}
 	receipt, err := p.publish(a, client.Job(name, c.Namespace, c.Function), client.JobReceipt(c.Receipt))
 	if err != nil {
 		return err
@@ -36,17 +31,11 @@ func (c *enqueueCmd) Run(a *app) error {
 }
 
 func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
-	if c.reportKey(a, queue, r) {
-		return
-	}
-	if r.Duplicate {
-		a.printf("%s was already enqueued in %s; nothing was stored", r.MessageID, queue)
+	if c.reportDuplicate(a, "enqueued in", queue, r) {
 		return
 	}
 	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, queue, c.Function, r.Durability)
-	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls /jobs/"+queue))
-	}
+	c.reportDelay(a, "message delayed ls /jobs/"+queue)
 	if r.Listeners == 0 {
 		serve := "work --function " + c.Function
 		if c.Namespace != protocol.DefaultNamespace {

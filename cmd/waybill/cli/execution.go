@@ -3,8 +3,6 @@ package cli
 import (
 	"context"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -23,9 +21,7 @@ type executionLsCmd struct{ watchFlags }
 func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (admin.ExecutionPage, error) {
-		return admin.AllExecutions(ctx, nc)
-	})
+	page, err := withAdmin(a, requestTimeout, admin.AllExecutions)
 	if err != nil {
 		return err
 	}

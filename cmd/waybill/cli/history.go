@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"time"
@@ -16,16 +15,9 @@ type historyCmd struct {
 }
 
 func (c *historyCmd) Run(a *app) error {
-	nc, err := a.connect()
+	history, err := requestWithin(a, c.MaxWait, admin.History, c.ID)
 	if err != nil {
 		return err
-	}
-	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, c.MaxWait)
-	defer cancel()
-	history, err := admin.History(ctx, nc, c.ID)
-	if err != nil {
-		return a.withServiceHint(err)
 	}
 	return a.show(history, func() { printHistory(a, &history) })
 }

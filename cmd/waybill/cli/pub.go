@@ -26,21 +26,17 @@ type publishFlags struct {
 	Payload string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty."`
 	Header  []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	DedupID string   `name:"dedup-id" help:"Deduplication id. Another publish with the same id within two minutes is ignored." placeholder:"ID"`
-
-	pubOrder
-	pubSchedule
-	pubUnique
-	pubExpiry
+	deliveryFlags
 }
 
-// pubOrder holds the flags that affect delivery order.
-type pubOrder struct {
+// deliveryFlags holds the flags that control when and whether a message or job is delivered.
+type deliveryFlags struct {
 	Group    string `help:"Message group. A FIFO queue delivers each group's messages in order, one at a time." placeholder:"GROUP"`
 	Priority uint8  `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
-}
-
-func (o *pubOrder) options() []client.PublishOption {
-	return []client.PublishOption{client.MessageGroup(o.Group), client.Priority(o.Priority)}
+	pubSchedule
+	UniqueKey string `help:"Store nothing while a message with this key is ready, delayed or running. Not for topics." placeholder:"KEY"`
+	Replace   bool   `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
+	pubExpiry
 }
 
 // pubSchedule holds the flags that delay delivery.
@@ -60,16 +56,16 @@ func (s *pubSchedule) options() ([]client.PublishOption, error) {
 	return []client.PublishOption{client.DeliverAt(at)}, nil
 }
 
-// due returns the scheduled delivery time, or zero for immediate delivery.
-func (s *pubSchedule) due() time.Time {
-	if s.Delay > 0 {
-		return time.Now().Add(s.Delay)
+// reportDelay prints the due time of a delayed message, and the command that lists it.
+func (s *pubSchedule) reportDelay(a *app, listing string) {
+	now := time.Now()
+	due, err := time.Parse(time.RFC3339Nano, s.At)
+	if err != nil { // --at is not set
+		due = now.Add(s.Delay)
 	}
-	at, err := time.Parse(time.RFC3339Nano, s.At)
-	if err != nil || !at.After(time.Now()) {
-		return time.Time{}
+	if due.After(now) {
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command(listing))
 	}
-	return at
 }
 
 func (c *publishFlags) publish(a *app, to client.Destination, more ...client.PublishOption) (*client.Receipt, error) {
@@ -102,8 +98,8 @@ func (c *publishFlags) options() ([]client.PublishOption, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts = append(append(opts, expiry), c.pubOrder.options()...)
-	opts = append(opts, c.pubUnique.option(), client.DedupID(c.DedupID))
+	opts = append(opts, expiry, client.MessageGroup(c.Group), client.Priority(c.Priority), client.DedupID(c.DedupID),
+		func(m *client.Message) { m.UniqueKey, m.Replace = c.UniqueKey, c.Replace })
 	headers, err := parseHeaders(c.Header)
 	for name, value := range headers {
 		opts = append(opts, client.Header(name, value))
@@ -147,19 +143,28 @@ func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
 	return a.show(receipt, func() { c.report(a, execution, route, receipt) })
 }
 
+// reportDuplicate prints the effects of the unique key and of deduplication, and reports whether either
+// has prevented the publish. action is the phrase before the queue's name, such as "published to".
+func (f *deliveryFlags) reportDuplicate(a *app, action, queue string, r *client.Receipt) bool {
+	switch {
+	case r.KeyHeld:
+		a.printf("%s is pending in %s with the unique key %q; nothing was stored", r.MessageID, queue, f.UniqueKey)
+	case r.Duplicate:
+		a.printf("%s was already %s %s; nothing was stored", r.MessageID, action, queue)
+	}
+	if r.Replaced != "" {
+		a.hintf("replaces %s", r.Replaced)
+	}
+	return r.KeyHeld || r.Duplicate
+}
+
 func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt) {
 	queue := scope.ScopedName(execution, route)
-	if c.reportKey(a, queue, r) {
-		return
-	}
-	if r.Duplicate {
-		a.printf("%s was already published to %s; nothing was stored", r.MessageID, queue)
+	if c.reportDuplicate(a, "published to", queue, r) {
 		return
 	}
 	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
-	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls "+execution+"/"+route))
-	}
+	c.reportDelay(a, "message delayed ls "+execution+"/"+route)
 	if r.Listeners == 0 {
 		a.hintf("no worker consumes this queue yet; start one with %s", a.workerCommand("work "+execution+"/"+route))
 	}

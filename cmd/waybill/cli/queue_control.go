@@ -92,7 +92,7 @@ func (c *queuePurgeCmd) Run(a *app) error {
 	if c.Delayed {
 		action = "Delete the ready and delayed messages"
 	}
-	of := selection{sources: []admin.Source{s}}
+	of := selection{Sources: []admin.Source{s}}
 	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
 		return err
 	}
@@ -202,14 +202,11 @@ type cancelCmd struct {
 }
 
 func (c *cancelCmd) Run(a *app) error {
-	q := protocol.CancelRequest{MessageID: c.ID, Actor: actorName()}
-	if c.Queue != "" {
-		name, err := parseQueue(c.Queue, queueForms)
-		if err != nil {
-			return err
-		}
-		q.Queue = name.full
+	queue, err := parseQueueFlag(c.Queue)
+	if err != nil {
+		return err
 	}
+	q := protocol.CancelRequest{MessageID: c.ID, Queue: queue, Actor: actorName()}
 	reply, err := longRequest(a, mesh.Sender(protocol.OpCancel), q)
 	if err != nil {
 		return err

@@ -82,3 +82,12 @@ func (q *queueArgs) parse(next *string) (execution, route string, err error) {
 	*next = q.Route
 	return execution, route, nil
 }
+
+// parseQueueFlag returns the full name of the queue in an optional flag, or "" if the flag is omitted.
+func parseQueueFlag(arg string) (string, error) {
+	if arg == "" {
+		return "", nil
+	}
+	q, err := parseQueue(arg, queueForms)
+	return q.full, err
+}

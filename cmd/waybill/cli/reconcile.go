@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,32 +21,22 @@ func (c *reconcileCmd) Run(a *app) error {
 	if c.Queue != "" && !c.AcceptLoss {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--queue requires --accept-loss; omit it to reconcile all queues")
 	}
-	if c.Queue != "" {
-		q, err := parseQueue(c.Queue, queueForms)
-		if err != nil {
-			return err
-		}
-		c.Queue = q.full
-	}
-	nc, err := a.connect()
+	queue, err := parseQueueFlag(c.Queue)
 	if err != nil {
 		return err
 	}
-	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, c.MaxWait)
-	defer cancel()
 	if c.AcceptLoss {
-		accepted, err := admin.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: actorName()})
+		accepted, err := requestWithin(a, c.MaxWait, admin.AcceptLoss, protocol.AcceptLossRequest{Queue: queue, Actor: actorName()})
 		if err != nil {
-			return a.withServiceHint(err)
+			return err
 		}
 		return a.show(accepted, func() {
 			a.printf("accepted %v missing and %v unverified messages", count(accepted.Missing), count(accepted.Unverified))
 		})
 	}
-	r, err := admin.Reconcile(ctx, nc)
+	r, err := withAdmin(a, c.MaxWait, admin.Reconcile)
 	if err != nil {
-		return a.withServiceHint(err)
+		return err
 	}
 	if err := a.show(r, func() { reportBalance(a, &r) }); err != nil {
 		return err

@@ -123,15 +123,11 @@ func tabulateRoutes(a *app, all []protocol.Stats) {
 		protocol.CountPublished, protocol.CountAcknowledged, protocol.CountFailed, protocol.CountRejected, protocol.CountRetried,
 		protocol.CountDeadLettered, protocol.CountRedriven, protocol.CountDiscarded, protocol.CountFiltered,
 	}
-	sums := map[string]map[string]uint64{}
+	sums, routes := map[string]map[string]uint64{}, map[string]bool{}
 	for _, s := range all {
 		for route, counters := range s.Routes {
-			if sums[route] == nil {
-				sums[route] = map[string]uint64{}
-			}
-			for name, n := range counters {
-				sums[route][name] += n
-			}
+			collect(sums, route, counters)
+			routes[route] = true
 		}
 	}
 	header := append(make([]any, 0, 1+len(columns)), "ROUTE")
@@ -139,10 +135,10 @@ func tabulateRoutes(a *app, all []protocol.Stats) {
 		header = append(header, name)
 	}
 	g := newGrid(header...)
-	for _, route := range slices.Sorted(maps.Keys(sums)) {
+	for _, route := range slices.Sorted(maps.Keys(routes)) {
 		row := append(make([]any, 0, 1+len(columns)), route)
 		for _, name := range columns {
-			row = append(row, sums[route][name])
+			row = append(row, sums[name][route])
 		}
 		g.row(row...)
 	}
@@ -196,12 +192,13 @@ func printStats(a *app, all []protocol.Stats) {
 	g.write(a.stdout)
 }
 
-func collect[N uint64 | float64](sums map[string]map[string]N, service string, values map[string]N) {
+// collect adds each of the values to sums[name][key].
+func collect[N uint64 | float64](sums map[string]map[string]N, key string, values map[string]N) {
 	for name, n := range values {
 		if sums[name] == nil {
 			sums[name] = map[string]N{}
 		}
-		sums[name][service] += n
+		sums[name][key] += n
 	}
 }
 

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"strings"
-	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -37,9 +36,7 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 		a.printf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:
 		a.printf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
-		if due := c.due(); !due.IsZero() {
-			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("message delayed ls"))
-		}
+		c.reportDelay(a, "message delayed ls")
 	}
 }
 

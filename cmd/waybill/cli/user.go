@@ -178,9 +178,7 @@ func hasKey(u *protocol.User) bool {
 }
 
 func (a *app) users() ([]protocol.User, error) {
-	list, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.UserList, error) {
-		return mesh.Call(ctx, nc, protocol.OpUsers, protocol.Empty{})
-	})
+	list, err := call(a, protocol.OpUsers, protocol.Empty{})
 	return list.Users, err
 }
 

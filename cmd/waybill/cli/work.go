@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -163,21 +164,14 @@ func stopAfter(n int64, h client.Handler, stop func()) client.Handler {
 	if n <= 0 {
 		return h
 	}
-	var mu sync.Mutex
-	begun, done := int64(0), int64(0)
-	increment := func(counter *int64) int64 {
-		mu.Lock()
-		defer mu.Unlock()
-		*counter++
-		return *counter
-	}
+	var begun, done atomic.Int64
 	return func(ctx context.Context, d *client.Delivery) error {
-		if increment(&begun) > n {
+		if begun.Add(1) > n {
 			<-ctx.Done() // over the limit: hold the message until shutdown requeues it
 			return ctx.Err()
 		}
 		defer func() {
-			if increment(&done) == n {
+			if done.Add(1) == n {
 				stop()
 			}
 		}()

@@ -106,7 +106,7 @@ func Init(dir string, o Options) error {
 	}
 	node, errNode := certs.IssueNode(ca)
 	admin, adminFiles, errAdmin := newAdmin()
-	service, serviceKey, errService := newUser(ServiceUser, protocol.RoleService)
+	service, serviceKey, errService := NewUser(ServiceUser, protocol.RoleService)
 	initial, errUsers := encodeUsers(&users.File{Users: []protocol.UserAddRequest{admin, service}})
 	if err := cmp.Or(errNode, errAdmin, errService, errUsers); err != nil {
 		return err
@@ -281,8 +281,9 @@ func union(lists ...[]string) []string {
 	return all
 }
 
-// newUser returns a user with a new nkey, and the contents of its key file.
-func newUser(name string, role protocol.Role) (user protocol.UserAddRequest, keyFile []byte, err error) {
+// NewUser generates a NATS key for a user. It returns the request that adds the user, and the contents
+// of the user's key file.
+func NewUser(name string, role protocol.Role) (user protocol.UserAddRequest, keyFile []byte, err error) {
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		return user, nil, err
@@ -295,7 +296,7 @@ func newUser(name string, role protocol.Role) (user protocol.UserAddRequest, key
 
 // newAdmin returns the user admin with new credentials, and the files with their secrets.
 func newAdmin() (protocol.UserAddRequest, []file, error) {
-	admin, key, err := newUser(AdminUser, protocol.RoleAdmin)
+	admin, key, err := NewUser(AdminUser, protocol.RoleAdmin)
 	token := users.NewToken()
 	admin.Credential.TokenHash = users.HashToken(token)
 	return admin, []file{{AdminKeyFile, key, private}, {AdminTokenFile, []byte(token + "\n"), private}}, err

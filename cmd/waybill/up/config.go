@@ -104,7 +104,7 @@ func keys(o *Options, dir string) []config.Key {
 		},
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",
-			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),
+			Set: typedSetter(func(value string) (err error) { o.Sync, err = ParseSync(value); return err }),
 		},
 		{
 			Name: "scrub_rate", Kind: config.Number, Default: int64(natsserver.DefaultScrubRate), Max: math.MaxInt32,

@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -53,17 +54,8 @@ type Mesh struct {
 	stopping chan struct{}
 	stopOnce sync.Once
 	stopErr  error
-	failed   chan struct{} // closed after failure is set
-	failOnce sync.Once
-	failure  error
-}
-
-// service is the lifecycle interface that every service implements.
-type service interface {
-	Start(ctx context.Context) error
-	Stop(ctx context.Context) error
-	Done() <-chan struct{}
-	Err() error
+	failed   context.Context // canceled with the first failure
+	fail     context.CancelCauseFunc
 }
 
 // Start starts NATS and every service, and returns when all are ready. On failure it stops the
@@ -100,7 +92,9 @@ func StartConfiguration(ctx context.Context, o Options) (*Mesh, error) {
 }
 
 func newMesh(o Options) *Mesh {
-	return &Mesh{o: o.withDefaults(), stopping: make(chan struct{}), failed: make(chan struct{})}
+	m := &Mesh{o: o.withDefaults(), stopping: make(chan struct{})}
+	m.failed, m.fail = context.WithCancelCause(context.Background())
+	return m
 }
 
 func (m *Mesh) start(ctx context.Context) error {
@@ -122,25 +116,26 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := m.startNATS(ctx); err != nil {
 		return err
 	}
+	if err := m.startService(ctx, "registry", m.registry); err != nil {
+		return err
+	}
+	if err := m.await(ctx, func() error { return m.configure(ctx) }); err != nil {
+		return err
+	}
 	for _, next := range []struct {
 		name string
-		make func() (service, error)
+		make func() (daemon.Service, error)
 	}{
-		{"registry", m.registry}, {"retry", m.retry}, {"dlq", m.dlq}, {"router", m.router}, {"gateway", m.http},
+		{"retry", m.retry}, {"dlq", m.dlq}, {"router", m.router}, {"gateway", m.http},
 	} {
 		if err := m.startService(ctx, next.name, next.make); err != nil {
 			return err
-		}
-		if next.name == "registry" {
-			if err := m.await(ctx, func() error { return m.configure(ctx) }); err != nil {
-				return err
-			}
 		}
 	}
 	return m.awaitReady(ctx)
 }
 
-func (m *Mesh) startService(ctx context.Context, name string, build func() (service, error)) error {
+func (m *Mesh) startService(ctx context.Context, name string, build func() (daemon.Service, error)) error {
 	s, err := build()
 	if err != nil {
 		return err
@@ -312,7 +307,7 @@ func (m *Mesh) localServer() lease.LocalServer {
 // Service instances use the NATS server's name, which is stable across restarts, so that a
 // restarted mesh reclaims its leases immediately.
 
-func (m *Mesh) registry() (service, error) {
+func (m *Mesh) registry() (daemon.Service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
@@ -320,21 +315,21 @@ func (m *Mesh) registry() (service, error) {
 	})
 }
 
-func (m *Mesh) retry() (service, error) {
+func (m *Mesh) retry() (daemon.Service, error) {
 	return retry.New(retry.Options{
 		Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Local: m.localServer(), Slack: m.slack(), InMemory: m.inMemory,
 	})
 }
 
-func (m *Mesh) dlq() (service, error) {
+func (m *Mesh) dlq() (daemon.Service, error) {
 	return dlq.New(dlq.Options{
 		Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Local: m.localServer(), Slack: m.slack(), InMemory: m.inMemory,
 	})
 }
 
-func (m *Mesh) router() (service, error) {
+func (m *Mesh) router() (daemon.Service, error) {
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
@@ -346,7 +341,7 @@ func (m *Mesh) router() (service, error) {
 	})
 }
 
-func (m *Mesh) http() (service, error) {
+func (m *Mesh) http() (daemon.Service, error) {
 	o := gateway.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts, TraceURL: m.o.TraceURL,
@@ -366,7 +361,7 @@ func (m *Mesh) http() (service, error) {
 }
 
 // watch marks the mesh as failed if s stops before Stop is called.
-func (m *Mesh) watch(name string, s service) {
+func (m *Mesh) watch(name string, s daemon.Service) {
 	select {
 	case <-m.stopping:
 	case <-s.Done():
@@ -374,28 +369,14 @@ func (m *Mesh) watch(name string, s service) {
 	}
 }
 
-func (m *Mesh) fail(err error) {
-	m.failOnce.Do(func() {
-		m.failure = err
-		close(m.failed)
-	})
-}
-
 var errUnexpectedStop = errors.New("it exited although no shutdown was requested")
 
 // Failed returns a channel that is closed when a service stops unexpectedly. Err then returns the
 // cause.
-func (m *Mesh) Failed() <-chan struct{} { return m.failed }
+func (m *Mesh) Failed() <-chan struct{} { return m.failed.Done() }
 
 // Err returns the error that failed the mesh, or nil if Failed is not closed yet.
-func (m *Mesh) Err() error {
-	select {
-	case <-m.failed:
-		return m.failure
-	default:
-		return nil
-	}
-}
+func (m *Mesh) Err() error { return context.Cause(m.failed) }
 
 // closeTimeout is the time that NATS has for closing its store, in addition to Options.Drain.
 const closeTimeout = 30 * time.Second

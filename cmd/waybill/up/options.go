@@ -151,12 +151,6 @@ func ParseSync(s string) (Sync, error) {
 	return Sync(d), nil
 }
 
-// UnmarshalText parses text with ParseSync.
-func (s *Sync) UnmarshalText(text []byte) (err error) {
-	*s, err = ParseSync(string(text))
-	return err
-}
-
 // String describes the durability guarantee of s.
 func (s Sync) String() string {
 	if s == 0 {
