@@ -101,9 +101,7 @@ linters:
         # Imports go one way. Each rule names a layer and the packages that it may import.
         router-leaves:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{clock,freelist,handover,lazy,limits,publish,ready,report,token}/*.go", "!$test"]
-          allow:
-            - github.com/waybill-mq/waybill/services/router/internal/lazy$
+          files: ["${base-path}/services/router/internal/{clock,handover,limits,publish,ready,report,token}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
         router-services:
@@ -122,8 +120,6 @@ linters:
           files: ["${base-path}/services/router/internal/queue/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/services/router/internal/clock$
-            - github.com/waybill-mq/waybill/services/router/internal/freelist$
-            - github.com/waybill-mq/waybill/services/router/internal/lazy$
             - github.com/waybill-mq/waybill/services/router/internal/ready$
             - github.com/waybill-mq/waybill/services/router/internal/stores$
             - github.com/waybill-mq/waybill/services/router/internal/workers$

@@ -59,7 +59,8 @@ func (p *Pauses) Restore() {
 		if err := json.Unmarshal(value, &record); err != nil {
 			p.Log.Error("failed to read who paused the queue; it stays paused", "queue", name, "error", err)
 		}
-		p.byQueue[name], p.Queues.GetOrCreate(name).Paused = record, true
+		p.byQueue[name] = record
+		p.Queues.GetOrCreate(name).SetPaused(true)
 	}
 }
 
@@ -88,7 +89,7 @@ func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (protocol.
 		}
 		for _, q := range selected {
 			reply.Queues++
-			if q.Paused == paused {
+			if q.IsPaused() == paused {
 				continue
 			}
 			if err := p.set(q, paused, r.Actor); err != nil {
@@ -115,7 +116,8 @@ func (p *Pauses) set(q *queue.Queue, paused bool, actor string) (err error) {
 	if err := p.Ledger.PutMetadata(pauseKeyPrefix+q.Name, value, nil); err != nil {
 		return err
 	}
-	if q.Paused = paused; paused {
+	q.SetPaused(paused)
+	if paused {
 		p.byQueue[q.Name] = record
 	} else {
 		delete(p.byQueue, q.Name)

@@ -77,7 +77,7 @@ func (pk *Peeker) begin(p *peek, limit int) {
 			entries, p.page.More = entries[:n], true
 		}
 	}
-	p.page.Paused, p.page.Messages = q.Paused, make([]protocol.ReadyMessage, len(entries))
+	p.page.Paused, p.page.Messages = q.IsPaused(), make([]protocol.ReadyMessage, len(entries))
 	p.remote = pk.storingQueues(func(name string) bool { return name == q.Name })
 	for i, e := range entries {
 		meta := broker.Meta{Attempt: e.Attempt, Generation: e.Generation}

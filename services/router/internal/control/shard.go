@@ -125,7 +125,7 @@ func (s *Shard) whileHeld(ctx context.Context, name string, hold queue.Hold, f f
 	for {
 		// Exec must not return early, or the hold could begin after this function has returned.
 		err := s.Exec(context.WithoutCancel(ctx), func() {
-			if q := s.Queues.GetOrCreate(name); q.Hold == queue.HoldNone {
+			if q := s.Queues.GetOrCreate(name); q.Hold() == queue.HoldNone {
 				held = q
 				s.setHold(q, hold)
 			}
@@ -147,7 +147,7 @@ func (s *Shard) whileHeld(ctx context.Context, name string, hold queue.Hold, f f
 }
 
 func (s *Shard) setHold(q *queue.Queue, hold queue.Hold) {
-	q.Hold = hold
+	q.SetHold(hold)
 	s.refresh(q)
 }
 

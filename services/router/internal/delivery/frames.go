@@ -8,7 +8,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/freelist"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
@@ -22,7 +21,7 @@ const maxFrameBytes = 32 << 10
 type frameBatcher struct {
 	open       map[string]*openFrame // by subject
 	pending    []*openFrame
-	free       freelist.List[openFrame]
+	free       freeList[openFrame]
 	lastNumber uint64 // number of the newest frame
 	token      []byte
 }

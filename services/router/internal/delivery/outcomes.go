@@ -174,7 +174,7 @@ func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 		oc.Queues.Count(d.Queue, ledger.Requeued)
 		q, deregistered := d.Queue, d.Consumer.Removed
 		oc.Tracker.requeue(d)
-		if deregistered && q.InFlight == 0 {
+		if deregistered && q.InFlight() == 0 {
 			// The worker's deregistration arrived before this outcome. If the queue has no
 			// consumers left, updating the demand returns its prefetched messages to their remote
 			// broker.

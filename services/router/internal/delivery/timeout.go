@@ -72,7 +72,7 @@ func (tr *Tracker) finishOverdue(d *Delivery) {
 		d.Queue.MarkFinished(d.Entry)
 		return
 	}
-	d.Queue.InFlight--
+	d.Queue.EndDelivery()
 	tr.inFlight.Add(-1)
 	tr.fail(d, protocol.Timeout, d.errorText)
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/freelist"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -45,7 +44,7 @@ type Tracker struct {
 	nextOverduePoll int64
 	stallDetector   stallDetector
 	requeueCounts   map[ledger.Key]map[uint32]uint16 // canceled deliveries of each entry, by token.WorkerHash
-	freeDeliveries  freelist.List[Delivery]
+	freeDeliveries  freeList[Delivery]
 	inFlight        atomic.Int64
 	unrecorded      atomic.Int64 // ended deliveries whose retry action is not committed
 }
@@ -63,7 +62,7 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker]
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
-	q.InFlight++
+	q.BeginDelivery()
 	tr.inFlight.Add(1)
 	limit := tr.deadlines[c.Timeout]
 	if limit == nil {
@@ -138,7 +137,7 @@ func (tr *Tracker) releaseCapacity(d *Delivery) {
 	tr.cancelDeadline(d)
 	d.Consumer.Release(d.Entry)
 	d.Consumer.Worker.InFlight.Add(-1)
-	d.Queue.InFlight--
+	d.Queue.EndDelivery()
 	tr.inFlight.Add(-1)
 	tr.Queues.MarkDispatchable(d.Queue)
 }
@@ -172,7 +171,7 @@ func (tr *Tracker) fail(d *Delivery, outcome protocol.Outcome, text string) {
 	if outcome != protocol.WorkerLost { // its duration is the time until the loss was detected
 		d.observeOutcome(tr.Clock)
 	}
-	d.Queue.Deciding++
+	d.Queue.BeginDecision()
 	tr.unrecorded.Add(1)
 	tr.OnFailed(d)
 }
@@ -265,7 +264,7 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 func (tr *Tracker) HandleWorkerLost(w *workers.Worker) {
 	postponed := make(map[*queue.Queue]bool)
 	tr.failLost(w, func(q *queue.Queue) bool {
-		if q.Hold == queue.HoldTransfer && !postponed[q] { // w's last outcomes may be waiting for the transfer
+		if q.Hold() == queue.HoldTransfer && !postponed[q] { // w's last outcomes may be waiting for the transfer
 			postponed[q] = true
 			tr.Queues.AfterTransfer(q, func() { tr.failLost(w, func(other *queue.Queue) bool { return other == q }) })
 		}
@@ -340,4 +339,18 @@ func (tr *Tracker) Close() {
 		d.Consumer.Worker.InFlight.Add(-1)
 	}
 	tr.inFlight.Store(0)
+}
+
+// freeList holds values for reuse. To recycle a value, reset it and append it.
+type freeList[T any] []*T
+
+// Get returns a recycled or new value.
+func (l *freeList[T]) Get() *T {
+	n := len(*l)
+	if n == 0 {
+		return new(T)
+	}
+	v := (*l)[n-1]
+	*l = (*l)[:n-1]
+	return v
 }

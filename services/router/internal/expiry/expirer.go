@@ -3,9 +3,7 @@
 package expiry
 
 import (
-	"container/heap"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -45,7 +43,7 @@ type Expirer struct {
 	Backlog   *queue.Backlog
 	Tracker   *delivery.Tracker
 
-	timers      timerHeap // has a timer for each unstarted entry with an expiry, and for some former ones
+	timers      clock.Timers[timer] // has a timer for each unstarted entry with an expiry, and for some former ones
 	pruneSize   int
 	nextSweep   int64 // a clock.Clock value
 	nextHistory int   // see storeHistory
@@ -61,11 +59,10 @@ func (x *Expirer) Track(e *broker.Entry, m *broker.Message) {
 		return
 	}
 	if len(x.timers) >= max(x.pruneSize, minPruneSize) { // most messages are settled long before their expiry
-		x.timers = slices.DeleteFunc(x.timers, func(t timer) bool { return x.Stores.Entry(t.key) == nil })
-		heap.Init(&x.timers)
+		x.timers.RemoveFunc(func(t timer) bool { return x.Stores.Entry(t.key) == nil })
 		x.pruneSize = 2 * len(x.timers)
 	}
-	heap.Push(&x.timers, timer{at: at, key: e.Key})
+	x.timers.Add(timer{at: at, key: e.Key})
 }
 
 // hasStarted reports whether e had a delivery that has ended, or was redriven.
@@ -100,16 +97,14 @@ func (x *Expirer) Tick() {
 	}
 	x.nextSweep = x.Clock.Now + int64(sweepInterval)
 	for n := 0; n < maxPerSweep && len(x.timers) > 0 && x.timers[0].at <= x.Clock.Wall; n++ {
-		switch e := x.Stores.Entry(x.timers[0].key); {
+		key := x.timers.RemoveFirst().key
+		switch e := x.Stores.Entry(key); {
 		case e == nil || e.Decided || x.hasStarted(e):
-			heap.Pop(&x.timers)
 		case x.isRemovable(e):
-			heap.Pop(&x.timers)
 			x.Backlog.Unlink(e)
 			x.discard(e)
 		default:
-			x.timers[0].at = max(e.Due, x.Clock.Wall+int64(recheckInterval))
-			heap.Fix(&x.timers, 0)
+			x.timers.Add(timer{at: max(e.Due, x.Clock.Wall+int64(recheckInterval)), key: key})
 		}
 	}
 }
@@ -120,7 +115,7 @@ func (x *Expirer) Tick() {
 func (x *Expirer) isRemovable(e *broker.Entry) bool {
 	switch q := x.Queues.Of(e); queue.StateOf(e) {
 	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateAwaitingKey:
-		return e.Due <= x.Clock.Wall && q.Hold == queue.HoldNone && !q.HeldForMove
+		return e.Due <= x.Clock.Wall && !q.IsHeld()
 	default:
 		return false
 	}
@@ -164,26 +159,7 @@ type timer struct {
 	key ledger.Key
 }
 
-// timerHeap implements heap.Interface, ordered by time and then by key.
-type timerHeap []timer
-
-func (h *timerHeap) Len() int { return len(*h) }
-
-func (h *timerHeap) Less(i, j int) bool {
-	a, b := (*h)[i], (*h)[j]
-	return a.at < b.at || a.at == b.at && a.key < b.key
-}
-
-func (h *timerHeap) Swap(i, j int) { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
-
-func (h *timerHeap) Push(t any) {
-	*h = append(*h, t.(timer)) //nolint:errcheck,forcetypeassert // Track is the only caller
-}
-
-// Pop returns nil, because no caller uses the removed timer.
-func (h *timerHeap) Pop() any {
-	if *h = (*h)[:len(*h)-1]; len(*h) == 0 {
-		*h = nil
-	}
-	return nil
+// Before orders timers by time and then by key.
+func (t timer) Before(other timer) bool {
+	return t.at < other.at || t.at == other.at && t.key < other.key
 }

@@ -85,9 +85,9 @@ func TestTick_WaitsForRecoveryAndHolds(t *testing.T) {
 	q.HoldForRecovery(e)
 	shardtest.Equal(t, "expired while it may be running", f.expiredAfter(time.Minute), 0)
 	q.FinishRecovery()
-	q.HeldForMove = true
+	q.SetHeldForMove(true)
 	shardtest.Equal(t, "expired during a move", f.expiredAfter(recheckInterval), 0)
-	q.HeldForMove = false
+	q.SetHeldForMove(false)
 	shardtest.Equal(t, "expired", f.expiredAfter(recheckInterval), 1)
 	shardtest.Equal(t, "deadline", f.expirer.NextDeadline(), clock.Never)
 }

@@ -26,11 +26,11 @@ type Actions struct {
 // message's store completes asynchronously.
 func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	e, q, outcome := d.Entry, d.Queue, d.Outcome
-	if q.Hold == queue.HoldTransfer { // the action may affect e or its successors, which are between two stores
+	if q.Hold() == queue.HoldTransfer { // the action may affect e or its successors, which are between two stores
 		ac.applyAfterTransfer(d, v)
 		return
 	}
-	q.Deciding--
+	q.EndDecision()
 	if ac.IsPurged(q.Name) {
 		ac.Tracker.Free(e)
 		ac.Tracker.Discard(e)

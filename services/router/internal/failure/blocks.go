@@ -311,7 +311,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 // canReceiveMore reports whether q's ready messages on the remote brokers can still reach the shard. If they cannot,
 // a group would wait forever for a redriven dead letter among them.
 func (b *Blocks) canReceiveMore(q *queue.Queue) bool {
-	isMoving := q.HeldForMove || slices.ContainsFunc(b.Stores.Remotes, func(r *stores.Remote) bool { return r.IsMoving(q.Name) })
+	isMoving := q.IsHeldForMove() || slices.ContainsFunc(b.Stores.Remotes, func(r *stores.Remote) bool { return r.IsMoving(q.Name) })
 	return q.RemoteEntryCount() < q.FifoPrefetch() || b.IsSpilling(q) || isMoving
 }
 

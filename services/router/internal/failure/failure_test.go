@@ -110,7 +110,7 @@ func TestActions_ApplyWhatQueueAndBrokerSupport(t *testing.T) {
 		f.decide(t, c.action)
 		shardtest.Equal(t, name, b.Store.Ops(), c.want)
 		shardtest.Equal(t, name+": lost workers", f.Count(c.sub.Queue, ledger.WorkerLost), 1)
-		shardtest.Equal(t, name+": deciding", f.Queues.Of(e).Deciding, 0)
+		shardtest.Equal(t, name+": deciding", f.Queues.Of(e).Deciding(), 0)
 	}
 }
 

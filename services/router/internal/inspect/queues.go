@@ -84,7 +84,7 @@ func (in *Inspector) withPolicy(info protocol.QueueInfo) protocol.QueueInfo {
 // isListed reports whether a queue without messages appears in listings. It does if it has a
 // consumer, is paused, is bound to a topic, or was explicitly defined.
 func (in *Inspector) isListed(q *queue.Queue) bool {
-	return len(q.Consumers) > 0 || q.Paused || q.OwnOptions().Defined || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
+	return len(q.Consumers) > 0 || q.IsPaused() || q.OwnOptions().Defined || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
 }
 
 // describeQueue describes a ledger queue, even if the shard has no state for it yet.
@@ -106,7 +106,7 @@ func (in *Inspector) describeQueue(at *ledger.Queue) protocol.QueueInfo {
 // info describes the queue for listings.
 func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 	i := protocol.QueueInfo{
-		Queue: q.Name, InFlight: int64(q.InFlight), Delayed: int64(q.Delayed), InHandover: q.InHandover, Consumers: len(q.Consumers),
+		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), InHandover: q.InHandover(), Consumers: len(q.Consumers),
 		RateLimits: q.Limiter.Limits(),
 	}
 	if q.Jobs != nil {
@@ -122,7 +122,7 @@ func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
 		i.Counters = ledger.PublicCounters(&q.Stored.Counters)
 	}
 	in.Bindings.Describe(q, &i)
-	if q.Paused {
+	if q.IsPaused() {
 		in.DescribePause(&i)
 	} else {
 		i.Stall = in.Stalls.Stall(q.Name)

@@ -50,8 +50,8 @@ func (in *Inspector) depths() shardhost.Depths {
 		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
-		d := protocol.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight), Delayed: int64(q.Delayed), Consumers: int64(len(q.Consumers))}
-		if q.Paused {
+		d := protocol.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(len(q.Consumers))}
+		if q.IsPaused() {
 			d.PausedQueues, d.PausedReady = 1, d.Ready
 		} else {
 			d.OldestReadyMs = in.oldestReady(q).Milliseconds()
@@ -84,9 +84,9 @@ func (in *Inspector) addQueueTotals(t *admin.Totals, q *queue.Queue, live int64)
 	if q == nil {
 		return
 	}
-	t.InHandover += q.InHandover
+	t.InHandover += q.InHandover()
 	t.Delayed += int64(q.Delayed)
-	if len(q.Consumers) == 0 && !q.Paused && live+t.Remote.Backlog[q.Name] > q.InHandover+int64(q.Delayed) {
+	if len(q.Consumers) == 0 && !q.IsPaused() && live+t.Remote.Backlog[q.Name] > q.InHandover()+int64(q.Delayed) {
 		t.WithoutConsumers++
 	}
 	t.Stalled = max(t.Stalled, q.StalledFor(in.Clock.Now))
@@ -148,5 +148,5 @@ func (in *Inspector) isThrottled(name string) bool {
 
 func (in *Inspector) isPaused(name string) bool {
 	q := in.Queues.Lookup(name)
-	return q != nil && q.Paused
+	return q != nil && q.IsPaused()
 }

@@ -29,7 +29,7 @@ func (dm *Demand) Update(q *queue.Queue) {
 			r.Store.Demand(q.Name, q.MoveDemand(dm.Segments.MayBeFIFO(q)))
 		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name], r.IsMoving(q.Name):
 			r.Store.Demand(q.Name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
-		case r.Store == q.Store || r.Store.HasQueue(q.Name):
+		case r.Store == q.Store() || r.Store.HasQueue(q.Name):
 			r.Store.Demand(q.Name, d)
 		}
 	}

@@ -50,7 +50,7 @@ type DrainChecker struct {
 func (dc *DrainChecker) checkAll() {
 	for q, checking := range dc.Segments.draining {
 		switch {
-		case checking, q.HeldForMove:
+		case checking, q.IsHeldForMove():
 		case dc.Segments.watchIfMigrating(q):
 			dc.check(q)
 		default:

@@ -112,8 +112,8 @@ func (mg *Migrator) PlaceAll() {
 
 // placeQueue directs q's publishes to the broker that the current placement specifies.
 func (mg *Migrator) placeQueue(q *queue.Queue) {
-	if to := mg.Stores.ForQueue(q.Name, q.Kind); to != q.Store {
-		if q.Hold == queue.HoldTransfer { // the messages in transfer would become part of the new segment
+	if to := mg.Stores.ForQueue(q.Name, q.Kind); to != q.Store() {
+		if q.Hold() == queue.HoldTransfer { // the messages in transfer would become part of the new segment
 			mg.Queues.AfterTransfer(q, func() { mg.placeQueue(q) })
 			return
 		}
@@ -131,7 +131,7 @@ func (mg *Migrator) migrateQueue(q *queue.Queue, to broker.Store) {
 	if mg.Segments.MayBeFIFO(q) {
 		mg.Segments.start(q, to)
 	}
-	q.Store = to
+	q.SetStore(to)
 	q.RefreshDefaults() // the new broker may have different defaults
 	mg.Bindings.OnMigrated(q)
 }

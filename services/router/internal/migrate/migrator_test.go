@@ -94,7 +94,7 @@ func TestMigration_WaitsForPublishesToPreviousBroker(t *testing.T) {
 	f := newFixture(t, from)
 	f.Subscribe("w", shardtest.FIFO("q", ""))
 	q, stagedAt := f.Queues.Lookup("q"), f.Stores.LastKey()
-	q.Staged = 1
+	q.AddStaged(1, 0)
 	f.migrator.ApplyPlacement(f.Placement("to", from, to))
 	f.segments.OnPublishFinished(q, f.Stores.LastKey()) // a later publish, to the new broker
 	f.tick(time.Second)

@@ -56,7 +56,7 @@ func (s segments) precede(i int, to string, isEmpty bool, nextKey func() ledger.
 func (sg *Segments) Precede(q *queue.Queue, e *broker.Entry, to string, isEmpty bool) (tag ledger.Key, ok bool) {
 	s, i := slices.Clone(sg.of(q)), sg.indexOf(q, e)
 	if len(s) == 0 {
-		s = segments{{BrokerID: sg.Stores.BrokerIDOf(q.Store)}}
+		s = segments{{BrokerID: sg.Stores.BrokerIDOf(q.Store())}}
 	}
 	if i < 0 { // e is older than all segments
 		s, i = slices.Insert(s, 0, segment{BrokerID: sg.Stores.BrokerIDOf(sg.Stores.Of(e))}), 0
@@ -155,7 +155,7 @@ func (sg *Segments) indexOfMoved(q *queue.Queue, e *broker.Entry) int {
 // however, have higher keys than those of a later segment in the ledger.
 func (sg *Segments) isDrainedInLedger(q *queue.Queue, i int) bool {
 	s := sg.of(q)
-	if s[i].BrokerID != builtin.Name || q.HeldForMove {
+	if s[i].BrokerID != builtin.Name || q.IsHeldForMove() {
 		return false
 	}
 	return !s[i].Moved || !s.brokerRecurs(i) || !sg.holdsMoved(q, i)

@@ -96,12 +96,12 @@ func TestMove_RestartsQuietPeriodOnlyIfItChangesActiveSegment(t *testing.T) {
 		store := map[string]*shardtest.Store{"first": first.Store, "between": between.Store}[source]
 		for range 10 {
 			f.tick(time.Duration(drainCheckInterval))
-			q.HeldForMove = true
+			q.SetHeldForMove(true)
 			e := f.NewEntry(store, "q", 1, "moved")
 			f.segments.Precede(q, e, builtin.Name, false)
 			store.Settle(e, ledger.Moved)
 			f.tick(time.Duration(drainCheckInterval))
-			q.HeldForMove = false
+			q.SetHeldForMove(false)
 		}
 		shardtest.Equal(t, "awaited broker during a move from "+source, f.segments.AwaitedBroker(q), source)
 	}

@@ -53,7 +53,7 @@ func (sg *Segments) of(q *queue.Queue) segments {
 
 // replace sets q's segments without persisting them.
 func (sg *Segments) replace(q *queue.Queue, s segments) {
-	q.InheritsFIFO = s.hasFIFOBacklog()
+	q.SetInheritsFIFO(s.hasFIFOBacklog())
 	sg.trackUnused(q, s.current().Unused)
 	switch m := sg.states[q]; {
 	case len(s) == 0:
@@ -146,7 +146,7 @@ func (sg *Segments) Restore() {
 		q := sg.Queues.GetOrCreate(name)
 		sg.replace(q, s)
 		if at := sg.Stores.ByID(s.current().BrokerID); at != nil {
-			q.Store = at
+			q.SetStore(at)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func (sg *Segments) MayBeFIFO(q *queue.Queue) bool {
 
 // start ends q's current segment and starts one on the store to.
 func (sg *Segments) start(q *queue.Queue, to broker.Store) {
-	fromID, toID := sg.Stores.BrokerIDOf(q.Store), sg.Stores.BrokerIDOf(to)
+	fromID, toID := sg.Stores.BrokerIDOf(q.Store()), sg.Stores.BrokerIDOf(to)
 	s := slices.Clone(sg.of(q))
 	if len(s) == 0 && fromID != "" {
 		s = segments{{BrokerID: fromID}}
@@ -169,16 +169,16 @@ func (sg *Segments) start(q *queue.Queue, to broker.Store) {
 	}
 	if len(s) > 0 {
 		last := &s[len(s)-1]
-		last.EndCount = ledger.TotalIn(sg.Queues.Counters(q.Name)) + q.Staged
+		last.EndCount = ledger.TotalIn(sg.Queues.Counters(q.Name)) + q.Staged()
 		last.FIFO = q.BrokerDefaults().FIFO
-		r := sg.Stores.RemoteOfStore(q.Store)
-		last.Drained = r != nil && (r.Caps.TopicsOnly || q.Staged == 0 && !r.Store.HasQueue(q.Name))
+		r := sg.Stores.RemoteOfStore(q.Store())
+		last.Drained = r != nil && (r.Caps.TopicsOnly || q.Staged() == 0 && !r.Store.HasQueue(q.Name))
 	}
 	next := segment{BrokerID: toID, Since: sg.Stores.NextKey()}
 	if to == sg.Stores.Builtin {
 		next.FirstKey = sg.keyAfterEntries(q)
 	}
-	sg.states[q] = &migrationState{segments: sg.of(q), stagedToPrevious: q.Staged, segmentStart: next.Since}
+	sg.states[q] = &migrationState{segments: sg.of(q), stagedToPrevious: q.Staged(), segmentStart: next.Since}
 	sg.set(q, append(s, next))
 }
 
@@ -257,9 +257,9 @@ func (sg *Segments) unrecorded(q *queue.Queue) (s segments) {
 			add(b.ID)
 		}
 	}
-	if fromID := sg.Stores.BrokerIDOf(q.Store); len(s) > 0 && len(sg.of(q)) == 0 && fromID != "" {
+	if fromID := sg.Stores.BrokerIDOf(q.Store()); len(s) > 0 && len(sg.of(q)) == 0 && fromID != "" {
 		current := segment{BrokerID: fromID}
-		if sg.opening && q.Store == sg.Stores.Builtin && q.Stored != nil {
+		if sg.opening && q.Store() == sg.Stores.Builtin && q.Stored != nil {
 			// The queue migrated while the shard had no owner. Its ledger entries were published before it used
 			// the broker, or were transferred from that broker, so they precede the broker's messages.
 			current.FirstKey = sg.keyAfterEntries(q)

@@ -102,7 +102,7 @@ func (b *batch) start(limit int) {
 	b.keep = b.keep || b.ordered && b.HasBlocks(b.name)
 	entries := b.sourceEntries()
 	b.waiting = len(entries) > 0
-	if !b.waiting || b.queue.Hold != queue.HoldNone || b.ordered && b.Segments.IsChecking(b.queue) {
+	if !b.waiting || b.queue.Hold() != queue.HoldNone || b.ordered && b.Segments.IsChecking(b.queue) {
 		return
 	}
 	toLedger := b.keep || b.target == builtin.Name
@@ -226,7 +226,7 @@ func (b *batch) reserve(first *broker.Entry, to string) (tag ledger.Key, ok bool
 
 // publishes returns the number of the queue's publishes, or -1 if one is in progress.
 func (m *queueMove) publishes() int64 {
-	if m.queue.Staged > 0 {
+	if m.queue.Staged() > 0 {
 		return -1
 	}
 	return int64(m.Queues.Counters(m.name)[ledger.Published])

@@ -53,7 +53,7 @@ func (m *queueMove) moveDead(ctx context.Context, source string) (finished bool,
 		return err == nil, err
 	}
 	err = m.exec(ctx, func() error { // the order of the ready messages is no longer affected
-		m.queue.HeldForMove = false
+		m.queue.SetHeldForMove(false)
 		m.refresh(m.queue)
 		return m.check()
 	})

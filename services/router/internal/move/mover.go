@@ -191,7 +191,7 @@ func (mv *Mover) Count(ctx context.Context, s shardhost.MoveStep) (shardhost.Mov
 		for _, name := range names {
 			err = cmp.Or(err, mv.checkReachable(name))
 			if q := mv.Queues.Lookup(name); q != nil && q.Stored != nil && target != builtin.Name {
-				total.Add(q.Stored.Live - q.InHandover)
+				total.Add(q.Stored.Live - q.InHandover())
 			}
 		}
 		remote = mv.Stores.RemoteQueues(func(name string) bool { _, found := slices.BinarySearch(names, name); return found })

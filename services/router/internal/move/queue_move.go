@@ -109,14 +109,16 @@ func (m *queueMove) begin() (sources []string, err error) {
 	if m.session.stalled != nil {
 		return nil, m.session.stalled
 	}
-	m.session.expires, q.HeldForMove = clock.Never, m.ordered
+	m.session.expires = clock.Never
+	q.SetHeldForMove(m.ordered)
 	return slices.DeleteFunc(m.Segments.Brokers(q), func(id string) bool { return id == m.target }), nil
 }
 
 // end resumes the queue's deliveries.
 func (m *queueMove) end(finished bool) {
 	q := m.queue
-	q.HeldForMove, m.session.expires = false, m.Clock.Now+sessionTTL
+	q.SetHeldForMove(false)
+	m.session.expires = m.Clock.Now + sessionTTL
 	if m.backoff > 0 {
 		m.session.stalled, m.session.expires = m.backoffErr, m.Clock.Now+int64(m.backoff)
 		m.releaseSources(q)
@@ -127,7 +129,7 @@ func (m *queueMove) end(finished bool) {
 		return
 	}
 	if m.target != builtin.Name && q.Stored != nil {
-		m.result.Kept += q.Stored.Live - q.InHandover
+		m.result.Kept += q.Stored.Live - q.InHandover()
 	}
 	m.endSession(q)
 }

@@ -100,7 +100,7 @@ func (rp *Reporter) snapshot(execution string) (progress.Report, map[string]*que
 	for name, state := range queues {
 		report.Changes += shardhost.Changes(rp.Queues.Counters(name))
 		if q := rp.Queues.Lookup(name); q != nil {
-			state.InHandover += q.Staged
+			state.InHandover += q.Staged()
 		}
 		if len(state.brokers) > 0 && state.Ready+state.InFlight+state.Delayed+state.InHandover == 0 {
 			state.expected = rp.Expect(name)

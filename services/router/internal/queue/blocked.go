@@ -13,7 +13,7 @@ const BlockedAfter = 2 * time.Second
 
 // IsStarved reports whether a worker could receive a message of q, but the shard has none for it.
 func (jr *JobRouter) IsStarved(q *Queue) bool {
-	return q.Hold == HoldNone && q.ready.Len() == 0 && !q.IsRecovering() && jr.HasIdleWorker(q)
+	return q.hold == HoldNone && q.ready.Len() == 0 && !q.IsRecovering() && jr.HasIdleWorker(q)
 }
 
 // BlockedEntries returns those of q's remote entries that cannot be expected to leave the prefetch window
@@ -74,8 +74,8 @@ func (jr *JobRouter) waitingForStalledConsumers(q *Queue) map[*broker.Entry]bool
 		return waiting
 	}
 	for _, fq := range q.Jobs.byFunction {
-		forOtherMesh := len(fq.consumers) == 0 && jr.Namespace.OfWorker && !q.IsFIFO() // see unservedJobs
-		if !forOtherMesh && !slices.ContainsFunc(fq.consumers, isActive) {
+		forOtherMesh := len(fq.Consumers) == 0 && jr.Namespace.OfWorker && !q.IsFIFO() // see unservedJobs
+		if !forOtherMesh && !slices.ContainsFunc(fq.Consumers, isActive) {
 			fq.VisitRemote(add)
 		}
 	}

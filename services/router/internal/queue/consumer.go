@@ -127,3 +127,30 @@ func (c *Consumer) backOff(now int64) {
 func (c *Consumer) ResetBackoff() {
 	c.backoffs, c.backoffUntil, c.probationUntil = 0, 0, 0
 }
+
+// consumerRing holds the consumers that take turns in a queue, or for one function of a job queue.
+type consumerRing struct {
+	Consumers    []*Consumer
+	nextConsumer int // round-robin position
+}
+
+// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
+func (r *consumerRing) pickConsumer(now int64) *Consumer {
+	return r.pickMatchingConsumer(now, nil)
+}
+
+// pickMatchingConsumer returns the next consumer, in round-robin order, that has capacity and for
+// which match returns true. It returns nil if there is none. A nil match accepts every consumer.
+func (r *consumerRing) pickMatchingConsumer(now int64, match func(*Consumer) bool) *Consumer {
+	for range r.Consumers {
+		if r.nextConsumer >= len(r.Consumers) {
+			r.nextConsumer = 0
+		}
+		c := r.Consumers[r.nextConsumer]
+		r.nextConsumer++
+		if c.hasCapacity(now) && (match == nil || match(c)) && (c.shared == nil || c.reserveSlot()) {
+			return c
+		}
+	}
+	return nil
+}

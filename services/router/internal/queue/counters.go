@@ -12,7 +12,10 @@ type counterDeltas [ledger.NumCounters]uint64
 // Count increments a counter of q. FlushCounts passes the increments to the ledger once per tick.
 func (tb *Table) Count(q *Queue, c ledger.Counter) {
 	if q.counts == nil {
-		q.counts = tb.freeCounts.Get()
+		if len(tb.dirtyCounters) == len(tb.deltas) {
+			tb.deltas = append(tb.deltas, new(counterDeltas))
+		}
+		q.counts = tb.deltas[len(tb.dirtyCounters)]
 		tb.dirtyCounters = append(tb.dirtyCounters, q)
 	}
 	q.counts[c]++
@@ -27,7 +30,6 @@ func (tb *Table) FlushCounts() {
 	for _, q := range tb.dirtyCounters {
 		tb.Ledger.CountAll(q.Name, (*[ledger.NumCounters]uint64)(q.counts))
 		*q.counts = counterDeltas{}
-		tb.freeCounts = append(tb.freeCounts, q.counts)
 		q.counts = nil
 	}
 	clear(tb.dirtyCounters)

@@ -94,13 +94,16 @@ func (q *Queue) GroupID(e *broker.Entry) uint64 {
 func (q *Queue) IsFIFO() bool { return q.groups != nil }
 
 // groupFor returns e's group, creating it if necessary.
-func (q *Queue) groupFor(e *broker.Entry) *fifoGroup { return q.groupByID(q.GroupID(e)) }
+func (q *Queue) groupFor(e *broker.Entry) *fifoGroup { return q.groups.getOrCreate(q.GroupID(e)) }
 
-func (q *Queue) groupByID(id uint64) *fifoGroup {
-	g := q.groups[id]
+// fifoGroups holds the groups of a FIFO queue by id.
+type fifoGroups map[uint64]*fifoGroup
+
+func (gs fifoGroups) getOrCreate(id uint64) *fifoGroup {
+	g := gs[id]
 	if g == nil {
 		g = &fifoGroup{id: id}
-		q.groups[id] = g
+		gs[id] = g
 	}
 	return g
 }
@@ -146,7 +149,9 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 
 // Block stops a group from delivering anything except the dead letter with the given id, once an
 // operator redrives it.
-func (q *Queue) Block(group uint64, id protocol.MessageID) { q.groupByID(group).blockedBy = id }
+func (q *Queue) Block(group uint64, id protocol.MessageID) {
+	q.groups.getOrCreate(group).blockedBy = id
+}
 
 // Unblock resumes a group that was blocked by a dead letter.
 func (q *Queue) Unblock(group uint64) {
@@ -269,7 +274,7 @@ func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
 // after a failover, when the new shard owner first learns that the queue is FIFO.
 func (q *Queue) enableGroups() {
 	entries := q.ready
-	q.ready, q.groups = ready.PriorityQueue{}, make(map[uint64]*fifoGroup)
+	q.ready, q.groups = ready.PriorityQueue{}, make(fifoGroups)
 	q.table.ApplyBlocks(q)
 	q.recovering.Edit().Scan(func(e *broker.Entry) bool {
 		q.groupFor(e).recovering++

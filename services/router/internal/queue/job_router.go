@@ -135,7 +135,7 @@ func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
 	}
 	for f, serving := range jr.workersByFunction {
 		if fq := q.Jobs.byFunction[f]; fq != nil {
-			if slices.ContainsFunc(fq.consumers, hasCapacity) {
+			if slices.ContainsFunc(fq.Consumers, hasCapacity) {
 				return true
 			}
 			continue
@@ -161,8 +161,8 @@ func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
 			continue
 		}
 		if i := fq.indexOfWorker(w); i >= 0 {
-			q.detach(fq.consumers[i])
-			fq.consumers = slices.Delete(fq.consumers, i, i+1)
+			q.detach(fq.Consumers[i])
+			fq.Consumers = slices.Delete(fq.Consumers, i, i+1)
 			q.Jobs.updateActive(fq)
 		}
 		fq.countLookup()
@@ -179,7 +179,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
 	sub := q.Jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
 	if i := fq.indexOfWorker(w); i >= 0 {
-		c := fq.consumers[i]
+		c := fq.Consumers[i]
 		c.update(sub)
 		c.ResetBackoff()
 		c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
@@ -188,7 +188,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
 	c.functionQueue, c.FrameSubject, c.requestedConcurrency = fq, jw.FrameSubject, f.Concurrency
-	fq.consumers = append(fq.consumers, c)
+	fq.Consumers = append(fq.Consumers, c)
 	q.Consumers = append(q.Consumers, c)
 	c.warnIfLimited()
 	q.Jobs.updateActive(fq)

@@ -26,10 +26,9 @@ type JobState struct {
 // functionQueue holds a named queue's deferred jobs and consumers for one function.
 type functionQueue struct {
 	ready.PriorityQueue
-	function     protocol.FunctionSpec
-	consumers    []*Consumer
-	nextConsumer int   // round-robin position
-	lookups      int64 // times a worker was needed and none was registered
+	consumerRing
+	function protocol.FunctionSpec
+	lookups  int64 // times a worker was needed and none was registered
 }
 
 // maxDeferredJobs limits the jobs of a queue that are deferred because their workers are at
@@ -64,7 +63,7 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 		if fq.Len() > 0 {
 			continue
 		}
-		for _, c := range fq.consumers {
+		for _, c := range fq.Consumers {
 			q.detach(c)
 		}
 		delete(j.byFunction, f)
@@ -114,7 +113,7 @@ func (j *JobState) deferredCount() (size int) {
 // updateActive updates j.active after the jobs or consumers of fq have changed.
 func (j *JobState) updateActive(fq *functionQueue) {
 	i := slices.Index(j.active, fq)
-	switch active := fq.Len() > 0 && len(fq.consumers) > 0; {
+	switch active := fq.Len() > 0 && len(fq.Consumers) > 0; {
 	case active && i < 0:
 		j.active = append(j.active, fq)
 	case !active && i >= 0:
@@ -148,7 +147,7 @@ func (j *JobState) requeueAll(entries *ready.PriorityQueue) {
 func (j *JobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
 	for _, fq := range j.active {
 		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(now) }
-		if slices.ContainsFunc(fq.consumers, hasCapacity) && !fq.Scan(f) {
+		if slices.ContainsFunc(fq.Consumers, hasCapacity) && !fq.Scan(f) {
 			return false
 		}
 	}
@@ -159,7 +158,7 @@ func (j *JobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
 func (j *JobState) Unserved() []protocol.UnservedFunction {
 	var all []protocol.UnservedFunction
 	for f, fq := range j.byFunction {
-		if fq.Len() > 0 && len(fq.consumers) == 0 {
+		if fq.Len() > 0 && len(fq.Consumers) == 0 {
 			all = append(all, protocol.UnservedFunction{FunctionSpec: f, Jobs: int64(fq.Len()), Lookups: fq.lookups})
 		}
 	}
@@ -180,27 +179,12 @@ func deliversBefore(a, b *broker.Entry, maxPriority uint8) bool {
 
 // indexOfWorker returns the index of w's consumer, or -1.
 func (fq *functionQueue) indexOfWorker(w *workers.Worker) int {
-	return slices.IndexFunc(fq.consumers, func(c *Consumer) bool { return c.Worker == w })
+	return slices.IndexFunc(fq.Consumers, func(c *Consumer) bool { return c.Worker == w })
 }
 
 // countLookup counts a failed search for a worker if fq has jobs but no consumer.
 func (fq *functionQueue) countLookup() {
-	if fq.Len() > 0 && len(fq.consumers) == 0 {
+	if fq.Len() > 0 && len(fq.Consumers) == 0 {
 		fq.lookups++
 	}
-}
-
-// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
-func (fq *functionQueue) pickConsumer(now int64) *Consumer {
-	for range fq.consumers {
-		if fq.nextConsumer >= len(fq.consumers) {
-			fq.nextConsumer = 0
-		}
-		c := fq.consumers[fq.nextConsumer]
-		fq.nextConsumer++
-		if c.hasCapacity(now) {
-			return c
-		}
-	}
-	return nil
 }

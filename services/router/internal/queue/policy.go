@@ -52,7 +52,7 @@ func (p Policy) AdjustedForBroker(q *Queue) Policy {
 // broker have been consumed.
 func (q *Queue) Defaults() driver.Defaults {
 	d := q.BrokerDefaults()
-	d.FIFO = d.FIFO || q.InheritsFIFO
+	d.FIFO = d.FIFO || q.inheritsFIFO
 	return d
 }
 
@@ -162,7 +162,7 @@ func (q *Queue) TimeoutMs(p Policy) int64 {
 
 // atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
 func (q *Queue) atConcurrencyLimit() bool {
-	return q.Policy.QueueConcurrency > 0 && q.InFlight >= q.Policy.QueueConcurrency
+	return q.Policy.QueueConcurrency > 0 && q.InFlight() >= q.Policy.QueueConcurrency
 }
 
 // ClearOptions drops the options of a queue that is being deleted.

@@ -14,53 +14,48 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/lazy"
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Queue is a shard's state for one queue. It is created for the first message or consumer.
 type Queue struct {
+	consumerRing
+	transit
+	recovery
+	suspension
+
+	// inheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
+	// default, and that broker still has some of its messages.
+	inheritsFIFO bool
+	// Delayed counts the paused entries that have a unique key. They stay in the shard instead of moving to the
+	// retry service, so the shard reports them as delayed.
+	Delayed int32
+
 	Name   string
 	table  *Table        // nil once the queue is deleted
 	Stored *broker.Queue // the queue's state in the ledger (the shard's durable log); nil before the first message
-	Store  broker.Store  // receives new publishes; use stores.Set.Of for an existing entry
+	store  broker.Store
 
 	ready ready.PriorityQueue
 	// groups holds the groups of a FIFO queue that are non-empty or wait for their rate limit. It is
 	// nil for other queues. Each group has at most one entry in ready.
-	groups map[uint64]*fifoGroup
-	// recovering holds the entries replayed after a failover until the workers have reported which
-	// of them are in flight.
-	recovering lazy.Value[ready.List]
+	groups fifoGroups
 
-	Consumers    []*Consumer
-	nextConsumer int // round-robin position
-	filtering    lazy.Value[filterState]
-	Jobs         *JobState               // nil unless this is a job queue
-	Options      *protocol.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
-	Policy       *Policy                 // shared between queues; replaced, never modified
+	filtering lazy[filterState]
+	Jobs      *JobState               // nil unless this is a job queue
+	Options   *protocol.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
+	Policy    *Policy                 // shared between queues; replaced, never modified
 
 	Limiter *RateLimiter // nil unless the queue has a rate limit
 
-	InFlight    int   // unsettled deliveries at workers
-	Deciding    int   // failed deliveries that await a retry decision
-	InHandover  int64 // entries being transferred to the retry or DLQ service
-	Staged      int64 // publishes being committed
-	StagedBytes int64
 	// parked holds the entries of a migrating FIFO queue that wait for a previous broker to drain.
-	parked lazy.Value[[]*broker.Entry]
+	parked lazy[[]*broker.Entry]
 
 	loading     int32 // entries whose bodies are being loaded
 	prefetched  int32 // ready entries whose bodies are loaded
 	unreadable  int32 // entries in StateUnreadable
 	awaitingKey int32 // entries in StateAwaitingKey
-	// Delayed counts the paused entries that have a unique key. They stay in the shard instead of moving to the
-	// retry service, so the shard reports them as delayed.
-	Delayed int32
-	// Handovers counts the entries that have left for a delay, a dead-letter queue or another store. It
-	// may wrap around.
-	Handovers uint32
 
 	counts          *counterDeltas       // changes since the last flush; nil if there are none
 	spanDestination *tracing.Destination // created on first use
@@ -70,19 +65,8 @@ type Queue struct {
 	Topic string
 	Kind  scope.Kind
 
-	// InheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
-	// default, and that broker still has some of its messages.
-	InheritsFIFO bool
-	// Paused is set while an operator has paused the queue, and Hold while an operation needs it to
-	// deliver nothing.
-	Paused bool
-	Hold   Hold
-	// HeldForMove stops the deliveries and the drain checks while a move rearranges the queue's segments.
-	HeldForMove bool
-	// recoveringPriority is the highest priority among the entries that were held back for recovery.
-	recoveringPriority uint8
-	awaitsLoad         bool // listed in Backlog.waiting
-	inRound            bool // listed among the queues that the shard will dispatch next
+	awaitsLoad bool // listed in Backlog.waiting
+	inRound    bool // listed among the queues that the shard will dispatch next
 	// predatesOwner is set if a previous owner of the shard may have delivered messages of the queue.
 	predatesOwner bool
 
@@ -94,44 +78,11 @@ type Queue struct {
 	nextInRound *Queue
 }
 
-// Hold suspends the deliveries of a queue during an operator's request or a transfer.
-type Hold uint8
-
-// The holds differ in how the queue is consumed from a remote broker.
-const (
-	HoldNone       Hold = iota
-	HoldDeliveries      // consumed as without a hold
-	HoldIdle            // not consumed
-	HoldPurge           // consumed even if it is paused or has no consumer
-	HoldTransfer        // consumed as without a hold; see Queue.BeginTransfer
-)
-
 // filterState is the part of a queue that only filters and initial delays use.
 type filterState struct {
 	filters  []*filter.Filter // the consumers' distinct filters; see rebuildFilters
 	lastDue  int64            // latest due time given to a message; see nextInitialDue
 	deferred []*deferredList  // entries whose matching consumers were at capacity
-}
-
-// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
-func (q *Queue) pickConsumer(now int64) *Consumer {
-	return q.pickMatchingConsumer(now, func(*Consumer) bool { return true })
-}
-
-// pickMatchingConsumer returns the next consumer, in round-robin order, that has capacity and for
-// which match returns true. It returns nil if there is none.
-func (q *Queue) pickMatchingConsumer(now int64, match func(*Consumer) bool) *Consumer {
-	for range q.Consumers {
-		if q.nextConsumer >= len(q.Consumers) {
-			q.nextConsumer = 0
-		}
-		c := q.Consumers[q.nextConsumer]
-		q.nextConsumer++
-		if c.hasCapacity(now) && match(c) && (c.shared == nil || c.reserveSlot()) {
-			return c
-		}
-	}
-	return nil
 }
 
 // attach adds c to the queue, or applies its changes if it is already attached.
@@ -148,14 +99,7 @@ func (q *Queue) attach(c *Consumer) {
 func (q *Queue) detach(c *Consumer) {
 	c.Removed = true
 	c.window.forget(c)
-	kept := q.Consumers[:0]
-	for _, other := range q.Consumers {
-		if other != c {
-			kept = append(kept, other)
-		}
-	}
-	clear(q.Consumers[len(kept):])
-	q.Consumers = kept
+	q.Consumers = slices.DeleteFunc(q.Consumers, func(other *Consumer) bool { return other == c })
 	q.rebuildFilters()
 }
 
@@ -189,13 +133,13 @@ const RemotePrefetch = 256
 func (q *Queue) Demand() broker.Demand {
 	d := broker.Demand{Window: q.TotalConcurrency(), FIFO: q.Policy.FIFO, MaxPriority: q.Policy.MaxPriority}
 	switch {
-	case q.table.Draining, q.Hold == HoldIdle:
+	case q.table.Draining, q.hold == HoldIdle:
 		d.Window = 0
-	case q.Hold == HoldPurge && q.Policy.FIFO:
+	case q.hold == HoldPurge && q.Policy.FIFO:
 		d.Window = 2 * RemotePrefetch
-	case q.Hold == HoldPurge:
+	case q.hold == HoldPurge:
 		d.Window += RemotePrefetch
-	case d.Window == 0, q.Paused:
+	case d.Window == 0, q.paused:
 		d.Window = 0
 	case q.Policy.Serial.Value, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
@@ -209,7 +153,7 @@ func (q *Queue) Demand() broker.Demand {
 // on the consumers. If ordered is set, messages that are not moved return to the broker in order.
 func (q *Queue) MoveDemand(ordered bool) broker.Demand {
 	d := broker.Demand{Window: q.FifoPrefetch(), FIFO: ordered, MaxPriority: q.Policy.MaxPriority, Move: true}
-	if q.table.Draining || q.Hold == HoldIdle {
+	if q.table.Draining || q.hold == HoldIdle {
 		d.Window = 0
 	}
 	return d
@@ -229,17 +173,26 @@ func (q *Queue) FifoPrefetch() int {
 // being committed.
 func (q *Queue) StoredSize() (messages, bytes int64) {
 	if q.Stored == nil {
-		return q.Staged, q.StagedBytes
+		return q.staged, q.stagedBytes
 	}
-	return q.Stored.Live + q.Staged, q.Stored.Bytes + q.StagedBytes
+	return q.Stored.Live + q.staged, q.Stored.Bytes + q.stagedBytes
 }
 
 // IsIdle reports whether the queue has no operation in progress, and no consumer other than those that
 // serve all executions.
 func (q *Queue) IsIdle() bool {
 	hasOwnConsumer := slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.shared == nil })
-	return !hasOwnConsumer && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil && q.Hold == HoldNone && !q.HeldForMove
+	return !hasOwnConsumer && !q.hasMessagesInTransit() && !q.inRound && q.counts == nil && !q.IsHeld()
 }
+
+// Store returns the store that receives new publishes. Use stores.Set.Of for an existing entry.
+func (q *Queue) Store() broker.Store { return q.store }
+
+// SetStore directs new publishes to s.
+func (q *Queue) SetStore(s broker.Store) { q.store = s }
+
+// SetInheritsFIFO records whether a previous broker, whose queues are FIFO by default, still has messages of q.
+func (q *Queue) SetInheritsFIFO(inherits bool) { q.inheritsFIFO = inherits }
 
 // Remote returns the remote broker, such as RabbitMQ, that receives the queue's publishes. It
 // returns nil if Waybill stores them itself.
@@ -247,16 +200,16 @@ func (q *Queue) Remote() *stores.Remote {
 	if q.table == nil {
 		return nil
 	}
-	return q.table.Stores.RemoteOfStore(q.Store)
+	return q.table.Stores.RemoteOfStore(q.store)
 }
 
 // IsPreviousBroker reports whether q still exists on the broker r although its new messages go to
 // another broker.
 func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
-	if r.Store == q.Store || !r.Store.HasQueue(q.Name) {
+	if r.Store == q.store || !r.Store.HasQueue(q.Name) {
 		return false
 	}
-	at := q.table.Stores.RemoteOfStore(q.Store)
+	at := q.table.Stores.RemoteOfStore(q.store)
 	return at == nil || at.ID != r.ID
 }
 
@@ -264,7 +217,7 @@ func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
 func (q *Queue) Link(at *broker.Queue) { q.Stored, at.OwnerState = at, q }
 
 // IsRemote reports whether the queue's publishes go to a remote broker.
-func (q *Queue) IsRemote() bool { return q.table != nil && q.Store != q.table.Stores.Builtin }
+func (q *Queue) IsRemote() bool { return q.table != nil && q.store != q.table.Stores.Builtin }
 
 // IsEphemeral reports whether the queue's broker drops messages when no consumer is connected.
 func (q *Queue) IsEphemeral() bool {
@@ -285,7 +238,7 @@ func (q *Queue) RemoteEntryCount() int {
 // first call that observed it. A paused queue is not stalled, nor one that waits for its rate limit.
 func (q *Queue) StalledFor(now int64) time.Duration {
 	e := q.ready.Peek()
-	if e == nil || q.Paused || q.Limiter.IsThrottled() {
+	if e == nil || q.paused || q.Limiter.IsThrottled() {
 		q.head = 0
 		return 0
 	}

@@ -1,9 +1,6 @@
 package queue
 
 import (
-	"container/heap"
-	"slices"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -135,7 +132,7 @@ func (l *RateLimiter) throttle() bool {
 	}
 	if !l.hasTimer {
 		l.hasTimer = true
-		heap.Push(&l.owner.table.rateTimers, rateTimer{at: max(l.notBefore, l.queueFloor), queue: l.owner})
+		l.owner.table.rateTimers.Add(rateTimer{at: max(l.notBefore, l.queueFloor), queue: l.owner})
 	}
 	return true
 }
@@ -153,7 +150,7 @@ func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
 	if !g.hasTimer {
 		g.hasTimer = true
 		l.waitingGroups++
-		heap.Push(&tb.rateTimers, rateTimer{at: until, queue: l.owner, group: g})
+		tb.rateTimers.Add(rateTimer{at: until, queue: l.owner, group: g})
 	}
 	return true
 }
@@ -161,8 +158,7 @@ func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
 // ReleaseThrottled resumes the queues and groups whose rate limits allow another delivery.
 func (tb *Table) ReleaseThrottled() {
 	for tb.NextRateDeadline() <= tb.Clock.Now {
-		t := tb.rateTimers[0]
-		heap.Pop(&tb.rateTimers)
+		t := tb.rateTimers.RemoveFirst()
 		q, g := t.queue, t.group
 		if g == nil {
 			q.Limiter.hasTimer = false
@@ -186,8 +182,7 @@ func (tb *Table) NextRateDeadline() int64 {
 }
 
 func (tb *Table) removeRateTimers(q *Queue) {
-	tb.rateTimers = slices.DeleteFunc(tb.rateTimers, func(t rateTimer) bool { return t.queue == q })
-	heap.Init(&tb.rateTimers)
+	tb.rateTimers.RemoveFunc(func(t rateTimer) bool { return t.queue == q })
 }
 
 // rateTimer is the end of the wait of a FIFO group or, if group is nil, of a whole queue.
@@ -197,19 +192,5 @@ type rateTimer struct {
 	group *fifoGroup
 }
 
-// rateTimers is a min-heap by time, for container/heap.
-type rateTimers []rateTimer
-
-func (h *rateTimers) Len() int           { return len(*h) }
-func (h *rateTimers) Less(i, j int) bool { return (*h)[i].at < (*h)[j].at }
-func (h *rateTimers) Swap(i, j int)      { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
-
-func (h *rateTimers) Push(x any) {
-	*h = append(*h, x.(rateTimer)) //nolint:errcheck,forcetypeassert // only this file pushes
-}
-
-// Pop returns nil, because callers read the first timer before they pop it.
-func (h *rateTimers) Pop() any {
-	*h = slices.Delete(*h, len(*h)-1, len(*h))
-	return nil
-}
+// Before orders timers by time.
+func (t rateTimer) Before(other rateTimer) bool { return t.at < other.at }

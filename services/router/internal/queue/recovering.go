@@ -4,16 +4,26 @@ import (
 	"iter"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/lazy"
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 )
 
+// recovery holds the entries that were replayed after a failover, until the workers have reported which of
+// them are in flight.
+type recovery struct{ recovering lazy[recoveringList] }
+
+type recoveringList struct {
+	ready.List
+
+	priority uint8 // the highest among the entries that were added
+}
+
 // HoldForRecovery holds back a message that was replayed from the log after a failover, because a
 // worker may still be handling it. FinishRecovery releases it.
-func (q *Queue) HoldForRecovery(e *broker.Entry) {
+func (r *recovery) HoldForRecovery(e *broker.Entry) {
 	SetState(e, StateRecovering)
-	q.recovering.Edit().Push(e)
-	q.recoveringPriority = max(q.recoveringPriority, e.Priority)
+	held := r.recovering.Edit()
+	held.Push(e)
+	held.priority = max(held.priority, e.Priority)
 }
 
 // awaitsRecovery reports whether the next entry of a priority queue must wait, because an entry that is held
@@ -23,18 +33,18 @@ func (q *Queue) awaitsRecovery() bool {
 		return false
 	}
 	e := q.ready.Peek()
-	return e != nil && min(e.Priority, q.ready.MaxPriority()) <= q.recoveringPriority
+	return e != nil && min(e.Priority, q.ready.MaxPriority()) <= q.recovering.Get().priority
 }
 
 // IsRecovering reports whether any message is still held back after a failover.
-func (q *Queue) IsRecovering() bool {
-	held := q.recovering.Get()
+func (r *recovery) IsRecovering() bool {
+	held := r.recovering.Get()
 	return held.Len() > 0
 }
 
 // RecoveringEntries iterates over the entries that are held back for recovery.
-func (q *Queue) RecoveringEntries() iter.Seq[*broker.Entry] {
-	return func(yield func(*broker.Entry) bool) { q.recovering.Edit().Scan(yield) }
+func (r *recovery) RecoveringEntries() iter.Seq[*broker.Entry] {
+	return func(yield func(*broker.Entry) bool) { r.recovering.Edit().Scan(yield) }
 }
 
 // RemoveRecovering removes e from the entries that are held back for recovery.
@@ -51,7 +61,7 @@ func (q *Queue) FinishRecovery() {
 		SetState(e, StateReady)
 	}
 	if !q.IsFIFO() {
-		q.ready.Absorb(held)
+		q.ready.Absorb(&held.List)
 	}
 	for e := held.Pop(); e != nil; e = held.Pop() {
 		g := q.groupFor(e)
@@ -61,6 +71,6 @@ func (q *Queue) FinishRecovery() {
 		}
 		q.advanceGroup(g)
 	}
-	q.recovering = lazy.Value[ready.List]{}
+	q.recovery = recovery{}
 	q.table.MarkDispatchable(q)
 }

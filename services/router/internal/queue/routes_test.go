@@ -88,7 +88,7 @@ func TestRoutes_ExecutionsTakeTurnsAcrossShards(t *testing.T) {
 func TestRoutes_UnusedSlotPassesOn(t *testing.T) {
 	t.Parallel()
 	for name, block := range map[string]func(s *routeShard){
-		"paused queue": func(s *routeShard) { s.Queues.Lookup("/queue/blocked/r").Paused = true },
+		"paused queue": func(s *routeShard) { s.Queues.Lookup("/queue/blocked/r").SetPaused(true) },
 		"closed shard": func(s *routeShard) { s.Queues.Routes.Close() },
 	} {
 		a, b, w := newRouteShard(t), newRouteShard(t), allExecutions(1, protocol.StoredOptions{})

@@ -38,7 +38,7 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
-	if q.Paused || q.Hold != HoldNone || q.HeldForMove || q.awaitsRecovery() || q.Limiter.throttle() {
+	if q.paused || q.IsHeld() || q.awaitsRecovery() || q.Limiter.throttle() {
 		return false
 	}
 	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency.
@@ -183,7 +183,7 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	}
 	SetState(first, StateReady) // the body is loaded again before delivery
 	sel.deferJob(q, fq, first)
-	if len(fq.consumers) == 0 {
+	if len(fq.Consumers) == 0 {
 		sel.Jobs.addUnserved(first)
 	}
 	return true
@@ -214,7 +214,7 @@ func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer
 func (sel *Selector) deferJob(q *Queue, fq *functionQueue, e *broker.Entry) {
 	if fq.Len() == 0 {
 		fq.PriorityQueue = ready.NewPriorityQueue(q.ready.MaxPriority())
-		if len(fq.consumers) == 0 {
+		if len(fq.Consumers) == 0 {
 			fq.lookups++
 		}
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/freelist"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -75,13 +74,13 @@ type Table struct {
 	windows       map[string]*window         // by user
 	wasting       []*window                  // windows with wasted bytes, in the order of their release
 	transfers     map[*Queue]*transfer       // the queues with HoldTransfer
-	rateTimers    rateTimers
+	rateTimers    clock.Timers[rateTimer]
 	openedAt      int64  // when this router became the shard's owner, as a clock.Clock value
 	roundFirst    *Queue // first queue of the dispatch round
 	roundLast     *Queue
 	dirtyCounters []*Queue
-	freeCounts    freelist.List[counterDeltas]
-	document      filter.Document // reused to parse payloads
+	deltas        []*counterDeltas // the counts of dirtyCounters, followed by zeroed ones for reuse
+	document      filter.Document  // reused to parse payloads
 }
 
 // Open prepares the table for use.
@@ -101,7 +100,7 @@ func (tb *Table) newQueue(name string) *Queue {
 	if named, ok := scope.NamedQueue(name); ok {
 		q.Jobs = &JobState{Name: named, byFunction: make(map[protocol.FunctionSpec]*functionQueue)}
 	}
-	q.Store = tb.Stores.ForQueue(q.Name, q.Kind)
+	q.store = tb.Stores.ForQueue(q.Name, q.Kind)
 	return q
 }
 

@@ -16,7 +16,7 @@ type transfer struct {
 // later message can therefore overtake them. q must have no other hold.
 func (bl *Backlog) BeginTransfer(q *Queue, entries []*broker.Entry) {
 	t := &transfer{inFlight: make(map[*broker.Entry]bool)}
-	q.Hold, bl.Queues.transfers[q] = HoldTransfer, t
+	q.hold, bl.Queues.transfers[q] = HoldTransfer, t
 	for _, e := range slices.Backward(entries) { // removal from the end of a list leaves no holes
 		if StateOf(e) == StateInFlight {
 			t.inFlight[e] = true
@@ -52,7 +52,7 @@ func (bl *Backlog) Replace(from, to *broker.Entry) {
 func (tb *Table) EndTransfer(q *Queue) {
 	t := tb.transfers[q]
 	delete(tb.transfers, q)
-	q.Hold = HoldNone
+	q.hold = HoldNone
 	tb.MarkDispatchable(q)
 	for _, f := range t.postponed {
 		f()

@@ -80,7 +80,7 @@ func (jr *JobRouter) requeueUnserved(e *broker.Entry) {
 	}
 	q := jr.Queues.Of(e)
 	for _, fq := range q.Jobs.byFunction {
-		if len(fq.consumers) == 0 && fq.Len() > 0 && fq.Remove(e) {
+		if len(fq.Consumers) == 0 && fq.Len() > 0 && fq.Remove(e) {
 			q.Jobs.updateActive(fq)
 			q.MarkFinished(e)
 			r.Store.Requeue(e)

@@ -9,16 +9,11 @@ import (
 // ReadyCount returns the number of q's messages that the shard holds and that are neither in flight nor
 // in a handover, nor counted in q.Delayed.
 func (q *Queue) ReadyCount() int64 {
-	n := int64(q.RemoteEntryCount() - q.InFlight)
+	n := int64(q.RemoteEntryCount() - q.InFlight())
 	if q.Stored != nil {
-		n += q.Stored.Live - q.InHandover - int64(q.Delayed)
+		n += q.Stored.Live - q.inHandover - int64(q.Delayed)
 	}
 	return max(0, n)
-}
-
-// IsSuspended reports whether the queue delivers nothing at an operator's request.
-func (q *Queue) IsSuspended() bool {
-	return q.Paused || q.HeldForMove || q.Hold == HoldDeliveries || q.Hold == HoldIdle || q.Hold == HoldPurge
 }
 
 // IdleConsumers describes the consumers of a queue that have unused concurrency.
@@ -82,11 +77,11 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 	}
 	if q.Jobs != nil {
 		for _, fq := range q.Jobs.byFunction {
-			if len(fq.consumers) == 0 {
+			if len(fq.Consumers) == 0 {
 				w.Unserved += fq.Len()
 				continue
 			}
-			add(fq.Len(), slices.ContainsFunc(fq.consumers, (*Consumer).isIdle))
+			add(fq.Len(), slices.ContainsFunc(fq.Consumers, (*Consumer).isIdle))
 		}
 	}
 	add(q.ready.Len(), !q.awaitsRecovery() && (q.Jobs == nil || q.Jobs.deferredCount() < maxDeferredJobs))

@@ -4,14 +4,13 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/lazy"
 )
 
 // PriorityQueue orders deliverable entries by descending priority, then by key.
 type PriorityQueue struct {
-	base        List                         // priority 0; all entries of a queue without priorities
-	levels      lazy.Value[[]*priorityLevel] // non-empty levels above 0, highest first
-	maxPriority uint8                        // higher priorities are capped at this value
+	base        List              // priority 0; all entries of a queue without priorities
+	levels      *[]*priorityLevel // non-empty levels above 0, highest first; a pointer, because most queues have none
+	maxPriority uint8             // higher priorities are capped at this value
 	size        int
 }
 
@@ -37,30 +36,40 @@ func (pq *PriorityQueue) Push(e *broker.Entry) {
 	pq.base.Push(e)
 }
 
+func (pq *PriorityQueue) upperLevels() []*priorityLevel {
+	if pq.levels == nil {
+		return nil
+	}
+	return *pq.levels
+}
+
 // levelFor returns the list for priority p, creating it if necessary.
 func (pq *PriorityQueue) levelFor(p uint8) *List {
 	i, found := pq.findLevel(p)
 	if !found {
-		*pq.levels.Edit() = slices.Insert(pq.levels.Get(), i, &priorityLevel{priority: p})
+		if pq.levels == nil {
+			pq.levels = new([]*priorityLevel)
+		}
+		*pq.levels = slices.Insert(pq.upperLevels(), i, &priorityLevel{priority: p})
 	}
-	return &pq.levels.Get()[i].List
+	return &pq.upperLevels()[i].List
 }
 
 func (pq *PriorityQueue) findLevel(p uint8) (int, bool) {
-	return slices.BinarySearchFunc(pq.levels.Get(), p, func(level *priorityLevel, p uint8) int { return int(p) - int(level.priority) })
+	return slices.BinarySearchFunc(pq.upperLevels(), p, func(level *priorityLevel, p uint8) int { return int(p) - int(level.priority) })
 }
 
 // Peek returns the next entry, or nil.
 func (pq *PriorityQueue) Peek() *broker.Entry {
-	if len(pq.levels.Get()) > 0 {
-		return pq.levels.Get()[0].Peek()
+	if len(pq.upperLevels()) > 0 {
+		return pq.upperLevels()[0].Peek()
 	}
 	return pq.base.Peek()
 }
 
 // Heads calls f for the first entry of each priority. f receives nil if no entry has priority 0.
 func (pq *PriorityQueue) Heads(f func(*broker.Entry)) {
-	for _, level := range pq.levels.Get() {
+	for _, level := range pq.upperLevels() {
 		f(level.Peek())
 	}
 	f(pq.base.Peek())
@@ -68,22 +77,22 @@ func (pq *PriorityQueue) Heads(f func(*broker.Entry)) {
 
 // Pop removes and returns the next entry, or nil.
 func (pq *PriorityQueue) Pop() *broker.Entry {
-	if len(pq.levels.Get()) == 0 {
+	if len(pq.upperLevels()) == 0 {
 		e := pq.base.Pop()
 		if e != nil {
 			pq.size--
 		}
 		return e
 	}
-	e := pq.levels.Get()[0].Pop()
+	e := pq.upperLevels()[0].Pop()
 	pq.size--
 	pq.removeLevelIfEmpty(0)
 	return e
 }
 
 func (pq *PriorityQueue) removeLevelIfEmpty(i int) {
-	if pq.levels.Get()[i].size == 0 {
-		*pq.levels.Edit() = slices.Delete(pq.levels.Get(), i, i+1)
+	if pq.upperLevels()[i].size == 0 {
+		*pq.levels = slices.Delete(pq.upperLevels(), i, i+1)
 	}
 }
 
@@ -91,7 +100,7 @@ func (pq *PriorityQueue) removeLevelIfEmpty(i int) {
 func (pq *PriorityQueue) Remove(e *broker.Entry) bool {
 	if p := min(e.Priority, pq.maxPriority); p > 0 {
 		i, found := pq.findLevel(p)
-		if !found || !pq.levels.Get()[i].Remove(e) {
+		if !found || !pq.upperLevels()[i].Remove(e) {
 			return false
 		}
 		pq.size--
@@ -107,7 +116,7 @@ func (pq *PriorityQueue) Remove(e *broker.Entry) bool {
 
 // Scan calls f for each entry in approximate order. It stops and returns false when f does.
 func (pq *PriorityQueue) Scan(f func(*broker.Entry) bool) bool {
-	for _, level := range pq.levels.Get() {
+	for _, level := range pq.upperLevels() {
 		if !level.Scan(f) {
 			return false
 		}
@@ -117,7 +126,7 @@ func (pq *PriorityQueue) Scan(f func(*broker.Entry) bool) bool {
 
 // VisitRemote calls f, in no particular order, for the entries that are stored on remote brokers.
 func (pq *PriorityQueue) VisitRemote(f func(*broker.Entry)) {
-	for _, level := range pq.levels.Get() {
+	for _, level := range pq.upperLevels() {
 		level.visitRemote(f)
 	}
 	pq.base.visitRemote(f)

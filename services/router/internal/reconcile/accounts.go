@@ -156,7 +156,7 @@ func (as *Accounts) ExpectedOnBrokers(queueName string) int64 {
 	c := as.Queues.Counters(queueName)
 	n := ledger.TotalIn(c) - ledger.TotalOut(c) - as.Ledger.Unsettled(queueName)
 	if q := as.Queues.Lookup(queueName); q != nil {
-		n += q.InHandover // still in the ledger, but already counted as sent
+		n += q.InHandover() // still in the ledger, but already counted as sent
 	}
 	return n
 }
@@ -253,7 +253,7 @@ func (as *Accounts) state(queueName string) queueSnapshot {
 		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)
 		s.Receiving, s.Unconfirmed = s.Receiving || activity.Receiving, s.Unconfirmed || activity.Unconfirmed
 		s.inFlight += int64(r.Store.LiveCount(queueName))
-		s.publishing = s.publishing || r.PendingPublishes > 0 && q != nil && q.Staged > 0
+		s.publishing = s.publishing || r.PendingPublishes > 0 && q != nil && q.Staged() > 0
 	}
 	return s
 }

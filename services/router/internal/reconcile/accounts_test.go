@@ -53,7 +53,7 @@ func TestAccounts_KeepEmptyQueueWhilePublishIsUnconfirmed(t *testing.T) {
 	as, f, b := newAccounts(t)
 	f.Ledger.Count("q", ledger.Acknowledged, 5)
 	as.CleanUpRemoteQueue("q")
-	f.Queues.GetOrCreate("q").Staged = 1 // the publish starts while the broker reports the depth
+	f.Queues.GetOrCreate("q").AddStaged(1, 0) // the publish starts while the broker reports the depth
 	f.RunPosted()
 	shardtest.Equal(t, "queue exists", b.Store.HasQueue("q"), true)
 }

@@ -53,7 +53,7 @@ func (as *Accounts) CleanUpRemoteQueue(name string) bool {
 func (as *Accounts) removeIfEmpty(r *stores.Remote, name string) {
 	as.Stores.QueryDepth(r, name, func(depth driver.Depth, err error) {
 		delete(r.CheckingEmpty, name)
-		if q := as.Queues.Lookup(name); q != nil && q.Staged > 0 {
+		if q := as.Queues.Lookup(name); q != nil && q.Staged() > 0 {
 			return // no count includes a publish that the broker has not confirmed yet
 		}
 		if err == nil && depth.Ready+depth.Delayed+depth.Dead == 0 && r.Store.LiveCount(name)+r.Store.InTransit(name) == 0 && as.Outstanding(name) == 0 {

@@ -19,7 +19,7 @@ func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpoo
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
 		rq.ExecutionClosed = sh.tombstones.CheckOpen(rq.QueueName) != nil
-		rq.Consumed = q != nil && (q.Demand().Window > 0 || q.Paused && rq.Live > 0)
+		rq.Consumed = q != nil && (q.Demand().Window > 0 || q.IsPaused() && rq.Live > 0)
 	}
 	return all
 }

@@ -53,7 +53,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	}
 	switch {
 	case e.Decided:
-		q.InHandover++
+		q.ResumeHandover()
 	case sh.bindings.IsDefunct(q):
 		sh.orphans.Add(e, q)
 	case e.Due > sh.clock.Wall:

@@ -57,7 +57,7 @@ func (o *Handle) awaitTransfer(ctx context.Context, name string) error {
 	for {
 		transferring, err := queryShard(ctx, o, func(sh *shard) bool {
 			q := sh.queues.Lookup(name)
-			return q != nil && q.Hold == queue.HoldTransfer
+			return q != nil && q.Hold() == queue.HoldTransfer
 		})
 		if err != nil || !transferring {
 			return err

@@ -244,7 +244,7 @@ func (sh *shard) dispatch() bool {
 		if q == nil {
 			return false
 		}
-		if q.Deciding < sh.decider.QueueLimit() && sh.selector.DeliverNext(q) {
+		if q.Deciding() < sh.decider.QueueLimit() && sh.selector.DeliverNext(q) {
 			sh.queues.MarkDispatchable(q)
 		}
 		if sh.sender.IsStalled() {
@@ -308,8 +308,7 @@ func (sh *shard) HandoverStarted(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.tracker.Free(e)
 	sh.tracker.ForgetRequeues(e)
-	q.InHandover++
-	q.Handovers++
+	q.BeginHandover()
 	sh.blocks.SetLocation(e, false, true)
 	q.MarkFinished(e)
 	sh.queues.MarkDispatchable(q)
@@ -317,7 +316,7 @@ func (sh *shard) HandoverStarted(e *broker.Entry) {
 
 // HandoverDone records that e's handover has completed.
 func (sh *shard) HandoverDone(e *broker.Entry) {
-	sh.queues.Of(e).InHandover--
+	sh.queues.Of(e).EndHandover()
 	sh.blocks.SetLocation(e, false, false)
 }
 

@@ -265,7 +265,7 @@ func (sh *shard) outstandingEntries(q *queue.Queue) []*broker.Entry {
 			all = append(all, e)
 		}
 	}
-	if q.InFlight+q.Deciding == 0 {
+	if q.InFlight()+q.Deciding() == 0 {
 		return all
 	}
 	for _, d := range slices.Concat(sh.tracker.Deliveries(), sh.decider.Deliveries()) {

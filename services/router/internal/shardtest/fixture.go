@@ -192,7 +192,7 @@ func (f *Fixture) Deliveries() string {
 	var all []string
 	f.Dispatch(func(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 		c.InFlight++
-		c.Source.InFlight++
+		c.Source.BeginDelivery()
 		c.Source.MarkOutstanding(e)
 		all = append(all, string(m.Body)+">"+c.Worker.ID)
 	})

@@ -235,7 +235,7 @@ func TestSpiller_MovesOnlyBlockedMessages(t *testing.T) {
 			e.SetFailures(&broker.Meta{})
 		}, 9, 0},
 		"empty broker": {func(f *fixture) { f.fillFIFO(); f.broker.Held.Ready = 0 }, 9, 0},
-		"paused queue": {func(f *fixture) { f.backOff(f.fillFIFO()); f.Queues.Lookup("q").Paused = true }, 9, 0},
+		"paused queue": {func(f *fixture) { f.backOff(f.fillFIFO()); f.Queues.Lookup("q").SetPaused(true) }, 9, 0},
 		"migration":    {func(f *fixture) { f.fillFIFO(); f.spiller.IsMigrating = func(*queue.Queue) bool { return true } }, 9, 0},
 		"in-memory mesh": {func(f *fixture) {
 			f.fillFIFO()

@@ -90,7 +90,7 @@ func (s *Spiller) Tick() {
 	}
 	s.nextCheck, s.failed = 0, make(map[*queue.Queue]error)
 	for q := range s.spillingUntil {
-		if q.Hold == queue.HoldTransfer {
+		if q.Hold() == queue.HoldTransfer {
 			s.checkWithin(batchInterval)
 		}
 		if !s.IsSpilling(q) {
@@ -133,7 +133,7 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 	if q.IsFIFO() && (q.Policy.Serial.Value || s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
 		return false // a serial queue has one group, and order across two brokers is up to package migrate
 	}
-	return s.Queues.WorkersLoaded && !q.HeldForMove && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
+	return s.Queues.WorkersLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
 }
 
 // check starts the transfer of q's blocked entries if they fill half of its window.

@@ -129,7 +129,7 @@ func (ad *Admission) checkQueueLimits(q *queue.Queue, size int64) error {
 	lim := ad.Limits.Limits
 	messages, bytes := q.StoredSize()
 	if lim.QueueMessages > 0 && q.IsRemote() {
-		messages += ad.remoteDepth(q) - q.Staged
+		messages += ad.remoteDepth(q) - q.Staged()
 	}
 	if err := lim.CheckQueue(q.Name, messages, bytes, size); err != nil {
 		return err
@@ -150,7 +150,7 @@ func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 		e = new(depthEstimate)
 		ad.depths[q] = e
 	}
-	if e.startPoll(ad.Clock.Now, q.Staged) {
+	if e.startPoll(ad.Clock.Now, q.Staged()) {
 		ad.Stores.QueryDepth(q.Remote(), q.Name, func(d driver.Depth, err error) {
 			e.finishPoll(ad.Clock.Now, d.Ready+int64(q.RemoteEntryCount()), err)
 		})
@@ -166,8 +166,7 @@ func (ad *Admission) Forget(q *queue.Queue) { delete(ad.depths, q) }
 func (ad *Admission) addStaged(q *queue.Queue, p *Publication, sign int64) {
 	messages, bytes := sign, sign*p.Size
 	ad.addStagedForUser(p, messages)
-	q.Staged += messages
-	q.StagedBytes += bytes
+	q.AddStaged(messages, bytes)
 	ad.liveEntries.Add(messages)
 	ad.liveBytes.Add(bytes)
 	ad.stagedEntries += messages
@@ -178,8 +177,7 @@ func (ad *Admission) addStaged(q *queue.Queue, p *Publication, sign int64) {
 // queue counts a message and its bytes, but the shard counts the shared body only once.
 func (ad *Admission) addStagedTopic(p *Publication, sign int64) {
 	for _, q := range p.targets {
-		q.Staged += sign
-		q.StagedBytes += sign * p.Size
+		q.AddStaged(sign, sign*p.Size)
 	}
 	n := sign * int64(len(p.targets))
 	ad.addStagedForUser(p, n)

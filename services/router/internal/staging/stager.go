@@ -167,7 +167,7 @@ func (st *Stager) stage(p *Publication) error {
 		}
 	}
 	if err := cmp.Or(st.checkQueueSupport(q, p), st.Admission.admit(p, q)); err != nil {
-		if q.Stored == nil && q.Jobs == nil && !q.Paused && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
+		if q.Stored == nil && q.Jobs == nil && !q.IsPaused() && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
 			st.DeleteQueue(q.Name) // refused publishes to new queues must not use up memory
 		}
 		return err
@@ -208,7 +208,7 @@ func publishStore(set *stores.Set, q *queue.Queue, due int64) broker.Store {
 	if due > 0 {
 		return set.Builtin
 	}
-	return q.Store
+	return q.Store()
 }
 
 // checkQueueSupport returns an error if p needs a feature that the queue's broker lacks.

@@ -82,7 +82,7 @@ func TestStager_RepliesOnlyWhenStored(t *testing.T) {
 	f.wantReply(t, `"seq":7`, `"broker":"builtin"`, `"durability":"fsync"`)
 	f.stager.OnRejected(f.Builtin.Published[1].Tag, protocol.Errorf(protocol.CodeTimeout, "unconfirmed"))
 	f.wantReply(t, "unconfirmed")
-	shardtest.Equal(t, "staged", f.Queues.Lookup("q").Staged, 0)
+	shardtest.Equal(t, "staged", f.Queues.Lookup("q").Staged(), 0)
 }
 
 func TestReceipts_RecordLatencyOfStoredPublishesWithoutAllocating(t *testing.T) {

@@ -82,7 +82,7 @@ func (e *evidence) explainQueue() (cause protocol.StallCause, detail string) {
 	switch {
 	case q.Jobs != nil && q.Jobs.Definition == nil:
 		return protocol.StallQueueUndefined, "the named queue has jobs but no definition"
-	case q.Deciding > 0:
+	case q.Deciding() > 0:
 		return protocol.StallRetryUnavailable, "failed deliveries wait for a decision of the retry service"
 	case w.Deliverable > 0 && e.idle.LimitedUser != "":
 		return protocol.StallUserLimit, "user " + e.idle.LimitedUser + " has reached its limit in_flight_mib"

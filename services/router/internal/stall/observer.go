@@ -108,7 +108,7 @@ func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
 		byDesign = int64(e.waiting.Busy) + c.delayedCount(q)
 		e.local = ready - byDesign
 	}
-	seenAt, found := c.addRemotes(&e, byDesign > 0 || q.IsFIFO() && q.InFlight > e.waiting.Overdue)
+	seenAt, found := c.addRemotes(&e, byDesign > 0 || q.IsFIFO() && q.InFlight() > e.waiting.Overdue)
 	if e.local > 0 {
 		seenAt, found = c.Clock.Now, true
 	}
@@ -118,7 +118,7 @@ func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
 	cause, detail := c.explain(&e)
 	return Symptom{
 		Queue: q.Name, Cause: cause, Detail: shorten(detail), SeenAt: seenAt,
-		Removed: c.Queues.Counters(q.Name)[ledger.Filtered] + c.Queues.Counters(q.Name)[ledger.ExpiredUnstarted] + uint64(q.Handovers),
+		Removed: c.Queues.Counters(q.Name)[ledger.Filtered] + c.Queues.Counters(q.Name)[ledger.ExpiredUnstarted] + uint64(q.Handovers()),
 	}, true
 }
 

@@ -114,7 +114,7 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 		}},
 		{"full disk", protocol.StallStorageFull, func(f *fixture) { f.stuck(); f.storage = Storage{Full: true, Err: os.ErrClosed} }},
 		{"failing commits", protocol.StallStorageUnavailable, func(f *fixture) { f.stuck(); f.storage.Err = os.ErrClosed }},
-		{"no retry decision", protocol.StallRetryUnavailable, func(f *fixture) { f.stuck().Deciding++ }},
+		{"no retry decision", protocol.StallRetryUnavailable, func(f *fixture) { f.stuck().BeginDecision() }},
 		{"requeued deliveries", protocol.StallWorkerRefusing, func(f *fixture) {
 			q := f.stuck()
 			q.RecordDispatch(f.NewEntry(f.Builtin, "other", 0, "x"), &broker.Message{})
@@ -178,8 +178,8 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 	for name, setUp := range map[string]func(f *fixture){
 		"no worker":       func(f *fixture) { f.Enqueue("q", 0, "a") },
 		"no message":      func(f *fixture) { f.Subscribe("w", protocol.Subscription{Queue: "q"}) },
-		"paused queue":    func(f *fixture) { f.stuck().Paused = true },
-		"held queue":      func(f *fixture) { f.stuck().Hold = queue.HoldPurge },
+		"paused queue":    func(f *fixture) { f.stuck().SetPaused(true) },
+		"held queue":      func(f *fixture) { f.stuck().SetHold(queue.HoldPurge) },
 		"router shutdown": func(f *fixture) { f.stuck(); f.Queues.Draining = true },
 		"draining worker": func(f *fixture) { f.stuck().Consumers[0].Draining = true },
 		"busy worker":     func(f *fixture) { f.stuck(); f.Enqueue("q", 0, "b"); f.Deliveries() },
@@ -188,7 +188,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		"group in backoff": func(f *fixture) {
 			e := f.fifo()
 			f.Deliveries()
-			f.Queues.Of(e).InFlight--
+			f.Queues.Of(e).EndDelivery()
 			f.Backlog.Pause(e)
 		},
 		"blocked group without messages": func(f *fixture) {

@@ -243,7 +243,7 @@ func (b *Bindings) persist(q *queue.Queue) {
 // bindRemote binds q to its topic on its remote broker. Waiters are notified when the broker
 // confirms.
 func (b *Bindings) bindRemote(q *queue.Queue) {
-	r := b.Stores.RemoteOfStore(q.Store)
+	r := b.Stores.RemoteOfStore(q.Store())
 	if r == nil {
 		return
 	}

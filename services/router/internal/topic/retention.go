@@ -92,7 +92,7 @@ func (b *Bindings) endRetention(q *queue.Queue) {
 // does nothing while publishes addressed to the queue are unconfirmed, because the broker still has
 // to route them.
 func (b *Bindings) UnbindIfExpired(q *queue.Queue) {
-	if r := q.Remote(); r != nil && q.Staged == 0 && b.byQueue[q] != nil && b.byQueue[q].Ended {
+	if r := q.Remote(); r != nil && q.Staged() == 0 && b.byQueue[q] != nil && b.byQueue[q].Ended {
 		r.Store.Unbind(q.Name, q.Topic)
 	}
 }

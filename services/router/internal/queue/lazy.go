@@ -1,11 +1,10 @@
-// Package lazy defers the allocation of rarely used struct fields.
-package lazy
+package queue
 
-// Value is a T that takes one pointer of memory until it is first modified.
-type Value[T any] struct{ value *T }
+// lazy is a T that takes one pointer of memory until it is first modified.
+type lazy[T any] struct{ value *T }
 
 // Get returns a copy of the value, which is zero if it was never modified.
-func (z *Value[T]) Get() (value T) {
+func (z *lazy[T]) Get() (value T) {
 	if z.value != nil {
 		value = *z.value
 	}
@@ -13,7 +12,7 @@ func (z *Value[T]) Get() (value T) {
 }
 
 // Edit returns the value for modification, allocating it if necessary.
-func (z *Value[T]) Edit() *T {
+func (z *lazy[T]) Edit() *T {
 	if z.value == nil {
 		z.value = new(T)
 	}

@@ -1,0 +1,47 @@
+package queue
+
+// Hold suspends the deliveries of a queue during an operator's request or a transfer.
+type Hold uint8
+
+// The holds differ in how the queue is consumed from a remote broker.
+const (
+	HoldNone       Hold = iota
+	HoldDeliveries      // consumed as without a hold
+	HoldIdle            // not consumed
+	HoldPurge           // consumed even if it is paused or has no consumer
+	HoldTransfer        // consumed as without a hold; see Backlog.BeginTransfer
+)
+
+// suspension holds the independent reasons for which a queue delivers nothing. A caller that removes
+// one must schedule the queue with Table.MarkDispatchable.
+type suspension struct {
+	paused      bool
+	hold        Hold
+	heldForMove bool
+}
+
+// IsPaused reports whether an operator has paused the queue.
+func (s *suspension) IsPaused() bool { return s.paused }
+
+// SetPaused pauses or resumes the queue.
+func (s *suspension) SetPaused(paused bool) { s.paused = paused }
+
+// Hold returns the hold of the operation that is using the queue, or HoldNone.
+func (s *suspension) Hold() Hold { return s.hold }
+
+// SetHold begins a hold, or ends it if h is HoldNone.
+func (s *suspension) SetHold(h Hold) { s.hold = h }
+
+// IsHeldForMove reports whether a move is rearranging the queue's segments.
+func (s *suspension) IsHeldForMove() bool { return s.heldForMove }
+
+// SetHeldForMove stops or resumes the deliveries and the drain checks for a move.
+func (s *suspension) SetHeldForMove(held bool) { s.heldForMove = held }
+
+// IsHeld reports whether an operation, a transfer or a move needs the queue's entries to stay in place.
+func (s *suspension) IsHeld() bool { return s.hold != HoldNone || s.heldForMove }
+
+// IsSuspended reports whether the queue delivers nothing at an operator's request.
+func (s *suspension) IsSuspended() bool {
+	return s.paused || s.heldForMove || s.hold != HoldNone && s.hold != HoldTransfer
+}

@@ -1,0 +1,58 @@
+package queue
+
+// transit counts the messages that are entering or leaving a queue.
+type transit struct {
+	staged, stagedBytes int64
+	inHandover          int64
+	inFlight, deciding  int32
+	handovers           uint32
+}
+
+// Staged returns the number of publishes that are being committed.
+func (t *transit) Staged() int64 { return t.staged }
+
+// AddStaged counts publishes that are being committed. Negative values remove finished ones.
+func (t *transit) AddStaged(messages, bytes int64) {
+	t.staged += messages
+	t.stagedBytes += bytes
+}
+
+// InFlight returns the number of unsettled deliveries at workers.
+func (t *transit) InFlight() int { return int(t.inFlight) }
+
+// BeginDelivery counts a delivery as in flight.
+func (t *transit) BeginDelivery() { t.inFlight++ }
+
+// EndDelivery reverses BeginDelivery.
+func (t *transit) EndDelivery() { t.inFlight-- }
+
+// Deciding returns the number of failed deliveries that await a retry decision.
+func (t *transit) Deciding() int { return int(t.deciding) }
+
+// BeginDecision counts a failed delivery as awaiting a retry decision.
+func (t *transit) BeginDecision() { t.deciding++ }
+
+// EndDecision reverses BeginDecision.
+func (t *transit) EndDecision() { t.deciding-- }
+
+// InHandover returns the number of entries that are being transferred to the retry or DLQ service.
+func (t *transit) InHandover() int64 { return t.inHandover }
+
+// Handovers returns the number of calls of BeginHandover. It may wrap around.
+func (t *transit) Handovers() uint32 { return t.handovers }
+
+// BeginHandover counts an entry that leaves for a delay, a dead-letter queue or another store.
+func (t *transit) BeginHandover() {
+	t.inHandover++
+	t.handovers++
+}
+
+// ResumeHandover counts a handover that a previous owner of the shard began.
+func (t *transit) ResumeHandover() { t.inHandover++ }
+
+// EndHandover records that a handover has completed.
+func (t *transit) EndHandover() { t.inHandover-- }
+
+func (t *transit) hasMessagesInTransit() bool {
+	return t.inFlight+t.deciding != 0 || t.staged != 0 || t.inHandover != 0
+}
