@@ -57,7 +57,7 @@ func (o *ownedShard) serve(index int) error {
 	e.Raw("sync-worker", protocol.OwnerSubject(o.Name(), protocol.VerbSyncWorker), o.SyncWorker)
 	shardhost.ServeVerb(e, protocol.VerbConfigure, o.Configure)
 	shardhost.ServeVerb(e, protocol.VerbClose, o.SetExecutionState)
-	shardhost.ServeVerb(e, progress.Verb, o.Progress().Report)
+	shardhost.ServeVerb(e, progress.Verb, controls.Progress.Report)
 	shardhost.ServeVerb(e, protocol.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, protocol.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, protocol.VerbSetOptions, o.SetOptions)

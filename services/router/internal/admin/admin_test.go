@@ -121,10 +121,7 @@ func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
 }
-func (s *fakeShard) LiveHistories(context.Context, protocol.MessageID) ([]*ledger.EntryHistory, error) {
-	return nil, s.err
-}
-func (s *fakeShard) EndedHistories(context.Context, protocol.MessageID) ([]protocol.History, error) {
+func (s *fakeShard) Histories(context.Context, protocol.MessageID) ([]protocol.History, error) {
 	return nil, s.err
 }
 func (s *fakeShard) ListQueues(context.Context, protocol.QueuesRequest) ([]protocol.QueueInfo, error) {

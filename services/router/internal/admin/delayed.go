@@ -110,7 +110,7 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 	if err != nil || id == (protocol.MessageID{}) {
 		return reply, err
 	}
-	live, err := a.Shard.LiveHistories(ctx, id)
+	known, err := a.Shard.Histories(ctx, id)
 	if err != nil {
 		return reply, err
 	}
@@ -118,14 +118,7 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 	if err != nil {
 		return reply, err
 	}
-	ended, err := a.Shard.EndedHistories(ctx, id)
-	if err != nil {
-		return reply, err
-	}
-	reply.Histories = append(reply.Histories, ended...)
-	for _, t := range live {
-		reply.Histories = append(reply.Histories, shardhost.HistoryOf(t))
-	}
+	reply.Histories = append(reply.Histories, known...)
 	unreachable := pendingBrokers(a.Placement())
 	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return a.findOnBroker(ctx, rq, id, &reply) })
 	reply.UnavailableBrokers = unreachable.messages()

@@ -23,11 +23,9 @@ type MessageShard interface {
 	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
 	// BrokerWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
 	BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error)
-	// LiveHistories returns the histories of the unsettled messages with the given id that the shard
-	// has received from remote brokers.
-	LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error)
-	// EndedHistories returns the histories of a message that was canceled or has expired on a remote broker.
-	EndedHistories(ctx context.Context, id protocol.MessageID) ([]protocol.History, error)
+	// Histories returns the histories of a remote message that was canceled or has expired, followed by those
+	// of its unsettled copies that the shard has received.
+	Histories(ctx context.Context, id protocol.MessageID) ([]protocol.History, error)
 	// MarkReleased durably records that delayed messages on a broker are due now.
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
 	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,

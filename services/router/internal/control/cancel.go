@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -64,7 +63,7 @@ func (r *CancelResult) add(o *CancelResult) {
 
 // CancelLedger is the part of ledger.Ledger that a Canceler uses.
 type CancelLedger interface {
-	Metadata
+	stores.Metadata
 	SetCanceledBy(e *ledger.Entry, actor string)
 }
 
@@ -244,23 +243,15 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 		Ledger: c.Name, Message: stored.Message, Meta: stored.Meta, EndedAt: c.Clock.Wall, FinalState: ledger.Discarded, SettledBy: ledger.Worker{Name: actor},
 	})
 	history.SizeBytes = stored.SizeBytes()
-	value, err := json.Marshal(history)
-	if err == nil {
-		err = errors.Join(c.makeRoomForHistory(), c.Ledger.PutMetadata(historyKeyPrefix+stored.Message.ID.String()+"\n"+queueName, value, nil))
-	}
-	if err != nil {
+	key := historyKeyPrefix + stored.Message.ID.String() + "\n" + queueName
+	if err := errors.Join(c.makeRoomForHistory(), stores.PutJSON(c.Ledger, key, &history, nil)); err != nil {
 		c.Log.Error("failed to store the history of a cancelled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
 	}
 }
 
 // makeRoomForHistory deletes the oldest histories until the shard has fewer than maxHistories.
 func (c *Canceler) makeRoomForHistory() error {
-	values := make(map[string][]byte)
-	for key, value := range c.Ledger.AllMetadata() {
-		if strings.HasPrefix(key, historyKeyPrefix) {
-			values[key] = value
-		}
-	}
+	values := maps.Collect(stores.WithPrefix(c.Ledger, historyKeyPrefix))
 	if len(values) < maxHistories {
 		return nil
 	}
@@ -272,7 +263,7 @@ func (c *Canceler) makeRoomForHistory() error {
 	}
 	keys := slices.SortedFunc(maps.Keys(ended), func(a, b string) int { return ended[a].Compare(ended[b]) })
 	for _, key := range keys[:len(keys)+1-maxHistories] {
-		if err := c.Ledger.PutMetadata(key, nil, nil); err != nil {
+		if err := c.Ledger.PutMetadata(historyKeyPrefix+key, nil, nil); err != nil {
 			return err
 		}
 	}
@@ -282,10 +273,9 @@ func (c *Canceler) makeRoomForHistory() error {
 // Histories returns the stored histories of a canceled remote message. It must be called on the shard's
 // goroutine.
 func (c *Canceler) Histories(id protocol.MessageID) (all []protocol.History) {
-	prefix := historyKeyPrefix + id.String()
-	for key, value := range c.Ledger.AllMetadata() {
+	for _, value := range stores.WithPrefix(c.Ledger, historyKeyPrefix+id.String()) {
 		var history protocol.History
-		if strings.HasPrefix(key, prefix) && json.Unmarshal(value, &history) == nil {
+		if json.Unmarshal(value, &history) == nil {
 			all = append(all, history)
 		}
 	}

@@ -46,7 +46,7 @@ func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
 	shardtest.Equal(t, "stored pauses", pauses.Count(), 0)
 }
 
-type cancelLedger struct{ Metadata }
+type cancelLedger struct{ *shardtest.Ledger }
 
 func (cancelLedger) SetCanceledBy(*ledger.Entry, string) {}
 

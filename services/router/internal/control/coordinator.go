@@ -100,7 +100,7 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 	}
 	if err == nil && r.Delayed {
 		var delayed protocol.DelayedOpReply
-		delayed, err = c.cancelDelayed(ctx, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+		delayed, err = mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
 		sum.Delayed = delayed.Count
 	}
 	if err == nil && r.Delayed {
@@ -110,10 +110,6 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 		err = incomplete(err, "the purge stopped after at least %d messages", n)
 	}
 	return sum, err
-}
-
-func (c *Coordinator) cancelDelayed(ctx context.Context, r protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
-	return mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, r)
 }
 
 func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
@@ -193,7 +189,7 @@ func (c *Coordinator) cancelInShards(ctx context.Context, step CancelStep, sum *
 func (c *Coordinator) cancelDelayedOrDue(ctx context.Context, step CancelStep, sum *CancelResult) error {
 	request := protocol.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor}
 	return repeatWhileMoving(ctx, step.ID, func() (bool, error) {
-		reply, err := c.cancelDelayed(ctx, request)
+		reply, err := mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, request)
 		sum.Delayed += reply.Count
 		switch {
 		case err != nil || step.Queue != "" && reply.Count > 0:

@@ -3,20 +3,13 @@ package control
 import (
 	"context"
 	"encoding/json"
-	"iter"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
-
-// Metadata is the part of ledger.Ledger that stores metadata entries.
-type Metadata interface {
-	AllMetadata() iter.Seq2[string, []byte]
-	PutMetadata(key string, value []byte, tag any) error
-}
 
 // pauseKeyPrefix, followed by a queue name, is the ledger metadata key of a pauseRecord.
 const pauseKeyPrefix = "paused/"
@@ -41,7 +34,7 @@ type PauseStep struct {
 type Pauses struct {
 	*Shard
 	Log    *slog.Logger
-	Ledger Metadata
+	Ledger stores.Metadata
 
 	byQueue map[string]pauseRecord
 }
@@ -50,11 +43,7 @@ type Pauses struct {
 // consumer is attached.
 func (p *Pauses) Restore() {
 	p.byQueue = make(map[string]pauseRecord)
-	for key, value := range p.Ledger.AllMetadata() {
-		name, found := strings.CutPrefix(key, pauseKeyPrefix)
-		if !found {
-			continue
-		}
+	for name, value := range stores.WithPrefix(p.Ledger, pauseKeyPrefix) {
 		var record pauseRecord
 		if err := json.Unmarshal(value, &record); err != nil {
 			p.Log.Error("failed to read who paused the queue; it stays paused", "queue", name, "error", err)
@@ -105,20 +94,17 @@ func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (protocol.
 	return reply, nil
 }
 
-func (p *Pauses) set(q *queue.Queue, paused bool, actor string) (err error) {
-	var value []byte // nil deletes the entry
-	record := pauseRecord{At: time.Unix(0, p.Clock.Wall).UTC(), Actor: actor}
+func (p *Pauses) set(q *queue.Queue, paused bool, actor string) error {
+	var record *pauseRecord
 	if paused {
-		if value, err = json.Marshal(record); err != nil {
-			return err
-		}
+		record = &pauseRecord{At: time.Unix(0, p.Clock.Wall).UTC(), Actor: actor}
 	}
-	if err := p.Ledger.PutMetadata(pauseKeyPrefix+q.Name, value, nil); err != nil {
+	if err := stores.PutJSON(p.Ledger, pauseKeyPrefix+q.Name, record, nil); err != nil {
 		return err
 	}
 	q.SetPaused(paused)
 	if paused {
-		p.byQueue[q.Name] = record
+		p.byQueue[q.Name] = *record
 	} else {
 		delete(p.byQueue, q.Name)
 	}

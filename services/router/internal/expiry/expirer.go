@@ -3,7 +3,6 @@
 package expiry
 
 import (
-	"iter"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -26,9 +25,8 @@ const (
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	AllMetadata() iter.Seq2[string, []byte]
+	stores.Metadata
 	Expiry(e *ledger.Entry) int64
-	PutMetadata(key string, value []byte, tag any) error
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }
 

@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // A message on a remote broker leaves no record in the ledger, so its history is stored as a metadata entry
@@ -41,9 +41,9 @@ func (x *Expirer) storeHistory(e *broker.Entry) {
 
 // Histories returns the stored histories of a remote message that has expired.
 func (x *Expirer) Histories(id protocol.MessageID) (all []protocol.History) {
-	for key, value := range x.Ledger.AllMetadata() {
+	for _, value := range stores.WithPrefix(x.Ledger, historyKeyPrefix) {
 		var history protocol.History
-		if rest, found := bytes.CutPrefix(value, id[:]); found && strings.HasPrefix(key, historyKeyPrefix) && json.Unmarshal(rest, &history) == nil {
+		if rest, found := bytes.CutPrefix(value, id[:]); found && json.Unmarshal(rest, &history) == nil {
 			all = append(all, history)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -106,9 +105,8 @@ func (n groupKey) metadataKey() string {
 // Restore loads the blocks from the ledger's metadata. It must run before entries are replayed.
 func (b *Blocks) Restore() {
 	b.byGroup = make(map[groupKey]*groupBlock)
-	for key, value := range b.Ledger.AllMetadata() {
-		rest, found := strings.CutPrefix(key, blockKeyPrefix)
-		if !found || len(rest) < 16 || len(value) != len(protocol.MessageID{}) {
+	for rest, value := range stores.WithPrefix(b.Ledger, blockKeyPrefix) {
+		if len(rest) < 16 || len(value) != len(protocol.MessageID{}) {
 			continue
 		}
 		if group, err := strconv.ParseUint(rest[:16], 16, 64); err == nil {

@@ -5,7 +5,6 @@ package failure
 import (
 	"encoding/json"
 	"errors"
-	"iter"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -18,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 const (
@@ -42,11 +42,9 @@ var supportedActions = []protocol.RetryAction{
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
+	stores.Metadata
 	Adopt(m *message.Message, meta message.Meta, dedup *ledger.DedupKey, tag any) error
-	AllMetadata() iter.Seq2[string, []byte]
 	Entry(k ledger.Key) *ledger.Entry
-	IsDuplicate(h ledger.DedupKey) bool
-	PutMetadata(key string, value []byte, tag any) error
 }
 
 // Decider requests retry decisions for a shard's failed deliveries from the retry service, in

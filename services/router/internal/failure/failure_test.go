@@ -299,7 +299,7 @@ func TestPausedAdmin_RepliesAfterCommit(t *testing.T) {
 		committed := make(chan int64, 1)
 		step := shardhost.AdminBatch{}
 		step.Action, step.Queue = action, "q"
-		shardtest.Equal(t, "error", admin.Apply(&step, committed), nil)
+		shardtest.Equal(t, "error", admin.Apply(&step, func(n int64) { committed <- n }), nil)
 		shardtest.Equal(t, "replies before the commit", len(committed), 0)
 		f.Ledger.Commit()
 		shardtest.Equal(t, "affected messages", <-committed, 1)

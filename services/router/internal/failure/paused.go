@@ -56,8 +56,8 @@ func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.Paus
 }
 
 // Apply releases or cancels the paused messages that step selects. Once the changes are committed,
-// it sends the number of affected messages on committed.
-func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64) error {
+// it calls committed with the number of affected messages.
+func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed func(n int64)) error {
 	released, cancelled := 0, 0
 	for _, e := range pa.Backlog.ExtractPaused(func(e *broker.Entry) bool {
 		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution)
@@ -75,15 +75,13 @@ func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64)
 		}
 	}
 	if released+cancelled == 0 {
-		committed <- 0
+		committed(0)
 		return nil
 	}
-	// Records commit in order, so when this deletion of an unused key commits, so have the changes
-	// above.
-	return pa.Ledger.PutMetadata("barrier", nil, broker.OnCommit(func() {
+	return stores.AfterCommit(pa.Ledger, func() {
 		pa.releasing = slices.Delete(pa.releasing, 0, released)
-		committed <- int64(released + cancelled)
-	}))
+		committed(int64(released + cancelled))
+	})
 }
 
 // release writes to e's store that e is due now, and reports whether the store accepted the write.

@@ -35,11 +35,15 @@ func (mv *Mover) TransferIntact(e *broker.Entry, meta broker.Meta) bool {
 }
 
 func (mv *Mover) transfer(r *stores.Remote, e *broker.Entry, meta broker.Meta, mayTruncate bool) bool {
-	if r == nil {
+	if r == nil || r.Store.Message(e) == nil {
 		return false
 	}
-	m := r.Store.Message(e)
-	return m != nil && r.Store.Transfer(e, func(onStored func()) bool { return mv.stageTransfer(e, m, meta, mayTruncate, onStored) })
+	m, key := r.Store.Message(e), transferDedupKey(r, e)
+	staged, err := mv.Queues.StageTransfer(r, e, key, func(settle func()) error { return mv.adopt(m, meta, key, mayTruncate, settle) })
+	if err != nil {
+		mv.Queues.EntryLogger(e).Warn("failed to transfer remote message to the ledger", "error", err)
+	}
+	return staged
 }
 
 // meshDelayRemote returns e's broker if it is configured to leave delayed messages to Waybill's
@@ -52,9 +56,8 @@ func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
 	return r
 }
 
-func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.Meta, mayTruncate bool, onStored func()) bool {
-	dedupKey := transferDedupKey(mv.Stores.RemoteOf(e), e)
-	repeated := mv.Ledger.IsDuplicate(dedupKey)
+// adopt stages m in the ledger, and omits the parts that exceed its limits.
+func (mv *Mover) adopt(m *broker.Message, meta broker.Meta, dedupKey ledger.DedupKey, mayTruncate bool, onStored func()) error {
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that Waybill added
 		meta.Error, meta.History, meta.Spans = "", nil, ""
@@ -67,15 +70,7 @@ func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.M
 	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many deduplication keys; a crash now may duplicate the message
 		err = mv.Ledger.Adopt(m, meta, nil, &Transfer{meta, onStored})
 	}
-	if err != nil {
-		mv.Queues.EntryLogger(e).Warn("failed to transfer remote message to the ledger", "error", err)
-		return false
-	}
-	if !repeated {
-		mv.Queues.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received, so count it as sent to keep the totals equal
-		mv.Queues.CountWith(e, ledger.Moved)
-	}
-	return true
+	return err
 }
 
 // FinishTransfer hands the ledger's copy of a transferred message over to the retry or DLQ service.
@@ -130,10 +125,5 @@ func (mv *Mover) SettleIfTransferred(e *broker.Entry) bool {
 	if r == nil && (e.Size >= largeMessageSize || mv.hasReceivedHandovers(e)) {
 		r = mv.Stores.RemoteOf(e)
 	}
-	if r == nil || !mv.Ledger.IsDuplicate(transferDedupKey(r, e)) {
-		return false
-	}
-	return r.Store.Transfer(e, func(onStored func()) bool {
-		return mv.Ledger.Adopt(r.Store.Message(e), r.Store.Meta(e), new(transferDedupKey(r, e)), &Transfer{OnStored: onStored}) == nil
-	})
+	return r != nil && mv.Queues.SettleIfTransferred(r, e, transferDedupKey(r, e))
 }

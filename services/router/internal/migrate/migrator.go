@@ -33,10 +33,9 @@ const (
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	AllMetadata() iter.Seq2[string, []byte]
+	stores.Metadata
 	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
 	Metadata(key string) []byte
-	PutMetadata(key string, value []byte, tag any) error
 }
 
 // Migrator moves a shard's queues to the brokers that the placement (the configured mapping of

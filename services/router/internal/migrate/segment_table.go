@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"log/slog"
 	"slices"
-	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -113,15 +112,11 @@ func (sg *Segments) Forget(q *queue.Queue) {
 // persist adds q's segments to the next ledger commit. The shard holds all publishes back until
 // that commit completes.
 func (sg *Segments) persist(q *queue.Queue) {
-	var value []byte
-	var err error
-	if len(sg.of(q)) > 0 {
-		value, err = json.Marshal(sg.of(q))
+	var stored *segments
+	if s := sg.of(q); len(s) > 0 {
+		stored = &s
 	}
-	if err == nil {
-		err = sg.Ledger.PutMetadata(segmentsKeyPrefix+q.Name, value, sg)
-	}
-	if err != nil {
+	if err := stores.PutJSON(sg.Ledger, segmentsKeyPrefix+q.Name, stored, sg); err != nil {
 		sg.Log.Error("failed to persist the order of a migrating queue's brokers", "queue", q.Name, "error", err)
 		return
 	}
@@ -133,11 +128,7 @@ func (sg *Segments) persist(q *queue.Queue) {
 func (sg *Segments) Restore() {
 	sg.states, sg.draining = make(map[*queue.Queue]*migrationState), make(map[*queue.Queue]bool)
 	sg.quietSince, sg.opening = make(map[*queue.Queue]int64), true
-	for key, value := range sg.Ledger.AllMetadata() {
-		name, found := strings.CutPrefix(key, segmentsKeyPrefix)
-		if !found {
-			continue
-		}
+	for name, value := range stores.WithPrefix(sg.Ledger, segmentsKeyPrefix) {
 		var s segments
 		if err := json.Unmarshal(value, &s); err != nil {
 			sg.Log.Warn("failed to decode the stored order of a migrating queue's brokers", "queue", name, "error", err)

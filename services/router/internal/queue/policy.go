@@ -3,7 +3,6 @@ package queue
 import (
 	"cmp"
 	"encoding/json"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/message"
@@ -11,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Policy holds options with the defaults of the queue's broker applied. A delivery uses the retry options of its
@@ -178,15 +178,11 @@ func (tb *Table) persistOptions(q *Queue) {
 	if q.Kind == scope.KindListener { // a non-durable queue has one subscriber, which always carries the current options
 		return
 	}
-	var value []byte // nil deletes the entry
-	var err error
+	var own *protocol.StoredOptions
 	if q.HasOptions() {
-		value, err = json.Marshal(q.OwnOptions())
+		own = q.OwnOptions()
 	}
-	if err == nil {
-		err = tb.Ledger.PutMetadata(optionsKeyPrefix+q.Name, value, nil)
-	}
-	if err != nil {
+	if err := stores.PutJSON(tb.Ledger, optionsKeyPrefix+q.Name, own, nil); err != nil {
 		tb.Log.Error("failed to persist queue options", "queue", q.Name, "error", err)
 	}
 }
@@ -196,11 +192,7 @@ func (tb *Table) persistOptions(q *Queue) {
 func (tb *Table) RestoreOptions() []*Queue {
 	tb.Routes.restoreOptions()
 	var restored []*Queue
-	for key, value := range tb.Ledger.AllMetadata() {
-		name, found := strings.CutPrefix(key, optionsKeyPrefix)
-		if !found {
-			continue
-		}
+	for name, value := range stores.WithPrefix(tb.Ledger, optionsKeyPrefix) {
 		var o protocol.StoredOptions
 		if err := json.Unmarshal(value, &o); err != nil {
 			tb.Log.Error("failed to read queue options", "queue", name, "error", err)

@@ -2,11 +2,11 @@ package queue
 
 import (
 	"encoding/json"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // routeOptionsKeyPrefix, followed by a route, is the ledger key of the options that subscriptions to all
@@ -72,18 +72,12 @@ func (rs *Routes) routesWithQueues() map[string]bool {
 
 // storeOptions replaces and persists a route's options. It deletes them if o is nil.
 func (rs *Routes) storeOptions(route string, o *routeOptions) {
-	var value []byte // nil deletes the entry
-	var err error
 	if o == nil {
 		delete(rs.options, route)
 	} else {
 		rs.options[route] = *o
-		value, err = json.Marshal(o)
 	}
-	if err == nil {
-		err = rs.table.Ledger.PutMetadata(routeOptionsKeyPrefix+route, value, nil)
-	}
-	if err != nil {
+	if err := stores.PutJSON(rs.table.Ledger, routeOptionsKeyPrefix+route, o, nil); err != nil {
 		rs.table.Log.Error("failed to persist route options", "route", route, "error", err)
 	}
 }
@@ -91,11 +85,7 @@ func (rs *Routes) storeOptions(route string, o *routeOptions) {
 // restoreOptions loads the persisted options of the routes, and schedules the existing queues for
 // ServeNewQueues.
 func (rs *Routes) restoreOptions() {
-	for key, value := range rs.table.Ledger.AllMetadata() {
-		route, found := strings.CutPrefix(key, routeOptionsKeyPrefix)
-		if !found {
-			continue
-		}
+	for route, value := range stores.WithPrefix(rs.table.Ledger, routeOptionsKeyPrefix) {
 		var o routeOptions
 		if err := json.Unmarshal(value, &o); err != nil {
 			rs.table.Log.Error("failed to read route options", "route", route, "error", err)

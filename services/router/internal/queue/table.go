@@ -22,10 +22,10 @@ import (
 // Ledger is the part of the shard's durable log (ledger.Ledger) that stores queue counters and
 // options.
 type Ledger interface {
-	AllMetadata() iter.Seq2[string, []byte]
+	stores.Metadata
 	CountAll(queue string, counts *[ledger.NumCounters]uint64)
 	CountWith(q *ledger.Queue, c ledger.Counter)
-	PutMetadata(key string, value []byte, tag any) error
+	IsDuplicate(h ledger.DedupKey) bool
 	Queue(name string) *ledger.Queue
 	Uncommitted(queue string) (sum [ledger.NumCounters]uint64)
 }

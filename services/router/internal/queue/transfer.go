@@ -3,13 +3,44 @@ package queue
 import (
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // transfer is the state of a queue while some of its remote entries are being committed to the ledger.
 type transfer struct {
 	inFlight  map[*broker.Entry]bool // the entries that were in flight when it began
 	postponed []func()
+}
+
+// StageTransfer moves e from the remote broker r into the ledger's next commit, and counts the move unless key
+// shows that it is a repetition. adopt must pass the message to ledger.Ledger.Adopt with key, and call
+// settle after the commit. If the router crashes in between, the broker redelivers the message, and
+// SettleIfTransferred recognizes it by key for protocol.DedupWindow.
+//
+// It returns false without an error if e is already leaving its broker.
+func (tb *Table) StageTransfer(r *stores.Remote, e *broker.Entry, key ledger.DedupKey, adopt func(settle func()) error) (staged bool, err error) {
+	repeated := tb.Ledger.IsDuplicate(key)
+	staged = r.Store.Transfer(e, func(settle func()) bool {
+		err = adopt(settle)
+		return err == nil
+	})
+	if staged && !repeated {
+		tb.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received
+		tb.CountWith(e, ledger.Moved)
+	}
+	return staged, err
+}
+
+// SettleIfTransferred reports whether e, which has just arrived from r, was already transferred with key. If so,
+// it settles e once that transfer is committed.
+func (tb *Table) SettleIfTransferred(r *stores.Remote, e *broker.Entry, key ledger.DedupKey) bool {
+	if !tb.Ledger.IsDuplicate(key) || !r.Store.Transfer(e, func(settle func()) bool { return stores.AfterCommit(tb.Ledger, settle) == nil }) {
+		return false
+	}
+	SetState(e, StateSettled)
+	return true
 }
 
 // BeginTransfer stops q's deliveries while the given remote entries are committed to the ledger. No

@@ -32,14 +32,13 @@ const (
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
+	stores.Metadata
 	AllCommitted() bool
-	AllMetadata() iter.Seq2[string, []byte]
 	Audit() ledger.Audit
 	Count(queueName string, c ledger.Counter, n uint64)
 	CounterQueues() iter.Seq[*ledger.Queue]
 	Epoch() uint64
 	Metadata(key string) []byte
-	PutMetadata(key string, value []byte, tag any) error
 	Uncommitted(queueName string) (sum [ledger.NumCounters]uint64)
 	Unsettled(queueName string) int64
 }

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"strconv"
@@ -97,12 +96,7 @@ func (o *Handle) send(e event) bool { return o.started.Load() && o.running.Send(
 
 // queryShard runs f on the shard's goroutine and returns its result.
 func queryShard[R any](ctx context.Context, o *Handle, f func(sh *shard) R) (R, error) {
-	results := make(chan R, 1)
-	if !o.send(funcEvent(func(sh *shard) { results <- f(sh) })) {
-		var zero R
-		return zero, publish.ErrShardMoving
-	}
-	return awaitResult(ctx, o, results)
+	return callShard(ctx, o, func(sh *shard, done func(R, error)) { done(f(sh), nil) })
 }
 
 // HandleOutcome passes a worker's reply to the shard. It blocks until Open has returned.
@@ -404,18 +398,6 @@ func (o *Handle) SetExecutionState(ctx context.Context, q protocol.CloseRequest)
 	return reply, err
 }
 
-// awaitResult receives from results, unless the shard closes or ctx ends first.
-func awaitResult[R any](ctx context.Context, o *Handle, results <-chan R) (r R, err error) {
-	select {
-	case r = <-results:
-	case <-o.running.Done():
-		err = publish.ErrShardMoving
-	case <-ctx.Done():
-		err = ctx.Err()
-	}
-	return r, err
-}
-
 // result is the value and error of an operation on the shard's goroutine.
 type result[R any] struct {
 	value R
@@ -425,11 +407,17 @@ type result[R any] struct {
 // callShard runs start on the shard's goroutine and waits until start, or a later event, calls
 // done.
 func callShard[R any](ctx context.Context, o *Handle, start func(sh *shard, done func(R, error))) (R, error) {
+	var zero R
 	results := make(chan result[R], 1)
 	if !o.send(funcEvent(func(sh *shard) { start(sh, func(value R, err error) { results <- result[R]{value, err} }) })) {
-		var zero R
 		return zero, publish.ErrShardMoving
 	}
-	r, err := awaitResult(ctx, o, results)
-	return r.value, cmp.Or(err, r.err)
+	select {
+	case r := <-results:
+		return r.value, r.err
+	case <-o.running.Done():
+		return zero, publish.ErrShardMoving
+	case <-ctx.Done():
+		return zero, ctx.Err()
+	}
 }

@@ -3,6 +3,7 @@ package shard
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -72,10 +73,12 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 	return reply.Stored > 0, err
 }
 
-// LiveHistories returns the histories of the unsettled messages with the given id that the shard
-// has received from remote brokers.
-func (o *Handle) LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error) {
-	return queryShard(ctx, o, func(sh *shard) []*ledger.EntryHistory { return sh.stores.LiveHistories(id) })
+// Histories returns the histories of a remote message that was canceled or has expired, followed by those
+// of its unsettled copies that the shard has received.
+func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]protocol.History, error) {
+	return queryShard(ctx, o, func(sh *shard) []protocol.History {
+		return slices.Concat(sh.controls.Canceler.Histories(id), sh.expirer.Histories(id), sh.stores.LiveHistories(id))
+	})
 }
 
 // MarkReleased durably records that delayed messages on a broker are due now.
@@ -185,12 +188,11 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 	if err := shardhost.CheckDelayedOp(step.Action); err != nil {
 		return shardhost.AdminBatchResult{}, err
 	}
-	committed := make(chan int64, 1)
-	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.Apply(&step, committed) })
-	if err := cmp.Or(err, stageErr); err != nil {
-		return shardhost.AdminBatchResult{}, err
-	}
-	n, err := awaitResult(ctx, o, committed)
+	n, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
+		if err := sh.pausedAdmin.Apply(&step, func(n int64) { done(n, nil) }); err != nil {
+			done(0, err)
+		}
+	})
 	return shardhost.AdminBatchResult{Count: n}, err
 }
 

@@ -128,20 +128,17 @@ func (sh *shard) Committed(c *ledger.Commit) {
 	if len(c.Entries) > 0 && c.Entries[0].Unique {
 		sh.keys.Committed(c)
 	}
-	if t, ok := c.Tag.(*failure.Transfer); ok {
-		sh.onTransferred(t, c)
-		return
-	}
-	if t, ok := c.Tag.(*spill.Transfer); ok {
-		sh.transferrer.Committed(t, c)
-		return
-	}
-	if tag, ok := c.Tag.(broker.CommitNotifier); ok {
+	switch tag := c.Tag.(type) {
+	case *failure.Transfer:
+		sh.onTransferred(tag, c)
+	case *spill.Transfer:
+		sh.transferrer.Committed(tag, c)
+	case broker.CommitNotifier:
 		tag.Committed()
-		return
-	}
-	if !sh.tombstones.Committed(c.Tag) {
-		sh.builtinStore.Committed(c)
+	default:
+		if !sh.tombstones.Committed(tag) {
+			sh.builtinStore.Committed(c)
+		}
 	}
 }
 

@@ -135,7 +135,7 @@ func (sh *shard) wireFailure() {
 
 func (sh *shard) wireSpill() {
 	sh.transferrer = spill.Transferrer{
-		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
 		Tracker: &sh.tracker, OnAdopted: sh.onAdopted,
 	}
 	sh.spiller = spill.Spiller{

@@ -82,7 +82,7 @@ func newFixture(t *testing.T) *fixture {
 		Backlog: &f.Backlog, Consumers: &f.Consumers, Tracker: &f.tracker,
 	}
 	f.transferrer = Transferrer{
-		Clock: &f.Clock, Ledger: &f.ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker,
+		Ledger: &f.ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker,
 		OnAdopted: func(*broker.Entry) {},
 	}
 	f.spiller = Spiller{

@@ -10,7 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -21,7 +20,6 @@ type Ledger interface {
 	Adopt(m *message.Message, meta message.Meta, dedup *ledger.DedupKey, tag any) error
 	IsDedupNearlyFull() bool
 	IsDuplicate(h ledger.DedupKey) bool
-	PutMetadata(key string, value []byte, tag any) error
 }
 
 // Transferrer moves received messages from remote brokers into the ledger. A message keeps its id, attempt,
@@ -31,7 +29,6 @@ type Ledger interface {
 // recognizes the redelivery for protocol.DedupWindow. A transferred message must therefore not be written
 // back to the same broker with the same driver.CopyID during that time.
 type Transferrer struct {
-	Clock   *clock.Tick
 	Ledger  Ledger
 	Stores  *stores.Set
 	Queues  *queue.Table
@@ -118,16 +115,11 @@ func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error)
 	if repeated && queue.StateOf(e) == queue.StateInFlight {
 		return false, nil // no new entry could take over its delivery
 	}
-	staged = r.Store.Transfer(e, func(settle func()) bool {
-		err = tr.Ledger.Adopt(m, meta, &key, &Transfer{entry: e, settle: settle, batch: b})
-		return err == nil
+	staged, err = tr.Queues.StageTransfer(r, e, key, func(settle func()) error {
+		return tr.Ledger.Adopt(m, meta, &key, &Transfer{entry: e, settle: settle, batch: b})
 	})
-	if staged && !repeated {
-		tr.Queues.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received
-		tr.Queues.CountWith(e, ledger.Moved)
-		if !own {
-			tr.Queues.CountWith(e, ledger.Surplus) // an external message was never counted as published
-		}
+	if staged && !repeated && !own {
+		tr.Queues.CountWith(e, ledger.Surplus) // an external message was never counted as published
 	}
 	return staged, err
 }
@@ -160,15 +152,8 @@ func (tr *Transferrer) SettleIfTransferred(q *queue.Queue, e *broker.Entry) bool
 	if r == nil {
 		return false
 	}
-	if key, _ := dedupKey(r, e); !tr.Ledger.IsDuplicate(key) {
-		return false
-	}
-	// Records commit in order, so when this deletion of an unused key commits, so has the transfer.
-	settling := r.Store.Transfer(e, func(settle func()) bool { return tr.Ledger.PutMetadata("barrier", nil, broker.OnCommit(settle)) == nil })
-	if settling {
-		queue.SetState(e, queue.StateSettled)
-	}
-	return settling
+	key, _ := dedupKey(r, e)
+	return tr.Queues.SettleIfTransferred(r, e, key)
 }
 
 // dedupKey returns the deduplication key of the broker's copy of e, and whether Waybill wrote that copy. The

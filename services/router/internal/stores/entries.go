@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -112,12 +113,12 @@ func (ss *Set) ReadySince(e *broker.Entry, m *broker.Message) int64 {
 }
 
 // LiveHistories returns the histories of the received remote entries with the given id.
-func (ss *Set) LiveHistories(id protocol.MessageID) (all []*ledger.EntryHistory) {
+func (ss *Set) LiveHistories(id protocol.MessageID) (all []protocol.History) {
 	for _, r := range ss.Remotes {
 		s := r.Store
 		for e := range s.Entries() {
 			if m := s.Message(e); e.ID == id && m != nil {
-				all = append(all, &ledger.EntryHistory{Ledger: ss.ShardName, Key: e.Key, Message: m, Meta: s.Meta(e)})
+				all = append(all, shardhost.HistoryOf(&ledger.EntryHistory{Ledger: ss.ShardName, Key: e.Key, Message: m, Meta: s.Meta(e)}))
 			}
 		}
 	}

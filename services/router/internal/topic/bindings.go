@@ -10,7 +10,6 @@ import (
 	"iter"
 	"log/slog"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -45,10 +44,9 @@ const bindingKeyPrefix = "bind/"
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	AllMetadata() iter.Seq2[string, []byte]
+	stores.Metadata
 	Count(queueName string, c ledger.Counter, n uint64)
 	DeleteQueue(name string)
-	PutMetadata(key string, value []byte, tag any) error
 	Queue(name string) *ledger.Queue
 	Queues() iter.Seq[*ledger.Queue]
 }
@@ -102,11 +100,7 @@ func (b *Bindings) Restore() {
 	b.byQueue, b.byTopic = make(map[*queue.Queue]*binding), make(map[string]*Topic)
 	b.deleted, b.deleteScheduled = make(map[*queue.Queue]bool), make(map[*queue.Queue]bool)
 	b.missed = newMissedTracker(b.Log, func(name string, n uint64) { b.Ledger.Count(name, ledger.Missed, n) })
-	for key, value := range b.Ledger.AllMetadata() {
-		name, found := strings.CutPrefix(key, bindingKeyPrefix)
-		if !found {
-			continue
-		}
+	for name, value := range stores.WithPrefix(b.Ledger, bindingKeyPrefix) {
 		q := b.Queues.GetOrCreate(name)
 		b.byQueue[q] = new(binding)
 		if err := json.Unmarshal(value, b.byQueue[q]); err != nil {
@@ -225,16 +219,8 @@ func (b *Bindings) unbind(q *queue.Queue) {
 }
 
 func (b *Bindings) persist(q *queue.Queue) {
-	var value []byte // nil deletes the entry
-	if b.byQueue[q] != nil {
-		var err error
-		if value, err = json.Marshal(b.byQueue[q]); err != nil {
-			b.Log.Error("failed to encode topic binding", "queue", q.Name, "error", err)
-			return
-		}
-	}
 	b.Waiters.staged++
-	if err := b.Ledger.PutMetadata(bindingKeyPrefix+q.Name, value, &b.Waiters); err != nil {
+	if err := stores.PutJSON(b.Ledger, bindingKeyPrefix+q.Name, b.byQueue[q], &b.Waiters); err != nil {
 		b.Waiters.committed++ // the entry will never commit, so waiters must not wait for it
 		b.Log.Error("failed to persist topic binding", "queue", q.Name, "error", err)
 	}
