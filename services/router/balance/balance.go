@@ -9,8 +9,7 @@ import "time"
 
 const (
 	// Window is how long a broker may leave a stored message out of its counts. It exceeds
-	// the 10 s for which Artemis can block after a connection drops, and the heartbeat
-	// timeouts after which brokers requeue the deliveries of a dead connection.
+	// the 10 s for which Artemis can block after a connection drops. Sample.Transit can extend it.
 	Window = 15 * time.Second
 	// minSamples is the number of samples that must show a shortfall to confirm it.
 	minSamples = 3
@@ -36,8 +35,8 @@ type Sample struct {
 	// Unacked is the number of messages that a broker reports as delivered to another
 	// consumer. They are part of Shortfall, but they are not lost.
 	Unacked int64
-	// Transit is how long the broker may take to move a delayed message back to its queue. It is
-	// used instead of Window if it is longer.
+	// Transit is how long the broker may take to move a delayed message back to its queue, or to
+	// requeue the deliveries of a dead connection. It is used instead of Window if it is longer.
 	Transit time.Duration
 	// ExternalConsumers reports that other programs are declared to consume the queue.
 	ExternalConsumers bool

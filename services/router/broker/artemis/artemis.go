@@ -87,7 +87,9 @@ func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
 
 // Info returns the broker's name, address, capabilities and subscriber defaults.
 func (b *Broker) Info() driver.Info {
-	return b.NewInfo(Capabilities)
+	info := b.NewInfo(Capabilities)
+	info.RequeueTimeout = 2*promisedHeartbeat + 2*time.Second // the broker checks its connections every 2 s
+	return info
 }
 
 // Health returns the state of the management connection and the current configuration warnings. With

@@ -94,6 +94,9 @@ type Info struct {
 	// MaxTransit is the longest time for which Depth omits a delayed message that has become due,
 	// while the broker moves it back to its main queue. It is 0 if Depth never omits one.
 	MaxTransit time.Duration
+	// RequeueTimeout is how long the broker may take to detect a dead connection and requeue its unsettled
+	// deliveries. A driver whose Depth counts such deliveries as ready can keep the default of 10 s.
+	RequeueTimeout time.Duration
 	// DLQError optionally replaces the error for dead-letter operations on a broker without
 	// Capabilities.DeadLetters.
 	DLQError error

@@ -80,7 +80,7 @@ func (b *Base) NewInfo(c driver.Capabilities) driver.Info {
 		c = c.WithMeshDelay()
 	}
 	return driver.Info{
-		ID: b.ID, Name: b.DisplayName, Address: b.Address, Capabilities: c, SetupConcurrency: 4,
+		ID: b.ID, Name: b.DisplayName, Address: b.Address, Capabilities: c, SetupConcurrency: 4, RequeueTimeout: 10 * time.Second,
 		Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency},
 	}
 }

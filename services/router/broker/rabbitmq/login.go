@@ -3,9 +3,11 @@
 package rabbitmq
 
 import (
+	"cmp"
 	"crypto/tls"
 	"net/url"
 	"strings"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -37,7 +39,10 @@ func (b *Broker) initLogin(c driver.Config) error {
 	if err != nil { // not quoted, because parameter values are treated as secrets
 		return b.Errorf(protocol.CodeInvalidArgs, "has an invalid amqp_url; heartbeat and channel_max must be integers from 0 to 65535")
 	}
-	b.vhost = uri.Vhost
+	b.vhost, b.heartbeat = uri.Vhost, heartbeat
+	if requested, err := time.ParseDuration(at.Query().Get("heartbeat") + "s"); err == nil {
+		b.heartbeat = max(heartbeat, cmp.Or(requested, time.Minute)) // 0 selects the broker's interval, by default a minute
+	}
 	b.Address += "/" + strings.TrimPrefix(uri.Vhost, "/")
 	if serverName(at) != "" && !b.Endpoints.IsTLS() {
 		return b.Errorf(protocol.CodeInvalidArgs, "has the parameter %s, which needs TLS; use the scheme amqps", serverNameParameter)

@@ -25,6 +25,8 @@ type Broker struct {
 	o     options
 	names scope.AMQP
 	vhost string
+	// heartbeat is the interval that amqp_url requests, or the default if that is longer.
+	heartbeat time.Duration
 
 	// During a resource alarm, RabbitMQ stops reading from a connection that publishes. All publishes
 	// therefore use out, and nothing else does.
@@ -142,6 +144,7 @@ func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	info.Defaults = driver.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.QueueMode == protocol.TypeFIFO, PriorityField: b.o.PriorityField}
 	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
+	info.RequeueTimeout = 3*b.heartbeat + time.Second
 	return info
 }
 

@@ -43,6 +43,8 @@ func (g *expiringMap[K, V]) remove(k K) {
 // settledCache remembers recently settled messages, so that their redeliveries can be recognized.
 // Each copy of a message (a retry writes a new one) has its own entry.
 type settledCache struct {
+	requeueTimeout time.Duration
+
 	all expiringMap[copyKey, struct{}]
 	// requeued holds the copies that were settled after the broker had requeued them. Only maxMapEntries
 	// limits it, because the redelivery waits for as long as the queue is paused or has no worker.
@@ -58,11 +60,13 @@ type copyKey struct {
 
 var queueSeed = maphash.MakeSeed()
 
-// settledTTL exceeds the time needed to detect a lost connection.
+// settledTTL is how long a redelivery is expected, unless driver.Info.RequeueTimeout is longer.
 const settledTTL = time.Minute
 
 // Add records a settled copy.
-func (m *settledCache) Add(i driver.CopyID) { m.all.put(keyOf(i), struct{}{}, settledTTL) }
+func (m *settledCache) Add(i driver.CopyID) {
+	m.all.put(keyOf(i), struct{}{}, max(settledTTL, m.requeueTimeout))
+}
 
 // AddRequeued records a settled copy that the broker has requeued, and keeps it until Redelivered.
 func (m *settledCache) AddRequeued(i driver.CopyID) {

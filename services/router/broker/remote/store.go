@@ -147,6 +147,7 @@ func newQueueStore(env *shardEnv) *queueStore {
 	s := &queueStore{retryStates: newRetryStates(env), stop: env.cancel}
 	s.topology = &topology{shardEnv: env, queues: make(map[string]*queueState), removals: make(map[string]*removal), unbinding: make(map[string]*pendingUnbind)}
 	s.liveSet = &liveSet{entryTable: newEntryTable(env), retryStates: s.retryStates, byCopyID: make(map[driver.CopyID]*liveMessage)}
+	s.liveSet.settled.requeueTimeout = env.owner.info.RequeueTimeout
 	s.publisher = &publisher{shardEnv: env, topology: s.topology, blocked: make(map[destination][]*pendingPublish)}
 	s.copier = &copier{shardEnv: env, topology: s.topology, live: s.liveSet}
 	s.receiver = &receiver{shardEnv: env, topology: s.topology, live: s.liveSet, copier: s.copier}

@@ -26,6 +26,7 @@ const (
 	// unexpectedAbsenceWait is how long a dead letter that the shard has not removed must be missing from
 	// a remote broker before its group resumes. A broker's counts omit the messages that it has sent to a
 	// failed consumer or cluster node until it detects the failure, which takes RabbitMQ up to 75 s.
+	// A longer driver.Info.RequeueTimeout extends the wait.
 	unexpectedAbsenceWait = int64(2 * time.Minute)
 )
 
@@ -267,7 +268,7 @@ func (b *Blocks) HandleReply(requestID uint64, m *nats.Msg) {
 		case block == nil || block.version != snapshot.version:
 		case reply.Exists[i]:
 			block.absenceExpected = true
-		case block.isAbsenceCertain(b.Clock.Now) || !b.Stores.IsOnRemote(snapshot.key.queue):
+		case block.isAbsenceCertain(b.Clock.Now, b.Stores.RequeueTimeout(snapshot.key.queue)) || !b.Stores.IsOnRemote(snapshot.key.queue):
 			b.remove(snapshot.key)
 		}
 	}
@@ -362,6 +363,6 @@ func (x *groupBlock) invalidate(absenceExpected bool) {
 }
 
 // isAbsenceCertain reports whether a dead letter that was found nowhere no longer exists.
-func (x *groupBlock) isAbsenceCertain(now int64) bool {
-	return x.absenceExpected || x.missing && now-x.missingSince >= unexpectedAbsenceWait
+func (x *groupBlock) isAbsenceCertain(now int64, requeueTimeout time.Duration) bool {
+	return x.absenceExpected || x.missing && now-x.missingSince >= max(unexpectedAbsenceWait, int64(requeueTimeout))
 }

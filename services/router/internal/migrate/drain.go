@@ -16,9 +16,6 @@ import (
 
 const (
 	drainCheckInterval = int64(200 * time.Millisecond)
-	// deadConnectionTimeout is how long a broker may take to detect that the connections of the
-	// shard's previous owner are dead and to requeue their unsettled deliveries.
-	deadConnectionTimeout = int64(10 * time.Second)
 	// segmentQuietPeriod applies when a queue has migrated back to a broker, which then holds two
 	// of its segments. Once that broker has delivered from the later segment, it must deliver
 	// nothing from the earlier one for this long before the earlier one counts as drained.
@@ -113,14 +110,17 @@ func (dc *DrainChecker) countLaterEntries(q *queue.Queue, i int, sources []*stor
 
 // isLocallyDrained reports whether at most except messages of q are held by the shard or in transit
 // on sources. Unless the counters show that seg has drained, it returns false for
-// deadConnectionTimeout after a failover, because the broker may still requeue the previous owner's
+// driver.Info.RequeueTimeout after a failover, because the broker may still requeue the previous owner's
 // deliveries.
 func (dc *DrainChecker) isLocallyDrained(q *queue.Queue, seg segment, sources []*stores.Remote, except int) bool {
-	if dc.Segments.hasStagedToPrevious(q) || !dc.countersShowDrained(q, seg) && dc.Clock.Now < dc.OpenedAt+deadConnectionTimeout {
+	if dc.Segments.hasStagedToPrevious(q) {
 		return false
 	}
 	n := -except
 	for _, r := range sources {
+		if dc.Clock.Now < dc.OpenedAt+int64(r.Info().RequeueTimeout) && !dc.countersShowDrained(q, seg) {
+			return false
+		}
 		n += r.Store.LiveCount(q.Name) + r.Store.InTransit(q.Name)
 	}
 	return n <= 0

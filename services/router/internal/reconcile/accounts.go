@@ -247,6 +247,7 @@ func (as *Accounts) state(queueName string) queueSnapshot {
 	a := as.accountFor(queueName)
 	c, q := as.Queues.Counters(queueName), as.Queues.Lookup(queueName)
 	s := queueSnapshot{account: a, version: a.version, in: ledger.TotalIn(c) - int64(c[ledger.HandoversSent]), expected: as.ExpectedOnBrokers(queueName)}
+	s.Transit = as.Stores.RequeueTimeout(queueName)
 	for _, r := range as.Stores.Remotes {
 		activity := r.Store.Activity(queueName)
 		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)

@@ -24,12 +24,13 @@ func (as *Accounts) Expect(queueName string) Expectation {
 		return e
 	}
 	e.Missing = a.Missing
+	window := max(balance.Window, as.Stores.RequeueTimeout(queueName))
 	switch {
 	case a.adminOps > 0:
 		e.Unreliable = "an operator's request is changing its messages"
-	case time.Since(a.recoveredAt) < balance.Window:
+	case time.Since(a.recoveredAt) < window:
 		// The crash may have lost the count of a message that the broker still assigns to the old connection.
-		e.Unreliable = "its shard failed over less than " + balance.Window.String() + " ago"
+		e.Unreliable = "its shard failed over less than " + window.String() + " ago"
 	}
 	return e
 }

@@ -76,6 +76,16 @@ func (ss *Set) IsOnRemote(name string) bool {
 	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.Store.HasQueue(name) })
 }
 
+// RequeueTimeout returns the longest driver.Info.RequeueTimeout of the remote brokers that have the queue.
+func (ss *Set) RequeueTimeout(name string) (longest time.Duration) {
+	for _, r := range ss.Remotes {
+		if r.Store.HasQueue(name) {
+			longest = max(longest, r.Info().RequeueTimeout)
+		}
+	}
+	return longest
+}
+
 // LiveCount returns the number of unsettled messages of a queue that the shard has received from
 // remote brokers.
 func (ss *Set) LiveCount(name string) (n int) {
