@@ -153,7 +153,7 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 		err = b.findNode(ctx, conn)
 	}
 	if err == nil {
-		err = b.findPrefixes(ctx, conn)
+		err = b.findPrefixes(ctx, conn, b.findPrefix)
 	}
 	if err == nil {
 		err = b.checkSettings(ctx, conn)

@@ -63,24 +63,22 @@ func (b *Broker) isInterchangeable(ctx context.Context, other driver.Driver) (bo
 	return b.SameBroker(ctx, other)
 }
 
-// findPrefixes detects whether the acceptor strips /queue/ and /topic/ from destinations. It
-// creates a queue with the prefix and one without, sends a message, and checks which queue receives
-// it.
-func (b *Broker) findPrefixes(ctx context.Context, conn *connection) error {
+// findPrefixes detects whether the acceptor strips /queue/ and /topic/ from destinations. find
+// returns its prefix argument if the acceptor strips it, and "" otherwise.
+func (b *Broker) findPrefixes(ctx context.Context, conn *connection, find func(ctx context.Context, conn *connection, prefix, name, routing string) (string, error)) error {
 	base := temporaryPrefix + "probe." + nuid.Next()
 	var err error
-	if b.queuePrefix, err = b.findPrefix(ctx, conn, scope.QueuePrefix, base+".queue", anycast); err != nil {
+	if b.queuePrefix, err = find(ctx, conn, scope.QueuePrefix, base+".queue", anycast); err != nil {
 		return err
 	}
-	b.topicPrefix, err = b.findPrefix(ctx, conn, scope.TopicPrefix, base+".topic", multicast)
+	b.topicPrefix, err = find(ctx, conn, scope.TopicPrefix, base+".topic", multicast)
 	return err
 }
 
+// findPrefix creates a queue with the prefix and one without, sends a message, and checks which queue
+// receives it.
 func (b *Broker) findPrefix(ctx context.Context, conn *connection, prefix, name, routing string) (string, error) {
-	if _, err := b.callChecked(ctx, conn,
-		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(name, routing)}},
-		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(prefix+name, routing)}},
-	); err != nil {
+	if _, err := b.callChecked(ctx, conn, createTemporary(name, routing), createTemporary(prefix+name, routing)); err != nil {
 		return "", err
 	}
 	if err := conn.do(ctx, frame.New(frame.SEND, frame.Destination, prefix+name, destinationType, routing)); err != nil {
@@ -90,10 +88,7 @@ func (b *Broker) findPrefix(ctx context.Context, conn *connection, prefix, name,
 	if err != nil {
 		return "", err
 	}
-	_, err = b.callChecked(ctx, conn,
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{name, true, true}},
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{prefix + name, true, true}},
-	)
+	_, err = b.callChecked(ctx, conn, destroyQueue(name), destroyQueue(prefix+name))
 	if !stripped {
 		prefix = ""
 	}

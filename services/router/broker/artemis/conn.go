@@ -140,12 +140,12 @@ const enqueueTimeout = 30 * time.Second
 func (s *shardConn) awaitDeadLetter(w *driver.Outgoing) error {
 	at, _ := w.Target.(*queueHandle)
 	deadline := time.Now().Add(enqueueTimeout)
-	for wait := pollInterval; ; wait = min(2*wait, time.Second) {
+	for delays := driverutil.NewBackoff(pollInterval, time.Second); ; {
 		n, err := s.b.countDeadLetters(s.ctx, at, withID(w.Message.ID))
 		if err != nil || n > 0 || time.Now().After(deadline) {
 			return err
 		}
-		if !driverutil.Sleep(s.ctx, wait) {
+		if !driverutil.Sleep(s.ctx, delays.NextBackOff()) {
 			return s.ctx.Err()
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -188,10 +189,7 @@ func (c *connection) send(f *frame.Frame, done func(err error)) {
 	c.disconnected = f.Command == frame.DISCONNECT
 	c.waiting = append(c.waiting, &outgoing{frame: f, done: done})
 	c.mu.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	driverutil.Signal(c.wake)
 }
 
 // do sends a frame and waits for its receipt.

@@ -65,13 +65,9 @@ func (c *consumer) runSession(ctx context.Context) error {
 // availableCount returns the number of messages in the queue, capped at the prefetch window. It
 // returns 0 on an error.
 func (c *consumer) availableCount(ctx context.Context) int {
-	replies, err := c.shard.b.call(ctx, barrierRequest(c.handle.address), request{resource: onQueue(c.handle.address), attribute: messageCount})
+	n, err := c.shard.b.numbers(ctx, []request{barrierRequest(c.handle.address)}, request{resource: onQueue(c.handle.address), attribute: messageCount})
 	if err != nil {
 		return 0
 	}
-	n, err := replies[1].number()
-	if err != nil {
-		return 0
-	}
-	return min(int(n), c.Window())
+	return min(int(n[0]), c.Window())
 }

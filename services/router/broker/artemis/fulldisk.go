@@ -10,9 +10,7 @@ import (
 	"log/slog"
 
 	"github.com/go-stomp/stomp/v3/frame"
-	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -70,13 +68,9 @@ func (b *Broker) preflightFullDisk(ctx context.Context) error {
 		return b.ConnectError(err)
 	}
 	defer conn.close()
-	base := temporaryPrefix + "probe." + nuid.Next()
 	err = b.findNode(ctx, nil)
 	if err == nil {
-		b.queuePrefix, err = b.findPrefixBySubscribing(ctx, conn, scope.QueuePrefix, base+".queue", anycast)
-	}
-	if err == nil {
-		b.topicPrefix, err = b.findPrefixBySubscribing(ctx, conn, scope.TopicPrefix, base+".topic", multicast)
+		err = b.findPrefixes(ctx, conn, b.findPrefixBySubscribing)
 	}
 	if err == nil {
 		err = b.readDurability(ctx, nil)
@@ -90,10 +84,7 @@ func (b *Broker) preflightFullDisk(ctx context.Context) error {
 // findPrefixBySubscribing is like findPrefix, but sends no message. It subscribes on conn and checks which
 // address has the subscriber. That also proves that url and admin_url lead to the same broker.
 func (b *Broker) findPrefixBySubscribing(ctx context.Context, conn *connection, prefix, name, routing string) (string, error) {
-	if _, err := b.callChecked(ctx, nil,
-		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(name, routing)}},
-		request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(prefix+name, routing)}},
-	); err != nil {
+	if _, err := b.callChecked(ctx, nil, createTemporary(name, routing), createTemporary(prefix+name, routing)); err != nil {
 		return "", err
 	}
 	id := conn.nextID()
@@ -110,8 +101,8 @@ func (b *Broker) findPrefixBySubscribing(ctx context.Context, conn *connection, 
 		return "", err
 	}
 	_, err = b.callJolokia(ctx, // the broker may already have deleted the queue that had the subscriber
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{name, true, true}},
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{prefix + name, true, true}})
+		destroyQueue(name),
+		destroyQueue(prefix+name))
 	switch {
 	case hasSubscriber(replies[0], replies[1]):
 		return prefix, err

@@ -10,6 +10,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // sendGate keeps the refusal of one message from affecting others. Artemis refuses a message with an ERROR
@@ -68,10 +69,7 @@ func (g *sendGate) trySend(f gatedFrame) bool {
 	g.send(f.frame, func(err error) {
 		f.done(err)
 		if g.inFlight.Add(-1) == 0 {
-			select {
-			case g.idle <- struct{}{}:
-			default:
-			}
+			driverutil.Signal(g.idle)
 		}
 	})
 	return true

@@ -80,7 +80,7 @@ func newManagementClient(b *Broker) *managementClient {
 // open creates and subscribes to the connection's temporary reply queue.
 func (d *managementClient) open(ctx context.Context, conn *connection) error {
 	reply := temporaryPrefix + "reply." + nuid.Next()
-	create, err := requestFrame(request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(reply, anycast)}})
+	create, err := requestFrame(createTemporary(reply, anycast))
 	if err != nil {
 		return err
 	}
@@ -225,8 +225,9 @@ func (d *managementClient) callOn(ctx context.Context, conn *connection, all ...
 
 // pendingCall is a request that is waiting for its reply.
 type pendingCall struct {
-	id    string
-	reply chan response
+	id      string
+	replyTo string
+	reply   chan response
 }
 
 // post sends requests without waiting for the replies.
@@ -239,7 +240,7 @@ func (d *managementClient) post(conn *connection, all []request) ([]pendingCall,
 			return nil, err
 		}
 		waits[i] = d.register()
-		f.Header.Add("reply-to", d.replyTo())
+		f.Header.Add("reply-to", waits[i].replyTo)
 		f.Header.Add("correlation-id", waits[i].id)
 		conn.send(f, nil)
 	}
@@ -250,15 +251,9 @@ func (d *managementClient) register() pendingCall {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.last++
-	w := pendingCall{fmt.Sprintf("%s.%d", d.replyQueue, d.last), make(chan response, 1)}
+	w := pendingCall{fmt.Sprintf("%s.%d", d.replyQueue, d.last), d.replyQueue, make(chan response, 1)}
 	d.calls[w.id] = w.reply
 	return w
-}
-
-func (d *managementClient) replyTo() string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.replyQueue
 }
 
 func (d *managementClient) unregister(all []pendingCall) {

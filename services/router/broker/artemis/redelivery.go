@@ -54,21 +54,22 @@ func (x *session) expect(left []*heldDelivery) {
 
 // awaitRedeliveries returns when each expected message has arrived or is known to be removed, or when ctx ends.
 func (x *session) awaitRedeliveries(ctx context.Context) {
-	for before, wait := x.missing(), redeliveryWait; len(before) > 0 && driverutil.Sleep(ctx, wait); {
+	delays := driverutil.NewBackoff(redeliveryWait, maxRedeliveryWait)
+	for before := x.missing(); len(before) > 0 && driverutil.Sleep(ctx, delays.NextBackOff()); {
 		if missing := x.missing(); !slices.Equal(before, missing) {
-			before, wait = missing, redeliveryWait
+			before = missing
+			delays.Reset()
 			continue
 		}
 		removed, err := x.areRemoved(ctx, before)
 		if err != nil {
 			x.c.shard.b.Log.Debug("failed to locate messages delivered before the connection was lost", "queue", x.c.handle.address, "error", err)
 		}
-		if !removed {
-			wait = min(2*wait, maxRedeliveryWait)
-			continue
+		if removed {
+			x.stopExpecting(before)
+			before = x.missing()
+			delays.Reset()
 		}
-		x.stopExpecting(before)
-		before, wait = x.missing(), redeliveryWait
 	}
 }
 

@@ -312,8 +312,5 @@ func (x *session) Requeue(tag string) {
 	}
 	x.requeueBuffer = append(x.requeueBuffer, tag)
 	x.adjust()
-	select {
-	case x.wake <- struct{}{}:
-	default:
-	}
+	driverutil.Signal(x.wake)
 }

@@ -260,8 +260,8 @@ func (s *queueHandle) remove(ctx context.Context) error {
 	s.b.uncounted.deleteQueue(s.deadletter)
 	return s.destroy(ctx,
 		request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}},
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{s.address, true, true}},
-		request{resource: onBroker, operation: opDestroyQueue, arguments: []any{s.deadletter, true, true}},
+		destroyQueue(s.address),
+		destroyQueue(s.deadletter),
 	)
 }
 
@@ -274,4 +274,14 @@ func (s *queueHandle) destroy(ctx context.Context, all ...request) error {
 		}
 	}
 	return s.b.Wrap("failed to delete queue "+s.address, err)
+}
+
+// createTemporary returns the request that creates a temporary queue.
+func createTemporary(name, routing string) request {
+	return request{resource: onBroker, operation: opCreateQueue, arguments: []any{temporaryQueue(name, routing)}}
+}
+
+// destroyQueue returns the request that deletes a queue and its address, even if the queue has consumers.
+func destroyQueue(name string) request {
+	return request{resource: onBroker, operation: opDestroyQueue, arguments: []any{name, true, true}}
 }

@@ -66,10 +66,7 @@ func (t *ConsumeLoop) SetPrefetch(window int, spec, _ driver.QueueSpec) {
 	t.window, t.spec = window, spec
 	session := t.session
 	t.mu.Unlock()
-	select {
-	case t.changed <- struct{}{}:
-	default:
-	}
+	Signal(t.changed)
 	if session != nil {
 		session.SetPrefetch(window)
 	}
@@ -122,7 +119,7 @@ func (t *ConsumeLoop) Changed() <-chan struct{} { return t.changed }
 // because there was no more demand.
 func (t *ConsumeLoop) Run(runSession func(ctx context.Context) error) {
 	defer close(t.ended)
-	wait := minBackoff
+	delays := NewBackoff(minBackoff, maxBackoff)
 	for t.waitForDemand() {
 		start := time.Now()
 		t.setStarted(start)
@@ -132,14 +129,14 @@ func (t *ConsumeLoop) Run(runSession func(ctx context.Context) error) {
 			return
 		}
 		if err == nil || time.Since(start) > stableAge {
-			wait = minBackoff
+			delays.Reset()
 		}
 		if err == nil {
 			continue
 		}
+		wait := delays.NextBackOff()
 		t.logFailure(err, wait)
 		Sleep(t.ctx, wait)
-		wait = min(2*wait, maxBackoff)
 	}
 }
 

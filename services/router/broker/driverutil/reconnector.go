@@ -1,9 +1,9 @@
 package driverutil
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,7 +41,7 @@ var errNotConnected = errors.New("not connected yet")
 // Run keeps the connection open until ctx ends. It starts with the connection passed to Set, if any,
 // and closes it even if ctx has already ended.
 func (r *Reconnector[C]) Run(ctx context.Context) {
-	wait := minBackoff
+	delays := NewReconnectBackoff()
 	for {
 		start := time.Now()
 		conn, err := r.connect(ctx)
@@ -54,16 +54,15 @@ func (r *Reconnector[C]) Run(ctx context.Context) {
 		}
 		r.Fail(err)
 		if connected && (r.Eager || errors.Is(err, driver.ErrRejected)) {
-			wait = minBackoff
+			delays.Reset()
 			continue
 		}
 		if time.Since(start) > stableAge {
-			wait = minBackoff
+			delays.Reset()
 		}
-		if !Sleep(ctx, wait/2+rand.N(wait/2)) { //nolint:gosec // jitter needs no secure randomness
+		if !Sleep(ctx, delays.NextBackOff()) {
 			return
 		}
-		wait = min(2*wait, maxBackoff)
 	}
 }
 
@@ -113,16 +112,9 @@ func (r *Reconnector[C]) Current() (C, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.conn == none {
-		return none, r.reasonLocked()
+		return none, cmp.Or(r.err, errNotConnected)
 	}
 	return r.conn, nil
-}
-
-func (r *Reconnector[C]) reasonLocked() error {
-	if r.err == nil {
-		return errNotConnected
-	}
-	return r.err
 }
 
 // Await waits for a connection that usable accepts, or until ctx ends.

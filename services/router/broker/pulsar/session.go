@@ -268,7 +268,7 @@ func (x *session) adjust() {
 		x.finishLocked(nil)
 		return
 	}
-	signal(x.wake)
+	driverutil.Signal(x.wake)
 }
 
 // requeueDelay is the pause before a requeued message is dispatched again.
@@ -350,20 +350,12 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Unlock()
 	switch {
 	case taken:
-		signal(x.settled)
+		driverutil.Signal(x.settled)
 		if done != nil {
-			signal(x.urgent)
+			driverutil.Signal(x.urgent)
 		}
 	case done != nil:
 		done(false)
-	}
-}
-
-// signal wakes the receiver of c without blocking.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 

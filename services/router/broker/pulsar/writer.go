@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,9 +13,11 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
+	exponential "github.com/cenkalti/backoff/v5"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -26,28 +27,18 @@ const (
 	confirmTimeout = 30 * time.Second
 	// producerIdleTimeout is how long an unused producer stays open.
 	producerIdleTimeout = time.Minute
-	// Reconnect backoff limits.
-	retryInterval = 100 * time.Millisecond
-	maxBackoff    = 3 * time.Second
 )
 
-// reconnectBackoff is an exponential backoff with jitter for the client.
-type reconnectBackoff struct{ wait time.Duration }
+// reconnectBackoff adapts the drivers' reconnect backoff to the client's interface.
+type reconnectBackoff struct{ exponential.BackOff }
 
-func newReconnectBackoff() backoff.Policy { return &reconnectBackoff{} }
+func newReconnectBackoff() backoff.Policy { return reconnectBackoff{driverutil.NewReconnectBackoff()} }
 
-// Next returns the delay before the next reconnect. The delay doubles up to maxBackoff, and jitter
-// shortens it by up to half.
-func (p *reconnectBackoff) Next() time.Duration {
-	p.wait = min(max(2*p.wait, retryInterval), maxBackoff)
-	return p.wait/2 + rand.N(p.wait/2) //nolint:gosec // jitter needs no secure randomness
-}
+// Next returns the delay before the next reconnect.
+func (p reconnectBackoff) Next() time.Duration { return p.NextBackOff() }
 
-// IsMaxBackoffReached reports whether the delay has grown to maxBackoff.
-func (p *reconnectBackoff) IsMaxBackoffReached() bool { return p.wait >= maxBackoff }
-
-// Reset restarts the backoff at its shortest delay.
-func (p *reconnectBackoff) Reset() { p.wait = 0 }
+// IsMaxBackoffReached returns false. The client uses the result only for a metric that Waybill does not export.
+func (reconnectBackoff) IsMaxBackoffReached() bool { return false }
 
 // outgoing is a message to be written. done is called once, from any goroutine:
 // with nil when the broker has confirmed it.
@@ -132,7 +123,7 @@ func (w *writers) retire(at *writer) bool {
 	return true
 }
 
-func (w *writer) notify() { signal(w.wake) }
+func (w *writer) notify() { driverutil.Signal(w.wake) }
 
 // run writes until the writer is stopped or has been idle for producerIdleTimeout.
 func (w *writer) run() {

@@ -82,27 +82,16 @@ func decode(payload string) driver.Delivery {
 	if m.Body == nil {
 		m.Body = []byte(e.Data)
 	}
-	for name, value := range e.Headers {
-		e.HeadersBase64 = putHeader(e.HeadersBase64, name, value)
-	}
 	for name, value := range e.HeadersBase64 {
-		if m.Headers == nil {
-			m.Headers = make(map[string][]string, len(e.HeadersBase64))
-		}
-		m.Headers[name] = []string{string(value)}
+		driverutil.AddHeader(m, name, string(value))
+	}
+	for name, value := range e.Headers {
+		driverutil.AddHeader(m, name, value)
 	}
 	if protocol.CheckHeaders(m.Headers) != nil {
 		return decodeExternal(payload)
 	}
 	return driver.Delivery{Message: m, Meta: message.Meta{Attempt: 1, Spans: string(e.Spans)}, Own: true}
-}
-
-func putHeader(all map[string][]byte, name, value string) map[string][]byte {
-	if all == nil {
-		all = make(map[string][]byte)
-	}
-	all[name] = []byte(value)
-	return all
 }
 
 func decodeExternal(payload string) driver.Delivery {

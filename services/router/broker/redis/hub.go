@@ -86,12 +86,7 @@ func (h *hub) unsubscribe(s *shardConn, topic string) {
 	}
 }
 
-func (h *hub) notify() {
-	select {
-	case h.wake <- struct{}{}:
-	default:
-	}
-}
+func (h *hub) notify() { driverutil.Signal(h.wake) }
 
 // run receives messages, reconnecting as needed, until the broker is closed.
 func (h *hub) run() {

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 
 	client "github.com/redis/go-redis/v9"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // writer publishes messages in order. Messages queued during one round trip are sent together in
@@ -37,10 +39,7 @@ func (w *writer) write(o outgoing) {
 	w.mu.Lock()
 	w.queue = append(w.queue, o)
 	w.mu.Unlock()
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	driverutil.Signal(w.wake)
 }
 
 // run publishes until the broker is closed.

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -48,7 +50,7 @@ func targetOf(w *driver.Outgoing) writeTarget {
 // refusal is the state of a destination that has refused a write.
 type refusal struct {
 	err       error // nil if the last write was accepted
-	interval  time.Duration
+	intervals backoff.BackOff
 	nextProbe time.Time
 	expires   time.Time
 }
@@ -67,8 +69,7 @@ func (p *backpressure) admit(w *driver.Outgoing) error {
 	if time.Now().Before(r.nextProbe) {
 		return r.err
 	}
-	r.interval = min(2*r.interval, maxProbeInterval)
-	r.nextProbe = time.Now().Add(r.interval)
+	r.nextProbe = time.Now().Add(r.intervals.NextBackOff())
 	return nil
 }
 
@@ -104,7 +105,8 @@ func (p *backpressure) refused(w *driver.Outgoing, err error) {
 		})
 	}
 	if r.err == nil {
-		r.interval, r.nextProbe = minProbeInterval, time.Now().Add(minProbeInterval)
+		r.intervals = driverutil.NewBackoff(minProbeInterval, maxProbeInterval)
+		r.nextProbe = time.Now().Add(r.intervals.NextBackOff())
 	}
 	r.err, r.expires = err, time.Now().Add(refusalTTL)
 }

@@ -3,6 +3,8 @@ package remote
 import (
 	"context"
 	"sync"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // keyedExecutor runs slow tasks sequentially for each queue and concurrently across queues.
@@ -30,10 +32,7 @@ func (q *keyedExecutor) Do(queue string, f func(ctx context.Context)) {
 
 func (q *keyedExecutor) beginLocked(queue string) {
 	q.ready = append(q.ready, queue)
-	select {
-	case q.wake <- struct{}{}:
-	default: // all workers already have a wakeup pending
-	}
+	driverutil.Signal(q.wake) // if the channel is full, all workers already have a wakeup pending
 }
 
 // Run executes tasks until ctx ends.

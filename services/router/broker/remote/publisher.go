@@ -14,12 +14,11 @@ import (
 // publisher writes new messages, in order for each destination, once their queues are ready.
 type publisher struct {
 	*shardEnv
+	receipts
 
 	topology     *topology
 	blocked      map[destination][]*pendingPublish // waiting for a declaration or verification, oldest first
 	blockedBytes int64                             // size of the publishes in blocked or waiting for an unbind
-	dedups       dedupCache
-	stored       uint64
 }
 
 // maxBacklog is the number of unconfirmed bytes above which publishes are rejected.
@@ -52,9 +51,6 @@ func (x *pendingPublish) size() int64 {
 
 // destination is the queue or the topic of a publish.
 type destination struct{ queue, topic string }
-
-// IsDuplicate reports whether p repeats an earlier publish.
-func (s *publisher) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
 
 // Publish writes a message to its queue or topic.
 func (s *publisher) Publish(p broker.Publish) error {
@@ -233,16 +229,13 @@ func (x *pendingPublish) name() string {
 }
 
 func (s *publisher) accept(x *pendingPublish) {
-	s.stored++
 	for _, q := range x.queues {
 		s.ledger.Count(q.queue, ledger.Published, 1)
 		if q.deleted { // the deletion could not count a message that was still unconfirmed
 			s.ledger.Count(q.queue, ledger.Discarded, 1)
 		}
 	}
-	r := broker.Receipt{Seq: s.stored, ID: x.Message.ID}
-	s.shard.Stored(x.Tag, r)
-	s.dedups.Stored(&x.Publish, r, s.shard)
+	s.reportStored(&x.Publish, s.shard)
 }
 
 func (s *publisher) reject(x *pendingPublish, err error) {
@@ -250,6 +243,26 @@ func (s *publisher) reject(x *pendingPublish, err error) {
 		x.done(err)
 		return
 	}
-	s.shard.Rejected(x.Tag, err)
-	s.dedups.Rejected(&x.Publish, err, s.shard)
+	s.reportRejected(&x.Publish, s.shard, err)
+}
+
+// receipts reports the result of each publish, and of its waiting duplicates, to the shard.
+type receipts struct {
+	dedups dedupCache
+	stored uint64 // the sequence number of the last receipt
+}
+
+// IsDuplicate reports whether p repeats an earlier publish.
+func (r *receipts) IsDuplicate(p broker.Publish) bool { return r.dedups.IsDuplicate(&p) }
+
+func (r *receipts) reportStored(p *broker.Publish, shard broker.Shard) {
+	r.stored++
+	receipt := broker.Receipt{Seq: r.stored, ID: p.Message.ID}
+	shard.Stored(p.Tag, receipt)
+	r.dedups.Stored(p, receipt, shard)
+}
+
+func (r *receipts) reportRejected(p *broker.Publish, shard broker.Shard, err error) {
+	shard.Rejected(p.Tag, err)
+	r.dedups.Rejected(p, err, shard)
 }

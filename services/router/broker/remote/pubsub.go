@@ -25,11 +25,10 @@ const (
 // they are consumed, are dropped and counted.
 type pubSubStore struct {
 	entryTable
+	receipts
 
 	queues map[string]*queueState            // by queue
 	topics map[string]map[string]*queueState // by topic and queue
-	dedups dedupCache
-	stored uint64
 
 	arriving atomic.Int64 // size in bytes of the received messages that are waiting for the shard's goroutine
 }
@@ -69,24 +68,13 @@ func (s *pubSubStore) Publish(p broker.Publish) error {
 func (s *pubSubStore) onPublishResult(p *broker.Publish, err error) {
 	switch {
 	case err == nil:
-		s.stored++
-		r := broker.Receipt{Seq: s.stored, ID: p.Message.ID}
-		s.shard.Stored(p.Tag, r)
-		s.dedups.Stored(p, r, s.shard)
+		s.reportStored(p, s.shard)
 	case !errors.Is(err, driver.ErrUnconfirmed):
-		s.reject(p, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not publish the message to topic %s: %v", p.Topic, err))
+		s.reportRejected(p, s.shard, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not publish the message to topic %s: %v", p.Topic, err))
 	default:
-		s.reject(p, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have published the message (%v); publish it again if a duplicate is acceptable", err))
+		s.reportRejected(p, s.shard, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have published the message (%v); publish it again if a duplicate is acceptable", err))
 	}
 }
-
-func (s *pubSubStore) reject(p *broker.Publish, err error) {
-	s.shard.Rejected(p.Tag, err)
-	s.dedups.Rejected(p, err, s.shard)
-}
-
-// IsDuplicate reports whether p repeats an earlier publish.
-func (s *pubSubStore) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
 
 // receive accepts a message from a topic. It runs on one of the driver's goroutines.
 func (s *pubSubStore) receive(topic string, d *driver.Delivery) {

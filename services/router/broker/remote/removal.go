@@ -4,14 +4,17 @@ import (
 	"context"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // removal is a deleted queue that the broker has not yet removed.
 type removal struct {
 	*queueState
 	delays []int64
-	wait   time.Duration // delay before the next attempt
+	retry  backoff.BackOff
 }
 
 // Backoff limits for a failed removal.
@@ -38,7 +41,7 @@ func (s *topology) DeleteQueue(queue string) {
 // remove deletes a queue from the broker, retrying until it succeeds or the queue is used again.
 func (s *topology) remove(p *queueState) {
 	delete(s.queues, p.queue)
-	r := &removal{queueState: p, delays: p.delays(), wait: minRemoveBackoff}
+	r := &removal{queueState: p, delays: p.delays(), retry: driverutil.NewBackoff(minRemoveBackoff, maxRemoveBackoff)}
 	s.removals[p.queue] = r
 	s.tryRemoval(r)
 }
@@ -65,8 +68,7 @@ func (r *removal) do(ctx context.Context) error {
 func (s *topology) onRemoveResult(r *removal, err error) {
 	if err != nil {
 		s.log.Warn("failed to delete queue from broker; retrying", "queue", r.queue, "error", err)
-		s.after(r.wait, func() { s.tryRemoval(r) })
-		r.wait = min(2*r.wait, maxRemoveBackoff)
+		s.after(r.retry.NextBackOff(), func() { s.tryRemoval(r) })
 		return
 	}
 	if s.removals[r.queue] != r {

@@ -76,7 +76,7 @@ func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, don
 		meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 		var last any
 		if i == len(all)-1 {
-			last = releaseTag(done)
+			last = broker.OnCommit(func() { done(nil) })
 		}
 		if err := s.saveRetryState(all[i].Message.ID, &meta, last); err != nil {
 			done(err)
@@ -84,13 +84,6 @@ func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, don
 		}
 	}
 }
-
-// releaseTag is the callback attached to the last record that MarkReleased writes. It runs when
-// that record is committed.
-type releaseTag func(err error)
-
-// Committed reports that all release records are committed.
-func (done releaseTag) Committed() { done(nil) }
 
 // loadRetryState restores the saved retry state of a redelivered message.
 func (s *retryStates) loadRetryState(v *liveMessage) {
