@@ -90,11 +90,11 @@ const maxProbes = 24
 // probeProperties determines the properties of an existing queue. AMQP cannot query them, but the
 // broker rejects a mismatched declaration and names the first differing argument. probeProperties
 // corrects that argument and repeats until the declaration succeeds.
-func (b *Broker) probeProperties(ctx context.Context, name string, args amqp.Table) (*queueProperties, error) {
+func (t *topology) probeProperties(ctx context.Context, name string, args amqp.Table) (*queueProperties, error) {
 	m := &queueProperties{durable: true, args: maps.Clone(args)}
 	for range maxProbes {
 		var declareErr error
-		err := b.manage(ctx, func(ch *amqp.Channel) error {
+		err := t.links.manage(ctx, func(ch *amqp.Channel) error {
 			_, declareErr = ch.QueueDeclare(name, m.durable, m.autoDelete, false, false, m.probeArgs())
 			return declareErr
 		})
@@ -103,7 +103,7 @@ func (b *Broker) probeProperties(ctx context.Context, name string, args amqp.Tab
 		case declareErr == nil && err == nil:
 			return m, nil
 		case d == nil || d.argument == "argument": // the queue no longer exists
-			return nil, b.Wrap("failed to inspect queue "+name, err)
+			return nil, t.Wrap("failed to inspect queue "+name, err)
 		case !m.apply(d):
 			return m, nil
 		}
@@ -171,7 +171,7 @@ func parseTyped(text, kind string) any {
 // unsafeArgument returns an argument that could make the queue lose confirmed messages, or "" if
 // there is none. A delivery limit is safe if the broker routes the removed messages to the
 // dead-letter queue.
-func (b *Broker) unsafeArgument(n names, m *queueProperties) (argument string, value any) {
+func (l *layout) unsafeArgument(n names, m *queueProperties) (argument string, value any) {
 	switch {
 	case m.exclusive:
 		return propertyExclusive, true
@@ -193,7 +193,7 @@ func (b *Broker) unsafeArgument(n names, m *queueProperties) (argument string, v
 			return name, value
 		}
 	}
-	if limit := b.deliveryLimit(m); limit >= 0 && !b.routesToDLQ(n, m) {
+	if limit := l.deliveryLimit(m); limit >= 0 && !l.routesToDLQ(n, m) {
 		return argumentLimit, limit
 	}
 	return m.unknownArgument, nil
@@ -203,14 +203,14 @@ func (b *Broker) unsafeArgument(n names, m *queueProperties) (argument string, v
 const defaultDeliveryLimit = 20
 
 // deliveryLimit returns the queue's delivery limit, or a negative number if it has none.
-func (b *Broker) deliveryLimit(m *queueProperties) int64 {
+func (l *layout) deliveryLimit(m *queueProperties) int64 {
 	limit, has := headerInt(m.args[argumentLimit])
 	switch {
 	case m.args[argumentType] != typeQuorum:
 		return -1
 	case has:
 		return limit
-	case b.isVersion4.Load() && !b.o.DeliveryLimitPolicy:
+	case l.isVersion4.Load() && !l.o.DeliveryLimitPolicy:
 		return defaultDeliveryLimit
 	}
 	return -1
@@ -218,19 +218,19 @@ func (b *Broker) deliveryLimit(m *queueProperties) int64 {
 
 // routesToDLQ reports whether the broker routes messages that it removes from the queue to the
 // queue's DLQ.
-func (b *Broker) routesToDLQ(n names, m *queueProperties) bool {
-	return m.args[argumentDLX] == b.deadExchange() && m.args[argumentDLKey] == n.dead
+func (l *layout) routesToDLQ(n names, m *queueProperties) bool {
+	return m.args[argumentDLX] == l.deadExchange() && m.args[argumentDLKey] == n.dead
 }
 
 // checkExisting inspects the existing queue described by c. It returns CONFLICT if the queue could
 // lose confirmed messages.
-func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c *ConflictError) error {
-	m, err := b.probeProperties(ctx, c.Queue, args)
+func (t *topology) checkExisting(ctx context.Context, n names, args amqp.Table, c *ConflictError) error {
+	m, err := t.probeProperties(ctx, c.Queue, args)
 	if err != nil {
 		return err
 	}
-	b.recordArgs(n, c.Queue, m.args)
-	argument, value := b.unsafeArgument(n, m)
+	t.recordArgs(n, c.Queue, m.args)
+	argument, value := t.layout.unsafeArgument(n, m)
 	if argument == "" {
 		return nil
 	}
@@ -239,9 +239,9 @@ func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c 
 		is = fmt.Sprintf("is %v", value)
 	}
 	conflict := protocol.Errorf(protocol.CodeConflict, "queue %s on broker %s was not created by Waybill and may lose confirmed messages: its %s %s; delete it on the broker once it is empty and Waybill will recreate it; until then it is neither published to nor consumed",
-		c.Queue, b.DisplayName, argument, is)
+		c.Queue, t.DisplayName, argument, is)
 	if _, explicit := m.args[argumentLimit]; argument == argumentLimit && !explicit {
-		conflict = b.defaultLimitError(c.Queue)
+		conflict = t.defaultLimitError(c.Queue)
 	}
 	c.Argument, c.Text = argument, conflict.Message
 	return conflict
@@ -249,23 +249,23 @@ func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c 
 
 // defaultLimitError returns the error for a queue that has the default delivery limit, typically because
 // it was created on RabbitMQ 3.
-func (b *Broker) defaultLimitError(queue string) *protocol.Error {
+func (t *topology) defaultLimitError(queue string) *protocol.Error {
 	return protocol.Errorf(protocol.CodeConflict, "queue %s on broker %s may lose confirmed messages: its %s is %d, the default since RabbitMQ 4; set delivery-limit to -1 with a RabbitMQ policy and then set the broker's key delivery_limit_policy, or delete the queue on the broker once it is empty",
-		queue, b.DisplayName, argumentLimit, defaultDeliveryLimit)
+		queue, t.DisplayName, argumentLimit, defaultDeliveryLimit)
 }
 
 // checkReadable returns CONFLICT if a dead-letter queue has the default delivery limit. Each read counts
 // as a delivery of all its messages, so the broker would eventually drop them.
-func (b *Broker) checkReadable(ctx context.Context, n names) error {
-	if !b.isVersion4.Load() || b.o.DeliveryLimitPolicy {
+func (t *topology) checkReadable(ctx context.Context, n names) error {
+	if !t.layout.isVersion4.Load() || t.layout.o.DeliveryLimitPolicy {
 		return nil
 	}
-	m, err := b.probeProperties(ctx, n.dead, b.deadArgs())
+	m, err := t.probeProperties(ctx, n.dead, t.layout.deadArgs())
 	if err != nil {
 		return err
 	}
-	if _, explicit := m.args[argumentLimit]; !explicit && b.deliveryLimit(m) >= 0 {
-		return b.defaultLimitError(n.dead)
+	if _, explicit := m.args[argumentLimit]; !explicit && t.layout.deliveryLimit(m) >= 0 {
+		return t.defaultLimitError(n.dead)
 	}
 	return nil
 }

@@ -26,9 +26,9 @@ var _ driver.Conn = (*shardConn)(nil)
 
 // newShardConn returns a connection whose writers run until ctx ends.
 func newShardConn(ctx context.Context, b *Broker) *shardConn {
-	s := &shardConn{b: b, out: newWriter(b.out), copies: newWriter(b.out)}
-	s.outGate = newGate(ctx, &b.Running, &b.newQueues, s.out.write)
-	s.copyGate = newGate(ctx, &b.Running, &b.newQueues, s.copies.write)
+	s := &shardConn{b: b, out: newWriter(b.links.out, b.prober), copies: newWriter(b.links.out, b.prober)}
+	s.outGate = newGate(ctx, &b.Running, &b.topology.newQueues, s.out.write)
+	s.copyGate = newGate(ctx, &b.Running, &b.topology.newQueues, s.copies.write)
 	b.Running.Go(func() { s.out.run(ctx) })
 	b.Running.Go(func() { s.copies.run(ctx) })
 	return s
@@ -39,11 +39,11 @@ func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
 // Epoch returns a number that changes whenever queues or bindings may have been lost, such as on a
 // reconnect.
-func (s *shardConn) Epoch() uint64 { return s.b.out.Epoch.Load() }
+func (s *shardConn) Epoch() uint64 { return s.b.links.out.Epoch.Load() }
 
 // Queue returns a handle for the named queue without creating the queue.
 func (s *shardConn) Queue(queue string) (driver.Queue, error) {
-	n, err := s.b.namesOf(queue)
+	n, err := s.b.layout.namesOf(queue)
 	return &queueHandle{s.b, n}, err
 }
 
@@ -53,7 +53,7 @@ func (s *shardConn) Encode(w *driver.Outgoing) error {
 	if size := headerSize(w.Message, w.Meta); w.Kind == driver.KindPublish && size > maxHeaders {
 		return headersTooLong(size)
 	}
-	p, err := s.b.encodeOutgoing(w)
+	p, err := s.b.layout.encodeOutgoing(w)
 	if err != nil {
 		return err
 	}
@@ -82,15 +82,15 @@ func (s *shardConn) address(w *driver.Outgoing, o *outgoing) (err error) {
 	at, _ := w.Target.(*queueHandle)
 	switch {
 	case at == nil:
-		o.exchange, _, err = s.b.exchanges(w.Topic)
+		o.exchange, _, err = s.b.layout.exchanges(w.Topic)
 		o.queues = make([]string, 0, len(w.To))
 		for _, to := range w.To {
 			o.queues = append(o.queues, to.Name())
 		}
 	case w.Kind == driver.KindDeadLetter:
-		o.target = target{s.b.deadExchange(), at.dead}
+		o.target = target{s.b.layout.deadExchange(), at.dead}
 	case w.Delay > 0:
-		o.key, err = s.b.holdingName(at.names, w.Delay)
+		o.key, err = s.b.layout.holdingName(at.names, w.Delay)
 		o.mainQueue, o.due = at.queue, time.Now().Add(time.Duration(w.Delay)*time.Millisecond)
 	default:
 		o.key = at.queue

@@ -38,7 +38,7 @@ var _ driver.Consumer = (*consumeLoop)(nil)
 // request a maximum priority other than the one that the queue was declared with.
 func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 	if wanted.MaxPriority > 0 && !wanted.FIFO && wanted.MaxPriority != spec.MaxPriority {
-		c.b.conflicts.report(c.b, &ConflictError{
+		c.b.topology.reportConflict(&ConflictError{
 			Queue: c.handle.queue, Argument: argumentPriority,
 			Text: fmt.Sprintf("declared with %d, but %d is requested; Waybill prioritizes among prefetched messages", spec.MaxPriority, wanted.MaxPriority),
 		})
@@ -54,7 +54,7 @@ func (c *consumeLoop) Buffered() int { return int(c.buffered.Load()) }
 // Err returns the reason that the consumer has no connection or that its channel was closed, or nil.
 func (c *consumeLoop) Err() error {
 	if c.connecting.Load() {
-		return cmp.Or(c.b.in.err(), c.ConsumeLoop.Err())
+		return cmp.Or(c.b.links.in.err(), c.ConsumeLoop.Err())
 	}
 	return c.ConsumeLoop.Err()
 }
@@ -67,7 +67,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	case errors.Is(err, errOtherConsumer): // checkSoleConsumer logs it
 	case isConsumerTimeout(err):
 		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or slow handlers are repeated", "code", protocol.CodeTimeout, "queue", queue, "error", err)
-	case c.b.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
+	case c.b.links.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:
 		log.Warn("consumer channel closed; reopening", "queue", queue, "error", err)
@@ -89,10 +89,10 @@ const warnAfterAttempts = 4
 // consumer has a consumer. After a lost connection or a hung node, the broker keeps the previous consumer
 // and its deliveries for a while, so a new one would receive later messages first.
 func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
-	if _, single := c.b.single.Load(c.handle.ledger); single {
+	if c.b.topology.traitsOf(c.handle.ledger).singleConsumer {
 		return nil
 	}
-	q, _, slow, err := c.b.timedPassive(ctx, c.handle.queue)
+	q, _, slow, err := c.b.prober.timedPassive(ctx, c.handle.queue)
 	switch {
 	case err != nil:
 		return err
@@ -122,12 +122,12 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 		}
 	}
 	c.connecting.Store(true)
-	ch, link, err := c.b.in.channel(ctx)
+	ch, err := c.b.links.in.channel(ctx)
 	c.connecting.Store(false)
 	if err != nil {
 		return err
 	}
-	x := newSession(c, link, ch, fifo)
+	x := newSession(c, ch, fifo)
 	err = x.run(ctx)
 	x.expired = isConsumerTimeout(err)
 	x.close()

@@ -79,8 +79,8 @@ func minWindow(held int, channelMax uint16) int64 {
 	return int64(held / min(max(int(channelMax)/20, 1), 128))
 }
 
-func (b *Broker) openDeadLetters(queue string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
-	n, err := b.namesOf(queue)
+func (b *browser) openDeadLetters(queue string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
+	n, err := b.layout.namesOf(queue)
 	if err != nil {
 		return nil, err
 	}
@@ -93,13 +93,13 @@ func (r *deadLetterReader) Name() string { return r.n.dead }
 // Unread returns the number of dead letters that are ready on the broker or buffered.
 func (r *deadLetterReader) Unread(ctx context.Context) (n int64, err error) {
 	if r.conn == nil {
-		r.ready, err = r.b.countDeadLetters(ctx, r.n)
+		r.ready, err = r.b.locks.countDeadLetters(ctx, r.n)
 		return r.ready, err
 	}
-	ready, consumers, err := r.b.reliableDepth(ctx, r.n.dead)
+	ready, consumers, err := r.b.prober.reliableDepth(ctx, r.n.dead)
 	exists := true
 	if err == nil && ready+consumers == 0 {
-		_, exists, err = r.b.passive(ctx, r.n.dead)
+		_, exists, err = r.b.prober.passive(ctx, r.n.dead)
 	}
 	if err == nil && (!exists || r.ch.IsClosed() || slices.ContainsFunc(r.windows, func(w *window) bool { return w.ch.IsClosed() })) {
 		err = amqp.ErrClosed
@@ -130,14 +130,14 @@ func (r *deadLetterReader) connect(ctx context.Context) error {
 	if r.conn != nil {
 		return nil
 	}
-	if err := r.b.checkReadable(ctx, r.n); err != nil {
+	if err := r.b.topology.checkReadable(ctx, r.n); err != nil {
 		return err
 	}
-	conn, err := r.b.dial(ctx, "dead letters")
+	conn, err := r.b.links.dial(ctx, "dead letters")
 	if err != nil {
 		return r.wrap(err)
 	}
-	err = r.b.awaitUnlocked(ctx, r.n, func() error { return r.lock(ctx, conn) })
+	err = r.b.locks.awaitUnlocked(ctx, r.n, func() error { return r.lock(ctx, conn) })
 	if err != nil {
 		return errors.Join(r.wrap(err), conn.CloseDeadline(time.Now().Add(dialTimeout)))
 	}
@@ -152,11 +152,11 @@ func (r *deadLetterReader) lock(ctx context.Context, conn *connection) (err erro
 	if r.ch, err = conn.Channel(); err != nil {
 		return err
 	}
-	_, lockErr := r.ch.QueueDeclare(r.b.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
+	_, lockErr := r.ch.QueueDeclare(r.b.layout.lockQueue(r.n), false, false, true, false, amqp.Table{argumentType: typeClassic})
 	if r.hasLock = lockErr == nil; !isCode(lockErr, amqp.ResourceLocked) {
 		return lockErr
 	}
-	if _, consumers, err := r.b.reliableDepth(ctx, r.n.dead); err != nil || consumers > 0 && !r.b.isLockAbandoned(r.n) {
+	if _, consumers, err := r.b.prober.reliableDepth(ctx, r.n.dead); err != nil || consumers > 0 && !r.b.locks.isLockAbandoned(r.n) {
 		return cmp.Or(err, lockErr)
 	}
 	r.ch, err = conn.Channel()
@@ -281,7 +281,7 @@ func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) e
 	var before amqp.Queue
 	if isLast {
 		var err error
-		before, _, err = r.b.passive(ctx, r.n.dead)
+		before, _, err = r.b.prober.passive(ctx, r.n.dead)
 		isLast = err == nil
 	}
 	var changed []*window
@@ -320,7 +320,7 @@ func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) e
 // a closed window received last only after it has removed that window's consumer.
 func (r *deadLetterReader) awaitConsumers(ctx context.Context, n int) {
 	for range maxDLQRequeuePolls {
-		q, _, err := r.b.passive(ctx, r.n.dead)
+		q, _, err := r.b.prober.passive(ctx, r.n.dead)
 		if err != nil || q.Consumers <= n || !driverutil.Sleep(ctx, requeuePollInterval) {
 			return
 		}
@@ -346,16 +346,16 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 		hung.Reset(replyTimeout)
 		requeued += w.unsettled
 		if err = cmp.Or(err, w.ch.Close()); err == nil {
-			_, err = r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
+			_, err = r.b.prober.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
 		}
 	}
 	if err == nil && r.hasLock {
-		_, err = r.ch.QueueDelete(r.b.lockQueue(r.n), false, false, false)
+		_, err = r.ch.QueueDelete(r.b.layout.lockQueue(r.n), false, false, false)
 	}
 	err = cmp.Or(err, r.conn.CloseDeadline(time.Now().Add(dialTimeout)))
 	hung.Stop()
 	if err != nil {
-		r.b.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported
+		r.b.prober.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls) //nolint:errcheck // the first error is reported
 	}
 	return r.wrap(err)
 }

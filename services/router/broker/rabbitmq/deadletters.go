@@ -14,33 +14,33 @@ import (
 // Depth returns the message counts of a queue. It waits for running browse and admin operations, so
 // that the messages they hold are counted.
 func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
-	n, err := b.namesOf(queue)
+	n, err := b.layout.namesOf(queue)
 	if err != nil {
 		return driver.Depth{}, err
 	}
 	var d driver.Depth
-	if d.Ready, d.Active, err = b.reliableDepth(ctx, n.queue); err != nil {
+	if d.Ready, d.Active, err = b.prober.reliableDepth(ctx, n.queue); err != nil {
 		return d, err
 	}
 	for _, ms := range delays {
-		name, err := b.holdingName(n, ms)
+		name, err := b.layout.holdingName(n, ms)
 		if err != nil {
 			return d, err
 		}
-		waiting, err := b.lockedDepth(ctx, name)
+		waiting, err := b.browser.lockedDepth(ctx, name)
 		if err != nil {
 			return d, err
 		}
 		d.Delayed += waiting
 	}
-	d.Dead, err = b.DeadLetters.Count(ctx, queue, func() (int64, error) { return b.countDeadLetters(ctx, n) })
+	d.Dead, err = b.DeadLetters.Count(ctx, queue, func() (int64, error) { return b.locks.countDeadLetters(ctx, n) })
 	return d, err
 }
 
 // lockedDepth returns a queue's message count once this router is not browsing it.
-func (b *Broker) lockedDepth(ctx context.Context, queue string) (int64, error) {
+func (b *browser) lockedDepth(ctx context.Context, queue string) (int64, error) {
 	defer b.browsing.Lock(queue)()
-	n, _, err := b.reliableDepth(ctx, queue)
+	n, _, err := b.prober.reliableDepth(ctx, queue)
 	return n, err
 }
 
@@ -49,7 +49,7 @@ const browseAttempts = 3
 
 // browse returns the oldest messages of a queue, or the one with the given id. It repeats a
 // read that a reset of the inspection connection has interrupted (see inspect).
-func (b *Broker) browse(ctx context.Context, name string, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
+func (b *browser) browse(ctx context.Context, name string, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	for range browseAttempts {
 		messages = nil
 		err = b.read(ctx, name, n, maxRequeuePolls, func(r *reader) (err error) {

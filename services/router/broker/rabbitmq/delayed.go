@@ -14,8 +14,8 @@ import (
 // There is one holding queue per delay. A message does not expire while it is being read, but does
 // once it is requeued.
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
-	err = b.eachHolding(queue, delays, func(at names, holding string) error {
-		found, err := b.browse(ctx, holding, at, n, id)
+	err = b.layout.eachHolding(queue, delays, func(at names, holding string) error {
+		found, err := b.browser.browse(ctx, holding, at, n, id)
 		all = append(all, found...)
 		return err
 	})
@@ -24,8 +24,8 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 
 // ApplyDelayedOp releases or discards messages in the holding queues.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
-	err = b.eachHolding(queue, delays, func(n names, holding string) error {
-		return b.read(ctx, holding, n, maxRequeuePolls, func(r *reader) error {
+	err = b.layout.eachHolding(queue, delays, func(n names, holding string) error {
+		return b.browser.read(ctx, holding, n, maxRequeuePolls, func(r *reader) error {
 			if !a.Redrive {
 				r.discarded = a.Discarded
 			}
@@ -39,20 +39,20 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int6
 
 // FindReady searches the main queue for the message with the given ID without removing it.
 func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	n, err := b.namesOf(queue)
+	n, err := b.layout.namesOf(queue)
 	if err != nil {
 		return nil, err
 	}
-	return b.browse(ctx, n.queue, n, 0, id)
+	return b.browser.browse(ctx, n.queue, n, 0, id)
 }
 
-func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holding string) error) error {
-	n, err := b.namesOf(queue)
+func (l *layout) eachHolding(queue string, delays []int64, f func(n names, holding string) error) error {
+	n, err := l.namesOf(queue)
 	if err != nil {
 		return err
 	}
 	for _, ms := range delays {
-		holding, err := b.holdingName(n, ms)
+		holding, err := l.holdingName(n, ms)
 		if err == nil {
 			err = f(n, holding)
 		}

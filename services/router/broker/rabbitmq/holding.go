@@ -47,31 +47,31 @@ func milliseconds(ns int64) int64 {
 }
 
 // holdingName returns the name of the holding queue for a delay.
-func (b *Broker) holdingName(n names, ms int64) (string, error) {
-	return b.names.Format(n.scoped.Delayed(ms))
+func (l *layout) holdingName(n names, ms int64) (string, error) {
+	return l.names.Format(n.scoped.Delayed(ms))
 }
 
-func (b *Broker) holdingArgs(n names, ms int64) amqp.Table {
+func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 	args := amqp.Table{
 		argumentType: typeQuorum, argumentTTL: ms, argumentExpires: 2*ms + expiryMargin,
 		argumentDLX: "", argumentDLKey: n.queue,
 		argumentOverflow: "reject-publish", "x-dead-letter-strategy": "at-least-once",
 	}
-	b.disableDeliveryLimit(args)
+	l.disableDeliveryLimit(args)
 	return args
 }
 
 // declareHolding ensures that a holding queue exists and outlives its messages. It returns a
 // ConflictError for an existing queue with different arguments, because that queue's TTL and
 // dead-letter target are unknown.
-func (b *Broker) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
-	err := b.declareQueue(ctx, queue, b.holdingArgs(n, ms))
+func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
+	err := t.declareQueue(ctx, queue, t.layout.holdingArgs(n, ms))
 	if c, ok := errors.AsType[*ConflictError](err); ok {
-		b.conflicts.report(b, c)
+		t.reportConflict(c)
 	}
 	if err != nil {
 		return err
 	}
-	_, err = b.probeDepth(ctx, queue)
-	return b.Wrap("failed to inspect queue "+queue, err)
+	_, err = t.prober.probeDepth(ctx, queue)
+	return t.Wrap("failed to inspect queue "+queue, err)
 }

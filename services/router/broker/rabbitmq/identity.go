@@ -21,13 +21,13 @@ func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool
 	if !is || o.vhost != b.vhost {
 		return false, nil
 	}
-	name := b.o.Prefix + ".__same." + nuid.Next()
-	err = b.manage(ctx, func(ch *amqp.Channel) error {
+	name := b.layout.o.Prefix + ".__same." + nuid.Next()
+	err = b.links.manage(ctx, func(ch *amqp.Channel) error {
 		if _, err := ch.QueueDeclare(name, false, true, true, false, nil); err != nil {
 			return err
 		}
 		var found error
-		same, found = o.isLocked(ctx, name)
+		same, found = o.links.isLocked(ctx, name)
 		_, err := ch.QueueDelete(name, false, false, false)
 		return errors.Join(found, err)
 	})
@@ -36,8 +36,8 @@ func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool
 
 // isLocked reports whether the queue exists and is exclusive to another connection. It tries to
 // create the queue, because a node may not yet know of a queue that another node has just created.
-func (b *Broker) isLocked(ctx context.Context, name string) (bool, error) {
-	err := b.manage(ctx, func(ch *amqp.Channel) error {
+func (l *links) isLocked(ctx context.Context, name string) (bool, error) {
+	err := l.manage(ctx, func(ch *amqp.Channel) error {
 		if _, err := ch.QueueDeclare(name, false, true, true, false, nil); err != nil {
 			return err
 		}

@@ -8,9 +8,19 @@ import (
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
+
+// prober counts the messages and consumers of queues and checks whether queues respond.
+type prober struct {
+	*driverutil.Base
+	links      *links
+	newQueues  *newQueues             // owned by topology
+	declaring  *driverutil.KeyedMutex // owned by topology
+	nackProbes singleflight.Group     // by queue name; see probeBacklog
+}
 
 // probePoolSize is the number of queues that can be probed concurrently.
 const probePoolSize = 4
@@ -25,14 +35,14 @@ const probePoolSize = 4
 // RabbitMQ closes the connection if the queue is being created or deleted, so each probe uses its
 // own. On a shared connection, a message that another probe had just taken would be requeued late
 // and out of order.
-func (b *Broker) probeDepth(ctx context.Context, queue string) (n int64, err error) {
+func (p *prober) probeDepth(ctx context.Context, queue string) (n int64, err error) {
 	for range maxProbeAttempts {
-		if b.newQueues.find(queue) != nil { // nothing has been written to it, and it may have no leader
+		if p.newQueues.find(queue) != nil { // nothing has been written to it, and it may have no leader
 			return 0, nil
 		}
-		n, err = b.probeDepthOnce(ctx, queue)
+		n, err = p.probeDepthOnce(ctx, queue)
 		known := err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked)
-		if known || b.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
+		if known || p.links.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}
@@ -44,23 +54,23 @@ const (
 	probeRetryDelay  = 100 * time.Millisecond
 )
 
-func (b *Broker) probeDepthOnce(ctx context.Context, queue string) (int64, error) {
+func (p *prober) probeDepthOnce(ctx context.Context, queue string) (int64, error) {
 	var d *managementClient
 	select {
-	case d = <-b.probes:
+	case d = <-p.links.probes:
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
 	reply := make(chan probeResult, 1)
-	b.Running.Go(func() { // takes over a minute if the queue has no leader
-		var l probeResult
-		l.err = d.do(b.Ctx, func(ch *amqp.Channel) error { return l.run(b.Ctx, ch, queue) })
-		b.probes <- d
-		reply <- l
+	p.Running.Go(func() { // takes over a minute if the queue has no leader
+		var r probeResult
+		r.err = d.do(p.Ctx, func(ch *amqp.Channel) error { return r.run(p.Ctx, ch, queue) })
+		p.links.probes <- d
+		reply <- r
 	})
 	select {
-	case l := <-reply:
-		return l.n, l.err
+	case r := <-reply:
+		return r.n, r.err
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
@@ -73,18 +83,18 @@ type probeResult struct {
 
 // run takes one message and requeues it. It then waits until the broker counts the message again,
 // so that the next probe does not miss it.
-func (l *probeResult) run(ctx context.Context, ch *amqp.Channel, queue string) error {
+func (r *probeResult) run(ctx context.Context, ch *amqp.Channel, queue string) error {
 	d, exists, err := ch.Get(queue, false)
 	if err != nil || !exists {
 		return err
 	}
-	l.n = int64(d.MessageCount) + 1
+	r.n = int64(d.MessageCount) + 1
 	if err := d.Nack(false, true); err != nil {
 		return err
 	}
 	for range maxRequeuePolls {
 		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		if err != nil || int64(q.Messages) >= l.n || !driverutil.Sleep(ctx, requeuePollInterval) {
+		if err != nil || int64(q.Messages) >= r.n || !driverutil.Sleep(ctx, requeuePollInterval) {
 			return err
 		}
 	}
@@ -98,10 +108,10 @@ func isCode(err error, code int) bool {
 
 // waitUntilResponsive blocks until each of the queues responds or no longer exists. It returns
 // false if ctx has ended.
-func (b *Broker) waitUntilResponsive(ctx context.Context, queues []string) bool {
+func (p *prober) waitUntilResponsive(ctx context.Context, queues []string) bool {
 	for _, queue := range queues {
 		for {
-			_, err := b.probeDepth(ctx, queue)
+			_, err := p.probeDepth(ctx, queue)
 			if err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked) {
 				break
 			}
@@ -114,3 +124,68 @@ func (b *Broker) waitUntilResponsive(ctx context.Context, queues []string) bool 
 }
 
 const recheckInterval = time.Second
+
+func (p *prober) passive(ctx context.Context, queue string) (q amqp.Queue, exists bool, err error) {
+	unlock, err := p.declaring.LockContext(ctx, queue)
+	if err != nil {
+		return q, true, p.Wrap("failed to inspect queue "+queue, err)
+	}
+	defer unlock()
+	err = p.links.inspect(ctx, func(ch *amqp.Channel) (err error) {
+		q, err = ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+		return err
+	})
+	if isCode(err, amqp.NotFound) {
+		return amqp.Queue{}, false, nil
+	}
+	return q, true, p.Wrap("failed to inspect queue "+queue, err)
+}
+
+// reliableDepth returns a queue's message and consumer counts, reliably enough to decide that it is
+// empty and can be deleted. The broker reports zero for a queue that responds slowly or is still
+// starting, so such results are verified with a probe.
+func (p *prober) reliableDepth(ctx context.Context, queue string) (messages, consumers int64, err error) {
+	q, exists, slow, err := p.timedPassive(ctx, queue)
+	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && p.links.control.age() > startupPeriod {
+		return int64(q.Messages), int64(q.Consumers), err
+	}
+	n, err := p.probeDepth(ctx, queue)
+	switch {
+	case isCode(err, amqp.NotFound):
+		return 0, 0, nil
+	case isCode(err, amqp.ResourceLocked): // the queue is FIFO and responsive
+		if q, exists, slow, err = p.timedPassive(ctx, queue); err == nil && exists && slow {
+			err = errBusy
+		}
+		return int64(q.Messages), int64(q.Consumers), p.Wrap("failed to inspect queue "+queue, err)
+	}
+	return n, 0, p.Wrap("failed to probe queue "+queue, err)
+}
+
+// timedPassive declares a queue passively to get its counts. slow reports that the counts were zero
+// and the reply took so long that the broker may have timed out waiting for the queue.
+func (p *prober) timedPassive(ctx context.Context, queue string) (q amqp.Queue, exists, slow bool, err error) {
+	start := time.Now()
+	q, exists, err = p.passive(ctx, queue)
+	return q, exists, q.Messages+q.Consumers == 0 && time.Since(start) >= slowReply, err
+}
+
+var errBusy = errors.New("the queue did not report its depth in time")
+
+// awaitRequeued polls until a queue has at least n messages or no longer exists. It returns false
+// after that many polls, because another consumer has then taken the messages.
+func (p *prober) awaitRequeued(ctx context.Context, name string, n int64, polls int) (bool, error) {
+	for range polls {
+		q, exists, err := p.passive(ctx, name)
+		requeued := err == nil && (!exists || int64(q.Messages) >= n)
+		if requeued || err != nil || !driverutil.Sleep(ctx, requeuePollInterval) {
+			return requeued, err
+		}
+	}
+	return false, nil
+}
+
+const (
+	slowReply     = 200 * time.Millisecond // the broker waits 250 ms for the queue
+	startupPeriod = 30 * time.Second
+)

@@ -22,11 +22,10 @@ type linkPool struct {
 
 // channel opens a channel on the first connection that has capacity for it. It waits for that
 // connection until ctx ends.
-func (p *linkPool) channel(ctx context.Context) (*amqp.Channel, *reconnector, error) {
+func (p *linkPool) channel(ctx context.Context) (*amqp.Channel, error) {
 	for i := 0; ; i++ {
-		l := p.link(i)
-		if ch, err := l.channel(ctx); !errors.Is(err, amqp.ErrChannelMax) {
-			return ch, l, err
+		if ch, err := p.link(i).channel(ctx); !errors.Is(err, amqp.ErrChannelMax) {
+			return ch, err
 		}
 	}
 }

@@ -62,8 +62,8 @@ func (b *Broker) initLogin(c driver.Config) error {
 }
 
 // tlsConfig returns the TLS configuration for one connection to at.
-func (b *Broker) tlsConfig(at *url.URL) *tls.Config {
-	c := b.TLS.Config()
+func (l *links) tlsConfig(at *url.URL) *tls.Config {
+	c := l.TLS.Config()
 	c.ServerName = serverName(at) // if it is empty, the library uses the host
 	return c
 }
@@ -79,8 +79,8 @@ func serverName(at *url.URL) string {
 
 // mechanisms returns EXTERNAL if the client certificate is the only login. Otherwise it returns nil,
 // and the library selects the mechanisms from the URL.
-func (b *Broker) mechanisms(at *url.URL) []amqp.Authentication {
-	if at.User == nil && !at.Query().Has(mechanismParameter) && b.TLS.Certificate() != nil {
+func (l *links) mechanisms(at *url.URL) []amqp.Authentication {
+	if at.User == nil && !at.Query().Has(mechanismParameter) && l.TLS.Certificate() != nil {
 		return []amqp.Authentication{&amqp.ExternalAuth{}}
 	}
 	return nil

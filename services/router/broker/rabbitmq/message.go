@@ -33,7 +33,7 @@ const (
 )
 
 // encodeOutgoing converts a message to its AMQP form, with the headers that depend on its destination.
-func (b *Broker) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
+func (l *layout) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 	p, err := encodeMessage(w.Message, w.Meta)
 	if err != nil {
 		return p, err
@@ -48,7 +48,7 @@ func (b *Broker) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 		p.Headers[driverutil.HeaderQueue] = w.Queue
 	}
 	if w.Kind != driver.KindPublish || w.KeepOrder || w.Spec.MaxPriority == 0 {
-		b.capPriority(&p)
+		l.capPriority(&p)
 	}
 	return p, nil
 }
@@ -89,7 +89,7 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 	return amqp.Publishing{
 		Headers: h, Body: m.Body, MessageId: m.ID.String(),
 		DeliveryMode: amqp.Persistent, Priority: m.Priority, Timestamp: time.Unix(0, m.PublishedAt),
-		ContentType: contentType(m.Headers), CorrelationId: shortString(firstValue(m.Headers, protocol.HeaderCorrelation)),
+		ContentType: contentType(m.Headers), CorrelationId: shortString(headerString(h[protocol.HeaderCorrelation])),
 	}, nil
 }
 
@@ -99,8 +99,8 @@ const highPriority = 5
 
 // capPriority keeps a message from overtaking others in a queue without priorities. The real
 // priority is kept in a header.
-func (b *Broker) capPriority(p *amqp.Publishing) {
-	if b.isVersion4.Load() && p.Priority >= highPriority {
+func (l *layout) capPriority(p *amqp.Publishing) {
+	if l.isVersion4.Load() && p.Priority >= highPriority {
 		p.Headers[protocol.HeaderPriority] = int64(p.Priority)
 		p.Priority = highPriority - 1
 	}
@@ -131,13 +131,6 @@ func contentType(headers map[string][]string) string {
 
 const headerContentType = "Content-Type"
 
-func firstValue(headers map[string][]string, name string) string {
-	if values := headers[name]; len(values) > 0 {
-		return values[0]
-	}
-	return ""
-}
-
 // shortString returns value if it fits in an AMQP property, and "" otherwise. The header always has
 // the full value.
 func shortString(value string) string {
@@ -157,7 +150,7 @@ func decode(d *amqp.Delivery, queue string) driver.Delivery {
 	}
 	r.Fingerprint, m.ID = m.ID, driverutil.NewID()
 	if _, named := scope.NamedQueue(queue); named {
-		m.Headers = addJobHeaders(m.Headers, d.Headers)
+		addJobHeaders(m, d.Headers)
 	}
 	return r
 }
@@ -180,7 +173,7 @@ func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own
 	meta.Attempt = 1
 	if m.ID, own = ownID(d); own {
 		m.PublishedAt, _ = headerInt(d.Headers[driverutil.HeaderPublished])
-		m.Headers = userHeaders(d.Headers, true)
+		addUserHeaders(m, d.Headers, true)
 		m.Group, m.History = headerString(d.Headers[protocol.HeaderGroup]), []byte(headerString(d.Headers[driverutil.HeaderHistory]))
 		if n := headerCount(d.Headers[protocol.HeaderPriority]); n > 0 {
 			m.Priority = uint8(min(n, 255))
@@ -193,7 +186,7 @@ func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own
 	if !d.Timestamp.IsZero() {
 		m.PublishedAt = d.Timestamp.UnixNano()
 	}
-	m.Headers = userHeaders(d.Headers, false)
+	addUserHeaders(m, d.Headers, false)
 	for name, value := range map[string]string{headerContentType: d.ContentType, protocol.HeaderCorrelation: d.CorrelationId, HeaderMessageID: d.MessageId} {
 		if _, has := m.Headers[name]; value != "" && !has && driverutil.IsValidHeader(name, value) {
 			driverutil.AddHeader(m, name, value)
@@ -226,37 +219,27 @@ func readMeta(h amqp.Table, meta *message.Meta) {
 	meta.Error, meta.Source, meta.Spans = headerString(h[driverutil.HeaderError]), headerString(h[driverutil.HeaderSource]), headerString(h[driverutil.HeaderSpans])
 }
 
-// addJobHeaders copies the function and namespace of an external message into headers, if they are
+// addJobHeaders copies the function and namespace of an external message to m, if they are
 // valid for a job.
-func addJobHeaders(headers map[string][]string, h amqp.Table) map[string][]string {
+func addJobHeaders(m *message.Message, h amqp.Table) {
 	f := protocol.FunctionSpec{ID: headerString(h[protocol.HeaderFunction]), Namespace: cmp.Or(headerString(h[protocol.HeaderNamespace]), protocol.DefaultNamespace)}
 	if scope.CheckFunction(f.ID) != nil || scope.CheckNamespace(f.Namespace) != nil || f.IsReserved() {
-		return headers
+		return
 	}
-	if headers == nil {
-		headers = make(map[string][]string, 2)
-	}
-	headers[protocol.HeaderFunction], headers[protocol.HeaderNamespace] = []string{f.ID}, []string{f.Namespace}
-	return headers
+	driverutil.AddHeader(m, protocol.HeaderFunction, f.ID)
+	driverutil.AddHeader(m, protocol.HeaderNamespace, f.Namespace)
 }
 
-// userHeaders returns the headers that belong to the publisher.
-func userHeaders(h amqp.Table, mesh bool) map[string][]string {
-	var own map[string][]string
+// addUserHeaders copies the headers that belong to the publisher to m. own reports whether Waybill wrote the message.
+func addUserHeaders(m *message.Message, h amqp.Table, own bool) {
 	for name, value := range h {
 		if driverutil.IsMeshHeader(name) {
 			continue
 		}
-		v := headerString(value)
-		if !driverutil.IsPublisherHeader(name, v, mesh) {
-			continue
+		if v := headerString(value); driverutil.IsPublisherHeader(name, v, own) {
+			driverutil.AddHeader(m, name, v)
 		}
-		if own == nil {
-			own = make(map[string][]string, len(h))
-		}
-		own[name] = []string{v}
 	}
-	return own
 }
 
 // headerString formats a header value as a string.

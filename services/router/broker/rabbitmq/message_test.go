@@ -19,7 +19,7 @@ import (
 // deliveryOf returns w as RabbitMQ 4 delivers it.
 func deliveryOf(t *testing.T, w *driver.Outgoing) *amqp.Delivery {
 	t.Helper()
-	var b Broker
+	var b layout
 	b.isVersion4.Store(true)
 	p, err := b.encodeOutgoing(w)
 	if err != nil {
@@ -55,7 +55,7 @@ func TestEncode_CapsPriorityUnlessPublishedToPriorityQueue(t *testing.T) {
 
 func TestEncode_LeavesSpaceForRetryState(t *testing.T) {
 	t.Parallel()
-	conn := &shardConn{b: &Broker{}}
+	conn := &shardConn{b: &Broker{layout: &layout{}}}
 	for _, c := range []struct {
 		kind driver.Kind
 		size int

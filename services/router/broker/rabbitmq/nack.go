@@ -28,7 +28,7 @@ const (
 // explainNack returns driver.ErrFull if a length limit accounts for a nack from the given queues, and otherwise
 // cause. A nack has no reason, and AMQP cannot read a queue's policy. However, a limit is the only reason for which
 // a working queue refuses a message, and a full queue has ready messages.
-func (b *Broker) explainNack(ctx context.Context, cause error, queues []string, probe func(context.Context, string) backlogState) error {
+func (p *prober) explainNack(ctx context.Context, cause error, queues []string, probe func(context.Context, string) backlogState) error {
 	ctx, cancel := context.WithTimeout(ctx, nackProbeTimeout)
 	defer cancel()
 	states := make([]backlogState, len(queues))
@@ -42,17 +42,17 @@ func (b *Broker) explainNack(ctx context.Context, cause error, queues []string, 
 	case !slices.Contains(states, backlogPresent):
 		return cause
 	case len(queues) > 1:
-		return driverutil.PartlyStored(b.FullError("refuses writes to a subscriber's queue, which %s", limit))
+		return driverutil.PartlyStored(p.FullError("refuses writes to a subscriber's queue, which %s", limit))
 	default:
-		return b.FullError("refuses writes to queue %s, which %s", queues[0], limit)
+		return p.FullError("refuses writes to queue %s, which %s", queues[0], limit)
 	}
 }
 
 // probeBacklog reports whether a queue responds and has ready messages. A full queue refuses all pipelined
 // messages at once, so concurrent calls share one request. That request ends with its connection at the latest.
-func (b *Broker) probeBacklog(ctx context.Context, queue string) backlogState {
-	result := b.nackProbes.DoChan(queue, func() (any, error) {
-		switch q, exists, slow, err := b.timedPassive(ctx, queue); {
+func (p *prober) probeBacklog(ctx context.Context, queue string) backlogState {
+	result := p.nackProbes.DoChan(queue, func() (any, error) {
+		switch q, exists, slow, err := p.timedPassive(ctx, queue); {
 		case err != nil || !exists || slow:
 			return backlogUnknown, nil //nolint:nilerr // the state represents the failure
 		case q.Messages == 0:

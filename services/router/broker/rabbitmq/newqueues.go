@@ -87,11 +87,11 @@ func (q *newQueue) isSuspect() bool {
 }
 
 // isAbsent reports whether declaring the queue would create it.
-func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
-	if q := b.newQueues.find(name); q != nil && q.isSuspect() {
+func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
+	if q := t.newQueues.find(name); q != nil && q.isSuspect() {
 		return false, errRecovering
 	}
-	err := b.manage(ctx, func(ch *amqp.Channel) error {
+	err := t.links.manage(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
 		return err
 	})
@@ -107,23 +107,23 @@ func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
 // watchNewQueue tracks a new queue until it is durable or deleted. epoch identifies the connection
 // on which the queue was created. The owner context ends no later than this router's ownership of
 // the queue.
-func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
-	defer b.newQueues.remove(name, q)
-	driverutil.Sleep(b.Ctx, durableAge)
+func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
+	defer t.newQueues.remove(name, q)
+	driverutil.Sleep(t.Ctx, durableAge)
 	// A reply on the same connection proves that the broker has been running throughout.
-	err := b.manage(b.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && b.control.Epoch.Load() == epoch {
+	err := t.links.manage(t.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
+	if err == nil && t.links.control.Epoch.Load() == epoch {
 		return
 	}
 	close(q.suspect)
-	for owner.Err() == nil && driverutil.Sleep(b.Ctx, retryInterval) {
-		if b.control.unreachable() != nil {
+	for owner.Err() == nil && driverutil.Sleep(t.Ctx, retryInterval) {
+		if t.links.control.unreachable() != nil {
 			continue
 		}
-		if err = b.deleteIfLeaderless(owner, name, q); err == nil {
+		if err = t.deleteIfLeaderless(owner, name, q); err == nil {
 			return
 		}
-		b.Log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
+		t.Log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
 		driverutil.Sleep(owner, recheckInterval)
 	}
 }
@@ -131,26 +131,26 @@ func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, 
 // deleteIfLeaderless deletes a new queue that a broker crash has left empty and without a
 // leader. Its next use creates it again. No confirmed message is lost, because this router
 // has owned the queue since its creation and has not written to it.
-func (b *Broker) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
-	if leaderless, err := b.isLeaderless(owner, name); err != nil || !leaderless {
+func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
+	if leaderless, err := t.isLeaderless(owner, name); err != nil || !leaderless {
 		return err
 	}
-	state, _, slow, err := b.timedPassive(owner, name)
+	state, _, slow, err := t.prober.timedPassive(owner, name)
 	switch {
-	case err != nil, state.Messages > 0, b.newQueues.find(name) != q:
+	case err != nil, state.Messages > 0, t.newQueues.find(name) != q:
 		return err
 	case slow:
 		return errBusy
 	}
-	b.Log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
-	defer b.out.Epoch.Add(1) // the queue's bindings are deleted with it
-	return b.remove(owner, name)
+	t.Log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
+	defer t.links.out.Epoch.Add(1) // the queue's bindings are deleted with it
+	return t.remove(owner, name)
 }
 
 // isLeaderless reports whether a queue leaves a request unanswered for leaderTimeout. It uses
 // a separate connection, because such a request blocks its channel and later ends the connection.
-func (b *Broker) isLeaderless(ctx context.Context, name string) (bool, error) {
-	conn, err := b.dial(ctx, roleProbe)
+func (t *topology) isLeaderless(ctx context.Context, name string) (bool, error) {
+	conn, err := t.links.dial(ctx, roleProbe)
 	if err != nil {
 		return false, err
 	}
@@ -160,7 +160,7 @@ func (b *Broker) isLeaderless(ctx context.Context, name string) (bool, error) {
 		return false, err
 	}
 	reply := make(chan error, 1)
-	b.Running.Go(func() {
+	t.Running.Go(func() {
 		_, _, err := ch.Get(name, false)
 		reply <- err
 	})

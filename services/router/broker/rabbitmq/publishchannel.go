@@ -120,7 +120,7 @@ func (p *publishChannel) awaitConfirms() {
 // abandon closes the channel. It may block for as long as the channel is stalled.
 func (p *publishChannel) abandon() {
 	if err := p.ch.Close(); err != nil {
-		p.w.link.b.Log.Debug("failed to close channel", "error", err)
+		p.w.link.owner.Log.Debug("failed to close channel", "error", err)
 	}
 	p.listening.Wait()
 }
@@ -220,10 +220,7 @@ func (p *publishChannel) popPending() *outgoing {
 	o := p.pending[0]
 	p.pending[0] = nil
 	if p.pending = p.pending[1:]; len(p.pending) == maxPending/2 {
-		select {
-		case p.hasCapacity <- struct{}{}:
-		default:
-		}
+		driverutil.Signal(p.hasCapacity)
 	}
 	return o
 }

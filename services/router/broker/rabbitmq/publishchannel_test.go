@@ -62,7 +62,7 @@ func TestWriter_SocketErrorIsUnconfirmed(t *testing.T) {
 			t.Fatal(err)
 		}
 		var got error
-		w := newWriter(new(reconnector))
+		w := newWriter(new(reconnector), nil)
 		w.write(&outgoing{done: func(err error) { got = err }})
 		ended := make(chan error)
 		go func() { ended <- w.runChannel(t.Context(), ch) }()

@@ -28,13 +28,13 @@ func (s *queueHandle) Name() string { return s.queue }
 // Declare creates the queue and its dead-letter queue, and binds the queue to topic if topic is not
 // empty.
 func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic string) error {
-	if err := s.b.declare(ctx, s.names, spec); err != nil {
+	if err := s.b.topology.declare(ctx, s.names, spec); err != nil {
 		return err
 	}
 	if topic == "" {
 		return nil
 	}
-	return s.b.bind(ctx, s.names, topic)
+	return s.b.topology.bind(ctx, s.names, topic)
 }
 
 // Verify reports whether the queue and the exchanges of topic still exist. AMQP cannot read
@@ -44,11 +44,11 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
 		return true, nil
 	}
-	own, members, err := s.b.exchanges(topic)
+	own, members, err := s.b.layout.exchanges(topic)
 	if err != nil {
 		return false, err
 	}
-	err = s.b.manage(ctx, func(ch *amqp.Channel) error {
+	err = s.b.links.manage(ctx, func(ch *amqp.Channel) error {
 		if err := ch.ExchangeBind(members, "", own, false, nil); err != nil {
 			return err
 		}
@@ -61,11 +61,13 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 }
 
 // DeclareDLQ creates the queue's dead-letter queue and binds it to the dead-letter exchange.
-func (s *queueHandle) DeclareDLQ(ctx context.Context) error { return s.b.declareDead(ctx, s.names) }
+func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
+	return s.b.topology.declareDead(ctx, s.names)
+}
 
 // Unbind stops the queue from receiving the topic's messages.
 func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
-	return s.b.unbind(ctx, s.names, topic)
+	return s.b.topology.unbind(ctx, s.names, topic)
 }
 
 // Remove deletes the queue, its dead-letter queue and the holding queues for delays. It deletes the
@@ -73,15 +75,14 @@ func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
 func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 	holdings := make([]string, 0, len(delays))
 	for _, ms := range delays {
-		if holding, err := s.b.holdingName(s.names, ms); err == nil {
+		if holding, err := s.b.layout.holdingName(s.names, ms); err == nil {
 			holdings = append(holdings, holding)
 		}
 	}
-	holdingErr := s.b.remove(ctx, holdings...)
-	err := s.b.DeadLetters.Exclude(ctx, s.ledger, func() error { return s.b.remove(ctx, s.queue, s.dead) })
+	holdingErr := s.b.topology.remove(ctx, holdings...)
+	err := s.b.DeadLetters.Exclude(ctx, s.ledger, func() error { return s.b.topology.remove(ctx, s.queue, s.dead) })
 	if err == nil {
-		s.b.classic.Delete(s.ledger)
-		s.b.single.Delete(s.ledger)
+		s.b.topology.traits.Delete(s.ledger)
 	}
 	return errors.Join(holdingErr, err)
 }
@@ -95,11 +96,11 @@ func (s *queueHandle) HoldingDelay(meta *message.Meta, now time.Time) int64 {
 // DeclareHolding creates the holding queue for a delay of ms milliseconds, or resets its expiry
 // timer if it exists.
 func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
-	queue, err := s.b.holdingName(s.names, ms)
+	queue, err := s.b.layout.holdingName(s.names, ms)
 	if err != nil {
 		return err
 	}
-	return s.b.declareHolding(ctx, s.names, queue, ms)
+	return s.b.topology.declareHolding(ctx, s.names, queue, ms)
 }
 
 const maxDedupScan = 10_000 // the number of dead letters that DedupDeadLetters reads

@@ -15,6 +15,19 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
+// browser opens the readers with which operators list, move and remove stored messages.
+type browser struct {
+	*driverutil.Base
+	layout   *layout
+	links    *links
+	prober   *prober
+	topology *topology
+	locks    *deadLetterLocks
+
+	moves    *writer               // writes redriven and released messages
+	browsing driverutil.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
+}
+
 // reader reads, republishes and removes the messages of a main queue or holding queue, on a
 // dedicated channel. It implements driverutil.Reader.
 type reader struct {
@@ -30,14 +43,14 @@ type reader struct {
 
 // read calls f with a reader of the messages that are in a queue now. It then requeues those that f
 // did not settle, and polls at most requeuePolls times for the broker to count them again.
-func (b *Broker) read(ctx context.Context, name string, n names, requeuePolls int, f func(r *reader) error) error {
+func (b *browser) read(ctx context.Context, name string, n names, requeuePolls int, f func(r *reader) error) error {
 	defer b.browsing.Lock(name)()
-	count, _, err := b.reliableDepth(ctx, name)
+	count, _, err := b.prober.reliableDepth(ctx, name)
 	if err != nil || count == 0 {
 		return err
 	}
 	r := &reader{republisher: republisher{b: b, n: n}, name: name, unread: count, unsettled: count}
-	if r.ch, err = b.inspection.channel(ctx); err != nil {
+	if r.ch, err = b.links.inspection.channel(ctx); err != nil {
 		return errors.Join(b.Wrap("failed to open a channel", err), errInterrupted)
 	}
 	// Consume every message. Requeued messages go behind those requeued earlier, so requeuing only
@@ -88,7 +101,7 @@ func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
 
 // republisher writes the copies of browsed messages to their main queue.
 type republisher struct {
-	b        *Broker
+	b        *browser
 	n        names
 	ch       *amqp.Channel // open for as long as the broker holds the originals for this reader
 	restored bool          // the main queue is known to exist
@@ -104,7 +117,7 @@ func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
 	defer cancel()
 	results := make(chan error, len(all))
 	for _, w := range all {
-		p, err := r.b.encodeOutgoing(w)
+		p, err := r.b.layout.encodeOutgoing(w)
 		if err != nil {
 			return err
 		}
@@ -127,7 +140,7 @@ func (r *republisher) awaitConfirms(ctx context.Context, n int, results <-chan e
 		case err = <-results:
 			n--
 		case <-ticker.C:
-			err = r.b.out.unavailable()
+			err = r.b.links.out.unavailable()
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -138,10 +151,10 @@ func (r *republisher) awaitConfirms(ctx context.Context, n int, results <-chan e
 // prepareWrites checks that copies can be written now, and ensures once that the main queue exists.
 func (r *republisher) prepareWrites(ctx context.Context) error {
 	if !r.restored {
-		if err := r.b.restore(ctx, r.n); err != nil {
+		if err := r.b.topology.restore(ctx, r.n); err != nil {
 			return err
 		}
-		if err := r.b.newQueues.wait(ctx, r.n.queue); err != nil {
+		if err := r.b.topology.newQueues.wait(ctx, r.n.queue); err != nil {
 			return r.b.Wrap("failed to write to queue "+r.n.queue, err)
 		}
 		r.restored = true
@@ -149,7 +162,7 @@ func (r *republisher) prepareWrites(ctx context.Context) error {
 	if r.ch.IsClosed() { // the originals were requeued, so copies would duplicate them
 		return r.b.Wrap("failed to write to queue "+r.n.queue, amqp.ErrClosed)
 	}
-	return r.b.out.unavailable()
+	return r.b.links.out.unavailable()
 }
 
 // browserTag is the tag of consumers that only inspect a queue.
@@ -160,7 +173,7 @@ const browserTag = "waybill-browser"
 const maxBrowsePrefetch = 60_000
 
 // startBrowsing starts a consumer for n messages.
-func (b *Broker) startBrowsing(ch *amqp.Channel, name string, n int64) (<-chan amqp.Delivery, error) {
+func (b *browser) startBrowsing(ch *amqp.Channel, name string, n int64) (<-chan amqp.Delivery, error) {
 	if n > maxBrowsePrefetch {
 		n = 0
 	}
@@ -189,29 +202,16 @@ const deliveryWait = 5 * time.Second
 
 // requeueBrowsed requeues the unsettled messages and waits until the broker counts them again,
 // because other readers would miss them until then.
-func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64, polls int) error {
+func (b *browser) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64, polls int) error {
 	if !ch.IsClosed() && ch.Close() == nil {
-		_, err := b.awaitRequeued(ctx, name, left, polls)
+		_, err := b.prober.awaitRequeued(ctx, name, left, polls)
 		return err
 	}
-	requeued, err := b.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
+	requeued, err := b.prober.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
 	if requeued {
 		err = errInterrupted
 	}
 	return errors.Join(b.Wrap("failed to read queue "+name, amqp.ErrClosed), err)
-}
-
-// awaitRequeued polls until a queue has at least n messages or no longer exists. It returns false
-// after that many polls, because another consumer has then taken the messages.
-func (b *Broker) awaitRequeued(ctx context.Context, name string, n int64, polls int) (bool, error) {
-	for range polls {
-		q, exists, err := b.passive(ctx, name)
-		requeued := err == nil && (!exists || int64(q.Messages) >= n)
-		if requeued || err != nil || !driverutil.Sleep(ctx, requeuePollInterval) {
-			return requeued, err
-		}
-	}
-	return false, nil
 }
 
 const (

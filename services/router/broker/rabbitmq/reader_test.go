@@ -11,15 +11,17 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 func TestRepublisher_DropsUnsentCopiesAfterFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		link := &reconnector{}
-		link.b = &Broker{out: link, moves: newWriter(link)}
+		link.owner = &links{Base: new(driverutil.Base), out: link}
+		b := &browser{Base: link.owner.Base, layout: &layout{}, links: link.owner, moves: newWriter(link, nil)}
 		link.OnConnect = func(*connection) {}
 		link.Set(&connection{})
-		r := &republisher{b: link.b, ch: &amqp.Channel{}, restored: true}
+		r := &republisher{b: b, ch: &amqp.Channel{}, restored: true}
 		result := make(chan error)
 		go func() {
 			result <- r.Write(t.Context(), []*driver.Outgoing{{Message: &message.Message{}, Meta: &message.Meta{}}})
@@ -29,12 +31,12 @@ func TestRepublisher_DropsUnsentCopiesAfterFailure(t *testing.T) {
 		if err := <-result; protocol.CodeOf(err) != protocol.CodeUnavailable {
 			t.Fatalf("got %v, want UNAVAILABLE", err)
 		}
-		unsent := link.b.moves.take(1)[0]
+		unsent := b.moves.take(1)[0]
 		if unsent.ctx == nil || unsent.ctx.Err() == nil {
 			t.Fatal("the unsent copy was not canceled")
 		}
-		(&publishChannel{w: link.b.moves}).send(unsent) // has no channel to write to
-		if n := link.b.moves.backlog(); n != 0 {
+		(&publishChannel{w: b.moves}).send(unsent) // has no channel to write to
+		if n := b.moves.backlog(); n != 0 {
 			t.Errorf("got a backlog of %d bytes, want 0", n)
 		}
 	})

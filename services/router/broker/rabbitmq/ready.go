@@ -11,7 +11,7 @@ import (
 
 // BrowseReady returns the first messages of the main queue.
 func (b *Broker) BrowseReady(ctx context.Context, queue string, limit int) (first []driver.StoredMessage, err error) {
-	err = b.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
+	err = b.browser.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
 		if len(first) < limit {
 			first = append(first, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: r.name})
 		}
@@ -22,7 +22,7 @@ func (b *Broker) BrowseReady(ctx context.Context, queue string, limit int) (firs
 
 // RemoveReady deletes a message from the main queue.
 func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.MessageID) (removed []driver.StoredMessage, err error) {
-	err = b.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
+	err = b.browser.visitReady(ctx, queue, func(r *reader, d *driver.Delivery) error {
 		if d.Message.ID != id {
 			return nil
 		}
@@ -38,8 +38,8 @@ func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.Mess
 // visitReady calls f for every message of the main queue. It always reads to the end, because the
 // messages keep their order only if all of them are requeued together. The queue has no consumer, so
 // visitReady can wait as long for the requeued messages as a reader of dead letters does.
-func (b *Broker) visitReady(ctx context.Context, queue string, f func(r *reader, d *driver.Delivery) error) error {
-	n, err := b.namesOf(queue)
+func (b *browser) visitReady(ctx context.Context, queue string, f func(r *reader, d *driver.Delivery) error) error {
+	n, err := b.layout.namesOf(queue)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/url"
 	"sync/atomic"
 	"time"
 
@@ -31,7 +30,7 @@ const (
 type reconnector struct {
 	driverutil.Reconnector[*connection]
 
-	b       *Broker
+	owner   *links
 	role    string
 	since   atomic.Pointer[time.Time] // when the last connection was established
 	blocked atomic.Pointer[string]    // the broker's reason for blocking publishes, or nil
@@ -51,49 +50,12 @@ func (c *connection) version() string {
 	return version
 }
 
-func newReconnector(b *Broker, role string) *reconnector {
-	l := &reconnector{b: b, role: role}
-	l.Dial = func(ctx context.Context) (*connection, error) { return b.dial(ctx, role) }
+func newReconnector(owner *links, role string) *reconnector {
+	l := &reconnector{owner: owner, role: role}
+	l.Dial = func(ctx context.Context) (*connection, error) { return owner.dial(ctx, role) }
 	l.Watch, l.OnConnect, l.OnError, l.Eager = l.watch, l.onConnect, l.onError, true
 	l.since.Store(&time.Time{})
 	return l
-}
-
-// dial connects to the first address that accepts the login.
-func (b *Broker) dial(ctx context.Context, role string) (conn *connection, err error) {
-	err = b.Endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
-		conn, err = b.dialAddress(ctx, at, role)
-		return err
-	})
-	return conn, err
-}
-
-func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*connection, error) {
-	dialer := net.Dialer{Timeout: dialTimeout}
-	socket, err := dialer.DialContext(ctx, "tcp", at.Host)
-	if err != nil {
-		return nil, err
-	}
-	result := connection{socket: socket, address: at.Host}
-	// Closing the socket keeps a dead peer from blocking the handshake.
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	stop := context.AfterFunc(ctx, func() { socket.Close() }) //nolint:errcheck // it only interrupts the handshake
-	result.Connection, err = amqp.DialConfig(at.String(), amqp.Config{
-		TLSClientConfig: b.tlsConfig(at),
-		SASL:            b.mechanisms(at),
-		Heartbeat:       heartbeat,
-		Properties:      amqp.Table{"connection_name": "waybill " + role, "product": "waybill"},
-		Dial:            func(string, string) (net.Conn, error) { return socket, nil },
-	})
-	if !stop() {
-		return nil, ctx.Err()
-	}
-	if err != nil {
-		socket.Close() //nolint:errcheck // the library may have closed it already
-		return nil, err
-	}
-	return &result, nil
 }
 
 // watch blocks until the connection closes and returns the reason.
@@ -126,7 +88,7 @@ func (l *reconnector) close(conn *connection) {
 	}
 	defer time.AfterFunc(dialTimeout, conn.abort).Stop()
 	if err := conn.Close(); err != nil {
-		l.b.Log.Debug("failed to close connection", "error", err)
+		l.owner.Log.Debug("failed to close connection", "error", err)
 	}
 }
 
@@ -145,7 +107,7 @@ func closeError(err *amqp.Error) error {
 }
 
 func (l *reconnector) onConnect(conn *connection) {
-	l.b.Log.Log(context.Background(), l.logLevel(slog.LevelInfo), "connected", "connection", l.role, "address", conn.address)
+	l.owner.Log.Log(context.Background(), l.logLevel(slog.LevelInfo), "connected", "connection", l.role, "address", conn.address)
 	l.since.Store(new(time.Now()))
 	l.blocked.Store(nil)
 	l.refused.Store(false)
@@ -169,28 +131,28 @@ func (l *reconnector) age() time.Duration { return time.Since(*l.since.Load()) }
 func (l *reconnector) onError(err error, lost bool) {
 	switch {
 	case lost:
-		l.b.Log.Log(context.Background(), l.logLevel(slog.LevelWarn), "broker connection lost; reconnecting",
-			"connection", l.role, "address", l.b.Address, "error", err)
-	case l.b.control.unreachable() == nil && !l.refused.Swap(true):
-		l.b.Log.Warn("failed to open an additional broker connection; retrying", "connection", l.role, "address", l.b.Address, "error", err)
+		l.owner.Log.Log(context.Background(), l.logLevel(slog.LevelWarn), "broker connection lost; reconnecting",
+			"connection", l.role, "address", l.owner.Address, "error", err)
+	case l.owner.control.unreachable() == nil && !l.refused.Swap(true):
+		l.owner.Log.Warn("failed to open an additional broker connection; retrying", "connection", l.role, "address", l.owner.Address, "error", err)
 	}
 }
 
 func (l *reconnector) setBlocked(now amqp.Blocking) {
 	if !now.Active {
 		l.blocked.Store(nil)
-		l.b.Log.Info("broker is no longer blocking publishes", "address", l.b.Address)
+		l.owner.Log.Info("broker is no longer blocking publishes", "address", l.owner.Address)
 		return
 	}
 	l.blocked.Store(&now.Reason)
-	l.b.Log.Warn("broker is low on resources and is blocking publishes", "address", l.b.Address, "reason", now.Reason)
+	l.owner.Log.Warn("broker is low on resources and is blocking publishes", "address", l.owner.Address, "reason", now.Reason)
 }
 
 // unavailable returns the reason publishing is impossible, or nil.
 func (l *reconnector) unavailable() error {
 	err := l.unreachable()
 	if reason := l.blocked.Load(); err == nil && reason != nil {
-		return l.b.FullError("is blocking publishes (%s); free resources on the broker and retry", *reason)
+		return l.owner.FullError("is blocking publishes (%s); free resources on the broker and retry", *reason)
 	}
 	return err
 }
@@ -198,7 +160,7 @@ func (l *reconnector) unavailable() error {
 // unreachable returns the reason there is no connection, or nil.
 func (l *reconnector) unreachable() error {
 	if _, err := l.Current(); err != nil {
-		return l.b.UnavailableError(err)
+		return l.owner.UnavailableError(err)
 	}
 	return nil
 }
@@ -215,77 +177,4 @@ func (l *reconnector) channel(ctx context.Context) (ch *amqp.Channel, err error)
 		return nil, ended
 	}
 	return ch, err
-}
-
-// managementClient is a channel for one synchronous request at a time. A broker error closes the
-// channel, and the next request opens a new one.
-type managementClient struct {
-	link *reconnector
-	ch   *amqp.Channel
-}
-
-// managementPoolSize is the number of concurrent management requests.
-const managementPoolSize = 12
-
-// newClientPool returns a pool of n clients, distributed round-robin over links.
-func newClientPool(n int, links ...*reconnector) chan *managementClient {
-	all := make(chan *managementClient, n)
-	for i := range n {
-		all <- &managementClient{link: links[i%len(links)]}
-	}
-	return all
-}
-
-// manage runs f with exclusive use of a management channel. It returns UNAVAILABLE if the broker is
-// unreachable.
-func (b *Broker) manage(ctx context.Context, f func(ch *amqp.Channel) error) error {
-	return withChannel(ctx, b.managers, f)
-}
-
-// inspect runs a read-only request on the inspection connection. RabbitMQ closes a connection
-// that touches a quorum queue during its creation or deletion, which also fails the requests
-// for other queues. The request is therefore repeated while the broker is reachable.
-func (b *Broker) inspect(ctx context.Context, f func(ch *amqp.Channel) error) (err error) {
-	for range maxProbeAttempts {
-		err = withChannel(ctx, b.inspectors, f)
-		e, ok := errors.AsType[*amqp.Error](err)
-		if err == nil || ok && e.Recover || b.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
-			break
-		}
-	}
-	return err
-}
-
-// withChannel runs f with exclusive use of one channel from pool.
-func withChannel(ctx context.Context, pool chan *managementClient, f func(ch *amqp.Channel) error) error {
-	select {
-	case d := <-pool:
-		defer func() { pool <- d }()
-		return d.do(ctx, f)
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (d *managementClient) do(ctx context.Context, f func(ch *amqp.Channel) error) error {
-	if d.ch == nil || d.ch.IsClosed() {
-		if err := d.link.unreachable(); err != nil {
-			return err
-		}
-		ch, err := d.link.channel(ctx)
-		if err != nil {
-			return d.link.b.Wrap("failed to open a channel", err)
-		}
-		d.ch = ch
-	}
-	err := f(d.ch)
-	if err != nil && !d.ch.IsClosed() && isAMQP(err) {
-		err = errors.Join(err, d.ch.Close())
-	}
-	return err
-}
-
-func isAMQP(err error) bool {
-	_, is := errors.AsType[*amqp.Error](err)
-	return is
 }

@@ -22,7 +22,6 @@ import (
 // the channel.
 type session struct {
 	c    *consumeLoop
-	link *reconnector
 	ch   *amqp.Channel
 	fifo bool
 
@@ -70,9 +69,9 @@ type settlement struct {
 	done    func(written bool) // reports whether it was written to the channel
 }
 
-func newSession(c *consumeLoop, link *reconnector, ch *amqp.Channel, fifo bool) *session {
+func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
 	return &session{
-		c: c, link: link, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
+		c: c, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
 		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]driver.Delivery), wake: make(chan struct{}, 1),
 	}
 }
@@ -108,10 +107,7 @@ func (x *session) settle(tag string, requeue bool, done func(written bool)) {
 		}
 		return
 	}
-	select {
-	case x.wake <- struct{}{}:
-	default:
-	}
+	driverutil.Signal(x.wake)
 }
 
 // run consumes and settles until the channel closes or ctx ends. It returns nil if it has closed the
@@ -419,7 +415,7 @@ func (x *session) requeueInOrder(ctx context.Context) error {
 	queue := x.c.handle.queue
 	before, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 	if err = errors.Join(err, x.shutdown()); err == nil {
-		_, err = x.c.b.awaitRequeued(ctx, queue, int64(before.Messages+len(x.requeueBuffer)), maxDLQRequeuePolls)
+		_, err = x.c.b.prober.awaitRequeued(ctx, queue, int64(before.Messages+len(x.requeueBuffer)), maxDLQRequeuePolls)
 	}
 	return err
 }

@@ -9,12 +9,13 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 func TestPassive_TimesOutDuringHungDeclaration(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var b Broker
+		b := prober{Base: new(driverutil.Base), declaring: new(driverutil.KeyedMutex)}
 		unlock := b.declaring.Lock("q")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -75,7 +75,8 @@ func (o *outgoing) result(confirmed bool) error {
 // queue without a leader stalls the whole channel. When the writer detects a stall, it rejects
 // messages for that target until the queue responds again, so other queues are delayed only once.
 type writer struct {
-	link *reconnector
+	link   *reconnector
+	prober *prober
 
 	mu      sync.Mutex
 	waiting []*outgoing
@@ -84,8 +85,8 @@ type writer struct {
 	stalled map[target]struct{}
 }
 
-func newWriter(l *reconnector) *writer {
-	return &writer{link: l, wake: make(chan struct{}, 1), stalled: make(map[target]struct{})}
+func newWriter(l *reconnector, p *prober) *writer {
+	return &writer{link: l, prober: p, wake: make(chan struct{}, 1), stalled: make(map[target]struct{})}
 }
 
 // write queues a message, or fails it if its target is stalled.
@@ -104,12 +105,7 @@ func (w *writer) write(o *outgoing) {
 	w.notify()
 }
 
-func (w *writer) notify() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
-}
+func (w *writer) notify() { driverutil.Signal(w.wake) }
 
 // backlog returns the number of bytes that are queued or unconfirmed.
 func (w *writer) backlog() int64 {
@@ -141,8 +137,8 @@ func (w *writer) finish(all []*outgoing, err error) {
 	w.mu.Unlock()
 	for _, o := range all {
 		if errors.Is(err, errNacked) || errors.Is(err, errPartlyNacked) {
-			b := w.link.b
-			b.Running.Go(func() { o.done(b.explainNack(b.Ctx, err, o.destinations(), b.probeBacklog)) })
+			p := w.prober
+			p.Running.Go(func() { o.done(p.explainNack(p.Ctx, err, o.destinations(), p.probeBacklog)) })
 			continue
 		}
 		o.done(err)
@@ -179,7 +175,7 @@ func (w *writer) runChannel(ctx context.Context, ch *amqp.Channel) error {
 	err = p.run(ctx)
 	if errors.Is(err, errStalled) {
 		w.markStalled(p.oldest)
-		w.link.b.Running.Go(p.abandon)
+		w.link.owner.Running.Go(p.abandon)
 	} else {
 		p.listening.Wait()
 	}
@@ -201,7 +197,7 @@ func (w *writer) rejectOversized(pending []*outgoing, closeErr error) []*outgoin
 		return pending
 	}
 	others, oversized := partition(pending, func(o *outgoing) bool { return len(o.message.Body) <= limit })
-	w.finish(oversized, w.link.b.Errorf(protocol.CodePayloadTooLarge, "did not store the message, because its payload exceeds the max_message_size of %d bytes; raise that setting, or publish a reference to the data", limit))
+	w.finish(oversized, w.link.owner.Errorf(protocol.CodePayloadTooLarge, "did not store the message, because its payload exceeds the max_message_size of %d bytes; raise that setting, or publish a reference to the data", limit))
 	return others
 }
 
@@ -218,12 +214,12 @@ func (w *writer) markStalled(o *outgoing) {
 		return
 	}
 	queues := o.destinations()
-	b := w.link.b
-	b.Log.Warn("queue is not confirming messages; rejecting publishes until it responds", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
-	b.Running.Go(func() {
-		if b.waitUntilResponsive(b.Ctx, queues) {
+	p := w.prober
+	p.Log.Warn("queue is not confirming messages; rejecting publishes until it responds", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
+	p.Running.Go(func() {
+		if p.waitUntilResponsive(p.Ctx, queues) {
 			w.clearStalled(o.target)
-			b.Log.Info("stalled queue is responding again", "exchange", o.exchange, "queue", o.key)
+			p.Log.Info("stalled queue is responding again", "exchange", o.exchange, "queue", o.key)
 		}
 	})
 }
