@@ -160,9 +160,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services, desc: drivers use only the driver contract }
         registry-leaves:
           list-mode: lax
-          files: ["${base-path}/services/registry/internal/{fanout,kv,paging,spec}/*.go", "!$test"]
-          allow:
-            - github.com/waybill-mq/waybill/services/registry/internal/paging$
+          files: ["${base-path}/services/registry/internal/{fanout,kv,spec}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: these are the lowest layer of the registry }
         registry-stores:
@@ -171,7 +169,6 @@ linters:
           allow:
             - github.com/waybill-mq/waybill/services/registry/internal/fanout$
             - github.com/waybill-mq/waybill/services/registry/internal/kv$
-            - github.com/waybill-mq/waybill/services/registry/internal/paging$
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: this is a higher layer }
         registry-workers:
@@ -181,7 +178,6 @@ linters:
             - github.com/waybill-mq/waybill/services/registry/internal/fanout$
             - github.com/waybill-mq/waybill/services/registry/internal/kv$
             - github.com/waybill-mq/waybill/services/registry/internal/meshconfig$
-            - github.com/waybill-mq/waybill/services/registry/internal/paging$
             - github.com/waybill-mq/waybill/services/registry/internal/spec$
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: the registry connects these packages through interfaces }

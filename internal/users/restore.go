@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -27,7 +28,7 @@ func Restore(ctx context.Context, js jetstream.JetStream, entries map[string][]b
 	// Owner entries sort first, so a user's credentials are valid as soon as its record is written.
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		if name, isUser := strings.CutPrefix(key, userKey); isUser {
-			existing, err := (&Store{kv: kv}).Get(ctx, name)
+			existing, err := (&Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}}).Get(ctx, name)
 			if err == nil && !slices.ContainsFunc(existing.Credentials, isKnown) {
 				continue
 			}

@@ -110,7 +110,7 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 			if id == "" {
 				continue
 			}
-			if _, err := s.kv.Create(ctx, ownerKey+id, []byte(p.entry.Name)); err != nil && !errors.Is(err, jetstream.ErrKeyExists) {
+			if _, err := s.bucket.KV.Create(ctx, ownerKey+id, []byte(p.entry.Name)); err != nil && !errors.Is(err, jetstream.ErrKeyExists) {
 				return changes, unavailable(err)
 			}
 		}
@@ -183,7 +183,7 @@ func (s *Store) storeSeeding(ctx context.Context, p *seeding, log *slog.Logger) 
 	if err != nil {
 		return change, err
 	}
-	if _, err := s.kv.Update(ctx, userKey+q.Name, data, p.revision); err != nil {
+	if _, err := s.bucket.KV.Update(ctx, userKey+q.Name, data, p.revision); err != nil {
 		return change, unavailable(err)
 	}
 	if p.existing != nil {

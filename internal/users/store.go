@@ -74,8 +74,8 @@ func newRecord(q *protocol.UserAddRequest) *record {
 // Store reads and writes user records. It is safe for concurrent use. Its methods return
 // UNAVAILABLE if JetStream fails.
 type Store struct {
-	kv jetstream.KeyValue
-	nc *nats.Conn
+	bucket kvdoc.Bucket
+	nc     *nats.Conn
 }
 
 // Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
@@ -84,7 +84,7 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store
 	if err != nil {
 		return nil, err
 	}
-	return &Store{kv: kv, nc: js.Conn()}, nil
+	return &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, nc: js.Conn()}, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -117,24 +117,13 @@ func (s *Store) Sender(ctx context.Context, required protocol.Role) (*protocol.U
 
 // List returns all users, ordered by name.
 func (s *Store) List(ctx context.Context) ([]protocol.User, error) {
-	w, err := s.kv.Watch(ctx, userKey+"*", jetstream.IgnoreDeletes())
-	if err != nil {
-		return nil, unavailable(err)
-	}
-	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
-	all := []protocol.User{}
-	for entry := range w.Updates() { // closed when ctx ends
-		if entry == nil {
-			slices.SortFunc(all, func(a, b protocol.User) int { return strings.Compare(a.Name, b.Name) })
-			return all, nil
-		}
+	all, err := kvdoc.List(ctx, s.bucket, userKey+"*", func(entry jetstream.KeyValueEntry) (protocol.User, error) {
 		var r record
-		if err := kvdoc.Unmarshal(entry.Value(), &r); err != nil {
-			return nil, err
-		}
-		all = append(all, r.User)
-	}
-	return nil, unavailable(errors.Join(errors.New("the listing of users ended before all were read"), ctx.Err()))
+		err := kvdoc.Unmarshal(entry.Value(), &r)
+		return r.User, err
+	})
+	slices.SortFunc(all, func(a, b protocol.User) int { return strings.Compare(a.Name, b.Name) })
+	return all, err
 }
 
 // Authenticate returns the user and the credential for a public nkey or a token hash. The caller
@@ -145,7 +134,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, pr
 		return nil, protocol.Credential{}, ErrUnknown
 	}
 	ctx = jswait.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
-	entry, err := s.kv.Get(ctx, ownerKey+id)
+	entry, err := s.bucket.KV.Get(ctx, ownerKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Credential{}, ErrUnknown
 	}
@@ -183,15 +172,11 @@ func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.U
 	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
 		return nil, err
 	}
-	data, err := kvdoc.Marshal(r)
-	if err != nil {
-		return nil, err
-	}
-	_, err = s.kv.Create(ctx, userKey+q.Name, data)
-	if errors.Is(err, jetstream.ErrKeyExists) {
+	_, err := s.bucket.Put(ctx, userKey+q.Name, r, 0)
+	if errors.Is(err, kvdoc.ErrConflict) {
 		return nil, exists
 	}
-	return &r.User, unavailable(err)
+	return &r.User, err
 }
 
 // Rotate gives a user a new credential, and revokes the others or makes them expire after the
@@ -244,15 +229,11 @@ func (s *Store) SetLimits(ctx context.Context, q protocol.UserLimitsRequest) (*p
 
 // update stores a changed record if the stored one is still at the given revision.
 func (s *Store) update(ctx context.Context, r *record, revision uint64) (*protocol.User, error) {
-	data, err := kvdoc.Marshal(r)
-	if err != nil {
-		return nil, err
-	}
-	_, err = s.kv.Update(ctx, userKey+r.Name, data, revision)
-	if errors.Is(err, jetstream.ErrKeyExists) {
+	_, err := s.bucket.Put(ctx, userKey+r.Name, r, revision)
+	if errors.Is(err, kvdoc.ErrConflict) {
 		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and this change was not applied: try again", r.Name)
 	}
-	return &r.User, unavailable(err)
+	return &r.User, err
 }
 
 // Remove deletes a user, which revokes its credentials. It returns NOT_FOUND for an unknown user.
@@ -260,7 +241,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	if _, _, err := s.read(ctx, name); err != nil {
 		return err
 	}
-	return unavailable(s.kv.Delete(ctx, userKey+name))
+	return unavailable(s.bucket.KV.Delete(ctx, userKey+name))
 }
 
 // RemoveAll deletes every user record, including malformed ones, which revokes all credentials. The
@@ -276,7 +257,7 @@ func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
 // start and about once a minute, in case it missed a change. Calls may be concurrent.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
-	w := mesh.Watcher{KV: s.kv, Keys: userKey + "*", OnSynced: changed, OnError: onError}
+	w := mesh.Watcher{KV: s.bucket.KV, Keys: userKey + "*", OnSynced: changed, OnError: onError}
 	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
 		if !initial {
 			changed()
@@ -294,15 +275,11 @@ func (s *Store) read(ctx context.Context, name string) (r *record, revision uint
 	if err := access.ValidateName(name); err != nil {
 		return nil, 0, err
 	}
-	entry, err := s.kv.Get(ctx, userKey+name)
-	if errors.Is(err, jetstream.ErrKeyNotFound) {
+	r = &record{}
+	if revision, err = s.bucket.Get(ctx, userKey+name, r); err == nil && revision == 0 {
 		return nil, 0, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
 	}
-	if err != nil {
-		return nil, 0, unavailable(err)
-	}
-	r = &record{}
-	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
+	return r, revision, err
 }
 
 func validateCredential(c protocol.Credential) error {
@@ -326,7 +303,7 @@ func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) e
 		if id == "" {
 			continue
 		}
-		_, err := s.kv.Create(ctx, ownerKey+id, []byte(name))
+		_, err := s.bucket.KV.Create(ctx, ownerKey+id, []byte(name))
 		if errors.Is(err, jetstream.ErrKeyExists) {
 			return protocol.Errorf(protocol.CodeConflict, "the key or token has been used before: generate a new one")
 		}

@@ -68,18 +68,8 @@ type Options struct {
 	Offline bool
 }
 
-// ConfigOptions controls how Start initializes the mesh's configuration.
-type ConfigOptions struct {
-	// Seed is the initial configuration. It applies only if the mesh is not configured yet.
-	Seed config.Document
-	// Change is merged into the stored configuration at every start.
-	Change config.Document
-	// By is the author recorded in the configuration history. The default is "registry".
-	By string
-	// Verify, if set, is called before Start stores a configuration that changes the brokers
-	// or routes. If it returns an error, Start fails and stores nothing.
-	Verify func(ctx context.Context, p protocol.Placement) error
-}
+// ConfigOptions controls how Start initializes the mesh's configuration. By defaults to "registry".
+type ConfigOptions = meshconfig.Startup
 
 // Service is one instance of the registry.
 type Service struct {
@@ -190,7 +180,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.upgrades = upgrade.NewCoordinator(js, format.Newest, lease.Instances)
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline, Gate: s.gate,
+		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Gate: s.gate,
 		Subscriptions: func(ctx context.Context) ([]protocol.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{

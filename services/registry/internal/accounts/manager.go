@@ -30,9 +30,9 @@ type Manager struct {
 func (m *Manager) Serve(service *mesh.Service) error {
 	return errors.Join(
 		mesh.Handle(service, protocol.OpUsers, m.list),
-		mesh.Handle(service, protocol.OpUserAdd, m.add),
-		mesh.Handle(service, protocol.OpUserRotate, m.rotate),
-		mesh.Handle(service, protocol.OpUserLimits, m.setLimits),
+		mesh.Handle(service, protocol.OpUserAdd, userHandler(m.add)),
+		mesh.Handle(service, protocol.OpUserRotate, userHandler(m.Store.Rotate)),
+		mesh.Handle(service, protocol.OpUserLimits, userHandler(m.Store.SetLimits)),
 		mesh.Handle(service, protocol.OpUserRemove, m.remove),
 	)
 }
@@ -47,37 +47,24 @@ func (m *Manager) list(ctx context.Context, _ protocol.Empty) (protocol.UserList
 	return protocol.UserList{Users: all}, err
 }
 
-func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (protocol.User, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
+// userHandler returns a handler that calls change with a timeout and replies with the user's public form.
+func userHandler[Q any](change func(context.Context, Q) (*protocol.User, error)) func(context.Context, Q) (protocol.User, error) {
+	return func(ctx context.Context, q Q) (protocol.User, error) {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		u, err := change(ctx, q)
+		if err != nil {
+			return protocol.User{}, err
+		}
+		return publicForm(u), nil
+	}
+}
+
+func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
 	if err := m.RemoveRevoked(ctx, q.Name); err != nil { // the new user must not receive their deliveries
-		return protocol.User{}, err
+		return nil, err
 	}
-	u, err := m.Store.Add(ctx, q)
-	if err != nil {
-		return protocol.User{}, err
-	}
-	return publicForm(u), nil
-}
-
-func (m *Manager) rotate(ctx context.Context, q protocol.UserRotateRequest) (protocol.User, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	u, err := m.Store.Rotate(ctx, q)
-	if err != nil {
-		return protocol.User{}, err
-	}
-	return publicForm(u), nil
-}
-
-func (m *Manager) setLimits(ctx context.Context, q protocol.UserLimitsRequest) (protocol.User, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	u, err := m.Store.SetLimits(ctx, q)
-	if err != nil {
-		return protocol.User{}, err
-	}
-	return publicForm(u), nil
+	return m.Store.Add(ctx, q)
 }
 
 func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (protocol.Empty, error) {

@@ -2,6 +2,7 @@ package executions
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -69,12 +70,7 @@ func (x *closedExecutions) update(id string, revision uint64, doc *executionDoc)
 func (x *closedExecutions) all() []*executionDoc {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	all := make([]*executionDoc, 0, len(x.docs))
-	for _, doc := range x.docs {
-		all = append(all, doc)
-	}
-	slices.SortFunc(all, func(a, b *executionDoc) int { return strings.Compare(a.Execution.Execution, b.Execution.Execution) })
-	return all
+	return slices.SortedFunc(maps.Values(x.docs), func(a, b *executionDoc) int { return strings.Compare(a.Execution.Execution, b.Execution.Execution) })
 }
 
 // Watch keeps the cache of closed executions in sync with the bucket. Each full read also purges

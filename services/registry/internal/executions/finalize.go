@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 const (
@@ -65,7 +65,7 @@ func (m *Manager) markFinalized(ctx context.Context, doc *executionDoc) error {
 	next := *doc
 	next.Finalized = true
 	err := m.put(ctx, &next)
-	if errors.Is(err, kv.ErrConflict) {
+	if errors.Is(err, kvdoc.ErrConflict) {
 		return nil // another registry finalized or reopened the execution
 	}
 	return err

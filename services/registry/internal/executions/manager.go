@@ -9,11 +9,11 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
-	"github.com/waybill-mq/waybill/services/registry/internal/paging"
 )
 
 const (
@@ -75,7 +75,7 @@ func New(o Options) *Manager {
 // List lists the closed executions, ordered by id.
 func (m *Manager) List(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
 	page := protocol.ExecutionsPage{Executions: []protocol.Execution{}}
-	limit, err := paging.Size(q.Limit)
+	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -139,7 +139,7 @@ func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (
 	return reply, nil
 }
 
-// recordClose stores an execution's closed or purged state. It returns kv.ErrConflict if the record
+// recordClose stores an execution's closed or purged state. It returns kvdoc.ErrConflict if the record
 // changed concurrently.
 func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequest) (*executionDoc, error) {
 	doc, err := m.read(ctx, q.Execution)
@@ -193,7 +193,7 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 }
 
 // reopenRecord broadcasts the reopen request q. It deletes the record first, so that a concurrent
-// RunFinalizer does not close the execution again. It returns kv.ErrConflict if the record changed.
+// RunFinalizer does not close the execution again. It returns kvdoc.ErrConflict if the record changed.
 func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protocol.CloseRequest) error {
 	id := doc.Execution.Execution
 	if err := m.bucket.Delete(ctx, executionKey+id, doc.revision); err != nil {
@@ -204,7 +204,7 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protoco
 	defer cancel()
 	if _, err := m.shards.Broadcast(ctx, q); err != nil {
 		restoreErr := m.put(context.WithoutCancel(ctx), afterFailedReopen(doc, q))
-		if errors.Is(restoreErr, kv.ErrConflict) {
+		if errors.Is(restoreErr, kvdoc.ErrConflict) {
 			return err // another registry has closed the execution again
 		}
 		return errors.Join(err, restoreErr)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -226,13 +227,13 @@ func TestRetryOnConflict_PausesAndGivesUp(t *testing.T) {
 		registrytest.NoError(t, retryOnConflict(t.Context(), "e", func() error {
 			calls++
 			if calls < 3 {
-				return kv.ErrConflict
+				return kvdoc.ErrConflict
 			}
 			return nil
 		}))
 		registrytest.Equal(t, "time for two conflicts", time.Since(start), 2*pollInterval)
 		start = time.Now()
-		err := retryOnConflict(t.Context(), "e", func() error { return kv.ErrConflict })
+		err := retryOnConflict(t.Context(), "e", func() error { return kvdoc.ErrConflict })
 		registrytest.WantError(t, err, protocol.CodeUnavailable, "quorum")
 		registrytest.Equal(t, "time until the error", time.Since(start), closeTimeout)
 	})

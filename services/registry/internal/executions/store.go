@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // executionKey is the key prefix for closed executions.
@@ -36,13 +35,13 @@ func (m *Manager) read(ctx context.Context, id string) (*executionDoc, error) {
 	return doc, nil
 }
 
-// retryOnConflict calls write again for as long as it returns kv.ErrConflict. It returns
+// retryOnConflict calls write again for as long as it returns kvdoc.ErrConflict. It returns
 // UNAVAILABLE after closeTimeout, because a cluster without a quorum also reports conflicts.
 func retryOnConflict(ctx context.Context, id string, write func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	for {
-		if err := write(); !errors.Is(err, kv.ErrConflict) {
+		if err := write(); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
 		if !mesh.Sleep(ctx, pollInterval) {
@@ -51,7 +50,7 @@ func retryOnConflict(ctx context.Context, id string, write func() error) error {
 	}
 }
 
-// put stores and caches doc, and updates doc.revision. It returns kv.ErrConflict if the record
+// put stores and caches doc, and updates doc.revision. It returns kvdoc.ErrConflict if the record
 // changed since it was read.
 func (m *Manager) put(ctx context.Context, doc *executionDoc) error {
 	id := doc.Execution.Execution

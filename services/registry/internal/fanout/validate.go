@@ -9,7 +9,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/paging"
 )
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
@@ -35,6 +34,9 @@ func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]
 	return slices.Compact(all), err
 }
 
+// maxEffectiveBatch limits the subscriptions in one request, so that it fits into a NATS message.
+const maxEffectiveBatch = 1024
+
 // EffectivePolicies requests from the router shards the effective policy of each subscription: the
 // options that actually apply on its broker. An element of the result is nil if its shard did not
 // respond.
@@ -52,7 +54,7 @@ func (c *Client) EffectivePolicies(ctx context.Context, subs []protocol.Subscrip
 	var group sync.WaitGroup
 	for shard, at := range byShard {
 		group.Go(func() {
-			for indexes := range slices.Chunk(at, paging.MaxItems) {
+			for indexes := range slices.Chunk(at, maxEffectiveBatch) {
 				c.queryEffective(ctx, shardmap.Name("router", shard), subs, indexes, all)
 			}
 		})

@@ -31,15 +31,13 @@ const subjectPrefix = "$KV." + BucketName + "."
 // can reappear. Purges are persisted, so Put purges old revisions before the limit is reached.
 const MaxRevisions = layout.RegistryHistory
 
-// ErrConflict reports that another registry or request changed a record first.
-var ErrConflict = errors.New("the record was modified concurrently")
-
 // Bucket is the registry's KV bucket. It is safe for concurrent use. Its methods return UNAVAILABLE
 // if JetStream does not respond.
 type Bucket struct {
+	kvdoc.Bucket
+
 	js     jetstream.JetStream
-	kv     jetstream.KeyValue
-	stream jetstream.Stream // backs kv
+	stream jetstream.Stream // backs KV
 }
 
 // Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
@@ -52,51 +50,16 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Bucke
 	if err != nil {
 		return nil, fmt.Errorf("failed to open bucket %s: %w", BucketName, err)
 	}
-	return &Bucket{js: js, kv: kv, stream: stream}, nil
-}
-
-// Get decodes a key's newest revision into r and returns the revision. If the key does not exist,
-// it returns 0 and leaves r unchanged.
-func (b *Bucket) Get(ctx context.Context, key string, r kvdoc.Record) (uint64, error) {
-	entry, err := b.kv.Get(ctx, key)
-	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return 0, nil
-	}
-	if err != nil {
-		return 0, unavailable(err)
-	}
-	return entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
+	return &Bucket{Bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, js: js, stream: stream}, nil
 }
 
 // Put stores r like Append and then purges the key's earlier revisions.
 func (b *Bucket) Put(ctx context.Context, key string, r kvdoc.Record, expected uint64) (uint64, error) {
-	data, err := kvdoc.Marshal(r)
-	if err != nil {
-		return 0, err
-	}
-	revision, err := b.Append(ctx, key, data, expected)
+	revision, err := b.Bucket.Put(ctx, key, r, expected)
 	if err == nil && expected > 0 {
 		_ = b.PurgeThrough(ctx, key, revision-1) // if this fails, the next Put purges these revisions
 	}
 	return revision, err
-}
-
-// Append stores an encoded record and returns its revision. It keeps the earlier revisions as the
-// key's history. It returns ErrConflict unless the key is at the expected revision, which is 0 for
-// a new key, and LIMIT_EXCEEDED if data does not fit into a NATS message.
-func (b *Bucket) Append(ctx context.Context, key string, data []byte, expected uint64) (revision uint64, err error) {
-	if expected == 0 {
-		revision, err = b.kv.Create(ctx, key, data)
-	} else {
-		revision, err = b.kv.Update(ctx, key, data, expected)
-	}
-	switch {
-	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
-		return 0, ErrConflict
-	case errors.Is(err, nats.ErrMaxPayload):
-		return 0, protocol.Errorf(protocol.CodeLimitExceeded, "a record of %d bytes exceeds the NATS max_payload", len(data))
-	}
-	return revision, unavailable(err)
 }
 
 // Keys returns the keys that match a subject pattern, in no particular order. It can include keys that
@@ -122,21 +85,21 @@ func (b *Bucket) Keys(ctx context.Context, pattern string) ([]string, error) {
 
 // History returns a key's retained revisions, oldest first, without delete markers.
 func (b *Bucket) History(ctx context.Context, key string) ([]jetstream.KeyValueEntry, error) {
-	entries, err := b.kv.History(ctx, key)
+	entries, err := b.KV.History(ctx, key)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, nil
 	}
 	return slices.DeleteFunc(entries, func(e jetstream.KeyValueEntry) bool { return e.Operation() != jetstream.KeyValuePut }), unavailable(err)
 }
 
-// Delete deletes a key, or returns ErrConflict unless it is at the expected revision. The delete
+// Delete deletes a key, or returns kvdoc.ErrConflict unless it is at the expected revision. The delete
 // marker is purged at once, so a watcher can miss it. A record that is stored after the marker is kept.
 func (b *Bucket) Delete(ctx context.Context, key string, expected uint64) error {
 	// KeyValue.Delete does not return the marker's revision, which limits the purge.
 	marker := &nats.Msg{Subject: subjectPrefix + key, Header: nats.Header{"KV-Operation": {"DEL"}}}
 	ack, err := b.js.PublishMsg(ctx, marker, jetstream.WithExpectLastSequencePerSubject(expected))
 	if isWrongRevision(err) {
-		return ErrConflict
+		return kvdoc.ErrConflict
 	}
 	if err != nil {
 		return unavailable(err)
@@ -164,7 +127,7 @@ func (b *Bucket) PurgeThrough(ctx context.Context, key string, last uint64) erro
 
 // Watch runs w on the bucket until ctx ends.
 func (b *Bucket) Watch(ctx context.Context, w mesh.Watcher) {
-	w.KV = b.kv
+	w.KV = b.KV
 	w.Run(ctx)
 }
 

@@ -45,7 +45,7 @@ func TestPut_RequiresExpectedRevision(t *testing.T) {
 	first := put(t, b, "k", "one", 0)
 	second := put(t, b, "k", "two", first)
 	for _, stale := range []uint64{0, first} {
-		if _, err := b.Put(t.Context(), "k", &record{Text: "stale"}, stale); !errors.Is(err, kv.ErrConflict) {
+		if _, err := b.Put(t.Context(), "k", &record{Text: "stale"}, stale); !errors.Is(err, kvdoc.ErrConflict) {
 			t.Errorf("Put at revision %d: got %v, want ErrConflict", stale, err)
 		}
 	}
@@ -60,12 +60,12 @@ func TestDelete_RequiresExpectedRevision(t *testing.T) {
 	b := registrytest.New(t).Bucket
 	first := put(t, b, "k", "one", 0)
 	second := put(t, b, "k", "two", first)
-	if err := b.Delete(t.Context(), "k", first); !errors.Is(err, kv.ErrConflict) {
+	if err := b.Delete(t.Context(), "k", first); !errors.Is(err, kvdoc.ErrConflict) {
 		t.Errorf("Delete at a stale revision: got %v, want ErrConflict", err)
 	}
 	registrytest.Equal(t, "retained revisions", history(t, b, "k"), []uint64{second})
 	registrytest.NoError(t, b.Delete(t.Context(), "k", second))
-	if err := b.Delete(t.Context(), "k", second); !errors.Is(err, kv.ErrConflict) {
+	if err := b.Delete(t.Context(), "k", second); !errors.Is(err, kvdoc.ErrConflict) {
 		t.Errorf("Delete of a missing key: got %v, want ErrConflict", err)
 	}
 }

@@ -88,8 +88,7 @@ func (m *Manager) checkRetired(ctx context.Context, before, after *State, abando
 		}
 	}
 	for _, b := range before.brokers {
-		kept := slices.ContainsFunc(after.brokers, func(a protocol.PlacedBroker) bool { return a.ID == b.ID })
-		if kept || slices.Contains(abandon, b.Name) {
+		if after.brokerByID(b.ID) != nil || slices.Contains(abandon, b.Name) {
 			continue
 		}
 		if b.State != protocol.BrokerDraining {

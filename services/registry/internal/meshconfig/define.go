@@ -125,13 +125,6 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	return config.ParseDocument(encoded)
 }
 
-func orEmpty(object json.RawMessage) json.RawMessage {
-	if len(object) == 0 {
-		return json.RawMessage("{}")
-	}
-	return object
-}
-
 // withDefinition returns set with the queue's definition replaced, or removed if definition is nil.
 func withDefinition(set config.Document, queue string, definition config.Document) config.Document {
 	if all, _ := set["queue_configs"].(map[string]any); all[queue] != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // CheckJob returns NOT_FOUND if a named queue is not defined, and INVALID_ARGS if it would refuse a job with
@@ -36,7 +36,7 @@ func (m *Manager) CheckJob(ctx context.Context, queue string, data []byte) error
 // ListDefinitions lists the named queues, ordered by name.
 func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
 	page := protocol.DefinitionsPage{Queues: []protocol.DefinedQueue{}}
-	limit, err := paging.Size(q.Limit)
+	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -53,7 +53,7 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	} else {
 		names := slices.Sorted(maps.Keys(queues))
 		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
-		to := min(from+min(limit, paging.MaxItems), len(names))
+		to := min(from+min(limit, kv.MaxPageItems), len(names))
 		for _, name := range names[from:to] {
 			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Options: queues[name].QueueOptions})
 		}

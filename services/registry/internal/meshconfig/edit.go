@@ -1,6 +1,7 @@
 package meshconfig
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -10,8 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // configEdit is a request to change the configuration.
@@ -53,7 +54,7 @@ func (m *Manager) editConfig(ctx context.Context, e configEdit) (editResult, err
 			first = edit.before
 		}
 		if edit.after != edit.before {
-			if err := m.putConfig(ctx, edit.after.doc); errors.Is(err, kv.ErrConflict) {
+			if err := m.putConfig(ctx, edit.after.doc); errors.Is(err, kvdoc.ErrConflict) {
 				continue
 			} else if err != nil {
 				return edit, err
@@ -90,11 +91,7 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 		}
 	}
 	edit.differences = config.Diff(doc.set, set)
-	by := e.by
-	if by == "" {
-		by = "unknown"
-	}
-	edit.after = newState(&configDoc{Header: doc.Header, By: by, At: time.Now().UTC(), Restores: e.restores, Seeded: true, set: set, revision: doc.revision})
+	edit.after = newState(&configDoc{Header: doc.Header, By: cmp.Or(e.by, "unknown"), At: time.Now().UTC(), Restores: e.restores, Seeded: true, set: set, revision: doc.revision})
 	edit.after.updatePlacement(edit.before, append(edit.before.idsOf(e.abandon), e.retire...))
 	if len(edit.differences) == 0 && !changesPlacement(edit.before, edit.after) {
 		edit.after = edit.before

@@ -107,7 +107,7 @@ func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(
 	}
 	if q.Restore == 0 {
 		change, err := config.ParseDocument(q.Change)
-		return mergePatch(change, q.Replace), err
+		return func(now *State) (config.Document, error) { return now.doc.set.Edit(change, q.Replace) }, err
 	}
 	if len(q.Change) > 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "change and restore are mutually exclusive: set at most one")
@@ -117,10 +117,4 @@ func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(
 		return nil, err
 	}
 	return func(*State) (config.Document, error) { return doc.set, nil }, nil
-}
-
-// mergePatch returns a function that applies change as a JSON merge patch to the current document,
-// or to an empty one if replace is true.
-func mergePatch(change config.Document, replace bool) func(*State) (config.Document, error) {
-	return func(now *State) (config.Document, error) { return now.doc.set.Edit(change, replace) }
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/jswait"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // Startup holds the configuration that Init applies.
@@ -27,7 +27,7 @@ func (m *Manager) Init(ctx context.Context) error {
 	// Startup.Verify may need longer than one attempt of Ensure, so the attempts use ctx.
 	_, err := jswait.Ensure(ctx, m.log, func(context.Context) (none struct{}, err error) {
 		for {
-			if err := m.applyStartupConfig(ctx); !errors.Is(err, kv.ErrConflict) {
+			if err := m.applyStartupConfig(ctx); !errors.Is(err, kvdoc.ErrConflict) {
 				return none, err
 			}
 		}
@@ -36,7 +36,7 @@ func (m *Manager) Init(ctx context.Context) error {
 }
 
 // applyStartupConfig merges the startup options into the stored configuration and stores any
-// change. It returns kv.ErrConflict if another registry stored a revision first.
+// change. It returns kvdoc.ErrConflict if another registry stored a revision first.
 func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	doc, err := m.readNewest(ctx)
 	if err != nil {

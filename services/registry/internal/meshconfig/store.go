@@ -85,7 +85,7 @@ func (m *Manager) readHistory(ctx context.Context) ([]*configDoc, error) {
 	return docs, nil
 }
 
-// putConfig stores doc and updates doc.revision. It returns kv.ErrConflict if a newer revision
+// putConfig stores doc and updates doc.revision. It returns kvdoc.ErrConflict if a newer revision
 // exists. The bucket retains earlier revisions as the history.
 func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
 	var fields map[string]json.RawMessage

@@ -12,10 +12,10 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 const (
@@ -147,7 +147,7 @@ func (r *Runner) runLoop(ctx context.Context, l *loop, stop <-chan struct{}) {
 			if r.retire(l) {
 				return
 			}
-		case errors.Is(err, kv.ErrConflict): // another registry was faster
+		case errors.Is(err, kvdoc.ErrConflict): // another registry was faster
 			wait = minBackoff
 		case err != nil && ctx.Err() == nil:
 			r.log.Warn("failed to run a schedule; retrying", "schedule", l.name, "error", err)
@@ -223,7 +223,7 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 }
 
 // claim reserves a tick for claimDuration and skips the ticks from first up to it. It returns
-// kv.ErrConflict if the record has changed.
+// kvdoc.ErrConflict if the record has changed.
 func (r *Runner) claim(ctx context.Context, rec *record, first, tick time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -261,7 +261,7 @@ func (r *Runner) recordSuccess(ctx context.Context, name string, tick time.Time,
 }
 
 // recordFailure schedules a retry, or drops a tick that the mesh has refused for good. It returns
-// kv.ErrConflict if the record has changed since the claim.
+// kvdoc.ErrConflict if the record has changed since the claim.
 func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time, cause error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // fakeBucket is a Bucket in memory.
@@ -51,7 +50,7 @@ func (b *fakeBucket) Put(ctx context.Context, key string, r kvdoc.Record, expect
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.entries[key].revision != expected {
-		return 0, kv.ErrConflict
+		return 0, kvdoc.ErrConflict
 	}
 	data, err := kvdoc.Marshal(r)
 	b.last++

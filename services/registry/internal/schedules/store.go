@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 const (
@@ -86,7 +85,7 @@ func load(ctx context.Context, b Bucket, name string) (*record, error) {
 	return r, err
 }
 
-// save stores r. It returns kv.ErrConflict if the stored record has changed since r was read or saved.
+// save stores r. It returns kvdoc.ErrConflict if the stored record has changed since r was read or saved.
 func save(ctx context.Context, b Bucket, r *record) error {
 	revision, err := b.Put(ctx, keyPrefix+r.Name, r, r.revision)
 	if err == nil {
@@ -106,7 +105,7 @@ func update(ctx context.Context, b Bucket, name string, change func(*record) (bo
 		if changed, err := change(r); err != nil || !changed {
 			return r, err
 		}
-		if err := save(ctx, b, r); !errors.Is(err, kv.ErrConflict) {
+		if err := save(ctx, b, r); !errors.Is(err, kvdoc.ErrConflict) {
 			return r, err
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // Define sets options of a route or of an observer's queue, given by its full name. It returns once they are stored and
@@ -19,13 +19,13 @@ func (d *Directory) Define(ctx context.Context, queue string, patch protocol.Opt
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	reply, err := d.tryDefine(ctx, queue, patch)
-	for errors.Is(err, kv.ErrConflict) {
+	for errors.Is(err, kvdoc.ErrConflict) {
 		reply, err = d.tryDefine(ctx, queue, patch)
 	}
 	return reply, err
 }
 
-// tryDefine is like Define, but returns kv.ErrConflict if another request has changed the queue's record first.
+// tryDefine is like Define, but returns kvdoc.ErrConflict if another request has changed the queue's record first.
 func (d *Directory) tryDefine(ctx context.Context, queue string, patch protocol.OptionPatch) (reply protocol.DefineReply, err error) {
 	doc, revision, err := d.store.policy(ctx, queue)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // SuspendExecution deactivates all subscriptions of a deleted execution and deletes its queue
@@ -69,7 +69,7 @@ func (d *Directory) updateWorkers(ctx context.Context, change func(doc *workerDo
 				d.announce(&next)
 				break
 			}
-			if !errors.Is(err, kv.ErrConflict) {
+			if !errors.Is(err, kvdoc.ErrConflict) {
 				return err
 			}
 			if doc, err = d.store.worker(ctx, doc.ID); err != nil {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // ListWorkers lists the workers, ordered by id. A page may be shorter than the limit; More reports
@@ -18,7 +18,7 @@ import (
 func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) (protocol.WorkersPage, error) {
 	settings := d.config.Settings()
 	page := protocol.WorkersPage{Workers: []protocol.Worker{}, Settings: &settings}
-	limit, err := paging.Size(q.Limit)
+	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -31,7 +31,7 @@ func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) 
 	weight := 0
 	for _, doc := range all[from:] {
 		weight += len(doc.Subscriptions) + len(doc.Functions)
-		if len(page.Workers) == limit || (weight > paging.MaxItems && len(page.Workers) > 0) {
+		if len(page.Workers) == limit || (weight > kv.MaxPageItems && len(page.Workers) > 0) {
 			page.More = true
 			break
 		}
@@ -43,7 +43,7 @@ func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) 
 // ListSubscriptions lists the subscriptions, ordered by queue and id.
 func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
 	page := protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{}}
-	limit, err := paging.Size(q.Limit)
+	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -65,7 +65,7 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.Subscripti
 		return page, err
 	}
 	from := min(q.Offset, len(all))
-	to := min(from+min(limit, paging.MaxItems), len(all))
+	to := min(from+min(limit, kv.MaxPageItems), len(all))
 	page.Subscriptions = append(page.Subscriptions, all[from:to]...)
 	page.More = to < len(all)
 	if !q.Effective {

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // HandleKeepalive handles a worker's keepalive. If the worker is not cached or reports a newer revision,
@@ -129,7 +129,7 @@ func (d *Directory) expireOne(ctx context.Context, doc *workerDoc) {
 	switch _, err := d.removeWorker(ctx, doc, 0); {
 	case err == nil:
 		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", d.presence.timeout)
-	case errors.Is(err, kv.ErrConflict):
+	case errors.Is(err, kvdoc.ErrConflict):
 	default:
 		d.presence.restart(time.Now()) // the same outage may have cut this registry off from the workers
 		d.log.Warn("failed to remove expired worker; retrying", "worker", doc.ID, "error", err)

@@ -68,7 +68,7 @@ func (c *observerClaims) claim(ctx context.Context, u *protocol.User, before, w 
 			return nil // replicas that start together do not contend for the record
 		}
 		doc.Queues = updated
-		if _, err := c.bucket.Put(ctx, claimsKey+u.Name, &doc, revision); !errors.Is(err, kv.ErrConflict) {
+		if _, err := c.bucket.Put(ctx, claimsKey+u.Name, &doc, revision); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
 	}

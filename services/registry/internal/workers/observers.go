@@ -8,14 +8,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // ListObservers lists observers (durable topic subscribers) and consumer groups with their message
 // counts, their current subscriptions (members) and the worker that owns each observer id.
 func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
 	page := protocol.ObserversPage{Observers: []protocol.ObserverInfo{}}
-	limit, err := paging.Size(q.Limit)
+	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -47,7 +47,7 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 		if !ok || q.Orphans && len(info.Members) > 0 {
 			continue
 		}
-		if weight += 1 + len(info.Members); weight > paging.MaxItems && len(page.Observers) > 0 {
+		if weight += 1 + len(info.Members); weight > kv.MaxPageItems && len(page.Observers) > 0 {
 			page.Next = page.Observers[len(page.Observers)-1].Queue
 			break
 		}

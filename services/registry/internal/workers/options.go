@@ -5,11 +5,10 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -35,35 +34,16 @@ type optionMerger struct {
 // Subscriptions with an ordering conflict are removed from the worker and returned.
 func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protocol.RefusedSubscription, error) {
 	conflicts := m.ownConflicts(changed)
-	var mu sync.Mutex
-	err := forEachSubscription(ctx, m.worker.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
-		mu.Lock()
-		isRefused := conflicts[sub.Ref] != nil
-		mu.Unlock()
-		if isRefused || !sub.Since.Equal(changed) {
-			return nil
-		}
-		err := m.merge(ctx, sub)
-		for errors.Is(err, kv.ErrConflict) {
-			err = m.merge(ctx, sub)
-		}
-		if protocol.CodeOf(err) != protocol.CodeConflict {
+	return refuseConflicts(ctx, m.worker, protocol.CodeConflict, func(ctx context.Context, sub *protocol.Subscription) error {
+		if err := conflicts[sub.Ref]; err != nil || !sub.Since.Equal(changed) {
 			return err
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		conflicts[sub.Ref] = err
-		return nil
-	})
-	var refused []protocol.RefusedSubscription
-	m.worker.Subscriptions = slices.DeleteFunc(m.worker.Subscriptions, func(sub protocol.Subscription) bool {
-		conflict := conflicts[sub.Ref]
-		if conflict != nil {
-			refused = append(refused, protocol.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
+		err := m.merge(ctx, sub)
+		for errors.Is(err, kvdoc.ErrConflict) {
+			err = m.merge(ctx, sub)
 		}
-		return conflict != nil
+		return err
 	})
-	return refused, err
 }
 
 // ownConflicts returns, by ref, the conflicts among the worker's own subscriptions. Unchanged subscriptions
@@ -85,7 +65,7 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 	return conflicts
 }
 
-// merge stores the options that sub sets and copies the result to sub.Stored. It returns kv.ErrConflict if
+// merge stores the options that sub sets and copies the result to sub.Stored. It returns kvdoc.ErrConflict if
 // another registration changed the queue's record first.
 func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
 	if sub.Kind == protocol.KindListen { // a non-durable subscriber's queue is private, so its options are not stored

@@ -10,9 +10,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -56,7 +56,7 @@ func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (p
 		if err == nil {
 			return d.activate(ctx, doc, next, refused)
 		}
-		if !errors.Is(err, kv.ErrConflict) {
+		if !errors.Is(err, kvdoc.ErrConflict) {
 			return protocol.RegisterReply{}, err
 		}
 		if doc, err = d.store.worker(ctx, h.WorkerID); err != nil {
@@ -163,7 +163,7 @@ func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest
 		}
 		end, err := d.removeWorker(ctx, doc, b.Revision)
 		switch {
-		case errors.Is(err, kv.ErrConflict):
+		case errors.Is(err, kvdoc.ErrConflict):
 			continue
 		case err != nil:
 			return protocol.Empty{}, err
@@ -186,7 +186,7 @@ func (d *Directory) confirmRemoval(ctx context.Context, doc, end *workerDoc) {
 
 // removeWorker marks a worker's record as removed and then purges it. Storing the marked record
 // first gives the removal a KV revision, which orders it among the worker's other changes. If the
-// worker deregistered, left is its last registration revision. It returns kv.ErrConflict if doc is
+// worker deregistered, left is its last registration revision. It returns kvdoc.ErrConflict if doc is
 // stale.
 func (d *Directory) removeWorker(ctx context.Context, doc *workerDoc, left uint64) (*workerDoc, error) {
 	end := &workerDoc{Header: doc.Header, Worker: doc.Worker, LastRegistration: left}

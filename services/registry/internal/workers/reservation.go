@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
@@ -59,30 +58,38 @@ type observerIDs struct {
 	presence *presence
 	config   *meshconfig.Manager
 	log      *slog.Logger
-	// evict removes a crashed worker that still owns an id. It returns kv.ErrConflict if doc is stale.
+	// evict removes a crashed worker that still owns an id. It returns kvdoc.ErrConflict if doc is stale.
 	evict func(ctx context.Context, doc *workerDoc) error
 }
 
 // reserveIDs reserves the observer ids of w that its previous record, before, does not already
 // have. Subscriptions whose id belongs to another worker are removed from w and returned.
-func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) (refused []protocol.RefusedSubscription, err error) {
-	conflicts := make(map[string]error)
-	var mu sync.Mutex
-	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) ([]protocol.RefusedSubscription, error) {
+	return refuseConflicts(ctx, w, protocol.CodeObserverIDConflict, func(ctx context.Context, sub *protocol.Subscription) error {
 		if !spec.IsExclusive(sub) || before != nil && observes(before, sub.Queue) {
 			return nil
 		}
-		err := o.reserveID(ctx, w, sub)
-		if protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
+		return o.reserveID(ctx, w, sub)
+	})
+}
+
+// refuseConflicts calls do concurrently for w's subscriptions. It removes and returns those for which do
+// fails with the given code. Any other error cancels the remaining calls and is returned.
+func refuseConflicts(ctx context.Context, w *protocol.Worker, code protocol.Code, do func(context.Context, *protocol.Subscription) error) (refused []protocol.RefusedSubscription, err error) {
+	conflicts := make(map[string]error)
+	var mu sync.Mutex
+	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+		err := do(ctx, sub)
+		if protocol.CodeOf(err) != code {
 			return err
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		conflicts[sub.ID] = err
+		conflicts[sub.Ref] = err
 		return nil
 	})
 	w.Subscriptions = slices.DeleteFunc(w.Subscriptions, func(sub protocol.Subscription) bool {
-		conflict := conflicts[sub.ID]
+		conflict := conflicts[sub.Ref]
 		if conflict != nil {
 			refused = append(refused, protocol.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
 		}
@@ -124,7 +131,7 @@ func (o *observerIDs) reserveID(ctx context.Context, w *protocol.Worker, sub *pr
 		}
 		doc.Topic, doc.ObserverID, doc.Worker, doc.WorkerName, doc.Namespace = sub.Topic, sub.ObserverID, w.ID, w.Name, spec.Namespace(w)
 		doc.Since, doc.DisconnectedAt, doc.Released = time.Now().UTC(), time.Time{}, false
-		if err := o.store.putReservation(ctx, sub.Queue, &doc, revision); !errors.Is(err, kv.ErrConflict) {
+		if err := o.store.putReservation(ctx, sub.Queue, &doc, revision); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
 	}
@@ -152,7 +159,7 @@ func (o *observerIDs) isIDAvailable(ctx context.Context, w *protocol.Worker, sub
 	case !doc.belongsTo(w) || o.isConnected(ctx, holder.ID):
 		return false, o.idConflictError(sub, doc)
 	}
-	if err := o.evict(ctx, holder); err != nil && !errors.Is(err, kv.ErrConflict) {
+	if err := o.evict(ctx, holder); err != nil && !errors.Is(err, kvdoc.ErrConflict) {
 		return false, err
 	}
 	o.log.Info("replaced unresponsive worker with a new worker of the same name", "worker", holder.ID, "name", holder.Name, "replacement", w.ID)
@@ -237,7 +244,7 @@ func (o *observerIDs) releaseID(ctx context.Context, worker, queue string, relea
 			return err
 		}
 		doc.Worker, doc.DisconnectedAt, doc.Released = "", time.Now().UTC(), released
-		if err := o.store.putReservation(ctx, queue, &doc, revision); !errors.Is(err, kv.ErrConflict) {
+		if err := o.store.putReservation(ctx, queue, &doc, revision); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // RemoveRevoked deregisters the workers that a former user of the given name registered. Workers of
@@ -91,7 +91,7 @@ func (d *Directory) revoke(ctx context.Context, doc *workerDoc) error {
 			d.log.Info("deregistered a worker of a removed user", "worker", doc.ID, "name", doc.Name)
 			d.confirmRemoval(ctx, doc, end)
 		}
-		if !errors.Is(err, kv.ErrConflict) {
+		if !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
 		stale := doc

@@ -88,7 +88,7 @@ func encodeQueue(queue string) string { return base64.RawURLEncoding.EncodeToStr
 func idOf(key string) string { return strings.TrimPrefix(key, workerKey) }
 
 // store reads and writes worker records, queue options, and the reservations that assign the id of
-// an observer (a durable topic subscriber) to one worker. Writes return kv.ErrConflict if the
+// an observer (a durable topic subscriber) to one worker. Writes return kvdoc.ErrConflict if the
 // record changed since it was read.
 type store struct{ bucket *kv.Bucket }
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // watch keeps the worker cache in sync with the bucket, which other registries also write. It
@@ -71,7 +71,7 @@ func (d *Directory) removeStaleRegistration(ctx context.Context, doc *workerDoc)
 	if late == nil || !d.cache.isDeregistered(late.ID, late.Revision) {
 		return
 	}
-	if _, err := d.removeWorker(ctx, late, doc.LastRegistration); err != nil && !errors.Is(err, kv.ErrConflict) {
+	if _, err := d.removeWorker(ctx, late, doc.LastRegistration); err != nil && !errors.Is(err, kvdoc.ErrConflict) {
 		d.log.Warn("failed to remove deregistered worker; it will expire after the keepalive timeout", "worker", late.ID, "error", err)
 	}
 }

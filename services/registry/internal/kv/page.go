@@ -1,5 +1,4 @@
-// Package paging defines the page size limits of the registry's listings.
-package paging
+package kv
 
 import (
 	"cmp"
@@ -10,13 +9,13 @@ import (
 const (
 	defaultPage = 1000
 	maxPage     = 10000
-	// MaxItems limits the subscriptions and functions in a page, so that it fits into one NATS message.
-	MaxItems = 1024
+	// MaxPageItems limits the subscriptions and functions in a page, so that it fits into one NATS message.
+	MaxPageItems = 1024
 )
 
-// Size returns the page size for a requested limit, where 0 selects the default. It returns
+// PageSize returns the page size for a requested limit, where 0 selects the default. It returns
 // INVALID_ARGS if the limit is out of range.
-func Size(limit int) (int, error) {
+func PageSize(limit int) (int, error) {
 	if limit < 0 || limit > maxPage {
 		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be from 1 to %d, or omitted for %d", limit, maxPage, defaultPage)
 	}
