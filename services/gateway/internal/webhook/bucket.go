@@ -41,7 +41,7 @@ type signingKey struct {
 }
 
 // bucket provides access to the webhook bucket.
-type bucket struct{ kv jetstream.KeyValue }
+type bucket struct{ kvdoc.Bucket }
 
 // openBucket opens the webhook bucket, which stores webhooks by name.
 func openBucket(ctx context.Context, nc *nats.Conn, log *slog.Logger) (bucket, error) {
@@ -50,12 +50,12 @@ func openBucket(ctx context.Context, nc *nats.Conn, log *slog.Logger) (bucket, e
 		return bucket{}, err
 	}
 	kv, err := layout.OpenBucket(ctx, js, layout.WebhooksBucket, log)
-	return bucket{kv}, err
+	return bucket{kvdoc.Bucket{KV: kv, Unavailable: bucketError}}, err
 }
 
 // read returns a webhook, or NOT_FOUND if it does not exist.
 func (b bucket) read(ctx context.Context, name string) (*record, error) {
-	entry, err := b.kv.Get(ctx, name)
+	entry, err := b.KV.Get(ctx, name)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Errorf(protocol.CodeNotFound, "webhook %s not found (see `waybill webhook ls`)", name)
 	}
@@ -71,27 +71,22 @@ func decodeRecord(entry jetstream.KeyValueEntry) (*record, error) {
 		return nil, err
 	}
 	d.Revision = entry.Revision()
+	if d.Topic != "" && d.Type == protocol.TypeFIFO && d.GroupField == "" {
+		// checkWebhook stores the default, so only a record of version 0.1.0 lacks Serial. It means the publishers' groups.
+		d.Serial.IsSet = true
+	}
 	return d, nil
 }
 
 // write stores a webhook and updates d.Revision. It returns CONFLICT unless the stored revision
 // equals d.Revision, which is 0 for a new webhook.
 func (b bucket) write(ctx context.Context, d *record) error {
-	data, err := kvdoc.Marshal(d)
-	if err != nil {
-		return err
-	}
-	var revision uint64
-	if d.Revision == 0 {
-		revision, err = b.kv.Create(ctx, d.Name, data)
-	} else {
-		revision, err = b.kv.Update(ctx, d.Name, data, d.Revision)
-	}
+	revision, err := b.Put(ctx, d.Name, d, d.Revision)
 	switch {
-	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
+	case errors.Is(err, kvdoc.ErrConflict):
 		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it, and replace it if necessary", d.Name)
 	case err != nil:
-		return bucketError(err)
+		return err
 	}
 	d.Revision = revision
 	return nil
@@ -99,7 +94,7 @@ func (b bucket) write(ctx context.Context, d *record) error {
 
 // remove deletes a webhook. It returns CONFLICT unless the stored revision equals d.Revision.
 func (b bucket) remove(ctx context.Context, d *record) error {
-	err := b.kv.Purge(ctx, d.Name, jetstream.LastRevision(d.Revision))
+	err := b.KV.Purge(ctx, d.Name, jetstream.LastRevision(d.Revision))
 	if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
 		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it and remove it again", d.Name)
 	}
@@ -108,31 +103,12 @@ func (b bucket) remove(ctx context.Context, d *record) error {
 
 // all returns the webhooks ordered by name.
 func (b bucket) all(ctx context.Context) ([]*record, error) {
-	w, err := b.kv.WatchAll(ctx, jetstream.IgnoreDeletes())
-	if err != nil {
-		return nil, bucketError(err)
+	all, err := kvdoc.List(ctx, b.Bucket, jetstream.AllKeys, decodeRecord)
+	if err != nil && ctx.Err() != nil {
+		return nil, protocol.Errorf(protocol.CodeTimeout, "timed out reading the webhook bucket")
 	}
-	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
-	var all []*record
-	for {
-		select {
-		case <-ctx.Done():
-			return nil, protocol.Errorf(protocol.CodeTimeout, "timed out reading the webhook bucket")
-		case entry, open := <-w.Updates():
-			if !open {
-				return nil, protocol.Errorf(protocol.CodeUnavailable, "reading the webhook bucket was interrupted: try again")
-			}
-			if entry == nil {
-				slices.SortFunc(all, func(a, b *record) int { return strings.Compare(a.Name, b.Name) })
-				return all, nil
-			}
-			d, err := decodeRecord(entry)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, d)
-		}
-	}
+	slices.SortFunc(all, func(a, b *record) int { return strings.Compare(a.Name, b.Name) })
+	return all, err
 }
 
 // bucketError converts a bucket error to UNAVAILABLE. It returns nil if err is nil.

@@ -68,7 +68,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	var missing map[string]*subscription
 	warned := false
 	f := mesh.Watcher{
-		KV: d.bucket.kv, Keys: jetstream.AllKeys,
+		KV: d.bucket.KV, Keys: jetstream.AllKeys,
 		OnStart: func() { missing = maps.Clone(d.running) },
 		OnEntry: func(ctx context.Context, entry jetstream.KeyValueEntry, _ bool) {
 			delete(missing, entry.Key())
@@ -192,7 +192,6 @@ func defaultGroup(name string) string { return "webhook:" + name }
 func workOptions(rec *record) []client.WorkOption {
 	o := rec.QueueOptions
 	o.TimeoutMs = cmp.Or(o.TimeoutMs, protocol.DefaultWebhookTimeoutMs)
-	o.Serial.IsSet = o.Type == protocol.TypeFIFO // checkWebhook has applied the default
 	opts := []client.WorkOption{client.Name("webhook:" + rec.Name), client.Options(o)}
 	if rec.Concurrency > 0 {
 		opts = append(opts, client.Concurrency(rec.Concurrency))

@@ -19,10 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
-const (
-	maxURL       = 2048              // bytes
-	maxBackoffMs = 30 * 24 * 3600000 // 30 days
-)
+const maxURL = 2048 // bytes
 
 // Options configures a Store.
 type Options struct {
@@ -98,17 +95,15 @@ func (s *Store) checkTarget(ctx context.Context, target string) error {
 	return s.targets.Check(ctx, u.Hostname())
 }
 
-// checkOrdering returns CONFLICT if the webhook's type (FIFO or concurrent) conflicts with that of
+// checkOrdering returns CONFLICT if the webhook's ordering options conflict with those of
 // another subscriber of its queue. The registry enforces the same rule, but gateways subscribe in
 // the background, so they could only log the registry's error instead of returning it to the
 // caller.
 func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
-	if q.Type == "" || q.ObserverID != "" {
+	own := protocol.Subscription{QueueOptions: protocol.NormalizeOptions(q.QueueOptions, kindOf(&q.WebhookSpec))}
+	requested := own.Ordering()
+	if requested == (protocol.QueueOptions{}) || q.ObserverID != "" {
 		return nil
-	}
-	requested := protocol.QueueOptions{Type: protocol.TypeConcurrent}
-	if q.Type == protocol.TypeFIFO {
-		requested.Type = protocol.TypeFIFO
 	}
 	ownName, group := "webhook:"+q.Name, cmp.Or(q.Group, defaultGroup(q.Name))
 	if q.Topic == "" {
@@ -118,8 +113,8 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	for i := range others {
 		sub := &others[i]
 		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && protocol.OptionsConflict(requested, sub.Ordering()) {
-			return protocol.Errorf(protocol.CodeConflict, "type %s conflicts with the ordering that worker %q set on %s: omit the type, or stop that worker first",
-				q.Type, sub.WorkerName, sub.Queue)
+			return protocol.Errorf(protocol.CodeConflict, "(%s) conflicts with the ordering that worker %q set on %s: omit the conflicting option, or stop that worker first",
+				requested.Describe(), sub.WorkerName, sub.Queue)
 		}
 	}
 	return err
@@ -228,12 +223,17 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 	if w.TimeoutMs > protocol.DefaultTimeoutMs {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid timeout_ms %d: must be from 1 to %d for a webhook", w.TimeoutMs, protocol.DefaultTimeoutMs)
 	}
-	kind := protocol.KindWork
-	if w.Topic != "" {
-		kind = protocol.KindObserve
-	}
+	kind := kindOf(w)
 	w.Serial = cmp.Or(w.Serial, protocol.NormalizeOptions(w.QueueOptions, kind).Serial)
 	return w.Validate(kind)
+}
+
+// kindOf returns the kind of a webhook's subscription.
+func kindOf(w *protocol.WebhookSpec) protocol.Kind {
+	if w.Topic != "" {
+		return protocol.KindObserve
+	}
+	return protocol.KindWork
 }
 
 // checkURL rejects URLs that cannot receive a POST or that would expose credentials in listings.

@@ -165,3 +165,41 @@ func TestStore_RefusesConflictingOrdering(t *testing.T) {
 	q.Group = "own"
 	mustSet(t, s, q)
 }
+
+func TestStore_ComparesAllOrderingOptions(t *testing.T) {
+	s, nc := openStore(t)
+	serial := protocol.QueueOptions{Type: protocol.TypeFIFO, Serial: protocol.Some(true), MaxPriority: 3}
+	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
+		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: serial}},
+	}})
+	q := definition("w")
+	q.Group = "shared"
+	for _, q.QueueOptions = range []protocol.QueueOptions{
+		{Type: protocol.TypeFIFO, Serial: protocol.Some(false)},
+		{Type: protocol.TypeFIFO, GroupField: "customer"},
+		{MaxPriority: 5},
+	} {
+		_, err := s.Set(t.Context(), q)
+		wantCode(t, q.Describe(), err, protocol.CodeConflict)
+	}
+	q.QueueOptions = protocol.QueueOptions{Type: protocol.TypeFIFO}
+	mustSet(t, s, q)
+}
+
+func TestStore_OldFIFOTopicWebhookKeepsPublisherGroups(t *testing.T) {
+	s, nc := openStore(t)
+	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{})
+	q := definition("new")
+	q.Type = protocol.TypeFIFO
+	mustSet(t, s, q)
+	old := &record{Webhook: protocol.Webhook{Name: "old", WebhookSpec: q.WebhookSpec}} // version 0.1.0 stored no serial field
+	if err := s.bucket.write(t.Context(), old); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{"new": true, "old": false} {
+		got, err := s.Show(t.Context(), protocol.WebhookRequest{Name: name})
+		if err != nil || got.Serial != protocol.Some(want) {
+			t.Errorf("webhook %s: got serial %+v and error %v, want an explicit %v", name, got.Serial, err, want)
+		}
+	}
+}
