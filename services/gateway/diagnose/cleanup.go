@@ -3,10 +3,10 @@ package diagnose
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -45,23 +45,18 @@ func executionsToRemove(probes []*probe, remote []protocol.BrokerInfo) map[strin
 func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
-	ids := make(chan string)
-	var wg sync.WaitGroup
-	for range cleanupConcurrency {
-		wg.Go(func() {
-			for id := range ids {
-				if err := Remove(ctx, r.o.NC, id); err != nil {
-					r.o.Logger.Warn("failed to remove diagnostic execution; a later run will retry", "execution", id, "error", err)
-				}
+	addAbandoned(ctx, r.o.NC, executions)
+	var group errgroup.Group
+	group.SetLimit(cleanupConcurrency)
+	for id := range executions {
+		group.Go(func() error {
+			if err := Remove(ctx, r.o.NC, id); err != nil {
+				r.o.Logger.Warn("failed to remove diagnostic execution; a later run will retry", "execution", id, "error", err)
 			}
+			return nil
 		})
 	}
-	addAbandoned(ctx, r.o.NC, executions)
-	for id := range executions {
-		ids <- id
-	}
-	close(ids)
-	wg.Wait()
+	_ = group.Wait() // failures were logged
 }
 
 // Remove purges a diagnostic execution and then deletes its tombstone, the record that makes shards
@@ -76,9 +71,7 @@ func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 		if closed.State == protocol.ExecutionDeleted {
 			break
 		}
-		select {
-		case <-time.After(purgeRetryInterval):
-		case <-ctx.Done():
+		if !mesh.Sleep(ctx, purgeRetryInterval) {
 			return ctx.Err()
 		}
 	}

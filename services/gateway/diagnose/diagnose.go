@@ -114,8 +114,8 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	var listing sync.WaitGroup
 	listing.Go(func() { paused = pausedQueues(runCtx, o) })
 	listing.Go(func() { stalled = stalledQueues(runCtx, o) })
-	for first := 0; first < len(probes); first += maxConcurrentProbes {
-		r.runBatch(runCtx, probes[first:min(first+maxConcurrentProbes, len(probes))])
+	for batch := range slices.Chunk(probes, maxConcurrentProbes) {
+		r.runBatch(runCtx, batch)
 	}
 	brokers := remoteBrokers(context.WithoutCancel(ctx), o)
 	r.cleanup(context.WithoutCancel(ctx), executionsToRemove(probes, brokers))
@@ -123,7 +123,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	listing.Wait()
 	report.PausedQueues, report.StalledQueues = paused, stalled
 	report.failUnavailableBrokers()
-	report.OK = allOK(report.Lines) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
+	report.OK = !slices.ContainsFunc(report.Lines, func(l Line) bool { return !l.OK }) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
 	return report, nil
 }
 
@@ -173,15 +173,6 @@ func unreachable(earlier *Report, err error) *Report {
 		l.OK, l.PublishMs, l.ConsumeMs, l.Error = false, 0, 0, protocol.AsError(err)
 	}
 	return report
-}
-
-func allOK(lines []Line) bool {
-	for i := range lines {
-		if !lines[i].OK {
-			return false
-		}
-	}
-	return true
 }
 
 // run holds the state of one diagnostic run.

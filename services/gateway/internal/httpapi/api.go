@@ -16,6 +16,7 @@ import (
 	"github.com/swaggest/swgui/v5emb"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
@@ -81,7 +82,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		editAPI{nc, o.Conn.MaxPayload()}.register,
 		statusAPI{o.Client, o.onShutdown}.register,
-		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
+		workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.registerCluster,
 		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,
 	} {
@@ -169,6 +170,13 @@ func addOperation[I, O any](api huma.API, role protocol.Role, op huma.Operation,
 	})
 }
 
+// addCall registers an operation that sends one request to a service, and requires the role of that request.
+func addCall[I, Q, R any](api huma.API, nc *nats.Conn, call protocol.Operation[Q, R], op huma.Operation, request func(*I) Q) {
+	addOperation(api, call.Role, op, func(ctx context.Context, in *I) (*response[R], error) {
+		return respond(mesh.Call(ctx, nc, call, request(in)))
+	})
+}
+
 // response wraps the body of an operation's response.
 type response[T any] struct{ Body T }
 
@@ -193,8 +201,8 @@ func withProblemErrors(next *http.ServeMux) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		var recorder headerRecorder
-		h.ServeHTTP(&recorder, r)
+		recorder := headerRecorder{}
+		h.ServeHTTP(recorder, r)
 		allow := recorder.Header().Get("Allow")
 		switch {
 		case allow == "":
@@ -219,15 +227,10 @@ func pathNotFoundError(r *http.Request) error {
 func isCleanPath(p string) bool { return p == "/" || path.Clean(p) == strings.TrimSuffix(p, "/") }
 
 // headerRecorder is an http.ResponseWriter that keeps only the headers.
-type headerRecorder struct{ h http.Header }
+type headerRecorder http.Header
 
-func (a *headerRecorder) Header() http.Header {
-	if a.h == nil {
-		a.h = http.Header{}
-	}
-	return a.h
-}
+func (a headerRecorder) Header() http.Header { return http.Header(a) }
 
-func (a *headerRecorder) Write(b []byte) (int, error) { return len(b), nil }
+func (a headerRecorder) Write(b []byte) (int, error) { return len(b), nil }
 
-func (a *headerRecorder) WriteHeader(int) {}
+func (a headerRecorder) WriteHeader(int) {}

@@ -1,13 +1,11 @@
 package httpapi
 
 import (
-	"context"
 	"net/http"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,10 +18,10 @@ type auditLogInput struct {
 }
 
 func (s *meshAPI) registerAuditLog(api huma.API) {
-	addOperation(api, protocol.OpAuditLog.Role, huma.Operation{
+	addCall(api, s.nc, protocol.OpAuditLog, huma.Operation{
 		OperationID: "list-audit-log", Method: http.MethodGet, Path: "/audit", Tags: []string{tagMesh},
 		Summary: "List administrative changes, newest first",
-	}, func(ctx context.Context, in *auditLogInput) (*response[protocol.AuditLogPage], error) {
-		return respond(mesh.Call(ctx, s.nc, protocol.OpAuditLog, protocol.AuditLogRequest(*in)))
+	}, func(in *auditLogInput) protocol.AuditLogRequest {
+		return protocol.AuditLogRequest(*in)
 	})
 }

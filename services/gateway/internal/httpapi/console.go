@@ -47,11 +47,11 @@ func (s *sessionAPI) show(w http.ResponseWriter, r *http.Request) {
 	info, err := s.describeCaller(r)
 	switch {
 	case protocol.CodeOf(err) == protocol.CodeUnauthenticated:
-		writeJSON(w, http.StatusOK, sessionInfo{LoginRequired: true})
+		writeJSON(w, http.StatusOK, plainJSON, sessionInfo{LoginRequired: true})
 	case err != nil:
 		writeError(w, err)
 	default:
-		writeJSON(w, http.StatusOK, info)
+		writeJSON(w, http.StatusOK, plainJSON, info)
 	}
 }
 
@@ -72,7 +72,7 @@ func (s *sessionAPI) login(w http.ResponseWriter, r *http.Request) {
 		refuse(w, r, err)
 		return
 	}
-	writeJSON(w, http.StatusOK, info)
+	writeJSON(w, http.StatusOK, plainJSON, info)
 }
 
 // describeCaller authenticates a request. It returns FORBIDDEN if the user may not read the state of

@@ -77,10 +77,12 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
 		Summary: "List dead letters, oldest first, without payloads and headers",
 	}, s.listDeadLetters)
-	addOperation(api, viewer, huma.Operation{
+	addCall(api, s.nc, protocol.OpDLQShow, huma.Operation{
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show a dead letter with its payload and headers",
-	}, s.showDeadLetter)
+	}, func(in *messageInput) protocol.DLQShowRequest {
+		return protocol.DLQShowRequest{MessageID: in.ID}
+	})
 	s.registerTriage(api, tags)
 	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
 		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", admin.Redrive},
@@ -126,8 +128,4 @@ func (s *queueAPI) listDeadLetters(ctx context.Context, in *deadLettersInput) (*
 		err = admin.CheckExists(ctx, s.nc, source)
 	}
 	return respond(page, err)
-}
-
-func (s *queueAPI) showDeadLetter(ctx context.Context, in *messageInput) (*response[protocol.DeadLetter], error) {
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDLQShow, protocol.DLQShowRequest{MessageID: in.ID}))
 }

@@ -27,11 +27,11 @@ type functionOutput struct {
 }
 
 func (s *workerAPI) registerFunctions(api huma.API) {
-	addOperation(api, protocol.OpFunctions.Role, huma.Operation{
+	addCall(api, s.nc, protocol.OpFunctions, huma.Operation{
 		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: []string{"functions"},
 		Summary: "List the functions that workers serve",
-	}, func(ctx context.Context, in *functionsInput) (*response[protocol.FunctionsPage], error) {
-		return respond(mesh.Call(ctx, s.nc, protocol.OpFunctions, protocol.FunctionsRequest{Namespace: in.Namespace}))
+	}, func(in *functionsInput) protocol.FunctionsRequest {
+		return protocol.FunctionsRequest{Namespace: in.Namespace}
 	})
 }
 

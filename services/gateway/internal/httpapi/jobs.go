@@ -40,10 +40,12 @@ type removeQueueInput struct {
 func (s *queueAPI) registerJobs(api huma.API) {
 	const base = "/job-queues"
 	tags := []string{"jobs"}
-	addOperation(api, viewer, huma.Operation{
+	addCall(api, s.nc, protocol.OpDefinitions, huma.Operation{
 		OperationID: "list-job-queues", Method: http.MethodGet, Path: base, Tags: tags,
 		Summary: "List named queues with their definitions, ordered by name",
-	}, s.listJobQueues)
+	}, func(in *Page) protocol.DefinitionsRequest {
+		return protocol.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
+	})
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
 		Summary: "Show the definition and message counts of a named queue",
@@ -52,21 +54,16 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
 		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
-	addOperation(api, protocol.OpDefine.Role, huma.Operation{
+	addCall(api, s.nc, protocol.OpDefine, huma.Operation{
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{"queues"},
 		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. The queue of an observer requires the role operator.",
-	}, func(ctx context.Context, in *optionsInput) (*response[protocol.DefineReply], error) { // the registry checks the user's restrictions
-		return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
+	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
+		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body}
 	})
 	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-job-queue", Method: http.MethodDelete, Path: base + "/{queue}", Tags: tags,
 		Summary: "Remove a named queue and keep its dead letters",
 	}, s.removeJobQueue)
-}
-
-func (s *queueAPI) listJobQueues(ctx context.Context, in *Page) (*response[protocol.DefinitionsPage], error) {
-	q := protocol.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDefinitions, q))
 }
 
 func (s *queueAPI) showJobQueue(ctx context.Context, in *JobQueue) (*response[*admin.QueueDetails], error) {
@@ -77,8 +74,7 @@ func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*re
 	if err := checkName(ctx, access.Queue, in.Queue); err != nil {
 		return nil, err
 	}
-	q := protocol.DefineRequest{Queue: scope.JobsQueue(in.Queue), Options: in.Body}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, q))
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: scope.JobsQueue(in.Queue), Options: in.Body}))
 }
 
 func (s *queueAPI) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[protocol.QueueRemoveReply], error) {

@@ -105,8 +105,7 @@ func parseTime(text string) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	headers := map[string][]string{protocol.HeaderDeliverAt: {text}}
-	at, err := protocol.ExtractSchedule(headers, time.Now())
-	return at, err
+	return protocol.ExtractSchedule(headers, time.Now())
 }
 
 type publishQueueInput struct {
@@ -134,7 +133,7 @@ func (s *publishAPI) registerMessages(api huma.API) {
 		if err := checkName(ctx, access.Execution, in.Execution); err != nil {
 			return nil, err
 		}
-		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication)
+		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication, "")
 	})
 	addOperation(api, producer, huma.Operation{
 		OperationID: "publish-to-topic", Method: http.MethodPost, Path: "/topics/{topic}/messages", Tags: tags,
@@ -143,23 +142,20 @@ func (s *publishAPI) registerMessages(api huma.API) {
 		if err := checkName(ctx, access.Topic, in.Topic); err != nil {
 			return nil, err
 		}
-		return s.publish(ctx, client.Topic(in.Topic), &in.Publication)
+		return s.publish(ctx, client.Topic(in.Topic), &in.Publication, "")
 	})
 	for _, path := range []string{"/queues/{execution}/{route}/messages", "/topics/{topic}/messages"} {
 		api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the payload may be empty
 	}
 }
 
-func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Publication) (*response[protocol.PublishAck], error) {
+func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Publication, jobReceipt string) (*response[protocol.PublishAck], error) {
 	m, err := in.message(to)
 	if err != nil {
 		return nil, err
 	}
+	m.JobReceipt = jobReceipt
 	s.stripTraceHeaders(ctx, &m)
-	return s.publishMessage(ctx, m)
-}
-
-func (s *publishAPI) publishMessage(ctx context.Context, m client.Message) (*response[protocol.PublishAck], error) {
 	receipt, err := s.client.PublishAs(ctx, mesh.UserOf(ctx), m)
 	if err != nil {
 		return nil, err
@@ -189,11 +185,5 @@ func (s *publishAPI) enqueueJob(ctx context.Context, in *enqueueInput) (*respons
 	if err := cmp.Or(checkName(ctx, access.Queue, in.Queue), checkName(ctx, access.Namespace, in.Namespace)); err != nil {
 		return nil, err
 	}
-	m, err := in.message(client.Job(in.Queue, in.Namespace, in.Function))
-	if err != nil {
-		return nil, err
-	}
-	m.JobReceipt = in.Receipt
-	s.stripTraceHeaders(ctx, &m)
-	return s.publishMessage(ctx, m)
+	return s.publish(ctx, client.Job(in.Queue, in.Namespace, in.Function), &in.Publication, in.Receipt)
 }

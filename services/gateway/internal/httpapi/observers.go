@@ -25,25 +25,24 @@ type observerInput struct {
 
 func (s *workerAPI) registerObservers(api huma.API) {
 	tags := []string{"observers"}
-	addOperation(api, viewer, huma.Operation{
+	addCall(api, s.nc, protocol.OpObservers, huma.Operation{
 		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
 		Summary:     "List observers and consumer groups with their message counts, members and state",
 		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
-	}, s.listObservers)
+	}, func(in *observersInput) protocol.ObserversRequest {
+		return protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
+	})
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
 		Summary: "Show an observer or consumer group",
 	}, s.showObserver)
-	addOperation(api, operator, huma.Operation{
+	addCall(api, s.nc, protocol.OpObserverRemove, huma.Operation{
 		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
 		Summary:     "Remove an observer or consumer group that has no subscribers",
 		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",
-	}, s.removeObserver)
-}
-
-func (s *workerAPI) listObservers(ctx context.Context, in *observersInput) (*response[protocol.ObserversPage], error) {
-	q := protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpObservers, q))
+	}, func(in *observerInput) protocol.ObserverRemoveRequest {
+		return protocol.ObserverRemoveRequest{Queue: in.Queue}
+	})
 }
 
 func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
@@ -55,9 +54,4 @@ func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*respo
 		return nil, protocol.Errorf(protocol.CodeNotFound, "no observer or group has the queue %s", in.Queue)
 	}
 	return respond(page.Observers[0], nil)
-}
-
-func (s *workerAPI) removeObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverRemoveReply], error) {
-	q := protocol.ObserverRemoveRequest{Queue: in.Queue}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpObserverRemove, q))
 }

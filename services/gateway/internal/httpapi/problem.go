@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"encoding/json"
 	"net/http"
 	"strings"
 	"sync"
@@ -31,7 +30,10 @@ func (p *Problem) GetStatus() int { return p.Status }
 // ContentType always returns application/problem+json.
 func (p *Problem) ContentType(string) string { return problemJSON }
 
-const problemJSON = "application/problem+json"
+const (
+	plainJSON   = "application/json"
+	problemJSON = "application/problem+json"
+)
 
 // problemOf converts err to a Problem. It returns nil if err is nil.
 func problemOf(err error) *Problem {
@@ -93,16 +95,7 @@ func codeOf(status int) protocol.Code {
 var replaceErrors = sync.OnceFunc(func() { huma.NewError = newProblem })
 
 // writeProblem writes p as the response of a handler outside huma.
-func writeProblem(w http.ResponseWriter, p *Problem) {
-	body, err := json.Marshal(p)
-	if err != nil {
-		writeText(w, http.StatusInternalServerError, "failed to encode the response\n")
-		return
-	}
-	w.Header().Set("Content-Type", problemJSON)
-	w.WriteHeader(p.Status)
-	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
-}
+func writeProblem(w http.ResponseWriter, p *Problem) { writeJSON(w, p.Status, problemJSON, p) }
 
 // writeError writes err as a Problem.
 func writeError(w http.ResponseWriter, err error) { writeProblem(w, problemOf(err)) }

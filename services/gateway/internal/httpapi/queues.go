@@ -32,17 +32,11 @@ func (s *queueAPI) registerQueues(api huma.API) {
 }
 
 func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[admin.QueuePage], error) {
-	q := protocol.QueuesRequest{Execution: in.Execution, After: in.After, Limit: in.Limit}
-	err := checkOptionalExecution(in.Execution)
+	source, err := (&Source{Queue: in.Queue, Execution: in.Execution}).source()
 	if err != nil {
 		return nil, err
 	}
-	if in.Queue != "" {
-		if q.Queue, err = admin.QueueName(in.Queue); err != nil {
-			return nil, err
-		}
-	}
-	return respond(admin.Queues(ctx, s.nc, q))
+	return respond(admin.Queues(ctx, s.nc, protocol.QueuesRequest{Queue: source.Queue, Execution: in.Execution, After: in.After, Limit: in.Limit}))
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an

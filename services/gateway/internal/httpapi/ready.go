@@ -49,7 +49,7 @@ func readyz(w http.ResponseWriter, r *http.Request, readiness Readiness, detaile
 		status = http.StatusServiceUnavailable
 	}
 	if strings.Contains(r.Header.Get("Accept"), "json") {
-		writeJSON(w, status, readiness)
+		writeJSON(w, status, plainJSON, readiness)
 		return
 	}
 	text := "ready\n"

@@ -31,13 +31,13 @@ func registerSchedules(api huma.API, nc *nats.Conn) {
 		all, err := admin.AllSchedules(ctx, nc, protocol.SchedulesRequest{})
 		return respond(protocol.SchedulesPage{Schedules: all}, err)
 	})
-	addOperation(api, protocol.OpScheduleAdd.Role, huma.Operation{
+	addCall(api, nc, protocol.OpScheduleAdd, huma.Operation{
 		OperationID: "add-schedule", Method: http.MethodPost, Path: "/schedules", Tags: tags,
 		Summary: "Add a cron schedule that publishes one message at each tick",
 		Description: "Set either `topic` or `queue`. A named queue also needs `function`. The payload is in base64. " +
 			"Repeating a request changes nothing, and `changed` is then false.",
-	}, func(ctx context.Context, in *addScheduleInput) (*response[protocol.ScheduleAddReply], error) {
-		return respond(mesh.Call(ctx, nc, protocol.OpScheduleAdd, protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}))
+	}, func(in *addScheduleInput) protocol.ScheduleAddRequest {
+		return protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}
 	})
 	addOperation(api, protocol.OpScheduleRemove.Role, huma.Operation{
 		OperationID: "remove-schedule", Method: http.MethodDelete, Path: "/schedules/{name}", Tags: tags,

@@ -77,13 +77,13 @@ func writeText(w http.ResponseWriter, status int, text string) {
 	_, _ = w.Write([]byte(text)) // fails only if the client has disconnected
 }
 
-func writeJSON(w http.ResponseWriter, status int, document any) {
+func writeJSON(w http.ResponseWriter, status int, mediaType string, document any) {
 	body, err := json.Marshal(document)
 	if err != nil {
 		writeText(w, http.StatusInternalServerError, "failed to encode the response\n")
 		return
 	}
-	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Type", mediaType)
 	w.WriteHeader(status)
 	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }

@@ -72,29 +72,26 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		all, err := admin.AllTasks(ctx, s.nc, protocol.TasksRequest{})
 		return respond(protocol.TasksPage{Tasks: all}, err)
 	})
-	addOperation(api, protocol.OpTaskShow.Role, huma.Operation{
+	addCall(api, nc, protocol.OpTaskShow, huma.Operation{
 		OperationID: "show-task", Method: http.MethodGet, Path: "/tasks/{id}", Tags: tags,
 		Summary: "Show a task's settings and progress",
-	}, byTaskID(s.nc, protocol.OpTaskShow))
-	addOperation(api, protocol.OpTaskPause.Role, huma.Operation{
+	}, byTaskID)
+	addCall(api, nc, protocol.OpTaskPause, huma.Operation{
 		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
-	}, byTaskID(s.nc, protocol.OpTaskPause))
+	}, byTaskID)
 	addOperation(api, operator, huma.Operation{
 		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT. A move needs the role admin.",
 	}, s.resume)
-	addOperation(api, protocol.OpTaskCancel.Role, huma.Operation{
+	addCall(api, nc, protocol.OpTaskCancel, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
 		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
-	}, byTaskID(s.nc, protocol.OpTaskCancel))
+	}, byTaskID)
 }
 
-// byTaskID returns the handler of an operation whose only input is a task's id.
-func byTaskID(nc *nats.Conn, op protocol.Operation[protocol.TaskRequest, protocol.Task]) func(context.Context, *taskInput) (*response[protocol.Task], error) {
-	return func(ctx context.Context, in *taskInput) (*response[protocol.Task], error) {
-		return respond(mesh.Call(ctx, nc, op, protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}))
-	}
+func byTaskID(in *taskInput) protocol.TaskRequest {
+	return protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}
 }
 
 func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[protocol.Task], error) {

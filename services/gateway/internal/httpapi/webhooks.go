@@ -45,27 +45,27 @@ type NewSecret struct {
 // this gateway's webhook store, so that changes are recorded in the audit log.
 func registerWebhooks(api huma.API, nc *nats.Conn) {
 	tags := []string{"webhooks"}
-	addOperation(api, protocol.OpWebhooks.Role, huma.Operation{
+	addCall(api, nc, protocol.OpWebhooks, huma.Operation{
 		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, ordered by name",
-	}, func(ctx context.Context, in *Page) (*response[protocol.WebhooksPage], error) {
-		return respond(mesh.Call(ctx, nc, protocol.OpWebhooks, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
+	}, func(in *Page) protocol.WebhooksRequest {
+		return protocol.WebhooksRequest{After: in.After, Limit: in.Limit}
 	})
-	addOperation(api, protocol.OpWebhookSet.Role, huma.Operation{
+	addCall(api, nc, protocol.OpWebhookSet, huma.Operation{
 		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The caller supplies the signing secret. No response contains it.",
-	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.Webhook], error) {
-		return respond(mesh.Call(ctx, nc, protocol.OpWebhookSet, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
+	}, func(in *webhookAddInput) protocol.WebhookSetRequest {
+		return protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}
 	})
-	addOperation(api, protocol.OpWebhookShow.Role, huma.Operation{
+	addCall(api, nc, protocol.OpWebhookShow, huma.Operation{
 		OperationID: "show-webhook", Method: http.MethodGet, Path: "/webhooks/{name}", Tags: tags, Summary: "Show a webhook",
-	}, func(ctx context.Context, in *webhookInput) (*response[protocol.Webhook], error) {
-		return respond(mesh.Call(ctx, nc, protocol.OpWebhookShow, protocol.WebhookRequest{Name: in.Name}))
+	}, func(in *webhookInput) protocol.WebhookRequest {
+		return protocol.WebhookRequest{Name: in.Name}
 	})
-	addOperation(api, protocol.OpWebhookSet.Role, huma.Operation{
+	addCall(api, nc, protocol.OpWebhookSet, huma.Operation{
 		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Replace a webhook's definition and keep its secret",
-	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.Webhook], error) {
-		return respond(mesh.Call(ctx, nc, protocol.OpWebhookSet, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
+	}, func(in *webhookReplaceInput) protocol.WebhookSetRequest {
+		return protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}
 	})
 	addOperation(api, protocol.OpWebhookRemove.Role, huma.Operation{
 		OperationID: "remove-webhook", Method: http.MethodDelete, Path: "/webhooks/{name}", Tags: tags,
