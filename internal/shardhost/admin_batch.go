@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// AdminBatch requests one batch of a bulk operation, such as a redrive or discard, on a shard's
+// AdminBatch requests one batch of a bulk operation, such as a release or cancellation, on a shard's
 // messages. It selects messages by ID, queue, topic or execution (pipeline run), or selects all of
 // them. The reply is sent after the changes are committed.
 type AdminBatch struct {
@@ -41,17 +41,14 @@ type AdminBatchResult struct {
 	KeyHeld int64 `json:"key_held,omitempty"`
 }
 
-// BatchTracker counts the changes of an AdminBatch that are not yet committed to the shard's log.
+// BatchTracker counts the changes of a batch that are not yet committed to the shard's log.
 // Pass it as the tag of each change, so that the commit callback can call Committed.
 type BatchTracker struct {
-	done    AdminBatchResult
-	pending int64
-	reply   func(AdminBatchResult)
-}
+	// Result is passed to Reply after the last commit. The tracker sets only its Count.
+	Result AdminBatchResult
+	Reply  func(AdminBatchResult)
 
-// NewBatchTracker returns a tracker for s that calls reply with the result.
-func NewBatchTracker(s AdminBatch, more bool, reply func(AdminBatchResult)) *BatchTracker {
-	return &BatchTracker{done: AdminBatchResult{Until: s.Until, More: more}, reply: reply}
+	pending int64
 }
 
 // Stage counts one more pending change if staged is true, meaning that the change was added to the
@@ -66,16 +63,16 @@ func (b *BatchTracker) Stage(staged bool) {
 // pending.
 func (b *BatchTracker) FinishStaging() {
 	if b.pending == 0 {
-		b.reply(b.done)
+		b.Reply(b.Result)
 	}
 }
 
 // Committed counts one committed record and replies after the last one.
 func (b *BatchTracker) Committed() {
 	b.pending--
-	b.done.Count++
+	b.Result.Count++
 	if b.pending == 0 {
-		b.reply(b.done)
+		b.Reply(b.Result)
 	}
 }
 
@@ -83,10 +80,7 @@ func (b *BatchTracker) Committed() {
 // refused messages. It ignores messages that reach a shard after its first batch, so it always
 // terminates.
 func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, AdminBatch, AdminBatchResult], first AdminBatch) (done AdminBatchResult, err error) {
-	results, err := mesh.FanOut(h.Names(), func(name string) (sum AdminBatchResult, err error) {
-		err = runBatches(ctx, h, name, req, first, &sum)
-		return sum, err
-	})
+	results, err := mesh.FanOut(h.Names(), func(name string) (AdminBatchResult, error) { return runBatches(ctx, h, name, req, first) })
 	for _, r := range results {
 		done.Count += r.Count
 		done.Refused += r.Refused
@@ -98,16 +92,16 @@ func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, Admi
 	return done, nil
 }
 
-func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Request[O, AdminBatch, AdminBatchResult], next AdminBatch, sum *AdminBatchResult) error {
+func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Request[O, AdminBatch, AdminBatchResult], next AdminBatch) (sum AdminBatchResult, _ error) {
 	for {
 		done, err := SendRequest(ctx, h, name, req, next)
 		if err != nil {
-			return err
+			return sum, err
 		}
 		sum.Count += done.Count
 		if !done.More {
 			sum.Refused = done.Refused
-			return nil
+			return sum, nil
 		}
 		next.Until = done.Until
 	}

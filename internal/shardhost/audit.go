@@ -46,7 +46,7 @@ func NewAuditReply(name string, a *ledger.Audit) protocol.LedgerAudit {
 		result.Entries += q.Owned + q.InHandover
 		result.Gaps = append(result.Gaps, gaps(name, q)...)
 		if q.Name != "" && !scope.IsDiagnostic(q.Name) {
-			addRoute(sums, q)
+			addRoute(sums, scope.Template(q.Name), q)
 		}
 	}
 	if n := len(result.Gaps); n > protocol.MaxAuditGaps {
@@ -77,8 +77,7 @@ func gaps(name string, q *ledger.QueueAudit) (found []protocol.AuditGap) {
 	return found
 }
 
-func addRoute(sums map[string]*ledger.QueueAudit, q *ledger.QueueAudit) {
-	name := scope.Template(q.Name)
+func addRoute(sums map[string]*ledger.QueueAudit, name string, q *ledger.QueueAudit) {
 	sum := sums[name]
 	if sum == nil {
 		sum = &ledger.QueueAudit{}
@@ -94,12 +93,11 @@ func addRoute(sums map[string]*ledger.QueueAudit, q *ledger.QueueAudit) {
 // there are more than protocol.MaxStatsRoutes, it merges them all into protocol.OtherRoutes.
 func routes(sums map[string]*ledger.QueueAudit) map[string]protocol.AuditRoute {
 	if len(sums) > protocol.MaxStatsRoutes {
-		var all ledger.QueueAudit
+		merged := map[string]*ledger.QueueAudit{}
 		for _, sum := range sums {
-			addTo(&all.Counters, &sum.Counters)
-			all.Owned, all.InHandover, all.OnBroker = all.Owned+sum.Owned, all.InHandover+sum.InHandover, all.OnBroker || sum.OnBroker
+			addRoute(merged, protocol.OtherRoutes, sum)
 		}
-		sums = map[string]*ledger.QueueAudit{protocol.OtherRoutes: &all}
+		sums = merged
 	}
 	result := make(map[string]protocol.AuditRoute, len(sums))
 	for name, sum := range sums {

@@ -10,16 +10,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Executions sums the message counts of the shards' queues by execution (one run of a
-// pipeline).
-func Executions[O Owner[O]](ctx context.Context, shards []*Shard[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
-	found, covered, err := queryAll(ctx, shards, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
-	if err != nil {
-		return protocol.ExecutionCountsPage{}, err
-	}
-	page := ByExecution(slices.Concat(found...), q)
-	page.Shards = covered
-	return page, nil
+// listExecutions sums the message counts of the held shards' queues by execution (one run of a pipeline).
+func (h *Host[O]) listExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+	found, covered, err := h.heldQueues(ctx, protocol.QueuesRequest{})
+	page := ByExecution(found, q)
+	page.Instance, page.Shards, page.Total = h.o.Instance, covered, h.Total()
+	return page, err
 }
 
 // ByExecution sums queues by execution and skips the queues that belong to none. A queue that spans
@@ -83,21 +79,11 @@ func CloseExecutionRequest[O Closer[O]]() Request[O, protocol.CloseRequest, prot
 	return Request[O, protocol.CloseRequest, protocol.CloseReply]{
 		Verb: protocol.VerbClose,
 		Handle: func(ctx context.Context, shard *Shard[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
-			a, err := Await(ctx, shard, func(owner O, reply func(closeResult)) {
-				err := owner.Tombstones().Apply(q, func(r protocol.CloseReply) { reply(closeResult{reply: r}) })
-				if err != nil {
-					reply(closeResult{err: err})
+			return AwaitResult(ctx, shard, func(owner O, reply func(protocol.CloseReply, error)) {
+				if err := owner.Tombstones().Apply(q, func(r protocol.CloseReply) { reply(r, nil) }); err != nil {
+					reply(protocol.CloseReply{}, err)
 				}
 			})
-			if err == nil {
-				err = a.err
-			}
-			return a.reply, err
 		},
 	}
-}
-
-type closeResult struct {
-	reply protocol.CloseReply
-	err   error
 }

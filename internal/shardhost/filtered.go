@@ -2,6 +2,7 @@ package shardhost
 
 import (
 	"context"
+	"slices"
 
 	"github.com/nats-io/nats.go"
 
@@ -51,18 +52,7 @@ func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger
 			}
 		}
 		if offset += len(page.Subscriptions); !page.More || len(page.Subscriptions) == 0 {
-			return excludeQueues(out, wanted)
+			return slices.DeleteFunc(out, func(s protocol.FilteredSubscription) bool { return wanted[s.Queue] })
 		}
 	}
-}
-
-// excludeQueues removes the subscriptions whose queue is in wanted.
-func excludeQueues(all []protocol.FilteredSubscription, wanted map[string]bool) []protocol.FilteredSubscription {
-	kept := all[:0]
-	for i := range all {
-		if !wanted[all[i].Queue] {
-			kept = append(kept, all[i])
-		}
-	}
-	return kept
 }

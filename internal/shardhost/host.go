@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
@@ -127,9 +126,6 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter()}, nil
 }
 
-// Gate returns the mesh's format level as this instance knows it.
-func (h *Host[O]) Gate() *format.Gate { return h.gate }
-
 // Start connects to NATS, opens this instance's share of the shards and starts serving requests. It
 // calls endpoints to add the service's own endpoints. If Start fails, it releases all resources. It
 // returns CONFLICT if the host was already started or stopped.
@@ -185,10 +181,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	_ = h.Routers.lookup(ctx, js) // so that the first requests cover remote brokers; repeated in the background
 	h.startBackground(js)
 	h.stop.Add("endpoints", h.Mesh.Stop)
-	err = mesh.Handle(h.Mesh, protocol.OpReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {
-		return h.ready(), nil
-	})
-	if err != nil {
+	if err := mesh.Handle(h.Mesh, protocol.OpReady, h.ready); err != nil {
 		return err
 	}
 	if err := h.leases.Start(ctx); err != nil {
@@ -297,20 +290,12 @@ func (h *Host[O]) addCommonEndpoints() error {
 		jslog.ServeStorage(h.Mesh),
 		mesh.Handle(h.Mesh, protocol.OpStats, h.stats),
 		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service, h.leases.Total()).Find),
-		mesh.Handle(h.Mesh, h.o.Executions, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-			page, err := Executions(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
-			page.Instance, page.Total = h.o.Instance, h.leases.Total()
-			return page, err
-		}),
-		mesh.Handle(h.Mesh, h.o.Queues, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-			page, err := Queues(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), q, h.o.Fill)
-			page.Instance, page.Total = h.o.Instance, h.leases.Total()
-			return page, err
-		}),
+		mesh.Handle(h.Mesh, h.o.Executions, h.listExecutions),
+		mesh.Handle(h.Mesh, h.o.Queues, h.listQueues),
 	)
 }
 
-func (h *Host[O]) ready() protocol.Ready {
+func (h *Host[O]) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	open, waiting := h.leases.Ready()
 	if !h.Routers.Known() {
 		waiting = append(waiting, "no router has started on this NATS server yet, so messages cannot be returned to their queues")
@@ -318,13 +303,12 @@ func (h *Host[O]) ready() protocol.Ready {
 	return protocol.Ready{
 		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,
 		Version: h.o.Version, ShardCoverage: h.leases.Coverage(),
-	}
+	}, nil
 }
 
 // stats includes the shards whose leases have expired, so that monitoring continues during an outage.
 func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
-	sum, err := Sum(ctx, &h.Owned, h.o.Fill)
-	overdue, errOverdue := h.maxOverdue(ctx)
+	sum, err := h.sum(ctx)
 	return protocol.Stats{
 		ShardCoverage: protocol.ShardCoverage{Shards: sum.Shards, Total: h.leases.Total()},
 		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
@@ -335,16 +319,7 @@ func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 			"stored_bytes":         float64(sum.Bytes),
 			"queues":               float64(sum.Queues),
 			"shards":               float64(len(sum.Shards)),
-			"overdue_seconds":      overdue.Seconds(),
+			"overdue_seconds":      sum.Overdue.Seconds(),
 		},
-	}, errors.Join(err, errOverdue)
-}
-
-// maxOverdue returns the largest overdue time of any open shard.
-func (h *Host[O]) maxOverdue(ctx context.Context) (time.Duration, error) {
-	if h.o.Overdue == nil {
-		return 0, nil
-	}
-	all, _, err := queryAll(ctx, h.Owned.All(), h.o.Overdue)
-	return slices.Max(append(all, 0)), err
+	}, err
 }

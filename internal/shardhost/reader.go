@@ -6,26 +6,38 @@ import (
 )
 
 // Reader loads messages from a shard's log for inspection. It must be used in the shard's
-// goroutine. The shard's ledger.Owner must forward its Loaded calls to Reader.Loaded.
+// goroutine. The shard's ledger.Owner embeds it to implement Loaded.
 type Reader struct {
-	waiting map[ledger.Key][]ReadFunc
+	waiting map[ledger.Key][]readFunc
 }
 
-// ReadFunc receives the result of loading an entry (a queued message). m is nil if the entry was
+// readFunc receives the result of loading an entry (a queued message). m is nil if the entry was
 // removed or err is not nil.
-type ReadFunc func(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
+type readFunc func(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
 
-// Load loads the entries as one batch and calls got for each of them.
-func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got ReadFunc) {
+// Load loads the entries as one batch. It calls got for each of them in any order, with its index in entries,
+// and then calls done. m is nil if the entry was removed or err is not nil.
+func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got func(i int, e *ledger.Entry, m *message.Message, meta message.Meta, err error), done func()) {
+	left := len(entries)
+	if left == 0 {
+		done()
+		return
+	}
 	if r.waiting == nil {
-		r.waiting = map[ledger.Key][]ReadFunc{}
+		r.waiting = map[ledger.Key][]readFunc{}
 	}
 	var toLoad []*ledger.Entry
-	for _, e := range entries {
+	for i, e := range entries {
 		if len(r.waiting[e.Key]) == 0 {
 			toLoad = append(toLoad, e)
 		}
-		r.waiting[e.Key] = append(r.waiting[e.Key], got)
+		r.waiting[e.Key] = append(r.waiting[e.Key], func(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
+			got(i, e, m, meta, err)
+			left--
+			if left == 0 {
+				done()
+			}
+		})
 	}
 	l.Load(toLoad...)
 }

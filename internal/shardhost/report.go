@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -32,19 +33,18 @@ func queryAll[R any, O Owner[O]](ctx context.Context, shards []*Shard[O], f func
 	return replies, covered, nil
 }
 
-// Queues lists the queues of the shards that have messages or nonzero counters. For each queue
-// it calls fill with idle, the number of messages that are not being transferred to another
-// service. fill stores idle in the field of info that the calling service reports, such as Delayed
-// or Dead.
-func Queues[O Owner[O]](ctx context.Context, shards []*Shard[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
-	var page protocol.QueuesPage
-	found, covered, err := queryAll(ctx, shards, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
-	if err != nil {
-		return page, err
-	}
-	page = PageOfQueues(slices.Concat(found...), q.Limit)
-	page.Shards = covered
-	return page, nil
+// heldQueues returns the queues that have messages or nonzero counters in the shards whose leases this
+// instance holds, and the names of those shards.
+func (h *Host[O]) heldQueues(ctx context.Context, q protocol.QueuesRequest) ([]protocol.QueueInfo, []string, error) {
+	found, covered, err := queryAll(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, h.o.Fill) })
+	return slices.Concat(found...), covered, err
+}
+
+func (h *Host[O]) listQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+	found, covered, err := h.heldQueues(ctx, q)
+	page := PageOfQueues(found, q.Limit)
+	page.Instance, page.Shards, page.Total = h.o.Instance, covered, h.Total()
+	return page, err
 }
 
 // PageOfQueues sorts and merges the queues of an instance's shards, and returns the first limit of them.
@@ -109,39 +109,44 @@ func InExecution(queue, execution string) bool {
 	return execution == "" || strings.HasPrefix(queue, scope.QueuePrefix+execution+"/")
 }
 
-// Totals holds sums over the open shards.
-type Totals struct {
+// totals holds sums over the open shards.
+type totals struct {
 	Messages, InHandover, Bytes int64
 	Queues                      int
 	Shards                      []string
 	Counts                      Counts
 	Depths                      Depths
+	Overdue                     time.Duration // the maximum instead of the sum
 }
 
-// Sum returns the totals of the open shards. It calls fill for each queue, as Queues does.
-func Sum[O Owner[O]](ctx context.Context, b *Set[O], fill func(info *protocol.QueueInfo, idle int64)) (Totals, error) {
-	parts, covered, err := queryAll(ctx, b.All(), func(owner O) Totals { return totalsOf(owner, fill) })
-	sum := Totals{Shards: covered}
+// sum returns the totals of the open shards.
+func (h *Host[O]) sum(ctx context.Context) (totals, error) {
+	parts, covered, err := queryAll(ctx, h.Owned.All(), h.totalsOf)
+	sum := totals{Shards: covered}
 	for _, part := range parts {
 		sum.Messages += part.Messages
 		sum.InHandover += part.InHandover
 		sum.Bytes += part.Bytes
 		sum.Queues += part.Queues
+		sum.Overdue = max(sum.Overdue, part.Overdue)
 		sum.Counts.Add(&part.Counts)
 		sum.Depths.Merge(part.Depths)
 	}
 	return sum, err
 }
 
-func totalsOf[O Owner[O]](owner O, fill func(info *protocol.QueueInfo, idle int64)) Totals {
-	t := Totals{Counts: LedgerCounts(owner.Ledger())}
+func (h *Host[O]) totalsOf(owner O) totals {
+	t := totals{Counts: LedgerCounts(owner.Ledger())}
 	t.Messages, t.Bytes = owner.Ledger().Live()
+	if h.o.Overdue != nil {
+		t.Overdue = h.o.Overdue(owner)
+	}
 	for q := range owner.Ledger().Queues() {
 		t.InHandover += owner.InHandover(q)
 		if q.Live > 0 {
 			t.Queues++
 			var info protocol.QueueInfo
-			fill(&info, q.Live-owner.InHandover(q))
+			h.o.Fill(&info, q.Live-owner.InHandover(q))
 			t.Depths.Add(q.Name, protocol.RouteDepth{Delayed: info.Delayed, Dead: info.Dead})
 		}
 	}

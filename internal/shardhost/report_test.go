@@ -52,7 +52,7 @@ func TestFirstBatch_ValidatesSelectors(t *testing.T) {
 func TestBatchTracker_RepliesOnceAfterLastCommit(t *testing.T) {
 	for staged := range int64(3) {
 		var got []shardhost.AdminBatchResult
-		b := shardhost.NewBatchTracker(shardhost.AdminBatch{Until: 9}, true, func(r shardhost.AdminBatchResult) { got = append(got, r) })
+		b := shardhost.BatchTracker{Result: shardhost.AdminBatchResult{Until: 9, More: true}, Reply: func(r shardhost.AdminBatchResult) { got = append(got, r) }}
 		b.Stage(false)
 		for range staged {
 			b.Stage(true)

@@ -5,6 +5,7 @@
 package shardhost
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -136,6 +137,18 @@ func Await[R any, O Owner[O]](ctx context.Context, k *Shard[O], f func(owner O, 
 	default:
 		return none, protocol.Errorf(protocol.CodeTimeout, "shard %s closed before replying; check whether the request took effect, then retry", k.Name())
 	}
+}
+
+// AwaitResult is like Await for work that can fail. It also returns the error that is passed to reply.
+func AwaitResult[R any, O Owner[O]](ctx context.Context, k *Shard[O], f func(owner O, reply func(R, error))) (R, error) {
+	type result struct {
+		value R
+		err   error
+	}
+	r, err := Await(ctx, k, func(owner O, reply func(result)) {
+		f(owner, func(value R, err error) { reply(result{value, err}) })
+	})
+	return r.value, cmp.Or(err, r.err)
 }
 
 func contextError(ctx context.Context, name string) error {

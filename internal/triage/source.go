@@ -28,6 +28,14 @@ const (
 	Discard = "discard"
 )
 
+// CheckAction returns INVALID_ARGS unless action is Redrive or Discard.
+func CheckAction(action string) error {
+	if action != Redrive && action != Discard {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", action, Redrive, Discard)
+	}
+	return nil
+}
+
 // Source is one store of dead letters, such as a DLQ shard or the remote brokers of a router shard.
 //
 // Sources passes it only valid selectors and positive limits. The source defines its own cursors: After
@@ -192,12 +200,10 @@ func (s Sources) Causes(ctx context.Context, q protocol.DLQCausesRequest) (proto
 // batch changes only one source, so that an error never hides the count of another source.
 func (s Sources) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
 	at, err := s.begin(q.Selector, q.After)
-	switch {
-	case err != nil:
+	if err := cmp.Or(err, CheckAction(q.Action)); err != nil {
 		return protocol.DLQApplyReply{}, err
-	case q.Action != Redrive && q.Action != Discard:
-		return protocol.DLQApplyReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", q.Action, Redrive, Discard)
-	case q.Limit < 1:
+	}
+	if q.Limit < 1 {
 		return protocol.DLQApplyReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be at least 1", q.Limit)
 	}
 	var reply protocol.DLQApplyReply

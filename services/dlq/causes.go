@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/triage"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -40,7 +39,7 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 	if s.needsLog() {
 		var causes triage.Causes
 		next, err := s.run(ctx, math.MaxInt, func(item *scanItem) bool {
-			causes.Add(listEntry(item.letter, item.message, item.meta, nil))
+			causes.Add(item.listEntry())
 			return true
 		})
 		reply := causes.Reply(q.Limit)
@@ -128,9 +127,7 @@ func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*d
 				respond(nil)
 				return
 			}
-			d.load([]*deadLetter{summary.newest}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
-				respond(listEntry(l, m, meta, err))
-			})
+			d.load([]*deadLetter{summary.newest}, func(items []scanItem) { respond(items[0].listEntry()) })
 		})
 		switch {
 		case sample != nil:

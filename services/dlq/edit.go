@@ -214,12 +214,11 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 	return patched, nil
 }
 
-// editSnapshot is a dead letter at the start of an edit, or the error from reading it.
+// editSnapshot is a dead letter at the start of an edit.
 type editSnapshot struct {
 	storedMessage
 	letter *deadLetter
 	keys   *keyCheck
-	err    error
 }
 
 // errEditRace reports that a dead letter was edited or removed after its snapshot was taken.
@@ -237,10 +236,10 @@ func handleEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q editRe
 }
 
 func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequest) (none protocol.DeadLetter, err error) {
-	old, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(editSnapshot)) {
+	old, err := shardhost.AwaitResult(ctx, shard, func(d *dlqShard, respond func(editSnapshot, error)) {
 		d.writes.whenIdle(func() { d.snapshot(q, respond) })
 	})
-	if err := cmp.Or(err, old.err); err != nil {
+	if err != nil {
 		return none, err
 	}
 	edited, err := q.apply(old.Message)
@@ -265,26 +264,27 @@ func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequ
 }
 
 // snapshot reads the dead letter that q selects.
-func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot)) {
+func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot, error)) {
 	id, err := uuid.Parse(q.MessageID)
 	l := d.find(location{id, q.Queue})
 	if err != nil || l == nil {
-		respond(editSnapshot{err: notFoundError(q.MessageID)})
+		respond(editSnapshot{}, notFoundError(q.MessageID))
 		return
 	}
 	if err := d.closed.CheckOpen(q.Queue); err != nil && q.Redrive {
-		respond(editSnapshot{err: err})
+		respond(editSnapshot{}, err)
 		return
 	}
 	keys := new(keyCheck)
 	if q.Redrive {
 		keys.collect(d, []*deadLetter{l})
 	}
-	d.load([]*deadLetter{l}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
-		if m == nil && err == nil {
-			err = errEditRace
+	d.load([]*deadLetter{l}, func(items []scanItem) {
+		item := &items[0]
+		if item.message == nil && item.err == nil {
+			item.err = errEditRace
 		}
-		respond(editSnapshot{storedMessage{m, meta}, l, keys, err})
+		respond(editSnapshot{storedMessage{item.message, item.meta}, l, keys}, item.err)
 	})
 }
 
@@ -304,7 +304,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 			respond(nil)
 			return
 		}
-		batch := shardhost.AdminBatch{Action: redrive, ID: old.ID, Queue: q.Queue, Actor: q.Actor}
+		batch := &protocol.DLQApplyRequest{Action: redrive, Actor: q.Actor}
 		var letters []*deadLetter
 		if l := d.find(location{old.ID, q.Queue}); l != nil {
 			letters = append(letters, l)

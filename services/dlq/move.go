@@ -6,7 +6,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -148,13 +147,15 @@ func (d *dlqShard) claim(letters []*deadLetter, respond func(*moveBatch)) {
 		respond(b)
 		return
 	}
-	last, left := letters[len(letters)-1], len(letters)
+	last := letters[len(letters)-1]
 	b.request.Queue = last.entry.Queue.Name
 	b.next = deadLetterCursor{Queue: b.request.Queue, After: last.sortKey()}
-	d.load(letters, func(l *deadLetter, m *message.Message, meta message.Meta, _ error) {
-		switch {
-		case l.removed:
-		case m != nil && m.Edits == 0 && d.writes.editing != l.id: // a broker cannot store the original payload of an edit
+	d.load(letters, func(items []scanItem) {
+		for i := range items {
+			l, m, meta := items[i].letter, items[i].message, items[i].meta
+			if l.removed || m == nil || m.Edits > 0 || d.writes.editing == l.id { // a broker cannot store the original payload of an edit
+				continue
+			}
 			d.remove(l)
 			d.pendingRemoval[l.id]++
 			meta.Due = 0 // see Incoming
@@ -162,10 +163,7 @@ func (d *dlqShard) claim(letters []*deadLetter, respond func(*moveBatch)) {
 			b.request.Refs = append(b.request.Refs, fmt.Sprintf("%s %d %s", d.ledger.Name(), l.key, l.id))
 			b.request.DeadLetters = append(b.request.DeadLetters, shardhost.EncodeDeadLetter(m, &meta))
 		}
-		left--
-		if left == 0 {
-			respond(b)
-		}
+		respond(b)
 	})
 }
 

@@ -1,6 +1,7 @@
 package dlq
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -32,16 +33,16 @@ func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result 
 
 // stageOp adds the redrive or discard of a dead letter to the next ledger commit and reports
 // whether it was added.
-func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanContext, b *shardhost.BatchTracker) bool {
+func (d *dlqShard) stageOp(l *deadLetter, q *protocol.DLQApplyRequest, by trace.SpanContext, b *shardhost.BatchTracker) bool {
 	e := l.entry
 	d.remove(l)
-	spans := d.traceOp(by, s.Action, e)
-	if s.Action == discard {
+	spans := d.traceOp(by, q.Action, e)
+	if q.Action == discard {
 		return d.discard(e, b)
 	}
 	d.pendingRemoval[e.ID]++
 	meta := redriveMeta(e, spans)
-	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: s.Actor, Trace: redriveSpanRef(spans)})
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: q.Actor, Trace: redriveSpanRef(spans)})
 	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
 	if staged {
 		d.inTransit.add(e, d.keyOf(e))
@@ -56,24 +57,13 @@ func redriveMeta(e *ledger.Entry, spans string) message.Meta {
 	return message.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
 }
 
-func checkAction(action string) error {
-	if action != redrive && action != discard {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", action, redrive, discard)
-	}
-	return nil
-}
-
 // maxApplyBatch is the maximum number of dead letters in a batch. It is small, so
 // that the commits of a long task do not delay other queues.
 const maxApplyBatch = 1024
 
 // handleApply redrives or discards the next dead letters of a shard that match a selector.
 func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
-	if err := checkAction(q.Action); err != nil {
-		return protocol.DLQApplyReply{}, err
-	}
-	batch, _, err := shardhost.Target{All: true}.FirstBatch(q.Action, q.Actor, min(q.Limit, maxApplyBatch))
-	if err != nil {
+	if err := cmp.Or(triage.CheckAction(q.Action), shardhost.CheckActor(q.Actor)); err != nil {
 		return protocol.DLQApplyReply{}, err
 	}
 	s, err := newScan(shard, q.Selector, q.After)
@@ -82,7 +72,7 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 	}
 	s.existingOnly = true
 	var letters []*deadLetter
-	next, err := s.run(ctx, batch.Limit, func(item *scanItem) bool {
+	next, err := s.run(ctx, min(q.Limit, maxApplyBatch), func(item *scanItem) bool {
 		letters = append(letters, item.letter)
 		return true
 	})
@@ -98,7 +88,7 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 			respond(shardhost.AdminBatchResult{})
 			return
 		}
-		d.applyTo(letters, batch, &keys, by, respond)
+		d.applyTo(letters, &q, &keys, by, respond)
 	})
 	if err == nil {
 		err = refusal
@@ -108,19 +98,15 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
 // they were selected. It changes nothing if their unique keys must be checked first; see keyCheck.run.
-func (d *dlqShard) applyTo(letters []*deadLetter, s shardhost.AdminBatch, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
-	var refusals shardhost.AdminBatchResult
-	if s.Action == redrive && keys.collect(d, letters) {
-		respond(refusals)
+func (d *dlqShard) applyTo(letters []*deadLetter, q *protocol.DLQApplyRequest, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+	if q.Action == redrive && keys.collect(d, letters) {
+		respond(shardhost.AdminBatchResult{})
 		return
 	}
-	b := shardhost.NewBatchTracker(s, false, func(done shardhost.AdminBatchResult) {
-		done.Refused, done.KeyHeld = refusals.Refused, refusals.KeyHeld
-		respond(done)
-	})
+	b := &shardhost.BatchTracker{Reply: respond}
 	for _, l := range letters {
-		if !l.removed && !d.refuses(s.Action, l, keys, &refusals) {
-			b.Stage(d.stageOp(l, s, by, b))
+		if !l.removed && !d.refuses(q.Action, l, keys, &b.Result) {
+			b.Stage(d.stageOp(l, q, by, b))
 		}
 	}
 	b.FinishStaging()

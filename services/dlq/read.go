@@ -7,26 +7,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Loaded passes a message read from the log to the callers waiting for it.
-func (d *dlqShard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-	d.reader.Loaded(e, m, meta, err)
-}
-
-// load reads dead letters from the log in one batch and calls got for each.
-func (d *dlqShard) load(letters []*deadLetter, got func(l *deadLetter, m *message.Message, meta message.Meta, err error)) {
-	entries := make([]*ledger.Entry, len(letters))
-	byKey := make(map[ledger.Key]*deadLetter, len(letters))
+// load reads dead letters from the log in one batch and passes them to done in the same order.
+func (d *dlqShard) load(letters []*deadLetter, done func([]scanItem)) {
+	entries, items := make([]*ledger.Entry, len(letters)), make([]scanItem, len(letters))
 	for i, l := range letters {
-		entries[i], byKey[l.entry.Key] = l.entry, l
+		entries[i] = l.entry
 	}
-	d.reader.Load(d.ledger, entries, func(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-		got(byKey[e.Key], m, meta, err)
-	})
+	d.Load(d.ledger, entries, func(i int, _ *ledger.Entry, m *message.Message, meta message.Meta, err error) {
+		items[i] = scanItem{letters[i], m, meta, err}
+	}, func() { done(items) })
 }
 
 // listEntry returns a dead letter as it appears in a list. An unreadable dead letter is listed with
 // the read error, so that it does not fail the whole page.
-func listEntry(l *deadLetter, m *message.Message, meta message.Meta, err error) *protocol.DeadLetter {
+func (item *scanItem) listEntry() *protocol.DeadLetter {
+	l, m, meta, err := item.letter, item.message, item.meta, item.err
 	if m == nil && err == nil {
 		return nil
 	}

@@ -106,7 +106,7 @@ func handleExpire(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shar
 				break
 			}
 		}
-		b := shardhost.NewBatchTracker(shardhost.AdminBatch{}, false, func(shardhost.AdminBatchResult) { respond(reply) })
+		b := &shardhost.BatchTracker{Reply: func(shardhost.AdminBatchResult) { respond(reply) }}
 		for _, l := range letters {
 			d.remove(l)
 			if d.discard(l.entry, b) {

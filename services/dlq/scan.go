@@ -178,7 +178,7 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 	}
 	if read {
 		start := s.cursor.after
-		d.loadItems(letters, func(items []scanItem) {
+		d.load(letters, func(items []scanItem) {
 			// An edit may have replaced a dead letter that was removed during the read, so the next step
 			// returns to its position.
 			if i := slices.IndexFunc(items, func(item scanItem) bool { return item.message == nil && item.err == nil }); i >= 0 {
@@ -244,23 +244,6 @@ func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 	return &scopeIndex{index: index{items: letters}}
 }
 
-// loadItems reads sorted dead letters from the log and passes them to done in the same order.
-func (d *dlqShard) loadItems(letters []*deadLetter, done func([]scanItem)) {
-	if len(letters) == 0 {
-		done(nil)
-		return
-	}
-	items, left := make([]scanItem, len(letters)), len(letters)
-	d.load(letters, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
-		i, _ := slices.BinarySearchFunc(letters, l, compareDeadLetters)
-		items[i] = scanItem{l, m, meta, err}
-		left--
-		if left == 0 {
-			done(items)
-		}
-	})
-}
-
 // handleBounds returns a cursor that covers only the dead letters that the shard holds now.
 func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector) (string, error) {
 	return shardhost.Query(ctx, shard, func(d *dlqShard) string {
@@ -311,7 +294,7 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 func (item *scanItem) describe(full bool) (*protocol.DeadLetter, error) {
 	switch {
 	case !full:
-		return listEntry(item.letter, item.message, item.meta, item.err), nil
+		return item.listEntry(), nil
 	case item.err != nil:
 		return nil, item.readError()
 	default:

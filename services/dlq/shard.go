@@ -20,6 +20,8 @@ import (
 // dlqShard owns one ledger of dead letters. It indexes those that have not been redriven or
 // discarded. Payloads and error texts stay in the log and are read on demand.
 type dlqShard struct {
+	shardhost.Reader
+
 	shards  *shardhost.RouterShards
 	tracer  *tracing.Tracer // nil if tracing is disabled
 	ledger  *ledger.Ledger
@@ -27,7 +29,6 @@ type dlqShard struct {
 	all     scopeIndex
 	parents map[parent]*scopeIndex // only parents that have dead letters
 	byID    map[protocol.MessageID]*deadLetter
-	reader  shardhost.Reader
 	// pendingRemoval counts, by message, the dead letters that have left the index but are still in
 	// the ledger.
 	pendingRemoval map[protocol.MessageID]int
@@ -140,8 +141,6 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 	switch tag := c.Tag.(type) {
 	case *shardhost.BatchTracker:
 		tag.Committed()
-	case ownershipConfirmed:
-		tag()
 	case onCommit:
 		tag()
 	}
@@ -201,17 +200,10 @@ func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
 		if err != nil {
 			continue
 		}
-		reply.Exists[i] = d.pendingRemoval[id] > 0
-		for l := d.byID[id]; l != nil; l = l.next {
-			reply.Exists[i] = reply.Exists[i] || l.entry.Queue.Name == name.Queue
-		}
+		reply.Exists[i] = d.pendingRemoval[id] > 0 || d.find(location{id, name.Queue}) != nil
 	}
 	return reply
 }
-
-// ownershipConfirmed is the tag of a record that is committed only to prove that the shard has no
-// newer owner. It is called after the commit.
-type ownershipConfirmed func()
 
 // handleExists reports a dead letter as missing only after a commit has succeeded. The router then
 // unblocks a FIFO group, and an instance that has not yet noticed a failover lacks the dead letters
@@ -224,7 +216,7 @@ func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 			return
 		}
 		// Deleting an unused key changes nothing, and cannot exceed the size limit.
-		_ = d.ledger.PutMetadata("ownership-check", nil, ownershipConfirmed(func() { respond(reply) }))
+		_ = d.ledger.PutMetadata("ownership-check", nil, onCommit(func() { respond(reply) }))
 	})
 }
 
@@ -266,17 +258,4 @@ func (d *dlqShard) findIndex(queue, topic, execution string) *scopeIndex {
 		return nil
 	}
 	return &stateOf(q).index
-}
-
-// lookup returns the dead letter with the given key, or nil if it was removed.
-func (d *dlqShard) lookup(key ledger.Key) *deadLetter {
-	e := d.ledger.Entry(key)
-	if e == nil {
-		return nil
-	}
-	l, ok := e.OwnerState().(*deadLetter)
-	if !ok || l.removed {
-		return nil
-	}
-	return l
 }

@@ -38,22 +38,13 @@ type writeQueue struct {
 	waiting []func()
 }
 
-// onCommit is the tag of a record that an edit or import stages. It is called after the commit.
+// onCommit is a record's tag that is called after the record's commit.
 type onCommit func()
 
 // whenIdle calls f as soon as no write is in progress.
 func (w *writeQueue) whenIdle(f func()) {
 	if w.busy {
 		w.waiting = append(w.waiting, func() { w.whenIdle(f) })
-		return
-	}
-	f()
-}
-
-// afterEdit calls f as soon as no edit of the message is in progress.
-func (w *writeQueue) afterEdit(id protocol.MessageID, f func()) {
-	if w.editing == id && id != (protocol.MessageID{}) {
-		w.waiting = append(w.waiting, func() { w.afterEdit(id, f) })
 		return
 	}
 	f()
@@ -104,17 +95,10 @@ func handleStore(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shard
 			return reply, err
 		}
 	}
-	type result struct {
-		stored int64
-		err    error
-	}
-	r, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(result)) {
-		d.writes.whenIdle(func() { d.store(all, q.FromBroker, func(n int64, err error) { respond(result{n, err}) }) })
+	reply.Stored, err = shardhost.AwaitResult(ctx, shard, func(d *dlqShard, respond func(int64, error)) {
+		d.writes.whenIdle(func() { d.store(all, q.FromBroker, respond) })
 	})
-	if err == nil {
-		err = r.err
-	}
-	return shardhost.DLQStoreReply{Stored: r.stored}, err
+	return reply, err
 }
 
 // store adds the dead letters that the shard does not have yet, stopping at the first error. It calls
@@ -184,8 +168,8 @@ func (s *Service) locate(ctx context.Context, ids ...protocol.MessageID) (map[lo
 // admit sends q to the router shard of its queue. It returns the router's refusal, or UNAVAILABLE if
 // that shard or one of the queue's brokers cannot be queried.
 func (s *Service) admit(ctx context.Context, q shardhost.DLQAdmitRequest) (shardhost.DLQAdmitReply, error) {
-	replies, _, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
-	if err == nil && len(replies) == 0 {
+	replies, missing, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
+	if err == nil && (len(replies) == 0 || len(missing) > 0) {
 		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns the shard of queue %s: start a router, or retry after the failover", q.Queue)
 	}
 	if err != nil {

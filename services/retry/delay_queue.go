@@ -31,6 +31,8 @@ const (
 // message waits longer. Messages move from the later heap to the soon heap when their payload is
 // preloaded.
 type delayQueue struct {
+	shardhost.Reader
+
 	shards    *shardhost.RouterShards
 	tracer    *tracing.Tracer // nil if tracing is disabled
 	ledger    *ledger.Ledger
@@ -38,7 +40,6 @@ type delayQueue struct {
 	soon      dueHeap
 	soonBytes int64 // total size of the messages in soon
 	newest    ledger.Key
-	reader    shardhost.Reader
 	closed    tombstone.Set
 }
 
@@ -143,7 +144,7 @@ func (s *delayQueue) sendDue(now time.Time) time.Time {
 			s.readAhead(now)
 			return s.nextWakeup(now)
 		}
-		s.release(e, nil)
+		s.release(e, s.ledger.Meta(e), nil)
 	}
 	return now
 }
@@ -164,11 +165,7 @@ func (s *delayQueue) takeDue(now int64) *ledger.Entry {
 // release adds to the next ledger commit the transfer of a message to its router shard, where it
 // can be delivered immediately. It returns false if the message has already been released or
 // deleted.
-func (s *delayQueue) release(e *ledger.Entry, tag any) bool {
-	return s.send(e, s.ledger.Meta(e), tag)
-}
-
-func (s *delayQueue) send(e *ledger.Entry, meta message.Meta, tag any) bool {
+func (s *delayQueue) release(e *ledger.Entry, meta message.Meta, tag any) bool {
 	meta.Due = 0
 	s.traceDelay(e)
 	return s.ledger.Decide(e, s.shards.ForQueue(e.Queue.Name), meta, tag)
@@ -231,12 +228,6 @@ func earlier(a, b time.Time) time.Time {
 		return a
 	}
 	return b
-}
-
-// Loaded passes a message read from the log to the callers waiting for it. No caller waits for a
-// preloaded message, which stays in the payload cache until it is sent to the router shard.
-func (s *delayQueue) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-	s.reader.Loaded(e, m, meta, err)
 }
 
 // Closed is called when the ledger closes. It does nothing, because the shard's next owner recovers

@@ -2,15 +2,17 @@ package retry
 
 import (
 	"cmp"
+	"container/heap"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival.
+// dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival. It implements
+// heap.Interface.
 type dueHeap []*ledger.Entry
 
-func dueBefore(a, b *ledger.Entry) bool { return compareDue(a, b) < 0 }
+func dueBefore(a, b *ledger.Entry) bool { return a.Due < b.Due || a.Due == b.Due && a.Key < b.Key }
 
 func compareDue(a, b *ledger.Entry) int {
 	return cmp.Or(cmp.Compare(a.Due, b.Due), cmp.Compare(a.Key, b.Key))
@@ -30,56 +32,36 @@ func (d *dueHeap) peek() *ledger.Entry {
 	return (*d)[0]
 }
 
-func (d *dueHeap) push(e *ledger.Entry) {
-	h := append(*d, e)
-	i := len(h) - 1
-	for i > 0 {
-		parent := (i - 1) / 2
-		if !dueBefore(h[i], h[parent]) {
-			break
-		}
-		h[i], h[parent] = h[parent], h[i]
-		i = parent
-	}
-	*d = h
-}
+func (d *dueHeap) push(e *ledger.Entry) { heap.Push(d, e) }
 
 // pop removes and returns the message that is due first. The heap must not be empty.
 func (d *dueHeap) pop() *ledger.Entry {
-	h := *d
-	first, last := h[0], len(h)-1
-	h[0], h[last] = h[last], nil
-	*d = h[:last]
-	d.siftDown(0)
+	first := d.peek()
+	heap.Pop(d)
 	return first
-}
-
-// siftDown restores the heap order below index i.
-func (d *dueHeap) siftDown(i int) {
-	h := *d
-	for {
-		least := i
-		for child := 2*i + 1; child <= 2*i+2 && child < len(h); child++ {
-			if dueBefore(h[child], h[least]) {
-				least = child
-			}
-		}
-		if least == i {
-			return
-		}
-		h[i], h[least] = h[least], h[i]
-		i = least
-	}
 }
 
 // remove deletes the entries for which f returns true.
 func (d *dueHeap) remove(f func(e *ledger.Entry) bool) {
 	before := len(*d)
 	*d = slices.DeleteFunc(*d, f)
-	if len(*d) == before {
-		return
+	if len(*d) < before {
+		heap.Init(d)
 	}
-	for i := len(*d)/2 - 1; i >= 0; i-- {
-		d.siftDown(i)
-	}
+}
+
+func (d *dueHeap) Len() int           { return len(*d) }
+func (d *dueHeap) Less(i, j int) bool { return dueBefore((*d)[i], (*d)[j]) }
+func (d *dueHeap) Swap(i, j int)      { (*d)[i], (*d)[j] = (*d)[j], (*d)[i] }
+
+func (d *dueHeap) Push(x any) {
+	e, _ := x.(*ledger.Entry)
+	*d = append(*d, e)
+}
+
+func (d *dueHeap) Pop() any {
+	last := len(*d) - 1
+	e := (*d)[last]
+	*d = slices.Delete(*d, last, last+1)
+	return e
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,8 +22,6 @@ const (
 	// maxReadBytes limits the payload bytes that one list request reads from a shard. Payloads are
 	// loaded even though the list omits them.
 	maxReadBytes = 4 << 20
-	// maxPageBytes keeps a reply well below 1 MiB.
-	maxPageBytes = 768 << 10
 )
 
 // cursor is a position in a list ordered by due time and id.
@@ -89,7 +86,7 @@ func handleList(ctx context.Context, shard *shardhost.Shard[*delayQueue], q list
 // list finds the first matching messages and reads their details from the log. It sorts only the
 // returned page, because the shard may hold very many messages.
 func (s *delayQueue) list(q listRequest, respond func(listReply)) {
-	reply := listReply{Messages: []listItem{}}
+	var reply listReply
 	first := make([]*ledger.Entry, 0, q.Limit+1)
 	visit := func(e *ledger.Entry) {
 		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
@@ -109,12 +106,23 @@ func (s *delayQueue) list(q listRequest, respond func(listReply)) {
 		first, reply.More = first[:q.Limit], true
 	}
 	first, reply.More = limitReadSize(first, reply.More)
-	s.describe(first, &reply, func(r listReply) {
-		if len(r.Messages) == 0 && r.More {
+	items := make([]listItem, len(first))
+	for i, e := range first {
+		items[i].Cursor = cursorOf(e) // a release during the read changes e
+	}
+	s.Load(s.ledger, first, func(i int, e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
+		if m != nil || err != nil {
+			items[i].Message = describe(e, m, meta, err)
+		}
+	}, func() {
+		items = slices.DeleteFunc(items, func(item listItem) bool { return item.Message.MessageID == "" })
+		if len(items) == 0 && reply.More {
 			s.list(q, respond) // all selected messages left the shard during the read
 			return
 		}
-		respond(r)
+		reply.Messages = shardhost.TrimToPage(items)
+		reply.More = reply.More || len(reply.Messages) < len(items)
+		respond(reply)
 	})
 }
 
@@ -142,57 +150,6 @@ func limitReadSize(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
 		}
 	}
 	return row, more
-}
-
-// describe reads the entries from the log and responds with as many as fit into a page.
-func (s *delayQueue) describe(entries []*ledger.Entry, reply *listReply, respond func(listReply)) {
-	left := len(entries)
-	if left == 0 {
-		respond(*reply)
-		return
-	}
-	row := make(map[ledger.Key]listItem, left)
-	marks := make(map[ledger.Key]cursor, left)
-	keys := make([]ledger.Key, left)
-	for i, e := range entries {
-		keys[i], marks[e.Key] = e.Key, cursorOf(e)
-	}
-	s.reader.Load(s.ledger, entries, func(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-		if m != nil || err != nil {
-			row[e.Key] = listItem{marks[e.Key], describe(e, m, meta, err)}
-		}
-		left--
-		if left == 0 {
-			reply.fill(keys, row)
-			respond(*reply)
-		}
-	})
-}
-
-// fill appends the items of row, in the order of keys, until the reply reaches maxPageBytes. It
-// sets More if an item does not fit.
-func (r *listReply) fill(keys []ledger.Key, row map[ledger.Key]listItem) {
-	remaining := maxPageBytes
-	for _, key := range keys {
-		item, ok := row[key]
-		if !ok {
-			continue
-		}
-		if remaining -= sizeOf(item); remaining < 0 && len(r.Messages) > 0 {
-			r.More = true
-			return
-		}
-		r.Messages = append(r.Messages, item)
-	}
-}
-
-// sizeOf returns the encoded size of an item in a reply.
-func sizeOf(w listItem) int {
-	body, err := json.Marshal(w)
-	if err != nil {
-		return maxPageBytes
-	}
-	return len(body) + 1
 }
 
 // describe returns a message as it appears in a list. An unreadable message is listed with the read
@@ -238,36 +195,23 @@ func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (prot
 // merge merges the shards' sorted replies into page. It stops when the page is full, or after the
 // last message of a truncated reply, because that shard's omitted messages might come next.
 func merge(page *protocol.DelayedPage, rows []listReply, limit int) {
-	remaining := maxPageBytes
-	for {
-		first := -1
-		for i := range rows {
-			if len(rows[i].Messages) > 0 && (first < 0 || rows[i].Messages[0].Cursor.compare(rows[first].Messages[0].Cursor) < 0) { //nolint:gosec // G602: first is an earlier index of rows
-				first = i
-			}
-		}
-		if first < 0 {
-			return
-		}
-		row := &rows[first]
-		item := row.Messages[0]
-		remaining -= sizeOf(item)
-		if row.Messages = row.Messages[1:]; len(page.Messages) > 0 && remaining < 0 || len(page.Messages) == limit {
-			return // page.Next already points at the last message
-		}
-		page.Messages = append(page.Messages, item.Message)
-		page.Next = item.Cursor.String()
-		if len(row.Messages) == 0 && row.More {
-			return
-		}
-		if !hasMore(rows) {
-			page.Next = ""
-			return
+	var all []listItem
+	for _, row := range rows {
+		all = append(all, row.Messages...)
+	}
+	slices.SortStableFunc(all, func(a, b listItem) int { return a.Cursor.compare(b.Cursor) })
+	items, more := shardhost.TrimToPage(all[:min(len(all), limit)]), false
+	for _, row := range rows {
+		more = more || row.More
+		if row.More && len(row.Messages) > 0 {
+			last := row.Messages[len(row.Messages)-1].Cursor
+			items = slices.DeleteFunc(items, func(item listItem) bool { return item.Cursor.compare(last) > 0 })
 		}
 	}
-}
-
-// hasMore reports whether any shard has messages beyond the page.
-func hasMore(rows []listReply) bool {
-	return slices.ContainsFunc(rows, func(r listReply) bool { return len(r.Messages) > 0 || r.More })
+	for _, item := range items {
+		page.Messages = append(page.Messages, item.Message)
+	}
+	if len(items) > 0 && (more || len(items) < len(all)) {
+		page.Next = items[len(items)-1].Cursor.String()
+	}
 }

@@ -41,14 +41,10 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 		step.Until = s.newest
 	}
 	taken, more := s.takeBatch(step)
-	var inHandover int64
+	b := &shardhost.BatchTracker{Result: shardhost.AdminBatchResult{Until: step.Until, More: more}, Reply: respond}
 	if step.Action == shardhost.OpCancel && step.ID != uuid.Nil {
-		inHandover = s.countCopies(step) - int64(len(taken))
+		b.Result.Refused = s.countCopies(step) - int64(len(taken)) // these are in a handover
 	}
-	b := shardhost.NewBatchTracker(step, more, func(result shardhost.AdminBatchResult) {
-		result.Refused = inHandover
-		respond(result)
-	})
 	for _, e := range taken {
 		if step.Action == shardhost.OpRelease {
 			b.Stage(s.releaseEarly(e, step.Actor, b))
@@ -78,7 +74,7 @@ func (s *delayQueue) countCopies(step shardhost.AdminBatch) (n int64) {
 func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
 	meta := s.ledger.Meta(e)
 	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
-	return s.send(e, meta, tag)
+	return s.release(e, meta, tag)
 }
 
 // discard adds the permanent deletion of a delayed message to the next ledger commit and reports
