@@ -91,6 +91,12 @@ func TestDeadLetters_PageAcrossSources(t *testing.T) {
 	ctx, c := newClient(t)
 	meshtest.Respond(t, c, protocol.OpDLQList.Subject, func(q protocol.DLQListRequest) (protocol.DLQPage, error) {
 		page := protocol.DLQPage{Total: 3, UnavailableBrokers: []string{"b"}}
+		if q.After != "" {
+			q.Offset, _ = strconv.Atoi(q.After)
+		}
+		if next := q.Offset + min(q.Limit, 2); next < 3 {
+			page.Next = strconv.Itoa(next)
+		}
 		for i := q.Offset; i < min(3, q.Offset+min(q.Limit, 2)); i++ { // at most two per page
 			id := q.Queue + strconv.Itoa(i)
 			if q.Payloads {
@@ -167,7 +173,7 @@ func TestListings_FollowAllPages(t *testing.T) {
 func TestBrokers_MergeRouters(t *testing.T) {
 	ctx, c := newClient(t)
 	_, err := Brokers(ctx, c, false)
-	wantError(t, err, protocol.CodeUnavailable, "no router")
+	wantError(t, err, protocol.CodeUnavailable, "router service is unavailable")
 
 	early := time.Unix(100, 0).UTC()
 	all := mergeBroker(nil, &protocol.BrokerInfo{ID: "a", Counted: true, Ready: 1, Dead: 2, Warnings: []string{"w"}, UnavailableReason: "late", Since: early.Add(time.Hour)})
@@ -195,7 +201,7 @@ func TestStats_ReportUncoveredShards(t *testing.T) {
 	all, missing, err := Stats(ctx, c)
 	noError(t, err)
 	equal(t, "first service", all[0].Service, "registry")
-	equal(t, "missing", missing, mesh.Missing{"the router service did not respond for 1 of its 4 shards"})
+	equal(t, "missing", missing, mesh.Missing{"the router service did not respond for 1 of its 4 shards", "the retry service is unavailable", "the dlq service is unavailable"})
 	wantError(t, missing.Err(), protocol.CodeUnavailable, "1 of its 4 shards")
 }
 

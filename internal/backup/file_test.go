@@ -27,7 +27,7 @@ func sampleFile(t *testing.T, change func(*fileWriter, *Manifest)) []byte {
 	w, err := newFileWriter(&b)
 	must(t, err)
 	must(t, w.addBatch(layout.AuditStream, sampleBatch))
-	m := &Manifest{Format: formatVersion, Mesh: &layout.Record{ID: "id"}, Streams: []Stream{
+	m := &Manifest{Format: formatVersion, Mesh: &layout.Record{ID: "id", Level: format.Newest}, Streams: []Stream{
 		{Name: registryStream}, {Name: usersStream}, {Name: webhooksStream}, {Name: layout.AuditStream, Last: 7},
 	}}
 	if change != nil {

@@ -176,6 +176,12 @@ func checkNoOrphans(ctx context.Context, js jetstream.JetStream) error {
 // adoptStreams handles streams that exist without a record. It refuses them unless the loss of the
 // record is accepted, in which case it copies their settings into r.
 func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string) error {
+	for _, old := range []string{"WAYBILL_ROUTER", "WAYBILL_RETRY", "WAYBILL_DLQ"} {
+		if slices.Contains(existing, old) {
+			return protocol.Errorf(protocol.CodeUnsupported, "stream %s has the single-stream layout of an earlier Waybill version, which this version cannot read: "+
+				"drain the mesh with the version that created it, then start with an empty data directory or NATS account", old)
+		}
+	}
 	for _, service := range ShardedServices() {
 		i := slices.IndexFunc(shardmap.Streams(service, MaxShards), func(name string) bool { return slices.Contains(existing, name) })
 		if i < 0 {

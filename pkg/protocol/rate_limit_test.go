@@ -27,16 +27,19 @@ func TestRateLimit_Parse(t *testing.T) {
 
 func TestRateLimit_InQueueDefinition(t *testing.T) {
 	for definition, want := range map[string]string{
-		`{"rate_limit": "1/1s", "group_rate_limit": "none"}`:                       "",
-		`{"type": "fifo", "message_group_field": "g", "group_rate_limit": "1/1s"}`: "",
-		`{"group_rate_limit": "1/1s"}`:                                             "requires type fifo",
-		`{"rate_limit": 100}`:                                                      "COUNT/PERIOD",
-		`{"rate_limit": "fast"}`:                                                   "COUNT/PERIOD",
+		`{"rate_limit": "1/1s", "group_rate_limit": "none"}`:               "",
+		`{"type": "fifo", "group_field": "g", "group_rate_limit": "1/1s"}`: "",
+		`{"group_rate_limit": "1/1s"}`:                                     "requires type fifo",
+		`{"rate_limit": 100}`:                                              "COUNT/PERIOD",
+		`{"rate_limit": "fast"}`:                                           "COUNT/PERIOD",
 	} {
-		var d protocol.QueueDefinition
-		err := json.Unmarshal([]byte(definition), &d)
+		var patch protocol.OptionPatch
+		if err := json.Unmarshal([]byte(definition), &patch); err != nil {
+			t.Fatal(err)
+		}
+		o, err := patch.Apply(protocol.QueueOptions{})
 		if err == nil {
-			err = d.Validate()
+			err = o.Validate(protocol.KindWork)
 		}
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", definition, err, want)

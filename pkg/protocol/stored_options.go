@@ -67,7 +67,7 @@ func NormalizeOptions(o QueueOptions, kind Kind) QueueOptions {
 func OptionWarnings(o QueueOptions) (warnings []string) {
 	fifo := o.Type == TypeFIFO
 	if !fifo && o.GroupField != "" {
-		warnings = append(warnings, "group_field has no effect: only fifo queues have groups")
+		warnings = append(warnings, "group_field (message_group_field) has no effect: only fifo queues have groups")
 	}
 	if !fifo && o.GroupRateLimit.IsLimited() {
 		warnings = append(warnings, `group_rate_limit has no effect: only fifo queues have groups; set it to "none"`)

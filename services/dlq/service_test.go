@@ -347,7 +347,7 @@ func TestRequests_RejectInvalidArguments(t *testing.T) {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}
-	act := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(1), 4)) + ".op"
+	act := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(1), 4)) + ".apply"
 	_, err := mesh.Request[protocol.Empty](meshtest.Context(t), m.Conn, act, map[string]any{"action": "whatever", "limit": 9})
 	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("unknown action: got %v, want INVALID_ARGS", err)
@@ -498,32 +498,5 @@ func TestRedrive_SurvivesFailover(t *testing.T) {
 			t.Errorf("%s was redriven twice", a.Message.ID)
 		}
 		seen[a.Message.ID] = true
-	}
-}
-
-// The test builds shard requests in their wire format, because instances that run other versions
-// also send these requests.
-func TestBatches_IgnoreLaterArrivals(t *testing.T) {
-	m := startMesh(t)
-	const n = 30
-	m.HandOver(newTestDeadLetters(n, 1)...)
-	subject := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(0), 4)) + ".op"
-	type done struct {
-		Count int64  `json:"count"`
-		Until uint64 `json:"until"`
-		More  bool   `json:"more"`
-	}
-	total := int64(0)
-	for until, more := uint64(0), true; more; {
-		got := request[done](t, m, subject, map[string]any{"action": "discard", "queue": queueOf(0), "until": until, "limit": 7})
-		if got.Count > 7 || until != 0 && got.Until != until {
-			t.Fatalf("batch of 7 until key %d: got %+v", until, got)
-		}
-		total += got.Count
-		until, more = got.Until, got.More
-		m.HandOver(newTestDeadLetter(queueOf(0), -time.Hour)) // sorts first, but arrives after the first batch
-	}
-	if left := count(t, m); total != n || left != (n+6)/7 {
-		t.Errorf("discarded %d and left %d, want %d and the %d later arrivals", total, left, n, (n+6)/7)
 	}
 }

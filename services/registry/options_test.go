@@ -36,7 +36,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 	t.Parallel()
 	nc := startRegistries(t, 1)
 	want := protocol.QueueOptions{
-		MaxRetries: 7, BackoffMs: 50, TimeoutMs: 30000, Type: protocol.TypeFIFO, OnDeadLetter: protocol.DeadLetterBlock, MaxPriority: 4,
+		MaxRetries: 7, BackoffMs: 50, Type: protocol.TypeFIFO, OnDeadLetter: protocol.DeadLetterBlock, MaxPriority: 4,
 		BackoffType: protocol.BackoffFixed, DelayMs: protocol.Some[int64](2000), GroupField: "user",
 	}
 	join := func(worker, config string) string {

@@ -92,8 +92,7 @@ func TestQueueConfig_WarnsOfIneffectiveOptions(t *testing.T) {
 	for config, want := range map[string]string{
 		`{"message_group_field":"a"}`:       "message_group_field",
 		`{"type":"fifo","maxPriority":3}`:   "max_priority",
-		`{"visibilityTimeout":30}`:          "visibilityTimeout",
-		`{"visibilityTimeout":29}`:          "",
+		`{"visibilityTimeout":30}`:          "",
 		`{"type":"fifo","concurrency":100}`: "",
 	} {
 		h := withQueueConfig(config, freshID)

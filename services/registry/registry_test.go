@@ -126,7 +126,7 @@ func TestRegister_StoresRecord(t *testing.T) {
 		t.Fatalf("event: %+v", changed)
 	}
 	full := changed.Subscriptions[0]
-	if !full.ConcurrencyDefault || full.MaxRetries != 0 || full.BackoffMs != 0 || full.TimeoutMs != 1800000 || full.Worker != "w1" || full.Since.IsZero() {
+	if !full.ConcurrencyDefault || full.MaxRetries != 0 || full.BackoffMs != 0 || full.TimeoutMs != 0 || full.Worker != "w1" || full.Since.IsZero() {
 		t.Errorf("defaults: %+v", full)
 	}
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].KVRevision != changed.KVRevision {
@@ -685,7 +685,7 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	subs := workers(t, nc)[0].Subscriptions
 	observer, group, listener := subs[0], subs[1], subs[2]
 	if observer.Queue != "news::observer:"+observer.ObserverID || len(observer.ObserverID) != 32 || observer.Topic != "news" ||
-		observer.MaxRetries != 0 || observer.BackoffMs != 0 || observer.TimeoutMs != 30000 || !observer.ConcurrencyDefault || observer.Name != "news" {
+		observer.MaxRetries != 0 || observer.BackoffMs != 0 || observer.TimeoutMs != 0 || !observer.ConcurrencyDefault || observer.Name != "news" {
 		t.Errorf("observer: %+v", observer)
 	}
 	if group.Queue != "news::@mail" || group.Name != "mailer:019ce6d0" || group.MaxRetries != 5 {
@@ -699,7 +699,7 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	}
 	policy := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: group.Queue})
 	other := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: "news::@other"})
-	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 30000 {
+	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 0 {
 		t.Errorf("policies: %+v, %+v", policy, other)
 	}
 	h.Revision = 2 // as after a reconnect

@@ -145,6 +145,7 @@ var operationAccess = map[string]string{
 	"show-execution-status": "any",
 
 	"define-job-queue": "worker",
+	"define-queue":     "worker",
 
 	"list-queues": "viewer", "list-job-queues": "viewer", "show-job-queue": "viewer", "list-executions": "viewer",
 	"list-dead-letters": "viewer", "show-dead-letter": "viewer", "list-delayed": "viewer", "show-message-history": "viewer",
@@ -178,7 +179,7 @@ func TestAccess_EveryRoleAgainstEveryOperation(t *testing.T) {
 	}
 	names := strings.NewReplacer("{execution}", "A", "{route}", "r", "{topic}", "a", "{queue}/jobs", "a/jobs?function=f&namespace=a", "{queue}", "a",
 		"{namespace}", "a", "{function}", "f", "{name}", "w", "{id}", "019ce6d1-0000-7000-8000-000000000000")
-	bodies := map[string]string{"publish-batch": `{"messages": [{"topic": "a"}]}`, "define-job-queue": `{}`}
+	bodies := map[string]string{"publish-batch": `{"messages": [{"topic": "a"}]}`, "define-job-queue": `{}`, "define-queue": `{}`}
 	found := 0
 	for path, operations := range document.Paths {
 		for method, o := range operations {

@@ -15,7 +15,7 @@ func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
 	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.InitialDelay(0), client.Retention(0)); err != nil {
 		t.Fatal(err)
 	}
-	if got := s.awaitSubscription(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || string(got.QueueConfig) != `{"delay_seconds":0}` {
+	if got := s.awaitSubscription(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || got.DelayMs != protocol.Some[int64](0) {
 		t.Errorf("got %+v, want an explicit type, retention and delay", got)
 	}
 }

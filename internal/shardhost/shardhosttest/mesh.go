@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Mesh is a NATS server and, after StartRouter, the shards of a fake router.
@@ -70,6 +71,9 @@ func Start(t testing.TB) *Mesh {
 // StartRouter starts a fake router with n shards.
 func (m *Mesh) StartRouter(n int) {
 	m.t.Helper()
+	for _, verb := range []string{shardhost.VerbPausedList, shardhost.VerbPausedOp, protocol.VerbDelayedList, protocol.VerbDelayedOp} {
+		meshtest.Reply(m.t, m.Conn, protocol.SubjectRouterShard+"*."+verb, protocol.Empty{}) // the router holds no delayed messages
+	}
 	ctx := meshtest.Context(m.t)
 	conn, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: m.URL, Name: "test-shards", NoBuffer: true})
 	must(m.t, err)

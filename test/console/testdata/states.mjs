@@ -61,9 +61,11 @@ await run(async (page) => {
   await page.context().setOffline(false);
   await page.getByText('The gateway is unreachable').waitFor({ state: 'detached' });
 
-  await page.goto(`${process.env.LEVEL_1_URL}/#/dead-letters`);
-  await see(page, 'waybill mesh upgrade finalize');
-  await inspect(page, 'state-unsupported');
-  await page.getByRole('link', { name: 'pending upgrades' }).click();
-  await see(page, 'from format level 1 to');
+  await page.route('**/upgrade', async (route) => {
+    const status = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...status, target_level: status.level + 1, blockers: [], pending: [{ name: 'next', level: status.level + 1, summary: 'a test' }] } });
+  });
+  await open(page, 'cluster');
+  await see(page, 'is not finalized');
+  await page.unrouteAll({ behavior: 'wait' });
 });

@@ -74,7 +74,10 @@ func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*re
 	if err := checkName(ctx, access.Queue, in.Queue); err != nil {
 		return nil, err
 	}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: scope.JobsQueue(in.Queue), Options: in.Body}))
+	if err := scope.CheckQueue(in.Queue); err != nil {
+		return nil, err
+	}
+	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
 }
 
 func (s *queueAPI) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[protocol.QueueRemoveReply], error) {

@@ -144,6 +144,8 @@ func confirm[R any](ctx context.Context, c *Client, shard, verb string, request 
 	})
 	if isUnconfirmed(err) {
 		err = protocol.Errorf(protocol.CodeUnavailable, "shard %s has not confirmed the request yet: %s", shard, reason)
+	} else if protocol.CodeOf(err) == protocol.CodeInternal {
+		err = protocol.Errorf(protocol.CodeInternal, "shard %s: %s", shard, protocol.AsError(err).Message)
 	}
 	return reply, err
 }

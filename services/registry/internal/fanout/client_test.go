@@ -1,10 +1,12 @@
 package fanout
 
 import (
+	"context"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
@@ -78,7 +80,7 @@ func TestBroadcast_ReopensRoutersLast(t *testing.T) {
 			c, env := newClient(t)
 			env.AddShards(t, service, 1)
 			var got registrytest.Recorder[string]
-			registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+			registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
 				got.Add("router")
 				return protocol.CloseReply{}, nil
 			})
@@ -112,7 +114,7 @@ func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	})
 }
 
-func TestConfigure_GroupsShardsByError(t *testing.T) {
+func TestConfigure_NamesTheFirstFailedShard(t *testing.T) {
 	c, env := newClient(t)
 	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
 		if strings.Contains(subject, "router-00") || strings.Contains(subject, "router-02") {
@@ -120,19 +122,23 @@ func TestConfigure_GroupsShardsByError(t *testing.T) {
 		}
 		return protocol.Empty{}, nil
 	})
-	if err := c.Configure(t.Context(), protocol.Settings{}); err == nil || !strings.HasPrefix(err.Error(), "router-00, router-02: ") || strings.Count(err.Error(), "broken") != 1 {
-		t.Errorf("got %v, want one error for router-00 and router-02", err)
-	}
+	registrytest.WantError(t, c.Configure(t.Context(), protocol.Settings{}), protocol.CodeInternal, "shard router-00: broken")
 }
 
-func TestValidate_FailsOnlyIfBrokerRejects(t *testing.T) {
+func TestValidate_NeedsTheConsentOfEveryShard(t *testing.T) {
 	c, env := newClient(t)
 	for shard, err := range []error{nil, protocol.Errorf(protocol.CodeInternal, "broken"), protocol.Errorf(protocol.CodeUnsupported, "no priorities")} {
 		registrytest.Respond(t, env, protocol.OwnerSubject(shardmap.Name("router", shard), protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
 			return protocol.ValidateReply{Warnings: []string{q.Subscriptions[0].Queue}}, err
 		})
 	}
-	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(3)}, {Queue: queueOn(1)}, {Queue: queueOn(0)}})
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	_, err := c.Validate(ctx, []protocol.Subscription{{Queue: queueOn(3)}})
+	registrytest.WantError(t, err, protocol.CodeUnavailable, "router-03")
+	_, err = c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(1)}})
+	registrytest.WantError(t, err, protocol.CodeInternal, "router-01")
+	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "warnings", warnings, []string{queueOn(0)})
 	_, err = c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(2)}})

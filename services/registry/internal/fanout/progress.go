@@ -3,10 +3,12 @@ package fanout
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/waybill-mq/waybill/internal/layout"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/progress"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,13 +17,17 @@ import (
 func (c *Client) Progress(ctx context.Context, execution string) (sum progress.Report) {
 	shards, lookupErr := c.allShards(ctx, layout.ShardedServices()...)
 	reports, err := mesh.FanOut(shards, func(shard string) (progress.Report, error) {
-		return mesh.Query[progress.Report](ctx, c.nc, protocol.OwnerSubject(shard, progress.Verb), progress.Request{Execution: execution})
+		report, err := mesh.Query[progress.Report](ctx, c.nc, protocol.OwnerSubject(shard, progress.Verb), progress.Request{Execution: execution})
+		if err != nil {
+			err = fmt.Errorf("shard %s of the %s service is unavailable: %s", shard, shardmap.ServiceOf(shard), protocol.AsError(err).Message)
+		}
+		return report, err
 	})
 	for i := range reports {
 		sum.Add(&reports[i])
 	}
 	if err := cmp.Or(lookupErr, err); err != nil {
-		sum.PartialReason = "a shard is unavailable: " + protocol.AsError(err).Message
+		sum.PartialReason = protocol.AsError(err).Message
 	}
 	return sum
 }

@@ -197,7 +197,9 @@ func Warnings(w *protocol.Worker) []string {
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		for _, warning := range protocol.OptionWarnings(sub.Stored.QueueOptions) {
-			warnings = append(warnings, sub.Queue+": "+warning)
+			if sub.Shared() != (protocol.QueueOptions{}) { // a subscriber without options has not caused it
+				warnings = append(warnings, sub.Queue+": "+warning)
+			}
 		}
 		if sub.Inactive {
 			warnings = append(warnings, fmt.Sprintf("%s: the observer of %s targets function %s in namespace %s, which its worker does not serve: messages are queued until it does",

@@ -55,7 +55,7 @@ func TestOnMessage_Arguments(t *testing.T) {
 	} {
 		got := mustBuild(t, observerRequest(args))
 		if got.Kind != protocol.KindObserve || got.Queue != want.Queue || got.MaxRetries != want.MaxRetries || got.BackoffMs != want.BackoffMs ||
-			got.TimeoutMs != protocol.DefaultObserverTimeoutMs || !got.ConcurrencyDefault {
+			got.TimeoutMs != 0 || !got.ConcurrencyDefault {
 			t.Errorf("%s is %+v", args, got)
 		}
 	}
@@ -128,7 +128,7 @@ func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
 		Ref: "r", Kind: protocol.KindObserve, Topic: "news", QueueOptions: protocol.QueueOptions{MaxRetries: 2, BackoffMs: 20, Type: protocol.TypeFIFO, MaxPriority: 2}, Concurrency: &five,
 		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
 	}}})
-	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial.Value {
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || !sub.Serial.Value {
 		t.Errorf("%+v", sub)
 	}
 }

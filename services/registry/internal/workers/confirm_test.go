@@ -15,7 +15,7 @@ func TestQueuesToConfirm_IncludesPriorityQueues(t *testing.T) {
 		{ID: "2", Execution: "e", Queue: "/queue/e/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},
 		{ID: "3", Execution: scope.AllExecutions, Queue: "/queue/*/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},
 	}}}
-	want := []string{"/queue/e/urgent"}
+	want := []string{"/queue/e/urgent", "/queue/*/urgent"}
 	registrytest.Equal(t, "queues of a new worker", queuesToConfirm(true, nil, now), want)
 	registrytest.Equal(t, "queues of a known worker", changedQueues(true, &workerDoc{}, now), want)
 	registrytest.Equal(t, "queues without a remote broker", len(queuesToConfirm(false, nil, now)), 0)

@@ -112,7 +112,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}
 	explicit := protocol.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}}
-	if p := ResolvePolicy(explicit.QueueOptions, defaults); p != defaultPolicy {
+	if p := ResolvePolicy(explicit.QueueOptions, defaults); p.FIFO || p.QueueOptions != defaultPolicy.Merge(explicit.QueueOptions) {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}
 	if p := ResolvePolicy(noOptions.QueueOptions, builtinDefaults); p != defaultPolicy {
