@@ -194,39 +194,26 @@ func (oc *Outcomes) fail(d *Delivery, result deliveryResult) {
 
 // handleNoResponders requeues a delivery or frame that had no subscriber.
 func (oc *Outcomes) handleNoResponders(t token.Token) {
-	if t.IsFrame() {
-		oc.requeueFrame(t)
-		return
-	}
-	e := oc.Stores.Entry(t.Key)
-	if e == nil {
-		return
-	}
-	d, ok := DeliveryOf(e)
-	if !ok || d.stage != stageRunning || !isCurrent(t, e) {
-		return
-	}
-	oc.Consumers.BackOff(d.Consumer)
-	d.dropSpan()
-	d.Queue.Limiter.Refund(e, d.Started)
-	oc.Tracker.requeue(d)
-}
-
-// requeueFrame requeues the deliveries of a frame that had no subscriber.
-func (oc *Outcomes) requeueFrame(t token.Token) {
-	if t != token.ForFrame(uint64(t.Key), oc.Ledger.WorkerEpoch()) {
-		return
-	}
-	var all []*Delivery
-	for d := range oc.Tracker.running() {
-		if d.frame == uint64(t.Key) && d.stage == stageRunning {
-			all = append(all, d)
-		}
-	}
-	for _, d := range all {
-		d.dropSpan()
+	for _, d := range oc.runningDeliveries(t) {
 		oc.Consumers.BackOff(d.Consumer)
+		d.dropSpan()
 		d.Queue.Limiter.Refund(d.Entry, d.Started)
 		oc.Tracker.requeue(d)
 	}
+}
+
+// runningDeliveries returns the running deliveries that a frame token or delivery token identifies.
+func (oc *Outcomes) runningDeliveries(t token.Token) []*Delivery {
+	if t.IsFrame() {
+		if t != token.ForFrame(uint64(t.Key), oc.Ledger.WorkerEpoch()) {
+			return nil
+		}
+		return collectIf(oc.Tracker.running(), func(d *Delivery) bool { return d.frame == uint64(t.Key) && d.stage == stageRunning })
+	}
+	if e := oc.Stores.Entry(t.Key); e != nil {
+		if d, ok := DeliveryOf(e); ok && d.stage == stageRunning && t == d.token {
+			return []*Delivery{d}
+		}
+	}
+	return nil
 }

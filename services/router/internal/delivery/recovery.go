@@ -24,7 +24,6 @@ type Recovery struct {
 	Jobs    *queue.JobRouter
 	Auditor *Auditor
 
-	active   bool
 	began    int64
 	deadline int64 // when recovery stops waiting for workers
 	pending  []*queue.Queue
@@ -41,12 +40,11 @@ func (rec *Recovery) Begin() {
 			rec.pending = append(rec.pending, q)
 		}
 	}
-	rec.active = len(rec.pending) > 0
 }
 
 // Tick requests the missing reports and releases each queue whose workers have all reported.
 func (rec *Recovery) Tick() {
-	if !rec.active {
+	if len(rec.pending) == 0 {
 		return
 	}
 	expired := rec.Clock.Now >= rec.deadline
@@ -60,7 +58,7 @@ func (rec *Recovery) Tick() {
 	}
 	rec.pending = kept
 	if len(kept) == 0 {
-		rec.active, rec.pending, rec.reported, rec.retryAt = false, nil, nil, nil
+		rec.pending, rec.reported, rec.retryAt = nil, nil, nil
 	}
 }
 
@@ -92,14 +90,14 @@ func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
 	if requested < rec.began {
 		return // this router requested it when it last owned the shard, and may have sent more deliveries since
 	}
-	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.active {
+	if w := rec.Auditor.applyReport(id, requested, m); w != nil && len(rec.pending) > 0 {
 		rec.reported[w] = true
 	}
 }
 
 // NextDeadline returns when Tick must run next.
 func (rec *Recovery) NextDeadline() int64 {
-	if !rec.active {
+	if len(rec.pending) == 0 {
 		return clock.Never
 	}
 	return min(rec.deadline, rec.Clock.Now+int64(inFlightRetryInterval))

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -28,17 +28,11 @@ func parseOutcome(m *nats.Msg) deliveryResult {
 	}
 	outcome := sanitizeOutcome(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
 	failure := cmp.Or(m.Header.Get(protocol.HeaderServiceError), m.Header.Get(protocol.HeaderServiceErrorCode))
-	if outcome == "" {
-		if failure == "" {
-			return deliveryResult{outcome: protocol.Acknowledged}
-		}
-		outcome = protocol.Failed
-	}
-	if outcome == protocol.Acknowledged {
-		return deliveryResult{outcome: outcome}
+	if outcome == protocol.Acknowledged || outcome == "" && failure == "" {
+		return deliveryResult{outcome: protocol.Acknowledged}
 	}
 	return deliveryResult{
-		outcome: outcome, errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),
+		outcome: cmp.Or(outcome, protocol.Failed), errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),
 		retryAfterMs: parseMilliseconds(m.Header.Get(protocol.HeaderRetryAfter)),
 	}
 }
@@ -68,12 +62,5 @@ func sanitizeOutcome(outcome protocol.Outcome) protocol.Outcome {
 // truncateErrorText truncates s to protocol.MaxErrorText bytes at a character boundary and replaces
 // invalid UTF-8.
 func truncateErrorText(s string) string {
-	if len(s) <= protocol.MaxErrorText {
-		return strings.ToValidUTF8(s, "\uFFFD")
-	}
-	cut := protocol.MaxErrorText
-	for cut > 0 && !utf8.RuneStart(s[cut]) {
-		cut--
-	}
-	return strings.ToValidUTF8(s[:cut], "\uFFFD")
+	return strings.ToValidUTF8(message.Truncate(s, protocol.MaxErrorText), "\uFFFD")
 }

@@ -79,13 +79,7 @@ func (tr *Tracker) finishOverdue(d *Delivery) {
 
 // overdueByWorker returns w's overdue deliveries.
 func (tr *Tracker) overdueByWorker(w *workers.Worker) []*Delivery {
-	var all []*Delivery
-	for _, d := range tr.overdue {
-		if d.Consumer.Worker == w {
-			all = append(all, d)
-		}
-	}
-	return all
+	return collectIf(slices.Values(tr.overdue), func(d *Delivery) bool { return d.Consumer.Worker == w })
 }
 
 // stallDetector detects that the shard woke up much later than planned, because the process was

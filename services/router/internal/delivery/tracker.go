@@ -296,13 +296,18 @@ func (tr *Tracker) byWorker(w *workers.Worker) []*Delivery {
 	if w.InFlight.Load() == 0 {
 		return nil
 	}
-	var all []*Delivery
-	for d := range tr.running() {
-		if d.Consumer.Worker == w {
+	all := collectIf(tr.running(), func(d *Delivery) bool { return d.Consumer.Worker == w })
+	slices.SortFunc(all, func(a, b *Delivery) int { return cmp.Compare(a.Entry.Key, b.Entry.Key) })
+	return all
+}
+
+// collectIf returns the matching deliveries in a new slice, which stays valid while the caller ends them.
+func collectIf(deliveries iter.Seq[*Delivery], match func(*Delivery) bool) (all []*Delivery) {
+	for d := range deliveries {
+		if match(d) {
 			all = append(all, d)
 		}
 	}
-	slices.SortFunc(all, func(a, b *Delivery) int { return cmp.Compare(a.Entry.Key, b.Entry.Key) })
 	return all
 }
 
