@@ -161,25 +161,13 @@ func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 // Forget drops the depth estimate of a deleted queue.
 func (ad *Admission) Forget(q *queue.Queue) { delete(ad.depths, q) }
 
-// addStaged adds (sign 1) or removes (sign -1) a publish to q in the counts of uncommitted publishes,
-// which count toward the limits.
-func (ad *Admission) addStaged(q *queue.Queue, p *Publication, sign int64) {
-	messages, bytes := sign, sign*p.Size
-	ad.addStagedForUser(p, messages)
-	q.AddStaged(messages, bytes)
-	ad.liveEntries.Add(messages)
-	ad.liveBytes.Add(bytes)
-	ad.stagedEntries += messages
-	ad.stagedBytes += bytes
-}
-
-// addStagedTopic adds (sign 1) or removes (sign -1) a topic publish in the staged counts. Each
-// queue counts a message and its bytes, but the shard counts the shared body only once.
-func (ad *Admission) addStagedTopic(p *Publication, sign int64) {
-	for _, q := range p.targets {
+// addStaged adds (sign 1) or removes (sign -1) a publish in the counts of uncommitted publishes, which count
+// toward the limits. Each queue counts a message and its bytes, but the shard counts a shared body only once.
+func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
+	for _, q := range to {
 		q.AddStaged(sign, sign*p.Size)
 	}
-	n := sign * int64(len(p.targets))
+	n := sign * int64(len(to))
 	ad.addStagedForUser(p, n)
 	ad.liveEntries.Add(n)
 	ad.liveBytes.Add(sign * p.Size)

@@ -113,16 +113,12 @@ func (rc *Receipts) replyToCall(p *Publication, id uuid.UUID) {
 // ackTemplateFor returns the pre-encoded receipt of the broker that stored p. If nothing was
 // stored, it returns that of the topic's broker.
 func (rc *Receipts) ackTemplateFor(p *Publication) *stores.AckTemplate {
-	store := p.receiptStore
-	if store == nil && len(rc.Stores.Remotes) > 0 && p.Route.Topic != "" {
-		if r := rc.Stores.Active(rc.Stores.Placement.Routing.BrokerForTopic(p.Route.Topic)); r != nil {
-			return &r.AckTemplate
-		}
+	r := rc.Stores.RemoteOfStore(p.receiptStore)
+	if p.receiptStore == nil && p.Route.Topic != "" {
+		r = rc.Stores.TopicRemote(p.Route.Topic)
 	}
-	for _, r := range rc.Stores.Remotes {
-		if r.Store == store {
-			return &r.AckTemplate
-		}
+	if r != nil {
+		return &r.AckTemplate
 	}
 	return &stores.BuiltinAckTemplate
 }

@@ -118,8 +118,8 @@ func (st *Stager) trySubmit(p *Publication) bool {
 func (st *Stager) addPending(p *Publication, sign int) {
 	if p.currentStore == st.Stores.Builtin {
 		st.shares.add(p, int64(sign))
-	} else {
-		st.Stores.AddPendingPublishes(p.currentStore, sign)
+	} else if r := st.Stores.RemoteOfStore(p.currentStore); r != nil {
+		r.PendingPublishes += sign
 	}
 }
 
@@ -166,7 +166,7 @@ func (st *Stager) stage(p *Publication) error {
 			return err
 		}
 	}
-	if err := cmp.Or(st.checkQueueSupport(q, p), st.Admission.admit(p, q)); err != nil {
+	if err := cmp.Or(checkPublishSupport(q.Remote(), p), st.Admission.admit(p, q)); err != nil {
 		if q.Stored == nil && q.Jobs == nil && !q.IsPaused() && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
 			st.DeleteQueue(q.Name) // refused publishes to new queues must not use up memory
 		}
@@ -188,7 +188,7 @@ func (st *Stager) stage(p *Publication) error {
 	if p.Unique != nil {
 		st.Keys.Reserve(q.Name, p.Unique.Key, p.Message.ID)
 	}
-	st.Admission.addStaged(q, p, 1)
+	st.Admission.addStaged(p, 1, q)
 	st.addPending(p, 1)
 	return nil
 }
@@ -211,16 +211,11 @@ func publishStore(set *stores.Set, q *queue.Queue, due int64) broker.Store {
 	return q.Store()
 }
 
-// checkQueueSupport returns an error if p needs a feature that the queue's broker lacks.
-func (st *Stager) checkQueueSupport(q *queue.Queue, p *Publication) error {
-	r := q.Remote()
+// checkPublishSupport returns an error if p needs a feature that the broker r lacks. r is nil for builtin.
+func checkPublishSupport(r *stores.Remote, p *Publication) error {
 	if r == nil {
 		return nil
 	}
-	return checkPublishSupport(r, p)
-}
-
-func checkPublishSupport(r *stores.Remote, p *Publication) error {
 	var features []broker.Feature
 	if p.Route.Topic == "" {
 		features = append(features, broker.FeatureQueue)
@@ -296,7 +291,7 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 		return
 	}
 	q := st.queueForRoute(p.Route)
-	st.Admission.addStaged(q, p, -1)
+	st.Admission.addStaged(p, -1, q)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
 	if r.Duplicate {
 		st.Queues.Count(q, ledger.Deduplicated)
@@ -315,7 +310,7 @@ func (st *Stager) OnRejected(tag any, err error) {
 		st.finishTopicPublish(p)
 	} else {
 		q := st.queueForRoute(p.Route)
-		st.Admission.addStaged(q, p, -1)
+		st.Admission.addStaged(p, -1, q)
 		st.Segments.OnPublishFinished(q, p.stagedAt)
 	}
 	st.producers.fail(p.Stamp, p.Route, err)

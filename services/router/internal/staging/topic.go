@@ -16,17 +16,12 @@ func (st *Stager) stageTopic(p *Publication) error {
 	if p.Unique != nil {
 		return errUniqueTopic
 	}
-	t := st.Bindings.Lookup(p.Route.Topic)
-	pubSub := st.Stores.PubSubRemote(p.Route.Topic)
-	if t == nil && pubSub == nil {
-		st.Bindings.RecordPublish(p.Route.Topic)
-		st.Receipts.ack(p, broker.Receipt{ID: p.Message.ID}, 0)
-		return nil
+	var copies []broker.Copy
+	if t := st.Bindings.Lookup(p.Route.Topic); t != nil {
+		copies = st.resolveCopies(t, p)
+	} else if r := st.Stores.TopicRemote(p.Route.Topic); r != nil && r.Caps.TopicsOnly {
+		return st.publishToPubSub(p, r)
 	}
-	if t == nil {
-		return st.publishToPubSub(p, pubSub)
-	}
-	copies := st.resolveCopies(t, p)
 	if len(p.targets) == 0 {
 		st.Bindings.RecordPublish(p.Route.Topic)
 		st.countFiltered(p)
@@ -34,7 +29,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 		return nil
 	}
 	for _, q := range p.targets {
-		if err := st.checkQueueSupport(q, p); err != nil {
+		if err := checkPublishSupport(q.Remote(), p); err != nil {
 			return err
 		}
 	}
@@ -48,7 +43,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 	}
 	err := st.publishTopic(p, copies)
 	if err == nil {
-		st.Admission.addStagedTopic(p, 1)
+		st.Admission.addStaged(p, 1, p.targets...)
 	}
 	return err
 }
@@ -90,7 +85,7 @@ func (st *Stager) publishToPubSub(p *Publication, r *stores.Remote) error {
 	p.receiptStore = r.Store
 	err := st.storePart(p, publishPart{store: r.Store})
 	if err == nil {
-		st.Admission.addStagedTopic(p, 1)
+		st.Admission.addStaged(p, 1, p.targets...)
 	}
 	return err
 }
@@ -177,7 +172,7 @@ func (st *Stager) onTopicStored(p *Publication, r broker.Receipt) {
 // finishTopicPublish removes a stored or refused topic publish from the counts of unconfirmed
 // publishes.
 func (st *Stager) finishTopicPublish(p *Publication) {
-	st.Admission.addStagedTopic(p, -1)
+	st.Admission.addStaged(p, -1, p.targets...)
 	for _, q := range p.targets {
 		st.Segments.OnPublishFinished(q, p.stagedAt)
 		st.Bindings.UnbindIfExpired(q)

@@ -162,17 +162,12 @@ func (ss *Set) RemoteOf(e *broker.Entry) *Remote {
 	return nil
 }
 
-// PubSubRemote returns the topic's broker if it is a pure pub/sub broker, and nil otherwise. Such a
-// broker receives every publish, because it may have external subscribers.
-func (ss *Set) PubSubRemote(topic string) *Remote {
+// TopicRemote returns the remote broker that the placement assigns to a topic, or nil.
+func (ss *Set) TopicRemote(topic string) *Remote {
 	if len(ss.Remotes) == 0 {
 		return nil
 	}
-	r := ss.Active(ss.Placement.Routing.BrokerForTopic(topic))
-	if r == nil || !r.Caps.TopicsOnly {
-		return nil
-	}
-	return r
+	return ss.Active(ss.Placement.Routing.BrokerForTopic(topic))
 }
 
 // RemoteWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
@@ -205,15 +200,6 @@ func (ss *Set) DedupStore(p broker.Publish, to broker.Store) broker.Store {
 		}
 	}
 	return to
-}
-
-// AddPendingPublishes adds n to the number of unconfirmed publishes of a remote store.
-func (ss *Set) AddPendingPublishes(at broker.Store, n int) {
-	for _, r := range ss.Remotes {
-		if r.Store == at {
-			r.PendingPublishes += n
-		}
-	}
 }
 
 // keyEpochShift is the bit position of the shard's epoch in a remote entry's key. Including the
