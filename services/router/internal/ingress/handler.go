@@ -37,7 +37,7 @@ type handler struct {
 // handlePublish submits a publish to its shard, forwards it to the shard's owner, or replies with
 // an error.
 func (h *handler) handlePublish(m *nats.Msg) {
-	if err := h.admit(m, h.lookupRoute(m.Subject[len(h.prefix):]), protocol.PublishStamp{}); err != nil {
+	if err := h.admitPublish(m, h.lookupRoute(m.Subject[len(h.prefix):]), protocol.PublishStamp{}); err != nil {
 		h.opts.Replier.RefusePublish(m.Reply, err)
 	}
 }
@@ -54,7 +54,7 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats
 		h.opts.Replier.RefusePublish(m.Reply, err)
 		return
 	}
-	if err = h.admit(m, r, stamp); err == nil {
+	if err = h.admitPublish(m, r, stamp); err == nil {
 		return
 	}
 	h.opts.Replier.RefusePublish(m.Reply, err)
@@ -63,29 +63,22 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats
 	}
 }
 
-func (h *handler) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) error {
-	shard, err := h.localShard(r)
-	if err != nil {
-		return err
-	}
-	if shard == nil {
-		return h.forward(r.target, "."+m.Subject[len(h.prefix):], m)
-	}
-	p := &h.request
-	defer p.reset()
-	p.Route, p.Reply, p.Stamp, p.InFrame = &r.Route, m.Reply, stamp, h.inFrame
-	if r.NamedQueue != "" {
-		if err := p.extractJobHeaders(m.Header, r.namespace); err != nil {
+func (h *handler) admitPublish(m *nats.Msg, r *route, stamp protocol.PublishStamp) error {
+	return h.admit(m, r, func(p *request, maxPayload PayloadLimit) error {
+		p.Stamp, p.InFrame = stamp, h.inFrame
+		if r.NamedQueue != "" {
+			if err := p.extractJobHeaders(m.Header, r.namespace); err != nil {
+				return err
+			}
+		}
+		if err := p.buildMessage(m, maxPayload); err != nil {
 			return err
 		}
-	}
-	if err := p.buildMessage(m, h.opts.MaxPayload); err != nil {
-		return err
-	}
-	if p.Dedup == "" {
-		p.Dedup = stamp.GeneratedDedupID(m.Reply)
-	}
-	return h.submit(r.target, shard, p)
+		if p.Dedup == "" {
+			p.Dedup = stamp.GeneratedDedupID(m.Reply)
+		}
+		return nil
+	})
 }
 
 // reset releases the message that p refers to.
@@ -96,8 +89,8 @@ func (p *request) reset() { *p = request{} }
 func (h *handler) handleCalls(parse func(m *nats.Msg) (parsedCall, error)) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		call, err := parse(m)
-		if err == nil {
-			err = h.admitCall(call, m)
+		if err = cmp.Or(err, checkCallHeaders(m.Header)); err == nil {
+			err = h.admit(m, h.lookupRoute(call.name), call.fill)
 		}
 		if err != nil {
 			h.opts.Replier.RefuseCall(m.Reply, err)
@@ -105,41 +98,29 @@ func (h *handler) handleCalls(parse func(m *nats.Msg) (parsedCall, error)) nats.
 	}
 }
 
-func (h *handler) admitCall(call parsedCall, m *nats.Msg) error {
-	if err := checkCallHeaders(m.Header); err != nil {
-		return err
+// servesCalls reports whether h receives function calls, which name their destinations in the body.
+func (h *handler) servesCalls() bool { return h.prefix == "" }
+
+// admit builds the request for a publish or call with fill, and submits it to the shard of r. If another
+// router owns that shard, it forwards m instead.
+func (h *handler) admit(m *nats.Msg, r *route, fill func(*request, PayloadLimit) error) error {
+	if r.err != nil {
+		return r.err
 	}
-	r := h.lookupRoute(call.name)
-	shard, err := h.localShard(r)
-	if err != nil {
-		return err
+	if h.Draining() {
+		return publish.ErrDraining
 	}
+	shard := r.target.local.Load()
 	if shard == nil {
-		return h.forward(r.target, "", m)
+		return h.forward(r.target, m)
 	}
 	p := &h.request
 	defer p.reset()
-	p.Route, p.Reply, p.IsCall = &r.Route, m.Reply, true
-	if err := call.fill(p, h.opts.MaxPayload); err != nil {
+	p.Route, p.Reply, p.IsCall = &r.Route, m.Reply, h.servesCalls()
+	if err := fill(p, h.opts.MaxPayload); err != nil {
 		return err
 	}
-	return h.submit(r.target, shard, p)
-}
-
-// localShard returns the shard of r, which is nil if another router owns it. It returns an error if
-// r is invalid or the router is shutting down.
-func (h *handler) localShard(r *route) (Shard, error) {
-	if r.err != nil {
-		return nil, r.err
-	}
-	if h.Draining() {
-		return nil, publish.ErrDraining
-	}
-	var shard Shard
-	if local := r.target.local.Load(); local != nil {
-		shard = *local
-	}
-	return shard, nil
+	return h.submit(r.target, *shard, p)
 }
 
 // submit completes the validation of p and submits it to its shard.
@@ -166,8 +147,8 @@ func (h *handler) submit(t *target, shard Shard, p *request) error {
 }
 
 // forward sends a publish or call to the shard's owner, which replies directly to the publisher.
-// suffix follows the verb in the subject. A publish is forwarded at most once.
-func (h *handler) forward(t *target, suffix string, m *nats.Msg) error {
+// A publish is forwarded at most once.
+func (h *handler) forward(t *target, m *nats.Msg) error {
 	// NATS acts on tracing headers with the sender's permissions, which from here on are the router's.
 	// It may have overlooked them in the original, because it parses headers more strictly than nats.go.
 	for name := range m.Header {
@@ -178,7 +159,11 @@ func (h *handler) forward(t *target, suffix string, m *nats.Msg) error {
 	if !h.canForward || !t.forwarded.add(m.Reply) {
 		return publish.ErrShardMoving
 	}
-	if err := h.opts.Conn.PublishMsg(&nats.Msg{Subject: t.subject(h.verb) + suffix, Reply: m.Reply, Header: m.Header, Data: m.Data}); err != nil {
+	subject := t.subject(h.verb)
+	if !h.servesCalls() {
+		subject += "." + m.Subject[len(h.prefix):]
+	}
+	if err := h.opts.Conn.PublishMsg(&nats.Msg{Subject: subject, Reply: m.Reply, Header: m.Header, Data: m.Data}); err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to forward the publish to the shard's owner: %v", err)
 	}
 	return nil

@@ -1,7 +1,6 @@
 package ingress
 
 import (
-	"encoding/json"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -130,9 +129,6 @@ func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPa
 		return err
 	}
 	p.jobHeaders = j
-	if len(q.Data) == 0 {
-		q.Data = json.RawMessage("null")
-	}
 	header := messageHeadersOfCall(m.Header, q.Traceparent+q.Baggage == "")
 	if q.Traceparent != "" {
 		header[protocol.HeaderTraceparent] = []string{q.Traceparent}
