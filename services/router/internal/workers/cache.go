@@ -187,13 +187,14 @@ func (c *Cache) applyLocked(w protocol.Worker) {
 		c.workers[w.ID] = r
 	}
 	r.worker.WindowBytes.Store(int64(w.InFlightMiB) << 20)
-	previous, previousJobs, previousRoutes := r.byShard, r.jobWorker(), r.routes
-	r.routes = routeSubscriptions(&w, previousRoutes)
-	r.record, r.byShard, r.jobs, r.changeSeq = w, c.groupByShard(w), jobFunctions(&w), c.changeSeq
 	if w.Removed {
 		delete(c.workers, w.ID)
 		c.presence.markDeregistered(r.worker)
+		w.Subscriptions, w.Functions = nil, nil
 	}
+	previous, previousJobs, previousRoutes := r.byShard, r.jobWorker(), r.routes
+	r.routes = routeSubscriptions(&w, previousRoutes)
+	r.record, r.byShard, r.jobs, r.changeSeq = w, c.groupByShard(w), jobFunctions(&w), c.changeSeq
 	for index, shard := range c.shards {
 		sendSubscriptions(index, shard, r, previous)
 		sendJobFunctions(shard, r, &previousJobs)
@@ -221,9 +222,6 @@ func sendJobFunctions(shard Shard, r *registration, previous *JobWorker) {
 
 // groupByShard groups a worker's subscriptions by the shard index of their queues.
 func (c *Cache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription {
-	if w.Removed {
-		return nil
-	}
 	n := c.opts.ShardCount()
 	byShard := make(map[int][]protocol.Subscription)
 	for _, sub := range w.Subscriptions {

@@ -24,9 +24,6 @@ type RouteSubscription struct {
 // routeSubscriptions returns w's subscriptions to all executions. Those that are also in previous keep
 // their slots.
 func routeSubscriptions(w *protocol.Worker, previous map[string]RouteSubscription) (all map[string]RouteSubscription) {
-	if w.Removed {
-		return nil
-	}
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		if sub.Execution != scope.AllExecutions {

@@ -49,16 +49,7 @@ func (w *JobWorker) SameQueues(other *JobWorker) bool {
 
 // jobFunctions returns the functions for which w accepts jobs.
 func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
-	if w.Removed {
-		return nil
-	}
-	var all []protocol.ServedFunction
-	for _, f := range w.Functions {
-		if f.Deliver != "" {
-			all = append(all, f)
-		}
-	}
-	return all
+	return slices.DeleteFunc(slices.Clone(w.Functions), func(f protocol.ServedFunction) bool { return f.Deliver == "" })
 }
 
 // JobNamespace is the rule by which jobs are matched to workers. By default a job runs in the
