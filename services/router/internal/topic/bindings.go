@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"iter"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -86,11 +87,12 @@ type Bindings struct {
 	openedAt    int64
 	// retained holds the queues that receive their topics without a consumer. nextExpiry is the
 	// earliest end of their retention, in Unix nanoseconds.
-	retained        map[*queue.Queue]struct{}
-	nextExpiry      int64
-	deleted         map[*queue.Queue]bool // by an operator
-	pendingDeletes  []pendingDelete
-	deleteScheduled map[*queue.Queue]bool // listed in pendingDeletes
+	retained   map[*queue.Queue]struct{}
+	nextExpiry int64
+	deleted    map[*queue.Queue]bool // by an operator
+	// deleteScheduled holds the defunct queues and the earliest times of their deletion, which allow their
+	// last counts to be committed.
+	deleteScheduled map[*queue.Queue]int64
 }
 
 // Restore loads the bindings that previous owners of the shard persisted.
@@ -98,7 +100,7 @@ func (b *Bindings) Restore() {
 	b.unconfirmed, b.openedAt = make(map[*queue.Queue]struct{}), b.Clock.Now
 	b.retained = make(map[*queue.Queue]struct{})
 	b.byQueue, b.byTopic = make(map[*queue.Queue]*binding), make(map[string]*Topic)
-	b.deleted, b.deleteScheduled = make(map[*queue.Queue]bool), make(map[*queue.Queue]bool)
+	b.deleted, b.deleteScheduled = make(map[*queue.Queue]bool), make(map[*queue.Queue]int64)
 	b.missed = newMissedTracker(b.Log, func(name string, n uint64) { b.Ledger.Count(name, ledger.Missed, n) })
 	for name, value := range stores.WithPrefix(b.Ledger, bindingKeyPrefix) {
 		q := b.Queues.GetOrCreate(name)
@@ -175,30 +177,24 @@ func (b *Bindings) OnConsumerDetached(q *queue.Queue) {
 	}
 }
 
-// OnMigrated binds q on its new broker and restarts its retention.
+// OnMigrated binds q on its new broker and restarts its retention. If that broker stores no messages and q
+// is known to have no consumer, q leaves its topic instead.
 func (b *Bindings) OnMigrated(q *queue.Queue) {
-	if x := b.byQueue[q]; x != nil && !x.Ended && !b.leaveTopicIfUnconsumed(q) {
-		b.bindRemote(q)
-		b.restartRetention(q)
+	if x := b.byQueue[q]; x == nil || x.Ended {
+		return
 	}
-}
-
-// leaveTopicIfUnconsumed removes q from its topic if q is on a broker that stores no messages and
-// is known to have no consumer. It reports whether q was removed.
-func (b *Bindings) leaveTopicIfUnconsumed(q *queue.Queue) bool {
-	_, unconfirmed := b.unconfirmed[q]
-	shouldLeave := !unconfirmed && q.IsEphemeral() && len(q.Consumers) == 0
-	if shouldLeave {
+	if _, unconfirmed := b.unconfirmed[q]; !unconfirmed && q.IsEphemeral() && len(q.Consumers) == 0 {
 		b.leaveTopic(q)
+		return
 	}
-	return shouldLeave
+	b.bindRemote(q)
+	b.restartRetention(q)
 }
 
 // leaveTopic removes q from its topic. The binding is kept as expired while q may still have
 // messages on a previous broker.
 func (b *Bindings) leaveTopic(q *queue.Queue) {
-	mayHold := func(r *stores.Remote) bool { return q.IsPreviousBroker(r) }
-	if slices.ContainsFunc(b.Stores.Remotes, mayHold) || q.Stored != nil && q.Stored.Live > 0 {
+	if slices.ContainsFunc(b.Stores.Remotes, q.IsPreviousBroker) || q.Stored != nil && q.Stored.Live > 0 {
 		b.endRetention(q)
 		return
 	}
@@ -253,14 +249,7 @@ func (b *Bindings) Tick() {
 	b.expireUnconfirmed()
 	b.expireRetentions()
 	b.Waiters.notifyWaiters() // a broker may have become unavailable
-	kept := b.pendingDeletes[:0]
-	for _, x := range b.pendingDeletes {
-		if !b.tryDeleteQueue(x) {
-			kept = append(kept, x)
-		}
-	}
-	clear(b.pendingDeletes[len(kept):])
-	b.pendingDeletes = kept
+	maps.DeleteFunc(b.deleteScheduled, b.tryDeleteQueue)
 	b.missed.tick(b.Clock.Now)
 }
 
@@ -295,8 +284,8 @@ func (b *Bindings) NextDeadline() int64 {
 	if len(b.Waiters.waiting) > 0 && len(b.Waiters.pendingBinds) > 0 {
 		next = min(next, b.Clock.Now+int64(time.Second))
 	}
-	for _, x := range b.pendingDeletes {
-		next = min(next, max(x.notBefore, b.Clock.Now+int64(time.Second)))
+	for _, notBefore := range b.deleteScheduled {
+		next = min(next, max(notBefore, b.Clock.Now+int64(time.Second)))
 	}
 	return min(next, b.missed.nextDeadline())
 }

@@ -8,13 +8,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// pendingDelete is the queue of a disconnected listener (non-durable subscriber) or a deleted
-// observer (durable subscriber). It is deleted once it is empty.
-type pendingDelete struct {
-	queue     *queue.Queue
-	notBefore int64 // allows the queue's last counts to be committed
-}
-
 // queueDeleteDelay exceeds the time for which the ledger batches counter updates.
 const queueDeleteDelay = int64(5 * time.Second)
 
@@ -57,26 +50,21 @@ func (b *Bindings) DeleteObserverQueue(name string) (protocol.DeleteQueueReply, 
 }
 
 func (b *Bindings) scheduleQueueDelete(q *queue.Queue) {
-	if b.deleteScheduled[q] {
-		return
+	if _, scheduled := b.deleteScheduled[q]; !scheduled {
+		b.deleteScheduled[q] = b.Clock.Now + queueDeleteDelay
 	}
-	b.deleteScheduled[q] = true
-	b.pendingDeletes = append(b.pendingDeletes, pendingDelete{queue: q, notBefore: b.Clock.Now + queueDeleteDelay})
 }
 
 // tryDeleteQueue deletes a defunct queue if it is empty. The ledger adds the queue's counters to
-// its aggregate counters. It reports whether x needs no further attempt.
-func (b *Bindings) tryDeleteQueue(x pendingDelete) bool {
-	q := x.queue
+// its aggregate counters. It reports whether q needs no further attempt.
+func (b *Bindings) tryDeleteQueue(q *queue.Queue, notBefore int64) bool {
 	if !b.IsDefunct(q) {
-		delete(b.deleteScheduled, q)
 		return true // the queue has a subscriber again
 	}
-	if b.Clock.Now < x.notBefore || q.Stored != nil && q.Stored.Live > 0 || !b.DeleteQueue(q.Name) {
+	if b.Clock.Now < notBefore || q.Stored != nil && q.Stored.Live > 0 || !b.DeleteQueue(q.Name) {
 		return false
 	}
 	delete(b.deleted, q)
-	delete(b.deleteScheduled, q)
 	b.Ledger.DeleteQueue(q.Name)
 	return true
 }
