@@ -33,9 +33,8 @@ type Consumer struct {
 	filterIndex   int  // index into filterState.filters
 	invalidFilter bool // the filter failed to compile
 
-	functionQueue        *functionQueue // set only in a job queue
-	requestedConcurrency int            // set by a job worker; 0 means the queue's concurrency
-	warnedLimit          int            // see warnIfLimited
+	requestedConcurrency int // set by a job worker; 0 means the queue's concurrency
+	warnedLimit          int // see warnIfLimited
 
 	FrameSubject                 string // subject for batched deliveries; empty if the worker does not accept them
 	Timeout                      int64  // nanoseconds
@@ -75,19 +74,14 @@ func (c *Consumer) update(s protocol.Subscription) {
 // subscription leaves unset come from the deployment's configuration and the defaults of the
 // queue's broker.
 func (c *Consumer) applyDefaults() {
-	c.updateTimeout()
+	ms := c.Source.TimeoutMs(c.Policy())
+	c.Timeout = min(ms, math.MaxInt64/int64(time.Millisecond)) * int64(time.Millisecond)
+	c.TimeoutText = strconv.FormatInt(ms, 10)
 	if c.ConcurrencyDefault {
 		c.Concurrency = c.Source.Defaults().Concurrency
 	}
 	c.MaxAttempts = uint32(min(c.Policy().MaxRetries, math.MaxUint32))
 	c.MaxAttemptsText = strconv.FormatUint(uint64(c.MaxAttempts), 10)
-}
-
-// updateTimeout computes the timeout for the consumer's future deliveries.
-func (c *Consumer) updateTimeout() {
-	ms := c.Source.TimeoutMs(c.Policy())
-	c.Timeout = min(ms, math.MaxInt64/int64(time.Millisecond)) * int64(time.Millisecond)
-	c.TimeoutText = strconv.FormatInt(ms, 10)
 }
 
 // Policy returns the retry policy for the consumer's deliveries.

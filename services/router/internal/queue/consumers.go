@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -82,7 +84,7 @@ func (cs *Consumers) ApplySettings() {
 func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
 	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name}
 	if q.Jobs != nil {
-		sub = q.Jobs.subscription(w, "", "", nil)
+		sub = q.Jobs.subscription(w, "", "", 0)
 	}
 	for _, c := range q.Consumers {
 		if c.Worker == w && q.Jobs == nil {
@@ -118,15 +120,10 @@ func (cs *Consumers) BackOff(c *Consumer) {
 // Consumer.Waste has occupied.
 func (cs *Consumers) Tick() {
 	cs.Queues.releaseWaste()
-	kept := cs.backingOff[:0]
-	for _, c := range cs.backingOff {
+	cs.backingOff = slices.DeleteFunc(cs.backingOff, func(c *Consumer) bool {
 		cs.Queues.MarkDispatchable(c.Source)
-		if cs.nextBackoffChange(c) > cs.Clock.Now {
-			kept = append(kept, c)
-		}
-	}
-	clear(cs.backingOff[len(kept):])
-	cs.backingOff = kept
+		return cs.nextBackoffChange(c) <= cs.Clock.Now
+	})
 }
 
 // NextDeadline returns when Tick must run next: when a backoff or probation ends, or a part of a

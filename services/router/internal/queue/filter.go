@@ -84,15 +84,15 @@ func (q *Queue) NewCopy(d *filter.Document) broker.Copy {
 		c.Group = message.GroupHash(d.Member(field))
 	}
 	if q.hasInitialDelay() {
-		c.Due = q.nextInitialDue()
+		c.Due = q.nextInitialDue(q.table.Clock.Wall)
 	}
 	return c
 }
 
-// nextInitialDue returns the due time of a message published now. In a FIFO queue due times never
+// nextInitialDue returns the due time of a new message. In a FIFO queue due times never
 // decrease, even if the delay is shortened.
-func (q *Queue) nextInitialDue() int64 {
-	due := q.table.Clock.Wall + q.Policy.DelayMs.Value*int64(time.Millisecond)
+func (q *Queue) nextInitialDue(publishedAt int64) int64 {
+	due := publishedAt + q.Policy.DelayMs.Value*int64(time.Millisecond)
 	if q.Policy.FIFO {
 		due = max(due, q.filtering.Get().lastDue)
 		q.filtering.Edit().lastDue = due
@@ -106,5 +106,5 @@ func (q *Queue) InitialDue() int64 {
 	if !q.hasInitialDelay() || q.IsRemote() {
 		return 0
 	}
-	return q.nextInitialDue()
+	return q.nextInitialDue(q.table.Clock.Wall)
 }

@@ -50,8 +50,7 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions)
 	}
 	q.Jobs.hasWorkers = jr.hasWorkers(q)
 	for _, c := range q.Consumers {
-		served := protocol.DeclaredFunction{FunctionSpec: c.functionQueue.function, Concurrency: c.requestedConcurrency}
-		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, &served))
+		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
 	q.setPolicy(ResolvePolicy(*config, builtinDefaults))
 	jr.UpdateDemand(q)
@@ -177,7 +176,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 		return
 	}
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
-	sub := q.Jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
+	sub := q.Jobs.subscription(w, id, f.Deliver, f.Concurrency)
 	if i := fq.indexOfWorker(w); i >= 0 {
 		c := fq.Consumers[i]
 		c.update(sub)
@@ -187,7 +186,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
-	c.functionQueue, c.FrameSubject, c.requestedConcurrency = fq, jw.FrameSubject, f.Concurrency
+	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 	fq.Consumers = append(fq.Consumers, c)
 	q.Consumers = append(q.Consumers, c)
 	c.warnIfLimited()
@@ -199,19 +198,13 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 func (jr *JobRouter) functionQueueFor(q *Queue, f protocol.FunctionSpec) *functionQueue {
 	fq := q.Jobs.byFunction[f]
 	if fq == nil {
-		fq = &functionQueue{function: f}
+		fq = new(functionQueue)
 		q.Jobs.byFunction[f] = fq
-		jr.addAllWorkers(q, fq)
+		for w, served := range jr.workersByFunction[f] {
+			jr.addWorker(q, fq, w, served)
+		}
 	}
 	return fq
-}
-
-// addAllWorkers adds a consumer to a new function queue for each worker that serves its
-// function.
-func (jr *JobRouter) addAllWorkers(q *Queue, fq *functionQueue) {
-	for w, f := range jr.workersByFunction[fq.function] {
-		jr.addWorker(q, fq, w, f)
-	}
 }
 
 // WorkersOf returns the workers that may be running a message of q. For a named queue these are all

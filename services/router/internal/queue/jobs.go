@@ -27,8 +27,7 @@ type JobState struct {
 type functionQueue struct {
 	ready.PriorityQueue
 	consumerRing
-	function protocol.FunctionSpec
-	lookups  int64 // times a worker was needed and none was registered
+	lookups int64 // times a worker was needed and none was registered
 }
 
 // maxDeferredJobs limits the jobs of a queue that are deferred because their workers are at
@@ -70,22 +69,17 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 	}
 }
 
-// subscription builds the subscription through which w receives the queue's jobs for the function
-// f. f is nil for a consumer that only accounts for jobs already in flight and receives no new
-// ones.
-func (j *JobState) subscription(w *workers.Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
-	d := j.Definition
-	if d == nil {
-		d = &placeholderDefinition
+// subscription builds the subscription through which w receives the queue's jobs for one function. If
+// concurrency is not positive, the queue's concurrency applies.
+func (j *JobState) subscription(w *workers.Worker, id, deliver string, concurrency int) protocol.Subscription {
+	d := cmp.Or(j.Definition, &placeholderDefinition)
+	if concurrency <= 0 {
+		concurrency = d.QueueConcurrency
 	}
-	sub := protocol.Subscription{
+	return protocol.Subscription{
 		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.Name), Deliver: deliver,
-		Concurrency: d.QueueConcurrency, QueueOptions: *d,
+		Concurrency: concurrency, QueueOptions: *d,
 	}
-	if f != nil && f.Concurrency > 0 {
-		sub.Concurrency = f.Concurrency
-	}
-	return sub
 }
 
 // nextDeferred returns the function queue whose first job is next in delivery order among those

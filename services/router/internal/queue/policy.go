@@ -3,7 +3,6 @@ package queue
 import (
 	"cmp"
 	"encoding/json"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -229,10 +228,5 @@ func (tb *Table) ApplyArrivalOptions(q *Queue, e *broker.Entry, m *broker.Messag
 	if q.Policy.DelayMs.Value == 0 || e.Attempt > 1 || e.Generation > 0 || !IsScheduled(e) {
 		return
 	}
-	due := m.PublishedAt + q.Policy.DelayMs.Value*int64(time.Millisecond)
-	if q.Policy.FIFO {
-		due = max(due, q.filtering.Get().lastDue)
-		q.filtering.Edit().lastDue = due
-	}
-	e.Due = max(e.Due, due)
+	e.Due = max(e.Due, q.nextInitialDue(m.PublishedAt))
 }

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 
@@ -130,11 +131,8 @@ func (rs *Routes) ServeNewQueues() {
 		if _, hasOptions := rs.options[route]; !rs.table.Owns(q) || !hasOptions && rs.byRoute[route] == nil {
 			continue
 		}
-		all := make([]*routeSubscription, 0, len(rs.byRoute[route]))
-		for s := range rs.byRoute[route] { // in random order, so that the queues start with different workers
-			all = append(all, s)
-		}
-		rs.apply(q, execution, all)
+		// The order is random, so that the queues start with different workers.
+		rs.apply(q, execution, slices.Collect(maps.Keys(rs.byRoute[route])))
 	}
 }
 
