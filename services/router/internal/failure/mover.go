@@ -1,11 +1,14 @@
 package failure
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -78,7 +81,7 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 	if e.Unique {
 		return store.Return(e, meta)
 	}
-	if r := mv.meshDelayRemote(e); r != nil {
+	if r := mv.Stores.RemoteOf(e); r != nil && r.Caps.Delay == driver.DelayMesh {
 		return mv.transferToLedger(r, e, meta) || store.Retry(e, meta) || store.Return(e, meta)
 	}
 	return store.Retry(e, meta) || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta) || store.Return(e, meta)
@@ -125,14 +128,8 @@ func (mv *Mover) Tick() {
 		return
 	}
 	mv.handedOver = true
-	var held []*broker.Entry
-	for _, e := range mv.Backlog.PausedEntries() {
-		if queue.IsScheduled(e) {
-			held = append(held, e)
-		}
-	}
-	for _, e := range held {
-		if mv.handOverScheduled(e) {
+	for _, e := range slices.Clone(mv.Backlog.PausedEntries()) {
+		if queue.IsScheduled(e) && mv.handOverScheduled(e) {
 			mv.Backlog.Unpause(e)
 		}
 	}

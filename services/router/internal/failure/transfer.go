@@ -46,16 +46,6 @@ func (mv *Mover) transfer(r *stores.Remote, e *broker.Entry, meta broker.Meta, m
 	return staged
 }
 
-// meshDelayRemote returns e's broker if it is configured to leave delayed messages to Waybill's
-// retry service, and nil otherwise.
-func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
-	r := mv.Stores.RemoteOf(e)
-	if r == nil || r.Caps.Delay != driver.DelayMesh {
-		return nil
-	}
-	return r
-}
-
 // adopt stages m in the ledger, and omits the parts that exceed its limits.
 func (mv *Mover) adopt(m *broker.Message, meta broker.Meta, dedupKey ledger.DedupKey, mayTruncate bool, onStored func()) error {
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
@@ -121,9 +111,7 @@ func (mv *Mover) hasReceivedHandovers(e *broker.Entry) bool {
 // SettleIfTransferred settles e and returns true if the broker has redelivered a message that was
 // already transferred to the ledger.
 func (mv *Mover) SettleIfTransferred(e *broker.Entry) bool {
-	r := mv.meshDelayRemote(e)
-	if r == nil && (e.Size >= largeMessageSize || mv.hasReceivedHandovers(e)) {
-		r = mv.Stores.RemoteOf(e)
-	}
-	return r != nil && mv.Queues.SettleIfTransferred(r, e, transferDedupKey(r, e))
+	r := mv.Stores.RemoteOf(e)
+	mayBeTransferred := r != nil && (r.Caps.Delay == driver.DelayMesh || e.Size >= largeMessageSize || mv.hasReceivedHandovers(e))
+	return mayBeTransferred && mv.Queues.SettleIfTransferred(r, e, transferDedupKey(r, e))
 }

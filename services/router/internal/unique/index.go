@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
@@ -22,17 +23,11 @@ type Ledger interface {
 	SetReplacedBy(e *ledger.Entry, successor protocol.MessageID)
 }
 
-// Expirer is the part of expiry.Expirer that this package uses.
-type Expirer interface {
-	HasExpired(e *broker.Entry) bool
-	RecordExpiry(e *broker.Entry)
-}
-
 // Index holds the unique keys of one shard. If several entries have the same key, the newest one replaces
 // the others, and is not delivered while one of them may be running.
 type Index struct {
 	Ledger  Ledger
-	Expirer Expirer
+	Expirer *expiry.Expirer
 	Queues  *queue.Table
 	Backlog *queue.Backlog
 	// Discard settles e as discarded and reports whether it did.
