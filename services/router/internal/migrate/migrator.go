@@ -191,10 +191,8 @@ func (mg *Migrator) tryUnbind(u pendingUnbind, at int64) bool {
 
 // PendingOps returns the number of unconfirmed publishes and pending unbinds on a broker.
 func (mg *Migrator) PendingOps(id string) (n int64) {
-	for _, r := range mg.Stores.Remotes {
-		if r.ID == id {
-			n += int64(r.PendingPublishes)
-		}
+	for _, r := range mg.Stores.RemotesByID(id) {
+		n += int64(r.PendingPublishes)
 	}
 	for u := range mg.pendingUnbinds {
 		if u.remote.ID == id {

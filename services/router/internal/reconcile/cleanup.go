@@ -1,6 +1,8 @@
 package reconcile
 
 import (
+	"maps"
+
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -9,23 +11,18 @@ import (
 // PurgeExecution deletes an execution's queues from all remote brokers.
 func (as *Accounts) PurgeExecution(execution string) {
 	for _, r := range as.Stores.Remotes {
-		var all []string
-		for name := range r.Store.Queues() {
+		for name := range maps.Collect(r.Store.Queues()) { // a copy, because the loop deletes queues
 			if tombstone.ExecutionOf(name) == execution {
-				all = append(all, name)
+				as.DeleteRemoteQueue(name)
 			}
-		}
-		for _, name := range all {
-			as.DeleteRemoteQueue(name)
 		}
 	}
 }
 
 // DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
 func (as *Accounts) DeleteRemoteQueue(name string) {
-	remote := false
+	remote := as.Stores.IsOnRemote(name)
 	for _, r := range as.Stores.Remotes {
-		remote = remote || r.Store.HasQueue(name)
 		r.Store.DeleteQueue(name)
 	}
 	if remote {
@@ -36,13 +33,9 @@ func (as *Accounts) DeleteRemoteQueue(name string) {
 // CleanUpRemoteQueue reports whether a remote broker still has the queue. If so, it starts a
 // background check that deletes the queue if it is empty.
 func (as *Accounts) CleanUpRemoteQueue(name string) bool {
-	remote := false
+	remote := as.Stores.IsOnRemote(name)
 	for _, r := range as.Stores.Remotes {
-		if !r.Store.HasQueue(name) {
-			continue
-		}
-		remote = true
-		if !r.CheckingEmpty[name] {
+		if r.Store.HasQueue(name) && !r.CheckingEmpty[name] {
 			r.CheckingEmpty[name] = true
 			as.removeIfEmpty(r, name)
 		}

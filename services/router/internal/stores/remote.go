@@ -39,6 +39,16 @@ func (r *Remote) IsMoving(name string) bool {
 	return moving
 }
 
+// EntriesOf returns the live entries of a queue that the shard has received from the broker, in any order.
+func (r *Remote) EntriesOf(name string) (all []*broker.Entry) {
+	for e := range r.Store.Entries() {
+		if e.Queue.Name == name {
+			all = append(all, e)
+		}
+	}
+	return all
+}
+
 // Delays returns the retry delays, in milliseconds, that a queue has used on the broker.
 func (r *Remote) Delays(name string) []int64 {
 	for queue, delays := range r.Store.Queues() {
