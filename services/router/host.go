@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -46,20 +47,8 @@ type host struct {
 	slots atomic.Pointer[[]slot]
 }
 
-// slot is one shard of the mesh.
-type slot struct {
-	name  string
-	owned atomic.Pointer[ownedShard] // nil unless this router owns the shard
-}
-
-// start opens this router's share of the shards.
-func (h *host) start(ctx context.Context) error {
-	if err := h.env.Leases.Start(ctx); err != nil {
-		return err
-	}
-	h.initSlots()
-	return nil
-}
+// slot is one shard of the mesh. It holds nil unless this router owns the shard.
+type slot = atomic.Pointer[ownedShard]
 
 // stop releases all shards and waits for their goroutines.
 func (h *host) stop(ctx context.Context) error {
@@ -71,12 +60,7 @@ func (h *host) stop(ctx context.Context) error {
 // initSlots creates a slot for each shard of the mesh. Only the first call has an effect.
 func (h *host) initSlots() {
 	slots := make([]slot, h.env.Leases.Total())
-	names := make([]string, len(slots))
-	for i := range slots {
-		names[i] = shardmap.Name(serviceName, i)
-		slots[i].name = names[i]
-	}
-	h.ingress.SetShards(names)
+	h.ingress.SetShards(shardmap.Names(serviceName, len(slots)))
 	h.slots.CompareAndSwap(nil, &slots)
 }
 
@@ -89,22 +73,11 @@ func (h *host) allSlots() []slot {
 
 func (h *host) shardCount() int { return len(h.allSlots()) }
 
-// indexOf returns the index of the named shard, or -1.
-func (h *host) indexOf(name string) int {
-	slots := h.allSlots()
-	for i := range slots {
-		if slots[i].name == name {
-			return i
-		}
-	}
-	return -1
-}
-
 // owned iterates over the shards that this router owns.
 func (h *host) owned(yield func(*ownedShard) bool) {
 	slots := h.allSlots()
 	for i := range slots {
-		if sh := slots[i].owned.Load(); sh != nil && !yield(sh) {
+		if sh := slots[i].Load(); sh != nil && !yield(sh) {
 			return
 		}
 	}
@@ -113,7 +86,7 @@ func (h *host) owned(yield func(*ownedShard) bool) {
 // open opens a shard whose lease this router has acquired.
 func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 	h.initSlots()
-	index := h.indexOf(name)
+	index := slices.Index(shardmap.Names(serviceName, h.shardCount()), name)
 	if index < 0 {
 		return nil, errors.New("unknown shard " + name)
 	}
@@ -122,7 +95,7 @@ func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 	if err := sh.open(ctx, index); err != nil {
 		return nil, err
 	}
-	owned := &h.allSlots()[index].owned
+	owned := &h.allSlots()[index]
 	owned.Store(sh)
 	detachIngress := h.ingress.Attach(index, sh)
 	sh.ApplyPlacement(h.env.Brokers.Current()) // the mapping of queues to brokers may have changed while the shard was opening
@@ -220,11 +193,7 @@ func (h *host) publishLoad() {
 		}
 	}
 	h.env.Limits.Tracker.ReportPublishers(load)
-	body, err := json.Marshal(load)
-	if err == nil {
-		err = h.env.Conn.Publish(protocol.SubjectLoad, body)
-	}
-	if err != nil {
+	if err := h.env.PublishJSON(protocol.SubjectLoad, "", load); err != nil {
 		h.env.Log.Debug("failed to publish load report", "error", err)
 	}
 }

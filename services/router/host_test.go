@@ -29,7 +29,7 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 	h := &host{env: &shard.Env{Leases: lease.NewManager(lease.Options{})}, mesh: service}
 	stale := &ownedShard{Handle: shard.NewHandle(h.env, "router-00", 0, false), host: h}
 	slots := make([]slot, 1)
-	slots[0].owned.Store(stale)
+	slots[0].Store(stale)
 	h.slots.Store(&slots)
 
 	if open, held := len(h.reportShards()), len(h.heldShards(ctx)); open != 1 || held != 0 {

@@ -210,13 +210,12 @@ func (s *Service) join(ctx context.Context) error {
 
 // closeConn flushes and closes nc.
 func closeConn(nc *nats.Conn) error {
+	defer nc.Close()
 	if nc.IsConnected() {
 		if err := nc.FlushTimeout(closeTimeout); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			nc.Close()
 			return err
 		}
 	}
-	nc.Close()
 	return nil
 }
 
@@ -245,12 +244,8 @@ func (s *Service) drain(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.DrainTimeout)
 	defer cancel()
-	ticker := time.NewTicker(drainPollInterval)
-	defer ticker.Stop()
 	for s.host.unsettled() > 0 {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !mesh.Sleep(ctx, drainPollInterval) {
 			s.log.Info("drain timed out; the next shard owner takes over the in-flight deliveries", "deliveries", s.host.unsettled())
 			return nil
 		}

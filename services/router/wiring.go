@@ -141,9 +141,10 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 		return err
 	}
 	s.lifecycle.Add("shards", h.stop)
-	if err := h.start(ctx); err != nil {
+	if err := h.env.Leases.Start(ctx); err != nil {
 		return err
 	}
+	h.initSlots()
 	return h.view.Subscribe(s.mesh)
 }
 

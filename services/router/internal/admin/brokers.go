@@ -2,9 +2,7 @@ package admin
 
 import (
 	"context"
-	"sync"
-
-	"golang.org/x/sync/errgroup"
+	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -57,36 +55,19 @@ func builtinInfo(p *brokerpool.Placement) protocol.BrokerInfo {
 
 // countBrokerMessages queries the depth of each queue on a broker and adds the results to info.
 func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]brokerpool.Queue) {
-	var mu sync.Mutex
-	var group errgroup.Group
-	group.SetLimit(brokerpool.MaxConcurrentQueries)
-	for _, queues := range shards {
-		for _, rq := range queues {
-			if rq.ID != info.ID {
-				continue
-			}
-			info.Queues++
-			group.Go(func() error {
-				depth, err := rq.DepthWithTimeout(ctx)
-				mu.Lock()
-				defer mu.Unlock()
-				addDepth(info, depth, rq.Live)
-				return err
-			})
-		}
-	}
-	err := group.Wait()
+	queues := slices.DeleteFunc(slices.Concat(shards...), func(rq brokerpool.Queue) bool { return rq.ID != info.ID })
+	err := brokerpool.QueryDepths(ctx, queues, func(rq *brokerpool.Queue, depth driver.Depth, err error) error {
+		info.Queues++
+		info.Ready += depth.Ready
+		info.Delayed += depth.Delayed
+		info.Dead += depth.Dead
+		info.InFlight += rq.Live
+		return err
+	})
 	info.Counted = err == nil
 	if protocol.CodeOf(err) == protocol.CodeUnavailable {
 		info.UnavailableReason = protocol.AsError(err).Message
 	}
-}
-
-func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
-	info.Ready += depth.Ready
-	info.Delayed += depth.Delayed
-	info.Dead += depth.Dead
-	info.InFlight += live
 }
 
 // checkDrained adds to info the queues whose message counters indicate that the broker still holds

@@ -13,26 +13,30 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
-// storingQueues returns the matching remote queues on brokers that store messages.
-func (a *Messages) storingQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
+// visitStoring calls f for the matching remote queues on brokers that store messages. It returns the brokers that
+// could not be queried.
+func (a *Messages) visitStoring(ctx context.Context, queue, topic, execution string, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
 	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool { return shardhost.MatchesScope(name, queue, topic, execution) })
-	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool { return rq.Capabilities().TopicsOnly }), err
+	if err != nil {
+		return nil, err
+	}
+	unreachable := pendingBrokers(a.Placement())
+	err = unreachable.visit(slices.DeleteFunc(queues, storesNoMessages), f)
+	return unreachable.messages(), err
 }
+
+// storesNoMessages reports whether rq is on a pub/sub broker.
+func storesNoMessages(rq brokerpool.Queue) bool { return rq.Capabilities().TopicsOnly }
 
 // ListDelayed returns a page of the delayed messages on remote brokers. A broker that cannot
 // list them contributes only to the total.
 func (a *Messages) ListDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
 	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
-	queues, err := a.storingQueues(ctx, q.Queue, q.Topic, q.Execution)
+	unavailable, err := a.visitStoring(ctx, q.Queue, q.Topic, q.Execution, func(rq *brokerpool.Queue) error { return appendDelayed(ctx, rq, q.Limit, &page) })
 	if err != nil {
 		return page, err
 	}
-	unreachable := pendingBrokers(a.Placement())
-	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return appendDelayed(ctx, rq, q.Limit, &page) })
-	if err != nil {
-		return page, err
-	}
-	page.UnavailableBrokers = unreachable.messages()
+	page.UnavailableBrokers = unavailable
 	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
 		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 	})
@@ -65,12 +69,7 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedO
 	if err != nil {
 		return reply, err
 	}
-	queues, err := a.storingQueues(ctx, q.Queue, q.Topic, q.Execution)
-	if err != nil {
-		return reply, err
-	}
-	unreachable := pendingBrokers(a.Placement())
-	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
+	reply.UnavailableBrokers, err = a.visitStoring(ctx, q.Queue, q.Topic, q.Execution, func(rq *brokerpool.Queue) error {
 		markReleased := func(ctx context.Context, all []driver.StoredMessage) error {
 			return a.Shard.MarkReleased(ctx, rq.ID, q.Actor, all)
 		}
@@ -83,7 +82,6 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedO
 		end(ledger.Discarded, n, err != nil && !release && rq.Capabilities().DelayedAdmin)
 		return err
 	})
-	reply.UnavailableBrokers = unreachable.messages()
 	return reply, err
 }
 
@@ -114,14 +112,8 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 	if err != nil {
 		return reply, err
 	}
-	queues, err := a.storingQueues(ctx, "", "", "")
-	if err != nil {
-		return reply, err
-	}
 	reply.Histories = append(reply.Histories, known...)
-	unreachable := pendingBrokers(a.Placement())
-	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return a.findOnBroker(ctx, rq, id, &reply) })
-	reply.UnavailableBrokers = unreachable.messages()
+	reply.UnavailableBrokers, err = a.visitStoring(ctx, "", "", "", func(rq *brokerpool.Queue) error { return a.findOnBroker(ctx, rq, id, &reply) })
 	return reply, err
 }
 

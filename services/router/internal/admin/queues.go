@@ -3,15 +3,13 @@ package admin
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
@@ -75,29 +73,18 @@ func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []proto
 	if err != nil {
 		return err
 	}
-	var mu sync.Mutex
-	var group errgroup.Group
-	group.SetLimit(brokerpool.MaxConcurrentQueries)
-	for _, rq := range slices.Concat(found...) {
-		if rq.Capabilities().TopicsOnly {
-			continue // pub/sub brokers store no messages
-		}
-		group.Go(func() error {
-			depth, err := rq.DepthWithTimeout(ctx)
-			mu.Lock()
-			defer mu.Unlock()
-			q := at[rq.QueueName]
-			if err != nil {
-				q.PartialReason = protocol.AsError(err).Message
-				return nil
-			}
-			q.Ready += depth.Ready
-			q.Delayed += depth.Delayed
-			q.Dead += depth.Dead
+	storing := slices.DeleteFunc(slices.Concat(found...), storesNoMessages)
+	return brokerpool.QueryDepths(ctx, storing, func(rq *brokerpool.Queue, depth driver.Depth, err error) error {
+		q := at[rq.QueueName]
+		if err != nil {
+			q.PartialReason = protocol.AsError(err).Message
 			return nil
-		})
-	}
-	return group.Wait()
+		}
+		q.Ready += depth.Ready
+		q.Delayed += depth.Delayed
+		q.Dead += depth.Dead
+		return nil
+	})
 }
 
 // ListExecutions returns the message counts of this router's shards by execution.
@@ -109,29 +96,19 @@ func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsReque
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
-	page := shardhost.ByExecution(slices.Concat(found...), q)
-	if r.Pool.HasBrokers() {
-		if page, err = r.addRemoteExecutionCounts(ctx, s, slices.Concat(found...), page); err != nil {
+	queues := slices.Concat(found...)
+	page := shardhost.ByExecution(queues, q)
+	if r.Pool.HasBrokers() { // query the brokers only for the executions on this page, and sum those again
+		listed := make(map[string]bool, len(page.Executions))
+		for i := range page.Executions {
+			listed[page.Executions[i].Execution] = true
+		}
+		queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
+		if err := r.addRemoteDepths(ctx, s, queues); err != nil {
 			return page, err
 		}
+		page.Executions = shardhost.ByExecution(queues, q).Executions
 	}
 	page.Instance, page.ShardCoverage = r.Instance, r.coverage(s)
-	return page, nil
-}
-
-// addRemoteExecutionCounts returns page with the messages on remote brokers added to its
-// executions.
-func (r *Reports) addRemoteExecutionCounts(ctx context.Context, s *survey, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
-	listed := make(map[string]bool, len(page.Executions))
-	for i := range page.Executions {
-		listed[page.Executions[i].Execution] = true
-	}
-	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
-	if err := r.addRemoteDepths(ctx, s, queues); err != nil {
-		return page, err
-	}
-	more := page.More
-	page = shardhost.ByExecution(queues, protocol.ExecutionsRequest{Limit: max(1, len(listed))})
-	page.More = more
 	return page, nil
 }

@@ -18,9 +18,9 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	if err != nil {
 		return protocol.Stats{}, err
 	}
-	var sum Totals
+	sum := Totals{StalledQueues: map[protocol.StallCause]int64{}, Remote: RemoteTotals{Brokers: map[string]protocol.BrokerStats{}}}
 	for i := range found {
-		sum.Merge(&found[i])
+		sum.merge(&found[i])
 	}
 	var pausedReady int64
 	for _, depth := range sum.Depths {

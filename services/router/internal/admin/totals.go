@@ -31,8 +31,8 @@ func (t *Totals) AddBacklog(u protocol.Usage) {
 	t.Largest = protocol.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }
 
-// Merge adds the totals of another shard.
-func (t *Totals) Merge(o *Totals) {
+// merge adds the totals of another shard. StalledQueues and Remote.Brokers of t must not be nil.
+func (t *Totals) merge(o *Totals) {
 	t.Counters.Add(&o.Counters)
 	t.Depths.Merge(o.Depths)
 	t.Queues += o.Queues
@@ -44,9 +44,6 @@ func (t *Totals) Merge(o *Totals) {
 	t.WithoutConsumers += o.WithoutConsumers
 	t.Stalled = max(t.Stalled, o.Stalled)
 	for cause, n := range o.StalledQueues {
-		if t.StalledQueues == nil {
-			t.StalledQueues = make(map[protocol.StallCause]int64)
-		}
 		t.StalledQueues[cause] += n
 	}
 	t.MessagesRatio, t.BytesRatio = max(t.MessagesRatio, o.MessagesRatio), max(t.BytesRatio, o.BytesRatio)
@@ -65,9 +62,6 @@ type RemoteTotals struct {
 // merge adds the totals of another shard.
 func (t *RemoteTotals) merge(o *RemoteTotals) {
 	t.Live, t.Ready, t.Delayed, t.Dead = t.Live+o.Live, t.Ready+o.Ready, t.Delayed+o.Delayed, t.Dead+o.Dead
-	if t.Brokers == nil {
-		t.Brokers = make(map[string]protocol.BrokerStats, len(o.Brokers))
-	}
 	for id, b := range o.Brokers {
 		t.Brokers[id] = t.Brokers[id].Add(b)
 	}

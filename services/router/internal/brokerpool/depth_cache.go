@@ -6,8 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
@@ -71,31 +69,27 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 	var (
 		mu       sync.Mutex
 		failed   sync.Map // broker ids
-		group    errgroup.Group
 		previous = c.all()
 		samples  = make(map[queueKey]DepthSample)
 	)
-	group.SetLimit(MaxConcurrentQueries)
-	for _, q := range targets {
-		group.Go(func() error {
-			key := queueKey{q.ID, q.QueueName}
-			sample := previous[key]
-			sample.Fresh = false
-			if _, skip := failed.Load(q.ID); !skip {
-				if sample = q.poll(ctx, now, sample); sample.Err != nil {
-					failed.Store(q.ID, true)
-				}
+	err := QueryEach(targets, func(q DepthTarget) error {
+		key := queueKey{q.ID, q.QueueName}
+		sample := previous[key]
+		sample.Fresh = false
+		if _, skip := failed.Load(q.ID); !skip {
+			if sample = q.poll(ctx, now, sample); sample.Err != nil {
+				failed.Store(q.ID, true)
 			}
-			if q.Paused {
-				sample.StalledSince = 0
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			samples[key] = sample
-			return nil
-		})
-	}
-	if group.Wait() == nil && ctx.Err() == nil {
+		}
+		if q.Paused {
+			sample.StalledSince = 0
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		samples[key] = sample
+		return nil
+	})
+	if err == nil && ctx.Err() == nil {
 		c.samples.Store(&samples)
 	}
 }

@@ -51,9 +51,8 @@ type Pool struct {
 	changed chan struct{} // signals that the configured placement may have changed
 	current atomic.Pointer[Placement]
 
-	mu       sync.Mutex // held while a placement is built
-	open     []*Broker
-	sequence uint64
+	mu   sync.Mutex // held while a placement is built
+	open []*Broker
 }
 
 // New returns a pool without connections. Its placement is empty until Open succeeds.
@@ -200,8 +199,7 @@ func (pl *Pool) replacePlacementLocked(ctx context.Context, to protocol.Placemen
 // activatePlacementLocked makes p the current placement and calls OnChange. The caller must
 // hold pl.mu.
 func (pl *Pool) activatePlacementLocked(p *Placement) {
-	pl.sequence++
-	p.Sequence = pl.sequence
+	p.Sequence = pl.Current().Sequence + 1
 	pl.current.Store(p)
 	pl.opts.OnChange(p)
 }

@@ -2,7 +2,10 @@ package brokerpool
 
 import (
 	"context"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -10,8 +13,8 @@ import (
 // QueryTimeout limits one query to a broker.
 const QueryTimeout = 5 * time.Second
 
-// MaxConcurrentQueries limits the concurrent depth queries of one operation.
-const MaxConcurrentQueries = 8
+// maxConcurrentQueries limits the concurrent depth queries of one operation.
+const maxConcurrentQueries = 8
 
 // Queue is a snapshot of a shard's queue on one remote broker.
 type Queue struct {
@@ -39,4 +42,26 @@ func (rq *Queue) DepthWithTimeout(ctx context.Context) (driver.Depth, error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	return rq.AdjustedDepth(ctx)
+}
+
+// QueryEach calls query for all items with limited concurrency. It waits for all calls and returns the first error.
+func QueryEach[T any](items []T, query func(T) error) error {
+	var group errgroup.Group
+	group.SetLimit(maxConcurrentQueries)
+	for _, item := range items {
+		group.Go(func() error { return query(item) })
+	}
+	return group.Wait()
+}
+
+// QueryDepths calls DepthWithTimeout for all queues concurrently, and passes one result at a time to add. It
+// returns the first error that add returns.
+func QueryDepths(ctx context.Context, queues []Queue, add func(rq *Queue, d driver.Depth, err error) error) error {
+	var mu sync.Mutex
+	return QueryEach(queues, func(rq Queue) error {
+		d, err := rq.DepthWithTimeout(ctx)
+		mu.Lock()
+		defer mu.Unlock()
+		return add(&rq, d, err)
+	})
 }

@@ -80,8 +80,8 @@ type Canceler struct {
 	Log     *slog.Logger
 	Ledger  CancelLedger
 	Tracker *delivery.Tracker
-	// Send publishes data.
-	Send func(subject string, data []byte) error
+	// Send publishes body as JSON.
+	Send func(subject, reply string, body any) error
 }
 
 // Cancel cancels the shard's copies of a message and returns once that is committed.
@@ -109,11 +109,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	}
 	// Only now is it certain that the next owner of the shard does not wait for these deliveries.
 	for signal, worker := range signals {
-		data, err := json.Marshal(signal)
-		if err == nil {
-			err = c.Send(protocol.WorkerSubject(worker, protocol.VerbCancel), data)
-		}
-		if err != nil {
+		if err := c.Send(protocol.WorkerSubject(worker, protocol.VerbCancel), "", signal); err != nil {
 			c.Log.Warn("failed to notify worker of a cancelled message", "worker", worker, "message_id", signal.MessageID, "error", err)
 		}
 	}

@@ -6,15 +6,15 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Peeker reads the ready messages of a shard's queues without changing them.
@@ -22,11 +22,9 @@ type Peeker struct {
 	*Shard
 	// MaxPayload returns the maximum size of a NATS message in bytes.
 	MaxPayload func() int64
-	// Meta returns the metadata of an entry in the shard's ledger.
-	Meta func(e *broker.Entry) broker.Meta
-
-	// loading holds, for each entry, the callbacks of the requests that are reading it from the log.
-	loading map[ledger.Key][]func(*broker.Message, error)
+	Ledger     *ledger.Ledger
+	// Reader loads the messages that are not in memory.
+	Reader *shardhost.Reader
 }
 
 // peek is the state of one request. Until pending is 0, only the shard's goroutine may use it.
@@ -40,13 +38,9 @@ type peek struct {
 // Peek returns the first ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
 func (pk *Peeker) Peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
 	p := &peek{page: protocol.PeekPage{Queue: r.Queue, Messages: []protocol.ReadyMessage{}}}
-	loaded := false
-	err := pk.Exec(ctx, func() { pk.begin(p, r.Limit); loaded = p.pending == 0 })
-	for err == nil && !loaded {
-		if !mesh.Sleep(ctx, pollInterval) {
-			return protocol.PeekPage{}, ctx.Err()
-		}
-		err = pk.Exec(ctx, func() { loaded = p.pending == 0 })
+	err := pk.Exec(ctx, func() { pk.begin(p, r.Limit) })
+	if err == nil {
+		err = pk.Await(ctx, func() bool { return p.pending == 0 })
 	}
 	if err != nil {
 		return protocol.PeekPage{}, err
@@ -82,18 +76,24 @@ func (pk *Peeker) begin(p *peek, limit int) {
 	for i, e := range entries {
 		meta := broker.Meta{Attempt: e.Attempt, Generation: e.Generation}
 		if e.Unique {
-			meta = pk.Meta(e)
+			meta = pk.Ledger.Meta(e)
+		}
+		if m := pk.Stores.Of(e).Message(e); m != nil {
+			p.page.Messages[i] = describe(&driver.StoredMessage{Message: m, Meta: meta})
+			continue
+		}
+		if stores.IsRemote(e) {
+			continue // it cannot be read from the log
 		}
 		p.pending++
-		pk.read(e, func(m *broker.Message, err error) {
-			p.pending--
+		pk.Reader.Load(pk.Ledger, entries[i:i+1], func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) {
 			switch {
 			case err != nil:
 				p.page.Messages[i] = protocol.ReadyMessage{MessageID: e.ID.String(), Attempt: e.Attempt, Generation: e.Generation, SizeBytes: int(e.Size), ReadError: err.Error()}
 			case m != nil: // otherwise the message was settled during the read
 				p.page.Messages[i] = describe(&driver.StoredMessage{Message: m, Meta: meta})
 			}
-		})
+		}, func() { p.pending-- })
 	}
 }
 
@@ -123,35 +123,6 @@ func (pk *Peeker) firstReady(q *queue.Queue, n int) []*broker.Entry {
 	return first
 }
 
-// read passes e's message to done, after reading it from the log if necessary.
-func (pk *Peeker) read(e *broker.Entry, done func(*broker.Message, error)) {
-	store := pk.Stores.Of(e)
-	if m := store.Message(e); m != nil {
-		done(m, nil)
-		return
-	}
-	if pk.loading == nil {
-		pk.loading = make(map[ledger.Key][]func(*broker.Message, error))
-	}
-	if pk.loading[e.Key] = append(pk.loading[e.Key], done); len(pk.loading[e.Key]) == 1 {
-		store.Load([]*broker.Entry{e})
-	}
-}
-
-// OnLoaded receives the result of a load and reports whether a peek was waiting for it. If the entry
-// is also being loaded for delivery, that load has a result of its own.
-func (pk *Peeker) OnLoaded(e *broker.Entry, m *broker.Message, err error) bool {
-	waiting := pk.loading[e.Key]
-	if waiting == nil {
-		return false
-	}
-	delete(pk.loading, e.Key)
-	for _, done := range waiting {
-		done(m, err)
-	}
-	return true
-}
-
 // appendFromBroker adds the ready messages inside a broker to page, or the reason why it cannot.
 func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit int, page *protocol.PeekPage) error {
 	depth, err := rq.DepthWithTimeout(ctx)
@@ -179,15 +150,11 @@ func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit i
 
 func describe(stored *driver.StoredMessage) protocol.ReadyMessage {
 	d := brokerpool.DescribeDeadLetter(stored, true)
-	m := protocol.ReadyMessage{
+	return protocol.ReadyMessage{
 		MessageID: d.MessageID, Attempt: d.Attempts, Generation: d.Generation, PublishedAt: d.PublishedAt, SizeBytes: d.SizeBytes,
 		Group: d.Group, Priority: d.Priority, Headers: d.Headers, HeadersBase64: d.HeadersBase64, Payload: d.Payload,
-		UniqueKey: stored.Meta.UniqueKey().Key,
+		UniqueKey: stored.Meta.UniqueKey().Key, ExpiresAt: shardhost.TimeOf(stored.Message.Expiry()),
 	}
-	if expiry := stored.Message.Expiry(); expiry != 0 {
-		m.ExpiresAt = time.Unix(0, expiry).UTC()
-	}
-	return m
 }
 
 // replyOverhead exceeds the size in bytes of an encoded page without its messages.

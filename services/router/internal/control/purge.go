@@ -69,7 +69,8 @@ type purge struct {
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	ctx = context.WithoutCancel(ctx) // an abandoned Exec would race on p; every step fails once the shard closes
-	if err := p.awaitRecovery(ctx, q); err != nil {
+	// After a failover, it takes at most protocol.KeepaliveTimeout to learn which messages are still running.
+	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}
 	var keys []ledger.Key
@@ -98,18 +99,6 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	}
 	// The brokers do not count deliveries on the wire, and the counters omit external messages.
 	return p.consume(ctx, q, max(received+purgeable, outstanding-other)-kept)
-}
-
-// awaitRecovery waits until it is known which of q's messages have been running since before a failover. That
-// takes at most protocol.KeepaliveTimeout.
-func (p *purge) awaitRecovery(ctx context.Context, q *queue.Queue) error {
-	for {
-		var isUnknown bool
-		if err := p.Exec(ctx, func() { isUnknown = p.mayBeRunning(q) }); err != nil || !isUnknown {
-			return err
-		}
-		mesh.Sleep(ctx, pollInterval)
-	}
 }
 
 // discardKeys discards the given entries, unless they are no longer ready.

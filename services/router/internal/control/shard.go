@@ -98,7 +98,8 @@ func (s *Shard) storingQueues(match func(name string) bool) (all []remoteQueue) 
 			continue
 		}
 		q := s.Queues.Lookup(rq.QueueName)
-		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && hasEntry(r, rq.QueueName)
+		// Live also includes messages that are being returned to the broker.
+		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && len(r.EntriesOf(rq.QueueName)) > 0
 		limit := maxSearchDepth
 		if q != nil && q.IsFIFO() {
 			limit = q.FifoPrefetch()
@@ -108,37 +109,32 @@ func (s *Shard) storingQueues(match func(name string) bool) (all []remoteQueue) 
 	return all
 }
 
-// hasEntry reports whether the shard holds a message of the queue from r. The store's LiveCount also
-// includes messages that are being returned to the broker.
-func hasEntry(r *stores.Remote, name string) bool {
-	for e := range r.Store.Entries() {
-		if e.Queue.Name == name {
-			return true
+// Await polls condition on the shard's goroutine until it returns true. It checks ctx only between polls, so
+// condition cannot take effect after Await has returned.
+func (s *Shard) Await(ctx context.Context, condition func() bool) error {
+	for {
+		var met bool
+		if err := s.Exec(context.WithoutCancel(ctx), func() { met = condition() }); err != nil || met {
+			return err
+		}
+		if !mesh.Sleep(ctx, pollInterval) {
+			return ctx.Err()
 		}
 	}
-	return false
 }
 
 // whileHeld calls f while the queue has the given hold. It first waits for the end of any other hold.
 func (s *Shard) whileHeld(ctx context.Context, name string, hold queue.Hold, f func(q *queue.Queue) error) error {
 	var held *queue.Queue
-	for {
-		// Exec must not return early, or the hold could begin after this function has returned.
-		err := s.Exec(context.WithoutCancel(ctx), func() {
-			if q := s.Queues.GetOrCreate(name); q.Hold() == queue.HoldNone {
-				held = q
-				s.setHold(q, hold)
-			}
-		})
-		if err != nil {
-			return err
+	err := s.Await(ctx, func() bool {
+		if q := s.Queues.GetOrCreate(name); q.Hold() == queue.HoldNone {
+			held = q
+			s.setHold(q, hold)
 		}
-		if held != nil {
-			break
-		}
-		if !mesh.Sleep(ctx, pollInterval) {
-			return ctx.Err()
-		}
+		return held != nil
+	})
+	if err != nil {
+		return err
 	}
 	defer s.Exec(context.WithoutCancel(ctx), func() { //nolint:errcheck // fails only if the shard has closed, which ends the hold
 		s.setHold(held, queue.HoldNone)

@@ -138,11 +138,7 @@ func (b *batch) sourceEntries() (entries []*broker.Entry) {
 		return b.ledgerEntries()
 	}
 	if r := b.Stores.Active(b.source); r != nil {
-		for e := range r.Store.Entries() {
-			if e.Queue.Name == b.name {
-				entries = append(entries, e)
-			}
-		}
+		entries = r.EntriesOf(b.name)
 	}
 	b.sort(entries)
 	return entries
@@ -240,7 +236,7 @@ func (b *batch) transfer(entries []*broker.Entry, tag ledger.Key) {
 	}
 	n, err := 0, b.Admit(b.name, int64(len(entries)), size)
 	if err == nil {
-		n, err = b.Transferrer.StartInSegment(b.queue, entries, tag)
+		n, err = b.Transferrer.Start(b.queue, entries, tag)
 	}
 	if b.moved = int64(n); err != nil {
 		b.err = retryable(protocol.Errorf(protocol.CodeOf(err), "failed to move messages of %s into the mesh; they stay on their broker: %v", b.name, err))
@@ -261,22 +257,15 @@ func (b *batch) claim(entries []*broker.Entry) {
 		b.write()
 		return
 	}
-	if b.loading == nil {
-		b.loading = make(map[ledger.Key][]loadFunc)
-	}
-	unread := len(entries)
-	for _, it := range b.items {
-		b.loading[it.key] = append(b.loading[it.key], func(m *broker.Message, meta broker.Meta, err error) {
-			if it.message, it.meta = m, meta; m == nil {
-				b.fail(protocol.Errorf(protocol.CodeInternal, "failed to read message %s of %s: %v", it.entry.ID, b.name, err))
-			}
-			unread--
-			if unread == 0 && b.open > 0 {
-				b.write()
-			}
-		})
-	}
-	b.Ledger.Load(entries...)
+	b.Reader.Load(b.Ledger, entries, func(i int, e *broker.Entry, m *broker.Message, meta broker.Meta, err error) {
+		if b.items[i].message, b.items[i].meta = m, meta; m == nil {
+			b.fail(protocol.Errorf(protocol.CodeInternal, "failed to read message %s of %s: %v", e.ID, b.name, err))
+		}
+	}, func() {
+		if b.open > 0 {
+			b.write()
+		}
+	})
 }
 
 // write passes the messages to the target. A publish may have arrived while they were read, so it repeats the checks.

@@ -39,7 +39,7 @@ type fakeLedger struct {
 
 func (l fakeLedger) Load(entries ...*ledger.Entry) {
 	for _, e := range entries {
-		l.f.mover.OnLoaded(e, l.f.Builtin.Message(e), broker.Meta{Queue: name, Attempt: e.Attempt}, nil)
+		l.f.mover.Reader.Loaded(e, l.f.Builtin.Message(e), broker.Meta{Queue: name, Attempt: e.Attempt}, nil)
 	}
 }
 
@@ -51,7 +51,8 @@ func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
 	f.Queues.OnPolicyChanged, f.Queues.MustPark = f.segments.Refresh, f.segments.MustPark
 	f.segments.Restore()
 	f.mover = Mover{
-		Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Segments: &f.segments,
+		Reader: new(shardhost.Reader),
+		Clock:  &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Segments: &f.segments,
 		Exec: func(_ context.Context, run func()) error {
 			f.Ledger.Commit()
 			run()

@@ -8,10 +8,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -51,6 +48,7 @@ type Ledger interface {
 type Mover struct {
 	Clock       *clock.Tick
 	Ledger      Ledger
+	Reader      *shardhost.Reader
 	Stores      *stores.Set
 	Queues      *queue.Table
 	Backlog     *queue.Backlog
@@ -86,11 +84,7 @@ type Mover struct {
 
 	locks    driverutil.KeyedMutex // by queue name
 	sessions map[*queue.Queue]*session
-	loading  map[ledger.Key][]loadFunc // one for each load in progress
 }
-
-// loadFunc receives a message that was read from the log. m is nil if it cannot be read.
-type loadFunc func(m *broker.Message, meta broker.Meta, err error)
 
 // session is the state of a queue's move that outlasts a step.
 type session struct {
@@ -182,7 +176,7 @@ func (mv *Mover) selectQueues(s *shardhost.MoveStep) (target string, names []str
 
 // Count returns the number of the matching queues, and of their messages that are not on the target.
 func (mv *Mover) Count(ctx context.Context, s shardhost.MoveStep) (shardhost.MoveResult, error) {
-	var total atomic.Int64
+	var total int64
 	var names []string
 	var remote []brokerpool.Queue
 	err := mv.exec(ctx, func() (err error) {
@@ -191,7 +185,7 @@ func (mv *Mover) Count(ctx context.Context, s shardhost.MoveStep) (shardhost.Mov
 		for _, name := range names {
 			err = cmp.Or(err, mv.checkReachable(name))
 			if q := mv.Queues.Lookup(name); q != nil && q.Stored != nil && target != builtin.Name {
-				total.Add(q.Stored.Live - q.InHandover())
+				total += q.Stored.Live - q.InHandover()
 			}
 		}
 		remote = mv.Stores.RemoteQueues(func(name string) bool { _, found := slices.BinarySearch(names, name); return found })
@@ -201,17 +195,11 @@ func (mv *Mover) Count(ctx context.Context, s shardhost.MoveStep) (shardhost.Mov
 	if err != nil {
 		return shardhost.MoveResult{}, err
 	}
-	var group errgroup.Group
-	group.SetLimit(brokerpool.MaxConcurrentQueries)
-	for i := range remote {
-		group.Go(func() error {
-			d, err := remote[i].DepthWithTimeout(ctx)
-			total.Add(remote[i].Live + d.Ready + d.Delayed + d.Dead)
-			return err
-		})
-	}
-	err = group.Wait()
-	return shardhost.MoveResult{Count: total.Load(), Queues: len(names)}, err
+	err = brokerpool.QueryDepths(ctx, remote, func(rq *brokerpool.Queue, d driver.Depth, err error) error {
+		total += rq.Live + d.Ready + d.Delayed + d.Dead
+		return err
+	})
+	return shardhost.MoveResult{Count: total, Queues: len(names)}, err
 }
 
 // isSource reports whether rq is on the current connection to a broker that stores messages.
@@ -269,19 +257,6 @@ func (mv *Mover) Step(ctx context.Context, request shardhost.MoveStep) (shardhos
 	}
 	s.result.Done = true
 	return s.result, nil
-}
-
-// OnLoaded receives the result of a load and reports whether a move was waiting for it.
-func (mv *Mover) OnLoaded(e *broker.Entry, m *broker.Message, meta broker.Meta, err error) bool {
-	waiting := mv.loading[e.Key]
-	if len(waiting) == 0 {
-		return false
-	}
-	if mv.loading[e.Key] = waiting[1:]; len(waiting) == 1 {
-		delete(mv.loading, e.Key)
-	}
-	waiting[0](m, meta, err)
-	return true
 }
 
 // Tick ends the sessions of moves that were paused or canceled, or whose backoff has elapsed.

@@ -6,9 +6,8 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/progress"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -63,14 +62,8 @@ func (rp *Reporter) Report(ctx context.Context, q progress.Request) (progress.Re
 	if err := rp.Exec(ctx, func() { report, queues = rp.snapshot(q.Execution) }); err != nil {
 		return progress.Report{}, err
 	}
-	var group errgroup.Group
-	group.SetLimit(brokerpool.MaxConcurrentQueries)
-	for _, state := range queues {
-		if len(state.brokers) > 0 {
-			group.Go(func() error { return state.readDepths(ctx) })
-		}
-	}
-	if err := group.Wait(); err != nil {
+	remote := slices.DeleteFunc(slices.Collect(maps.Values(queues)), func(s *queueState) bool { return len(s.brokers) == 0 })
+	if err := brokerpool.QueryEach(remote, func(s *queueState) error { return s.readDepths(ctx) }); err != nil {
 		report.PartialReason = protocol.AsError(err).Message
 	}
 	for _, state := range queues {

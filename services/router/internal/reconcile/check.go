@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -56,12 +54,7 @@ func (as *Accounts) checkQueues(ctx context.Context, match func(queue string) bo
 		}
 		byQueue[rq.QueueName].brokers = append(byQueue[rq.QueueName].brokers, rq)
 	}
-	var group errgroup.Group
-	group.SetLimit(brokerpool.MaxConcurrentQueries)
-	for _, c := range checks {
-		group.Go(func() error { return as.runCheck(ctx, c) })
-	}
-	if err := group.Wait(); err != nil {
+	if err := brokerpool.QueryEach(checks, func(c *queueCheck) error { return as.runCheck(ctx, c) }); err != nil {
 		return nil, err
 	}
 	return checks, nil

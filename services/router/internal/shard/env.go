@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"encoding/json"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -62,4 +63,13 @@ func (s *Env) respond(reply string, err error) {
 	if err := s.Conn.Publish(reply, body); err != nil {
 		s.Log.Debug("failed to send reply", "error", err)
 	}
+}
+
+// PublishJSON publishes body as JSON without waiting. reply is the reply subject, or "" for none.
+func (s *Env) PublishJSON(subject, reply string, body any) error {
+	data, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	return s.Conn.PublishMsg(&nats.Msg{Subject: subject, Reply: reply, Data: data})
 }

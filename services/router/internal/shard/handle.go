@@ -337,15 +337,12 @@ const (
 
 // HandleReply passes a reply to the component of the shard that sent the request.
 func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
-	switch kind {
-	case replyKindActions:
-		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			o.send(funcEvent(func(sh *shard) { sh.decider.HandleReply(requestID, m) }))
-		}
-	case replyKindDeadLetters:
-		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
-		}
+	switch requestID, err := strconv.ParseUint(detail, 10, 64); {
+	case err != nil:
+	case kind == replyKindActions:
+		o.send(funcEvent(func(sh *shard) { sh.decider.HandleReply(requestID, m) }))
+	case kind == replyKindDeadLetters:
+		o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
 	}
 }
 

@@ -199,7 +199,7 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 // DeleteQueue deletes the queue of an observer (a durable topic subscriber) at an operator's
 // request. It returns once the deletion is committed.
 func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
-	ready, dead, err := o.remoteCounts(ctx, r.Queue)
+	remote, err := o.stableDepths(ctx, func(name string) bool { return name == r.Queue })
 	if err != nil {
 		return protocol.DeleteQueueReply{}, err
 	}
@@ -210,7 +210,9 @@ func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest)
 		}
 		sh.bindings.Waiters.AfterCommit(func(commitErr error) { done(reply, cmp.Or(err, commitErr)) })
 	})
-	reply.Discarded += ready
-	reply.DeadLetters = dead
+	for i := range remote {
+		reply.Discarded += remote[i].Ready
+		reply.DeadLetters += remote[i].Dead
+	}
 	return reply, err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/services/router/internal/control"
+	"github.com/waybill-mq/waybill/services/router/internal/move"
 	"github.com/waybill-mq/waybill/services/router/internal/progress"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -15,6 +16,7 @@ type Controls struct {
 	Purger   control.Purger
 	Canceler control.Canceler
 	Progress progress.Reporter
+	Mover    move.Mover
 }
 
 // Controls returns the controls of the open shard.
@@ -41,13 +43,21 @@ func (sh *shard) wireControls() {
 	}
 	sh.controls = Controls{
 		Pauses: control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
-		Peeker: control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Meta: sh.ledger.Meta},
+		Peeker: control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Ledger: sh.ledger, Reader: &sh.reader},
 		Purger: control.Purger{Shard: base, Discard: sh.tracker.Discard, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
-			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.Conn.Publish,
+			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
 		},
 		Progress: progress.Reporter{
 			Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, ListQueues: sh.inspector.ListQueues, Expect: sh.accounts.Expect, Exec: sh.handle.exec,
+		},
+		Mover: move.Mover{
+			Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Reader: &sh.reader,
+			Segments: &sh.segments, Transferrer: &sh.transferrer, Exec: sh.handle.exec, Commit: sh.handle.commit,
+			ListQueues: sh.inspector.ListQueues, UpdateDemand: sh.demand.Update, HoldsLease: sh.holdsLease,
+			IsPurged: sh.tombstones.IsPurged, Admit: sh.admission.CheckImport, Return: sh.Returned,
+			BeginAdminOp: sh.accounts.BeginAdminOp, HasPendingShortfall: sh.accounts.HasPendingShortfall,
+			HasBlocks: sh.blocks.HasAny, RecheckBlocks: sh.blocks.Recheck, StoreDeadLetter: sh.handle.StoreDeadLetter,
 		},
 	}
 }

@@ -94,15 +94,6 @@ func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int
 	})
 }
 
-// remoteCounts returns the numbers of ready messages and dead letters of a queue on remote brokers.
-func (o *Handle) remoteCounts(ctx context.Context, queue string) (ready, dead int64, err error) {
-	depths, err := o.stableDepths(ctx, func(name string) bool { return name == queue })
-	for i := range depths {
-		ready, dead = ready+depths[i].Ready, dead+depths[i].Dead
-	}
-	return ready, dead, err
-}
-
 // addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
 // counted twice, which only delays finalizing the execution.
 func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
@@ -149,6 +140,5 @@ func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDe
 		reply.Jobs += n
 		return err
 	}
-	_, err = queryShard(ctx, o, func(sh *shard) bool { return sh.purgeRemoteQueue(name) })
-	return err
+	return o.exec(ctx, func() { o.shard.purgeRemoteQueue(name) })
 }

@@ -85,7 +85,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.blocks.Tick()
 	sh.decider.Tick()
 	sh.migrator.Tick()
-	sh.moves.Tick()
+	sh.controls.Mover.Tick()
 	sh.quarantine.Tick()
 	sh.queues.Routes.ExpireOptions()
 	sh.expirer.Tick()
@@ -121,7 +121,7 @@ func (sh *shard) nextTick() int64 {
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(),
-		sh.moves.NextDeadline(), sh.expirer.NextDeadline(),
+		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -3,10 +3,8 @@ package shard
 import (
 	"context"
 	"iter"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -48,24 +46,13 @@ func (sh *shard) DeleteQueue(name string) bool {
 	return true
 }
 
-// transferPollInterval is the time between two checks of whether a transfer has ended.
-const transferPollInterval = 5 * time.Millisecond
-
 // awaitTransfer waits until no message of a queue is moving from a remote broker to the ledger. Such a
 // message cannot be discarded in either store.
 func (o *Handle) awaitTransfer(ctx context.Context, name string) error {
-	for {
-		transferring, err := queryShard(ctx, o, func(sh *shard) bool {
-			q := sh.queues.Lookup(name)
-			return q != nil && q.Hold() == queue.HoldTransfer
-		})
-		if err != nil || !transferring {
-			return err
-		}
-		if !mesh.Sleep(ctx, transferPollInterval) {
-			return ctx.Err()
-		}
-	}
+	return o.shard.controls.Purger.Await(ctx, func() bool {
+		q := o.shard.queues.Lookup(name)
+		return q == nil || q.Hold() != queue.HoldTransfer
+	})
 }
 
 // countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the
@@ -87,7 +74,7 @@ func (sh *shard) countOrPurgeJobs(q *protocol.ShardDefineRequest) (reply protoco
 }
 
 // purgeRemoteQueue discards a queue's remote messages and deletes the remote queue.
-func (sh *shard) purgeRemoteQueue(name string) bool {
+func (sh *shard) purgeRemoteQueue(name string) {
 	for _, r := range sh.stores.Remotes {
 		for e := range r.Store.Entries() {
 			if e.Queue.Name == name {
@@ -96,5 +83,4 @@ func (sh *shard) purgeRemoteQueue(name string) bool {
 		}
 	}
 	sh.accounts.DeleteRemoteQueue(name)
-	return true
 }

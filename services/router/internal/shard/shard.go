@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -18,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/move"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/spill"
@@ -78,8 +78,6 @@ type shard struct {
 	drains   migrate.DrainChecker
 	migrator migrate.Migrator
 
-	moves move.Mover
-
 	stager    staging.Stager
 	admission staging.Admission
 	receipts  staging.Receipts
@@ -87,6 +85,7 @@ type shard struct {
 	stalls    stall.Detector
 	inspector inspect.Inspector
 	controls  Controls
+	reader    shardhost.Reader // loads messages for peeks and moves
 }
 
 // event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an
@@ -261,19 +260,16 @@ func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) 
 	}
 }
 
-// Loaded passes a loaded body to the move or the builtin store that has requested it.
+// Loaded passes a loaded body to the peeks and moves that wait for it, or else to the builtin store. If the
+// entry is also being loaded for delivery, that load has a result of its own.
 func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-	if !sh.moves.OnLoaded(e, m, meta, err) {
+	if !sh.reader.Deliver(e, m, meta, err) {
 		sh.builtinStore.Loaded(e, m, err)
 	}
 }
 
-// Read receives a body that dispatch or a peek has requested.
-func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) {
-	if !sh.controls.Peeker.OnLoaded(e, m, err) {
-		sh.backlog.OnLoaded(e, m, err)
-	}
-}
+// Read receives a body that dispatch has requested.
+func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
 
 // Settled (step 6) advances e's group after e's settlement is committed.
 func (sh *shard) Settled(e *broker.Entry) {

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"encoding/json"
 	"errors"
 	"slices"
 
@@ -38,7 +37,6 @@ func (sh *shard) wire() {
 	sh.wireStalls()
 	sh.wireRequests()
 	sh.wireControls()
-	sh.wireMoves()
 }
 
 func (sh *shard) wireQueues() {
@@ -223,12 +221,8 @@ func (sh *shard) wireRequests() {
 // requestReport requests a worker's in-flight report without waiting. Handle.HandleReport receives
 // the reply.
 func (sh *shard) requestReport(worker string, now int64, q protocol.InFlightRequest) error {
-	data, err := json.Marshal(q)
-	if err != nil {
-		return err
-	}
 	reply := sh.env.WorkerInbox.Subject(workers.Reply{Worker: worker, Shard: sh.handle.name, Requested: now})
-	return sh.env.Conn.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbInFlight), reply, data)
+	return sh.env.PublishJSON(protocol.WorkerSubject(worker, protocol.VerbInFlight), reply, q)
 }
 
 func (sh *shard) warn(w *workers.Worker, text string) {
@@ -240,11 +234,7 @@ func (sh *shard) warn(w *workers.Worker, text string) {
 func (sh *shard) requester(kind string) func(subject, detail string, body any) error {
 	prefix := sh.env.Inbox + "." + kind + "." + sh.handle.name + "."
 	return func(subject, detail string, body any) error {
-		data, err := json.Marshal(body)
-		if err != nil {
-			return err
-		}
-		return sh.env.Conn.PublishRequest(subject, prefix+detail, data)
+		return sh.env.PublishJSON(subject, prefix+detail, body)
 	}
 }
 

@@ -289,7 +289,7 @@ func start(t *testing.T, bodies ...string) (*fixture, []*broker.Entry) {
 		entries[i] = f.receive("q", 1, body)
 	}
 	f.dispatch()
-	if n, err := f.transferrer.Start(f.Queues.Lookup("q"), entries); n != len(entries) || err != nil {
+	if n, err := f.transferrer.Start(f.Queues.Lookup("q"), entries, 0); n != len(entries) || err != nil {
 		t.Fatalf("got %d, %v; want %d transfers", n, err, len(entries))
 	}
 	return f, entries
@@ -371,7 +371,7 @@ func TestTransferrer_StopsGroupAtOversizedMessage(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("w", shardtest.FIFO("q", ""))
 	entries := []*broker.Entry{f.receive("q", 1, "a"), f.receive("q", 1, "huge"), f.receive("q", 1, "b"), f.receive("q", 2, "c")}
-	_, err := f.transferrer.Start(f.Queues.Lookup("q"), entries)
+	_, err := f.transferrer.Start(f.Queues.Lookup("q"), entries, 0)
 	shardtest.Equal(t, "error", protocol.CodeOf(err), protocol.CodePayloadTooLarge)
 	f.commit()
 	shardtest.Equal(t, "broker", f.broker.Store.Ops(), "transferred a, transferred c")

@@ -152,7 +152,7 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	switch {
 	case err != nil:
 	case s.IsSpilling(q):
-		n, err = s.Transferrer.Start(q, batch)
+		n, err = s.Transferrer.Start(q, batch, 0)
 	default:
 		s.spillIfBacklog(r, q)
 	}

@@ -69,12 +69,9 @@ func IsMovable(e *broker.Entry) bool {
 // Start returns the number of entries that are being transferred, and the first error. An entry that cannot
 // be stored stays on its broker, with the rest of its FIFO group. If n is positive, q has queue.HoldTransfer
 // until the transfer is complete.
-func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry) (n int, err error) {
-	return tr.StartInSegment(q, entries, 0)
-}
-
-// StartInSegment is like Start, but tags the ledger entries with a migration segment unless it is 0.
-func (tr *Transferrer) StartInSegment(q *queue.Queue, entries []*broker.Entry, segment ledger.Key) (n int, err error) {
+//
+// The ledger entries are tagged with the migration segment, unless it is 0.
+func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry, segment ledger.Key) (n int, err error) {
 	if tr.Ledger.IsDedupNearlyFull() {
 		return 0, errDedupFull
 	}
