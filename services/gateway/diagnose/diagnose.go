@@ -109,44 +109,31 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	}
 	r := &run{o: o, name: newName(started)}
 	probes := r.plan(subjects)
-	var paused []string
-	var stalled []admin.StalledQueue
+	report := &Report{}
 	var listing sync.WaitGroup
-	listing.Go(func() { paused = pausedQueues(runCtx, o) })
-	listing.Go(func() { stalled = stalledQueues(runCtx, o) })
+	listing.Go(func() { report.PausedQueues = listQueues(runCtx, o, "paused", admin.PausedQueues) })
+	listing.Go(func() { report.StalledQueues = listQueues(runCtx, o, "stalled", admin.StalledQueues) })
 	for batch := range slices.Chunk(probes, maxConcurrentProbes) {
 		r.runBatch(runCtx, batch)
 	}
-	brokers := remoteBrokers(context.WithoutCancel(ctx), o)
-	r.cleanup(context.WithoutCancel(ctx), executionsToRemove(probes, brokers))
-	report := &Report{Lines: summarize(subjects, probes), Brokers: brokers, TookMs: ms(time.Since(started))}
+	report.Brokers = remoteBrokers(context.WithoutCancel(ctx), o)
+	r.cleanup(context.WithoutCancel(ctx), executionsToRemove(probes, report.Brokers))
+	report.Lines, report.TookMs = summarize(subjects, probes), ms(time.Since(started))
 	listing.Wait()
-	report.PausedQueues, report.StalledQueues = paused, stalled
 	report.failUnavailableBrokers()
 	report.OK = !slices.ContainsFunc(report.Lines, func(l Line) bool { return !l.OK }) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
 	return report, nil
 }
 
-// pausedQueues returns the names of the paused queues.
-func pausedQueues(ctx context.Context, o Options) []string {
+// listQueues returns the queues that list finds within probeTimeout. A failure is only logged.
+func listQueues[T any](ctx context.Context, o Options, state string, list func(context.Context, *nats.Conn) ([]T, error)) []T {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	names, err := admin.PausedQueues(ctx, o.NC)
+	queues, err := list(ctx, o.NC)
 	if err != nil {
-		o.Logger.Warn("failed to list paused queues", "error", err)
+		o.Logger.Warn("failed to list queues", "state", state, "error", err)
 	}
-	return names
-}
-
-// stalledQueues returns the stalled queues.
-func stalledQueues(ctx context.Context, o Options) []admin.StalledQueue {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	all, err := admin.StalledQueues(ctx, o.NC)
-	if err != nil {
-		o.Logger.Warn("failed to list stalled queues", "error", err)
-	}
-	return all
+	return queues
 }
 
 // listTargets returns a report of the lines that Run would probe, without probing them.

@@ -73,22 +73,16 @@ func (m *Monitor) Run(ctx context.Context) {
 	for {
 		mesh.Sleep(ctx, max(minRefreshInterval, refreshCostFactor*m.refreshTook))
 		if m.refreshed {
-			m.awaitChange(ctx)
+			select {
+			case <-m.targetsChanged:
+			case <-time.After(maxRefreshInterval):
+			case <-ctx.Done():
+			}
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		m.Refresh(ctx)
-	}
-}
-
-// awaitChange waits until the workers or the configuration change, or at most maxRefreshInterval.
-func (m *Monitor) awaitChange(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, maxRefreshInterval)
-	defer cancel()
-	select {
-	case <-m.targetsChanged:
-	case <-ctx.Done():
 	}
 }
 
