@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -16,15 +15,8 @@ import (
 )
 
 type natsCmd struct {
-	Data       string     `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
-	Listen     string     `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
-	Sync       string     `help:"Fsync policy: always (before each write is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
-	Config     string     `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, scrub_rate, tls, auth and the keys of a cluster node apply; flags take precedence." placeholder:"FILE" type:"path"`
-	Insecure   bool       `help:"Allow a listen address other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
-	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
-	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
-
-	Node nodeFlags `embed:""`
+	nodeFlags
+	Config string `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, scrub_rate, tls, auth and the keys of a cluster node apply; flags take precedence." placeholder:"FILE" type:"path"`
 }
 
 // natsStopTimeout limits how long NATS may take to hand over to other nodes and close its store.
@@ -33,9 +25,6 @@ const natsStopTimeout = 30 * time.Second
 func (c *natsCmd) Run(a *app) error {
 	o, err := c.options(a)
 	if err != nil {
-		return err
-	}
-	if err := checkNotSecured(&o); err != nil {
 		return err
 	}
 	s, err := up.StartNATS(a.ctx, o)
@@ -64,20 +53,17 @@ func (c *natsCmd) Run(a *app) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *natsCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), Restart: a.restart, AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
+	o := up.Options{AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
 	o.Data, _ = filepath.Abs(up.DefaultData) // on failure it is empty, which selects the same default
 	if err := c.readFile(a, &o); err != nil {
 		return o, err
 	}
 	_, err := up.ReadConfig("", &o)
-	c.Node.apply(&o)
-	override(&o.Data, c.Data)
-	override(&o.Listen, c.Listen)
 	if err == nil && c.Listen != "" {
 		_, _, err = up.SplitAddress("--listen", c.Listen)
 	}
-	if err == nil && c.Sync != "" {
-		o.Sync, err = up.ParseSync(c.Sync)
+	if err == nil {
+		err = c.apply(a, &o)
 	}
 	return o, err
 }

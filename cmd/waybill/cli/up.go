@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -21,11 +20,9 @@ import (
 )
 
 type upCmd struct {
-	Data                string             `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
-	Listen              string             `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
+	nodeFlags
 	HTTP                string             `name:"http" help:"HTTP listen address for the console, the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
 	Config              string             `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
-	Sync                string             `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
 	Replicas            int                `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
 	Shards              int                `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
 	DrainTimeout        time.Duration      `help:"Time that a shutdown waits for in-flight work before it closes the store. Default 10s." placeholder:"DURATION"`
@@ -40,20 +37,12 @@ type upCmd struct {
 	AllowedHosts        []string           `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
 	MetricsRoutes       int                `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
 	TraceURL            string             `name:"trace-url" help:"URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced." placeholder:"URL"`
-	Insecure            bool               `help:"Allow listen addresses other than loopback without authentication and TLS, and allow serving the data of a secured mesh without authentication. Anyone who can connect may read and publish messages."`
-	AcceptLoss          bool               `help:"Start even if the store is corrupt, dropping unreadable data."`
 	AwaitRestore        bool               `env:"WAYBILL_AWAIT_RESTORE" help:"Do not create a new mesh: start only NATS until waybill restore has finished. Has no effect once the mesh exists."`
-	LogLevel            slog.Level         `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
-
-	Node nodeFlags `embed:""`
 }
 
 func (c *upCmd) Run(a *app) error {
 	o, err := c.options(a)
 	if err != nil {
-		return err
-	}
-	if err := checkNotSecured(&o); err != nil {
 		return err
 	}
 	defer daemon.TuneGC()()
@@ -124,7 +113,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), Restart: a.restart, AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
+	o := up.Options{AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
 	if c.AwaitRestore {
 		o.AwaitRestore = func(url string) { a.hintf("waiting for a restore; run waybill restore FILE --nats %s", url) }
 	}
@@ -139,9 +128,6 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	for _, text := range warnings {
 		a.hintf("%s", text)
 	}
-	c.Node.apply(&o)
-	override(&o.Data, c.Data)
-	override(&o.Listen, c.Listen)
 	override(&o.HTTP, c.HTTP)
 	override(&o.BrokerSecrets, c.BrokerSecrets)
 	override(&o.WebhookSecrets, c.WebhookSecrets)
@@ -156,10 +142,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	if c.DrainTimeout < 0 {
 		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)
 	}
-	if c.Sync == "" {
-		return o, nil
-	}
-	o.Sync, err = up.ParseSync(c.Sync)
+	err = c.apply(a, &o)
 	return o, err
 }
 
