@@ -2,7 +2,9 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -42,28 +44,24 @@ type deliveryFlags struct {
 // pubSchedule holds the flags that delay delivery.
 type pubSchedule struct {
 	Delay time.Duration `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
-	At    string        `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	At    timeFlag      `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
 }
 
-func (s *pubSchedule) options() ([]client.PublishOption, error) {
-	if s.At == "" {
-		return []client.PublishOption{client.Delay(s.Delay)}, nil
+// timeFlag is an RFC 3339 time. Unlike that of time.Time, its parse error gives an example.
+type timeFlag struct{ time.Time }
+
+// UnmarshalText parses the value of the flag.
+func (t *timeFlag) UnmarshalText(text []byte) error {
+	if t.Time.UnmarshalText(text) != nil {
+		return fmt.Errorf("invalid time %q: must be an RFC 3339 time with a zone, such as %s", text, time.Now().Add(time.Hour).Format(time.RFC3339))
 	}
-	at, err := time.Parse(time.RFC3339Nano, s.At)
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --at %q: must be an RFC 3339 time with a zone, such as %s", s.At, time.Now().Add(time.Hour).Format(time.RFC3339))
-	}
-	return []client.PublishOption{client.DeliverAt(at)}, nil
+	return nil
 }
 
 // reportDelay prints the due time of a delayed message, and the command that lists it.
 func (s *pubSchedule) reportDelay(a *app, listing string) {
 	now := time.Now()
-	due, err := time.Parse(time.RFC3339Nano, s.At)
-	if err != nil { // --at is not set
-		due = now.Add(s.Delay)
-	}
-	if due.After(now) {
+	if due := cmp.Or(s.At.Time, now.Add(s.Delay)); due.After(now) {
 		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command(listing))
 	}
 }
@@ -90,16 +88,17 @@ func (c *publishFlags) publish(a *app, to client.Destination, more ...client.Pub
 }
 
 func (c *publishFlags) options() ([]client.PublishOption, error) {
-	opts, err := c.pubSchedule.options()
-	if err != nil {
-		return nil, err
+	opts := []client.PublishOption{
+		client.Delay(c.Delay), client.DeliverAt(c.At.Time), client.ExpiresAt(c.ExpiresAt.Time),
+		client.MessageGroup(c.Group), client.Priority(c.Priority), client.DedupID(c.DedupID),
+		func(m *client.Message) { m.UniqueKey, m.Replace = c.UniqueKey, c.Replace },
 	}
-	expiry, err := c.expiryOption()
-	if err != nil {
-		return nil, err
+	if c.TTL != nil {
+		if *c.TTL <= 0 {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --ttl %v: must be positive", *c.TTL)
+		}
+		opts = append(opts, client.TTL(*c.TTL))
 	}
-	opts = append(opts, expiry, client.MessageGroup(c.Group), client.Priority(c.Priority), client.DedupID(c.DedupID),
-		func(m *client.Message) { m.UniqueKey, m.Replace = c.UniqueKey, c.Replace })
 	headers, err := parseHeaders(c.Header)
 	for name, value := range headers {
 		opts = append(opts, client.Header(name, value))
