@@ -87,16 +87,17 @@ func nextPageSize(limit, have int) int {
 
 // Redrive returns the selected dead letters to their queues and resets their attempts.
 func Redrive(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
-	return applyToSources(ctx, nc, protocol.OpDLQRedrive.Subject, s)
+	return s.Apply(ctx, nc, protocol.OpDLQRedrive.Subject)
 }
 
 // Discard permanently deletes the selected dead letters.
 func Discard(ctx context.Context, nc *nats.Conn, s Selection) (protocol.DLQOpReply, error) {
-	return applyToSources(ctx, nc, protocol.OpDLQDiscard.Subject, s)
+	return s.Apply(ctx, nc, protocol.OpDLQDiscard.Subject)
 }
 
-// applyToSources sends one request per source and sums the replies. It stops at the first error.
-func applyToSources(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DLQOpReply, error) {
+// Apply sends an operation on dead letters or delayed messages to subject, once per source, and sums the replies. It
+// stops at the first error.
+func (s Selection) Apply(ctx context.Context, nc *nats.Conn, subject string) (protocol.DLQOpReply, error) {
 	var sum protocol.DLQOpReply
 	for _, source := range orAll(s.Sources) {
 		reply, err := mesh.Request[protocol.DLQOpReply](ctx, nc, subject, protocol.DLQOpRequest{

@@ -58,6 +58,6 @@ func CancelDelayed(ctx context.Context, nc *nats.Conn, s Selection) (protocol.De
 // delayedOp applies an operation to delayed messages. Its requests and counts are encoded like those of
 // dead letters.
 func delayedOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (protocol.DelayedOpReply, error) {
-	sum, err := applyToSources(ctx, nc, subject, s)
+	sum, err := s.Apply(ctx, nc, subject)
 	return protocol.DelayedOpReply{Count: sum.Count}, err
 }

@@ -39,10 +39,6 @@ func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 }
 
 func reportAuditLog(a *app, page *protocol.AuditLogPage) {
-	if len(page.Entries) == 0 {
-		a.printf("no audit log entries")
-		return
-	}
 	g := newGrid("TIME", "ACTOR", "ACTION", "TARGET", "RESULT")
 	for i := range page.Entries {
 		e := &page.Entries[i]
@@ -55,7 +51,7 @@ func reportAuditLog(a *app, page *protocol.AuditLogPage) {
 		}
 		g.row(e.At.Format(time.RFC3339), printable(actor), printable(e.Action), printable(cmp.Or(e.Target, "-")), printable(result))
 	}
-	g.write(a.stdout)
+	a.printGrid(g, "no audit log entries")
 	if page.Next != 0 {
 		a.hintf("showing the newest %v; raise --limit to see more", count(len(page.Entries)))
 	}

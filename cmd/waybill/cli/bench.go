@@ -73,12 +73,8 @@ func (c *benchCmd) Run(a *app) error {
 
 func (m *benchResult) report(a *app) {
 	g := newGrid("", "MEDIAN", "P99", "MAX")
-	for _, row := range []struct {
-		name string
-		l    latency
-	}{{"latency until stored", m.StoredMs}, {"latency until handled", m.HandledMs}} {
-		g.row(row.name, msText(row.l.Median), msText(row.l.P99), msText(row.l.Max))
-	}
+	g.row("latency until stored", msText(m.StoredMs.Median), msText(m.StoredMs.P99), msText(m.StoredMs.Max))
+	g.row("latency until handled", msText(m.HandledMs.Median), msText(m.HandledMs.P99), msText(m.HandledMs.Max))
 	g.write(a.stdout)
 	a.printf("%v messages/s published, stored (%s) and handled: %v of %s in %.1f s over %s",
 		count(math.Round(m.PerSecond)), m.Durability, count(m.Messages), byteSize(int64(m.SizeBytes)), m.Seconds, plural(int64(m.Routes), "route", "routes"))
@@ -174,7 +170,7 @@ func (b *bench) throughput(ctx context.Context, within time.Duration, m *benchRe
 	defer cancel()
 	var publishing sync.WaitGroup
 	errs := make([]error, benchPublishers)
-	published := make([]int64, benchPublishers)
+	var published atomic.Int64
 	for i := range benchPublishers {
 		publishing.Go(func() {
 			for n := i; time.Now().Before(end) && errs[i] == nil; n += benchPublishers {
@@ -183,7 +179,7 @@ func (b *bench) throughput(ctx context.Context, within time.Duration, m *benchRe
 					batch[k] = client.Message{To: b.routes[(n+k)%len(b.routes)], Data: b.body}
 				}
 				_, errs[i] = b.c.PublishMany(limitedCtx, batch)
-				published[i] += benchBatch
+				published.Add(benchBatch)
 			}
 		})
 	}
@@ -191,9 +187,7 @@ func (b *bench) throughput(ctx context.Context, within time.Duration, m *benchRe
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	for _, n := range published {
-		m.Messages += n
-	}
+	m.Messages = published.Load()
 	if err := b.await(ctx, before+m.Messages); err != nil {
 		return err
 	}

@@ -31,10 +31,7 @@ func (c *brokerMoveCmd) Run(a *app) error {
 	case c.DryRun:
 		return a.show(t, func() { a.printf("would move %s to %s; nothing was changed", total, t.To) })
 	case c.Detach:
-		return a.show(t, func() {
-			a.printf("%s", t.ID)
-			a.hintf("started a task to move %s; follow it with %s", total, a.command("task show --follow "+t.ID))
-		})
+		return showDetached(a, &t, "move "+total)
 	}
 	if err := followTask(a, &t); err != nil {
 		return err

@@ -290,22 +290,15 @@ func (c *configHistoryCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(h, func() {
-		if len(h.Revisions) == 0 {
-			a.printf("no configuration revisions yet")
-			return
-		}
-		if c.Diff {
-			printRevisions(a, h.Revisions)
-			return
-		}
-		g := newGrid("REVISION", "WHEN", "BY", "CHANGED")
-		for i := range h.Revisions {
-			r := &h.Revisions[i]
-			g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), r.Actor, changeSummary(r))
-		}
-		g.write(a.stdout)
-	})
+	if c.Diff && len(h.Revisions) > 0 {
+		return a.show(h, func() { printRevisions(a, h.Revisions) })
+	}
+	g := newGrid("REVISION", "WHEN", "BY", "CHANGED")
+	for i := range h.Revisions {
+		r := &h.Revisions[i]
+		g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), r.Actor, changeSummary(r))
+	}
+	return a.showGrid(h, g, "no configuration revisions yet")
 }
 
 // printRevisions prints the changes of each revision.

@@ -113,42 +113,13 @@ func delayReason(w *protocol.DelayedMessage) string {
 	return abbreviate(string(w.Reason), 70)
 }
 
-// applyToDelayed releases or cancels the selected delayed messages and prints their number.
-func (c *selection) applyToDelayed(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
-	c.Actor = actorName()
-	var reply protocol.DelayedOpReply
-	err := a.withProgress(done, c.delayedCounter(a), func() (err error) {
-		reply, err = longRequest(a, op, admin.Selection(*c))
-		return err
-	})
-	if err == nil && reply.Count == 0 {
-		err = checkExists(a, c.Sources)
-	}
-	if err != nil {
-		return err
-	}
-	next := a.command("message delayed ls")
-	if reply.Count == 0 && c.MessageID != "" {
-		return notFound(c.describe("no delayed messages"), next)
-	}
-	return a.show(reply, func() {
-		a.printf("%s %s", done, plural(reply.Count, "message", "messages"))
-		if reply.Count == 0 {
-			a.hintf("%s; see %s", c.describe("no delayed messages"), next)
-		}
-	})
-}
-
-// delayedCounter returns a function that counts the selected delayed messages, or nil if a single
-// message is selected.
-func (c *selection) delayedCounter(a *app) func(context.Context) (int64, error) {
-	if c.MessageID != "" {
-		return nil
-	}
-	return func(context.Context) (int64, error) {
-		page, err := listDelayed(a, c.Sources, 1)
+var delayedKind = messageKind{
+	none: "no delayed messages", listing: "message delayed ls",
+	quantity: func(n int64) string { return plural(n, "message", "messages") },
+	count: func(a *app, sources []admin.Source) (int64, error) {
+		page, err := listDelayed(a, sources, 1)
 		return page.Total, err
-	}
+	},
 }
 
 type delayedReleaseCmd struct{ target }
@@ -158,7 +129,7 @@ func (c *delayedReleaseCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return of.applyToDelayed(a, admin.ReleaseDelayed, "released")
+	return of.apply(a, delayedKind, protocol.OpDelayedRelease.Subject, "released")
 }
 
 type delayedCancelCmd struct {
@@ -169,10 +140,10 @@ type delayedCancelCmd struct {
 func (c *delayedCancelCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.MessageID == "" {
-		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.delayedCounter(a)))
+		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.counter(a, delayedKind)))
 	}
 	if err != nil {
 		return err
 	}
-	return of.applyToDelayed(a, admin.CancelDelayed, "cancelled")
+	return of.apply(a, delayedKind, protocol.OpDelayedCancel.Subject, "cancelled")
 }

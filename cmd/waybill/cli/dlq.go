@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -51,7 +50,7 @@ func (c *dlqLsCmd) list(a *app) error {
 	return a.show(page, func() { c.report(a, &page) })
 }
 
-// fetch searches only if necessary, because a plain listing works at every format level.
+// fetch searches only if necessary, because only a plain listing accepts a name with several sources.
 func (c *dlqLsCmd) fetch(a *app) (protocol.DLQPage, error) {
 	if c.hasConditions() || len(c.Targets) > 1 {
 		return c.search(a)
@@ -90,7 +89,7 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	case name != "" && execution != "":
 		return nil, errExecutionConflict
 	case execution != "":
-		return []admin.Source{{Execution: execution}}, checkExecutionFlag(execution)
+		return []admin.Source{{Execution: execution}}, scope.CheckExecution(execution)
 	case name == "":
 		return nil, nil
 	case (strings.Contains(name, "/") || strings.Contains(name, "::")) && !strings.HasPrefix(name, scope.TopicPrefix):
@@ -158,21 +157,18 @@ func (c *dlqShowCmd) Run(a *app) error {
 }
 
 func printDeadLetter(a *app, l *protocol.DeadLetter) {
-	for _, line := range [][2]string{
-		{"id", l.MessageID}, {"queue", l.Queue}, {"subscription", l.Source},
-		{"reason", string(l.Reason)}, {"attempts", strconv.FormatUint(uint64(l.Attempts), 10)}, {"redriven", strconv.FormatUint(uint64(l.Generation), 10)},
-		{"published", l.PublishedAt.Format(time.RFC3339Nano)},
-		{"first failure", l.FirstFailure.Format(time.RFC3339Nano)}, {"last failure", l.LastFailure.Format(time.RFC3339Nano)},
-		{"size", byteSize(int64(l.SizeBytes))},
-	} {
-		a.printf("%-14s %s", line[0], printable(line[1]))
-	}
-	if l.Cause != "" {
-		a.printf("%-14s %s", "cause", l.Cause)
-	}
-	for _, name := range slices.Sorted(maps.Keys(l.Headers)) {
-		a.printf("%-14s %s: %s", "header", printable(name), printable(strings.Join(l.Headers[name], ", ")))
-	}
+	a.printField("id", l.MessageID)
+	a.printField("queue", l.Queue)
+	a.printField("subscription", l.Source)
+	a.printField("reason", string(l.Reason))
+	a.printField("attempts", count(l.Attempts).String())
+	a.printField("redriven", count(l.Generation).String())
+	a.printField("published", l.PublishedAt.Format(time.RFC3339Nano))
+	a.printField("first failure", l.FirstFailure.Format(time.RFC3339Nano))
+	a.printField("last failure", l.LastFailure.Format(time.RFC3339Nano))
+	a.printField("size", byteSize(int64(l.SizeBytes)))
+	a.printField("cause", l.Cause)
+	printHeaders(a, l.Headers)
 	a.printf("error\n%s", indented(printable(l.Error)))
 	if l.Truncated {
 		a.printf("payload (first %s)", byteSize(int64(len(l.Payload))))
@@ -182,6 +178,12 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printf("%s", indented(payloadText(l.Payload)))
 	if l.Edits > 0 {
 		a.printf("original payload (before %s)\n%s", plural(int64(l.Edits), "edit", "edits"), indented(payloadText(l.OriginalPayload)))
+	}
+}
+
+func printHeaders(a *app, headers map[string][]string) {
+	for _, name := range slices.Sorted(maps.Keys(headers)) {
+		a.printField("header", name+": "+strings.Join(headers[name], ", "))
 	}
 }
 
@@ -279,18 +281,29 @@ func (c *selection) describe(text string) string {
 	return strings.TrimSpace(text + " " + strings.Join(of, ", or "))
 }
 
-// notFound returns the error for a message id that matches nothing. In contrast, an existing queue,
-// topic or execution without matching messages is not an error.
-func notFound(text, next string) error {
-	return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list them with %s", text, next)
+// messageKind holds the differences between bulk operations on delayed messages and on dead letters.
+type messageKind struct {
+	none     string // the text for an empty selection
+	listing  string // the command that lists the messages
+	quantity func(n int64) string
+	count    func(*app, []admin.Source) (int64, error)
 }
 
-// applyToDeadLetters redrives or discards the selected dead letters and prints their number.
-func (c *selection) applyToDeadLetters(a *app, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), done string) error {
+var deadLetterKind = messageKind{
+	none: "no dead letters", listing: "dlq ls", quantity: deadLetterCount,
+	count: func(a *app, sources []admin.Source) (int64, error) {
+		page, err := request(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: sources, Limit: 1})
+		return page.Total, err
+	},
+}
+
+// apply sends the operation with the given subject for the selected messages and prints their number. A message id
+// that matches nothing is an error, but an existing queue, topic or execution without messages is not.
+func (c *selection) apply(a *app, kind messageKind, subject, done string) error {
 	c.Actor = actorName()
 	var reply protocol.DLQOpReply
-	err := a.withProgress(done, c.deadLetterCounter(a), func() (err error) {
-		reply, err = longRequest(a, op, admin.Selection(*c))
+	err := a.withProgress(done, c.counter(a, kind), func() (err error) {
+		reply, err = longRequest(a, admin.Selection(*c).Apply, subject)
 		return err
 	})
 	if err == nil && reply.Count == 0 {
@@ -299,26 +312,22 @@ func (c *selection) applyToDeadLetters(a *app, op func(context.Context, *nats.Co
 	if err != nil {
 		return err
 	}
-	next := a.command("dlq ls")
+	none, next := c.describe(kind.none), a.command(kind.listing)
 	if reply.Count+reply.Refused == 0 && c.MessageID != "" {
-		return notFound(c.describe("no dead letters"), next)
+		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list them with %s", none, next)
 	}
 	return a.show(reply, func() {
-		printApplied(a, done, reply)
+		printApplied(a, kind, done, reply)
 		if reply.Count == 0 {
-			a.hintf("%s; see %s", c.describe("no dead letters"), next)
+			a.hintf("%s; see %s", none, next)
 		}
 	})
 }
 
-// deadLetterCounter returns a function that counts the selected dead letters, or nil if a single
-// message is selected.
-func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, error) {
+// counter returns a function that counts the selected messages, or nil if a single message is selected.
+func (c *selection) counter(a *app, kind messageKind) func(context.Context) (int64, error) {
 	if c.MessageID != "" {
 		return nil
 	}
-	return func(context.Context) (int64, error) {
-		page, err := request(a, admin.DeadLetters, admin.DeadLetterQuery{Sources: c.Sources, Limit: 1})
-		return page.Total, err
-	}
+	return func(context.Context) (int64, error) { return kind.count(a, c.Sources) }
 }

@@ -24,7 +24,7 @@ func (c *dlqRedriveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return c.run(a, &dlqAction{kind: protocol.TaskRedrive, past: "redrove", direct: admin.Redrive, maxFailedPercent: percent})
+	return c.run(a, &dlqAction{kind: protocol.TaskRedrive, past: "redrove", direct: protocol.OpDLQRedrive.Subject, maxFailedPercent: percent})
 }
 
 type dlqDiscardCmd struct {
@@ -33,15 +33,15 @@ type dlqDiscardCmd struct {
 }
 
 func (c *dlqDiscardCmd) Run(a *app) error {
-	return c.run(a, &dlqAction{kind: protocol.TaskDiscard, past: "discarded", direct: admin.Discard, confirm: &c.confirmFlag})
+	return c.run(a, &dlqAction{kind: protocol.TaskDiscard, past: "discarded", direct: protocol.OpDLQDiscard.Subject, confirm: &c.confirmFlag})
 }
 
 // dlqAction holds the differences between dlq redrive and dlq discard.
 type dlqAction struct {
 	kind string // of the task
 	past string // the verb in the result
-	// direct applies the action in one request, without a task.
-	direct           func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error)
+	// direct is the subject that applies the action in one request, without a task.
+	direct           string
 	confirm          *confirmFlag // nil if the action needs no confirmation
 	maxFailedPercent int
 }
@@ -88,10 +88,7 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	case f.DryRun:
 		return a.show(t, func() { a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total)) })
 	case f.Detach:
-		return a.show(t, func() {
-			a.printf("%s", t.ID)
-			a.hintf("started a task to %s %s; follow it with %s", action.kind, deadLetterCount(t.Total), a.command("task show --follow "+t.ID))
-		})
+		return showDetached(a, &t, action.kind+" "+deadLetterCount(t.Total))
 	default:
 		return action.follow(a, &t)
 	}
@@ -124,7 +121,7 @@ func (f *dlqApplyFlags) request(a *app) (q protocol.TaskStartRequest, err error)
 func (action *dlqAction) runPlain(a *app, t target) error {
 	of, err := t.resolve(a)
 	if err == nil && of.MessageID == "" && action.confirm != nil {
-		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.deadLetterCounter(a)))
+		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.counter(a, deadLetterKind)))
 	}
 	if err != nil {
 		return suggestCauseFlag(err, t.What)
@@ -137,11 +134,11 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 		q.MaxFailedPercent = 100
 	}
 	if of.MessageID != "" || len(of.Sources) > 1 || !action.suitsTask(a, q) {
-		return of.applyToDeadLetters(a, action.direct, action.past)
+		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	started, err := action.start(a, q)
 	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many tasks are active
-		return of.applyToDeadLetters(a, action.direct, action.past)
+		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	if err != nil {
 		return err
@@ -182,7 +179,7 @@ func (action *dlqAction) follow(a *app, t *protocol.Task) error {
 		Task *protocol.Task `json:"task"`
 	}{protocol.DLQOpReply{Count: t.Done, Refused: t.Refused, KeyHeld: t.KeyHeld}, t}
 	return cmp.Or(a.show(result, func() {
-		printApplied(a, action.past, result.DLQOpReply)
+		printApplied(a, deadLetterKind, action.past, result.DLQOpReply)
 		if t.Unconfirmed > 0 {
 			a.hintf("and up to %v more, in batches that a crash or timeout interrupted", count(t.Unconfirmed))
 		}
@@ -195,9 +192,9 @@ func (action *dlqAction) follow(a *app, t *protocol.Task) error {
 	}), checkCompleted(a, t))
 }
 
-// printApplied prints the number of dead letters that were redriven or discarded.
-func printApplied(a *app, past string, reply protocol.DLQOpReply) {
-	a.printf("%s %s", past, deadLetterCount(reply.Count))
+// printApplied prints the number of messages that an operation has affected or refused.
+func printApplied(a *app, kind messageKind, past string, reply protocol.DLQOpReply) {
+	a.printf("%s %s", past, kind.quantity(reply.Count))
 	if reply.KeyHeld > 0 {
 		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.KeyHeld, "dead letter has", "dead letters have"))
 	}

@@ -27,15 +27,11 @@ func (c *executionLsCmd) list(a *app) error {
 	}
 	all := page.Executions
 	defer printMissing(a, page.Missing)
+	empty := "no executions yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
+	if len(page.Missing) > 0 {
+		empty = "no executions on the shards that responded"
+	}
 	return a.show(all, func() {
-		if len(all) == 0 && len(page.Missing) > 0 {
-			a.printf("no executions on the shards that responded")
-			return
-		}
-		if len(all) == 0 {
-			a.printf("no executions yet; create one with %s", a.command("pub queue EXECUTION/ROUTE PAYLOAD"))
-			return
-		}
 		g := newGrid("EXECUTION", "STATE", "QUEUES", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS")
 		for _, e := range all {
 			state := string(e.State)
@@ -45,7 +41,7 @@ func (c *executionLsCmd) list(a *app) error {
 			ready, delayed, dead := counts(&protocol.QueueInfo{Ready: e.Ready, Delayed: e.Delayed, Dead: e.Dead, PartialReason: e.PartialReason})
 			g.row(e.Execution, state, e.Queues, ready, e.InFlight, delayed, dead, e.InHandover, e.Consumers)
 		}
-		g.write(a.stdout)
+		a.printGrid(g, empty)
 		printPartialReasons(a, all, func(e *admin.ExecutionInfo) string { return e.PartialReason })
 	})
 }
@@ -75,7 +71,8 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 	if err := scope.CheckExecution(id); err != nil {
 		return err
 	}
-	isUnknown := isUnknownExecution(a, id)
+	known, lookupErr := request(a, admin.ExecutionExists, id)
+	isUnknown := lookupErr == nil && !known
 	var left func(context.Context) (int64, error)
 	if purge {
 		left = func(context.Context) (int64, error) { return countMessages(a, id) }
@@ -115,13 +112,6 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 			a.hintf("list them: %s; discard them: %s", a.command("queue ls --execution "+id), a.command("execution purge "+id))
 		}
 	})
-}
-
-// isUnknownExecution reports whether the mesh has no record of the execution. It returns false if
-// the lookup fails.
-func isUnknownExecution(a *app, id string) bool {
-	known, err := request(a, admin.ExecutionExists, id)
-	return err == nil && !known
 }
 
 // countMessages returns the number of messages stored for an execution.

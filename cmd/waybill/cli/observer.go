@@ -38,10 +38,6 @@ func (c *observerLsCmd) list(a *app) error {
 		return err
 	}
 	return a.show(observers, func() {
-		if len(observers) == 0 {
-			a.printf("no observers; create one with %s", a.command("observe TOPIC --id ID"))
-			return
-		}
 		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "MISSED", "RETENTION", "MEMBERS", "OFFLINE SINCE", "LAST WORKER")
 		for i := range observers {
 			o := &observers[i]
@@ -49,7 +45,7 @@ func (c *observerLsCmd) list(a *app) error {
 			g.row(o.Queue, o.State, ready, o.InFlight, delayed, dead, o.Counters[protocol.CountMissed], cmp.Or(o.Retention, "-"),
 				len(o.Members), ago(o.DetachedAt), lastWorker(o))
 		}
-		g.write(a.stdout)
+		a.printGrid(g, "no observers; create one with "+a.command("observe TOPIC --id ID"))
 		printPartialReasons(a, observers, func(o *protocol.ObserverInfo) string { return o.PartialReason })
 		for i := range observers {
 			printUnsupported(a, observers[i].Members)

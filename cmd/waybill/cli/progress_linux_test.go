@@ -75,7 +75,7 @@ func TestProgress_ShownOnTerminalWithoutJSON(t *testing.T) {
 				remaining.Store(50)
 				guard, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 				defer cancel()
-				for c.shows && !strings.Contains(written(), "75.00%") {
+				for c.shows && !strings.Contains(written(), "150/200") {
 					if !mesh.Sleep(guard, 10*time.Millisecond) {
 						t.Fatalf("timed out; terminal output: %q", written())
 					}

@@ -52,25 +52,19 @@ func (c *queueLsCmd) list(a *app) error {
 		}
 	}
 	defer printMissing(a, page.Missing)
+	empty := "no queues yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
+	if len(page.Missing) > 0 {
+		empty = "no queues on the shards that responded"
+	} else if c.Queue != "" {
+		empty = fmt.Sprintf("no queues to list for %q", c.Queue)
+	}
 	return a.show(queues, func() {
-		if len(queues) == 0 && len(page.Missing) > 0 {
-			a.printf("no queues on the shards that responded")
-			return
-		}
-		if len(queues) == 0 && c.Queue != "" {
-			a.printf("no queues to list for %q", c.Queue)
-			return
-		}
-		if len(queues) == 0 {
-			a.printf("no queues yet; create one with %s", a.command("pub queue EXECUTION/ROUTE PAYLOAD"))
-			return
-		}
 		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
 		for _, q := range queues {
 			ready, delayed, dead := counts(&q)
 			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, describeQueueType(&q))
 		}
-		g.write(a.stdout)
+		a.printGrid(g, empty)
 		printPartialReasons(a, queues, func(q *protocol.QueueInfo) string { return q.PartialReason })
 		printStalls(a, queues)
 	})
@@ -156,15 +150,6 @@ func printMissing(a *app, parts mesh.Missing) {
 	}
 }
 
-// checkExecutionFlag validates an optional execution id. An invalid id would otherwise produce an
-// empty listing.
-func checkExecutionFlag(execution string) error {
-	if execution == "" {
-		return nil
-	}
-	return scope.CheckExecution(execution)
-}
-
 // describeOrder summarizes the groups of a FIFO queue. It returns "" for other queues.
 func describeOrder(q *protocol.QueueInfo) string {
 	if q.Type != protocol.TypeFIFO {
@@ -194,18 +179,17 @@ type subscriptionLsCmd struct {
 func (c *subscriptionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *subscriptionLsCmd) list(a *app) error {
-	if err := checkExecutionFlag(c.Execution); err != nil {
-		return err
+	if err := scope.CheckExecution(c.Execution); c.Execution != "" && err != nil {
+		return err // an invalid id would otherwise produce an empty listing
 	}
-	subscriptions, err := subscriptions(a, c.Execution)
+	subscriptions, err := longRequest(a, admin.AllSubscriptions, protocol.SubscriptionsRequest{Execution: c.Execution, Effective: true})
 	if err != nil {
 		return err
 	}
+	slices.SortFunc(subscriptions, func(x, y protocol.SubscriptionInfo) int {
+		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
+	})
 	return a.show(subscriptions, func() {
-		if len(subscriptions) == 0 {
-			a.printf("no subscriptions; start a worker with %s", a.command("work EXECUTION/ROUTE"))
-			return
-		}
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
 			var attempts, delay any = unknown, unknown // only a router knows the broker's defaults
@@ -215,7 +199,7 @@ func (c *subscriptionLsCmd) list(a *app) error {
 			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
 				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
 		}
-		g.write(a.stdout)
+		a.printGrid(g, "no subscriptions; start a worker with "+a.command("work EXECUTION/ROUTE"))
 		printUnsupported(a, subscriptions)
 	})
 }
@@ -260,15 +244,6 @@ func concurrency(s *protocol.Subscription) any {
 	default:
 		return s.Concurrency
 	}
-}
-
-// subscriptions returns the subscriptions of an execution, or all of them, sorted by queue.
-func subscriptions(a *app, execution string) ([]protocol.SubscriptionInfo, error) {
-	all, err := longRequest(a, admin.AllSubscriptions, protocol.SubscriptionsRequest{Execution: execution, Effective: true})
-	slices.SortFunc(all, func(x, y protocol.SubscriptionInfo) int {
-		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
-	})
-	return all, err
 }
 
 // describeRateLimits returns a queue's rate limits on one line, or "" if it has none.

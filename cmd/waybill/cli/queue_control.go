@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -164,31 +162,24 @@ func (c *queuePeekCmd) report(a *app, page *protocol.PeekPage) {
 }
 
 func printReadyMessage(a *app, m *protocol.ReadyMessage) {
-	a.printf("%-14s %s", "id", m.MessageID)
-	a.printf("%-14s %d", "attempt", m.Attempt)
+	a.printField("id", m.MessageID)
+	a.printField("attempt", count(m.Attempt).String())
 	if m.ReadError != "" {
-		a.printf("%-14s %s", "unreadable", printable(m.ReadError))
+		a.printField("unreadable", m.ReadError)
 		return
 	}
-	a.printf("%-14s %s", "published", m.PublishedAt.Format(time.RFC3339Nano))
-	if m.Group != "" {
-		a.printf("%-14s %s", "group", printable(m.Group))
-	}
+	a.printField("published", m.PublishedAt.Format(time.RFC3339Nano))
+	a.printField("group", m.Group)
 	if m.Priority > 0 {
-		a.printf("%-14s %d", "priority", m.Priority)
+		a.printField("priority", count(m.Priority).String())
 	}
-	if m.UniqueKey != "" {
-		a.printf("%-14s %s", "unique key", printable(m.UniqueKey))
-	}
+	a.printField("unique key", m.UniqueKey)
+	headers := maps.Clone(m.Headers)
 	if !m.ExpiresAt.IsZero() {
-		a.printf("%-14s %s", "must start by", m.ExpiresAt.Format(time.RFC3339Nano))
+		a.printField("must start by", m.ExpiresAt.Format(time.RFC3339Nano))
+		delete(headers, protocol.HeaderExpiresAt)
 	}
-	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
-		if name == protocol.HeaderExpiresAt && !m.ExpiresAt.IsZero() {
-			continue
-		}
-		a.printf("%-14s %s: %s", "header", printable(name), printable(strings.Join(m.Headers[name], ", ")))
-	}
+	printHeaders(a, headers)
 	size := byteSize(int64(m.SizeBytes))
 	if m.Truncated {
 		size = fmt.Sprintf("first %s of %s", byteSize(int64(len(m.Payload))), size)

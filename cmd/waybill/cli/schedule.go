@@ -61,24 +61,18 @@ func listSchedules(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(protocol.SchedulesPage{Schedules: schedules}, func() {
-		if len(schedules) == 0 {
-			a.printf("no schedules")
-			return
+	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "LAST ERROR")
+	for i := range schedules {
+		s, state, lastError := &schedules[i], "ok", "-"
+		if s.Failing {
+			state = "failing"
 		}
-		g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "LAST ERROR")
-		for i := range schedules {
-			s, state, lastError := &schedules[i], "ok", "-"
-			if s.Failing {
-				state = "failing"
-			}
-			if s.LastError != "" {
-				lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
-			}
-			g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), lastError)
+		if s.LastError != "" {
+			lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
 		}
-		g.write(a.stdout)
-	})
+		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), lastError)
+	}
+	return a.showGrid(protocol.SchedulesPage{Schedules: schedules}, g, "no schedules")
 }
 
 type scheduleRmCmd struct {

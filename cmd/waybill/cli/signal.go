@@ -54,13 +54,13 @@ func notify(parent context.Context) (ctx context.Context, stop func() (code int)
 		}
 		select {
 		case s := <-signals:
-			f.force(128 + signalNumber(s))
+			f.force(signalExitCode(s))
 		case <-done:
 			return
 		}
 		select {
 		case s := <-signals:
-			os.Exit(128 + signalNumber(s))
+			os.Exit(signalExitCode(s))
 		case <-time.After(shutdownHookTimeout):
 			os.Exit(int(f.code.Load()))
 		case <-done:
@@ -84,9 +84,8 @@ func (f *shutdownHook) force(code int) {
 	f.cancel()
 }
 
-func signalNumber(s os.Signal) int {
-	if n, ok := s.(syscall.Signal); ok {
-		return int(n)
-	}
-	return 0
+// signalExitCode returns the exit code by which a shell reports the signal.
+func signalExitCode(s os.Signal) int {
+	number, _ := s.(syscall.Signal)
+	return 128 + int(number)
 }

@@ -48,6 +48,20 @@ func (g *grid) write(w io.Writer) {
 	}
 }
 
+// printGrid prints g, or the text empty if g has no rows.
+func (a *app) printGrid(g *grid, empty string) {
+	if g.t.Length() == 0 {
+		a.printf("%s", empty)
+		return
+	}
+	g.write(a.stdout)
+}
+
+// showGrid prints value as JSON if --json is set, and calls printGrid otherwise.
+func (a *app) showGrid(value any, g *grid, empty string) error {
+	return a.show(value, func() { a.printGrid(g, empty) })
+}
+
 // abbreviate returns the first line of s, with control characters replaced and at most limit runes.
 func abbreviate(s string, limit int) string {
 	if i := strings.IndexAny(s, "\r\n"); i >= 0 {

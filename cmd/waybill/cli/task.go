@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -30,17 +29,11 @@ func listTasks(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(protocol.TasksPage{Tasks: tasks}, func() {
-		if len(tasks) == 0 {
-			a.printf("no tasks")
-			return
-		}
-		g := newGrid("ID", "KIND", "STATE", "DONE", "TOTAL", "FAILED AGAIN", "STARTED", "SELECTOR", "REASON")
-		for _, t := range tasks {
-			g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelection(&t), 50), abbreviate(t.Reason, 60))
-		}
-		g.write(a.stdout)
-	})
+	g := newGrid("ID", "KIND", "STATE", "DONE", "TOTAL", "FAILED AGAIN", "STARTED", "SELECTOR", "REASON")
+	for _, t := range tasks {
+		g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelection(&t), 50), abbreviate(t.Reason, 60))
+	}
+	return a.showGrid(protocol.TasksPage{Tasks: tasks}, g, "no tasks")
 }
 
 type taskID struct {
@@ -135,7 +128,7 @@ func maxFailedPercent(flag *int) (int, error) {
 func printTask(a *app, t *protocol.Task) {
 	line := func(isSet bool, name, format string, args ...any) {
 		if isSet {
-			a.printf("%-13s %s", name, fmt.Sprintf(format, args...))
+			a.printField(name, fmt.Sprintf(format, args...))
 		}
 	}
 	line(true, "id", "%s", t.ID)
@@ -201,11 +194,11 @@ func followTask(a *app, t *protocol.Task) error {
 		return fmt.Errorf("cannot follow task %s, which continues: %w", t.ID, err)
 	}
 	defer nc.Close()
-	tasks, display := nc, progressLine{a: a, began: time.Now(), first: t.Done}
+	display := progressLine{a: a, began: time.Now(), first: t.Done}
 	defer display.clear()
 	for interval := progressEvery / 16; t.State == protocol.TaskRunning && mesh.Sleep(a.ctx, interval); interval = min(2*interval, progressEvery) {
 		ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
-		next, err := mesh.Call(ctx, tasks, protocol.OpTaskShow, protocol.TaskRequest{ID: t.ID})
+		next, err := mesh.Call(ctx, nc, protocol.OpTaskShow, protocol.TaskRequest{ID: t.ID})
 		cancel()
 		switch {
 		case err == nil:
@@ -236,57 +229,10 @@ func checkCompleted(a *app, t *protocol.Task) error {
 	}
 }
 
-// progressLine shows a task's progress on stderr, in one line that it redraws.
-type progressLine struct {
-	a      *app
-	began  time.Time
-	first  int64  // Task.Done at began
-	reason string // the last one printed
-	// announced is set once the task ID was printed, and drawn while the line is on the screen.
-	announced, drawn bool
-}
-
-func (p *progressLine) update(t *protocol.Task, reason string) {
-	if t.State != protocol.TaskRunning {
-		return
-	}
-	if reason != p.reason && reason != "" {
-		p.clear()
-		p.a.hintf("task %s: %s", t.ID, reason)
-	}
-	p.reason = reason
-	elapsed := time.Since(p.began)
-	if !isTerminal(p.a.stderr) || p.a.flags.JSON || elapsed < progressAfter {
-		return
-	}
-	p.clear()
-	if !p.announced {
-		p.a.hintf("task %s is running; Ctrl-C leaves it running in the mesh", t.ID)
-	}
-	p.announced, p.drawn = true, true
-	_, _ = fmt.Fprint(p.a.stderr, progressText(t, float64(t.Done-p.first)/elapsed.Seconds()))
-}
-
-func (p *progressLine) clear() {
-	if p.drawn {
-		_, _ = fmt.Fprint(p.a.stderr, "\r\x1b[K")
-	}
-	p.drawn = false
-}
-
-// progressText describes the progress of t, which processes rate messages per second, in at most 80
-// columns.
-func progressText(t *protocol.Task, rate float64) string {
-	const width = 16
-	done := min(t.Done+t.Unconfirmed, t.Total)
-	filled := int(done * width / max(t.Total, 1))
-	text := fmt.Sprintf("[%s%s] %v/%v", strings.Repeat("#", filled), strings.Repeat(".", width-filled), count(done), count(t.Total))
-	if rate > 0 {
-		left := time.Duration(float64(t.Total-done) / rate * float64(time.Second))
-		text += "  " + strconv.FormatFloat(rate, 'f', 1, 64) + "/s  " + approximateDuration(left) + " left"
-	}
-	if t.FailedAgain > 0 {
-		text += fmt.Sprintf("  %v failed again", count(t.FailedAgain))
-	}
-	return abbreviate(text, 79)
+// showDetached prints the id of a task that the command does not follow. work describes it, such as "move 3 messages".
+func showDetached(a *app, t *protocol.Task, work string) error {
+	return a.show(t, func() {
+		a.printf("%s", t.ID)
+		a.hintf("started a task to %s; follow it with %s", work, a.command("task show --follow "+t.ID))
+	})
 }

@@ -141,21 +141,15 @@ func (*userLsCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(all, func() {
-		if len(all) == 0 {
-			a.printf("no users; create one with %s", a.command("user add NAME --role ROLE"))
-			return
+	g := newGrid("NAME", "ROLE", "RESTRICTIONS", "LOGIN", "CREATED", "EXPIRES")
+	for i := range all {
+		u, login := &all[i], "external"
+		if hasKey(u) {
+			login = "nkey"
 		}
-		g := newGrid("NAME", "ROLE", "RESTRICTIONS", "LOGIN", "CREATED", "EXPIRES")
-		for i := range all {
-			u, login := &all[i], "external"
-			if hasKey(u) {
-				login = "nkey"
-			}
-			g.row(u.Name, u.Role, orDash(describeRestrictions(u.Restrictions)), login, ago(u.Created), credentialExpiry(u))
-		}
-		g.write(a.stdout)
-	})
+		g.row(u.Name, u.Role, orDash(describeRestrictions(u.Restrictions)), login, ago(u.Created), credentialExpiry(u))
+	}
+	return a.showGrid(all, g, "no users; create one with "+a.command("user add NAME --role ROLE"))
 }
 
 func describeRestrictions(r protocol.Restrictions) string {

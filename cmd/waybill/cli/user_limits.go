@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -19,17 +20,11 @@ func (c *userLimitsCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(u, func() {
-		if len(u.Limits) == 0 {
-			a.printf("user %s has the role %s, which has no limits", u.Name, u.Role)
-			return
-		}
-		g := newGrid("LIMIT", "VALUE")
-		for _, limit := range slices.Sorted(maps.Keys(u.Limits)) {
-			g.row(limit, u.Limits[limit])
-		}
-		g.write(a.stdout)
-	})
+	g := newGrid("LIMIT", "VALUE")
+	for _, limit := range slices.Sorted(maps.Keys(u.Limits)) {
+		g.row(limit, u.Limits[limit])
+	}
+	return a.showGrid(u, g, fmt.Sprintf("user %s has the role %s, which has no limits", u.Name, u.Role))
 }
 
 // apply stores the new values, if there are any, and returns the user.

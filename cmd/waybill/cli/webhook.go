@@ -107,17 +107,11 @@ func (c *webhookLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(all, func() {
-		if len(all) == 0 {
-			a.printf("no webhooks; create one with %s", a.command("webhook add NAME URL --queue EXECUTION/ROUTE"))
-			return
-		}
-		g := newGrid("NAME", "SOURCE", "URL", "CHANGED", "REVISION")
-		for _, w := range all {
-			g.row(w.Name, webhookSource(&w), abbreviate(w.URL, 80), ago(w.UpdatedAt), strconv.FormatUint(w.Revision, 10))
-		}
-		g.write(a.stdout)
-	})
+	g := newGrid("NAME", "SOURCE", "URL", "CHANGED", "REVISION")
+	for _, w := range all {
+		g.row(w.Name, webhookSource(&w), abbreviate(w.URL, 80), ago(w.UpdatedAt), strconv.FormatUint(w.Revision, 10))
+	}
+	return a.showGrid(all, g, "no webhooks; create one with "+a.command("webhook add NAME URL --queue EXECUTION/ROUTE"))
 }
 
 type webhookNamed struct {

@@ -21,24 +21,18 @@ func (*workerLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(workers, func() {
-		if len(workers) == 0 {
-			a.printf("no workers; start one with %s", a.command("work EXECUTION/ROUTE"))
-			return
+	g := newGrid("NAME", "USER", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
+	for i := range workers {
+		w := &workers[i]
+		var queues, functions []string
+		for j := range w.Subscriptions {
+			queues = append(queues, w.Subscriptions[j].Queue)
 		}
-		g := newGrid("NAME", "USER", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
-		for i := range workers {
-			w := &workers[i]
-			var queues, functions []string
-			for j := range w.Subscriptions {
-				queues = append(queues, w.Subscriptions[j].Queue)
-			}
-			for _, f := range w.Functions {
-				functions = append(functions, f.ID)
-			}
-			g.row(abbreviate(w.Name, 40), w.User, cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
-				orDash(abbreviateList(functions)), orDash(abbreviate(w.SDK, 40)), ago(w.Since), w.ID)
+		for _, f := range w.Functions {
+			functions = append(functions, f.ID)
 		}
-		g.write(a.stdout)
-	})
+		g.row(abbreviate(w.Name, 40), w.User, cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
+			orDash(abbreviateList(functions)), orDash(abbreviate(w.SDK, 40)), ago(w.Since), w.ID)
+	}
+	return a.showGrid(workers, g, "no workers; start one with "+a.command("work EXECUTION/ROUTE"))
 }
