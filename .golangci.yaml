@@ -101,18 +101,17 @@ linters:
         # Imports go one way. Each rule names a layer and the packages that it may import.
         router-leaves:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{clock,handover,limits,publish,ready,report,token}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{clock,limits,publish,ready,token}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
         router-services:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{admin,brokerpool,ingress,stores,workers}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{admin,placement/brokerpool,ingress,stores,workers}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/services/router/internal/brokerpool$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
             - github.com/waybill-mq/waybill/services/router/internal/limits$
             - github.com/waybill-mq/waybill/services/router/internal/publish$
-            - github.com/waybill-mq/waybill/services/router/internal/report$
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: only the shard components may use its queues }
         router-queue:
@@ -127,7 +126,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: queue is the lowest shard component }
         router-delivery:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{delivery,reconcile,stall,topic}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{delivery,placement/reconcile,stall,topic}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/control, desc: this is a higher layer }
@@ -141,7 +140,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
         router-components:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{control,failure,inspect,migrate,move,spill,staging}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{control,failure,inspect,placement/migrate,placement/move,placement/spill,staging}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }
@@ -154,6 +153,7 @@ linters:
             - github.com/waybill-mq/waybill/services/router/broker/driverutil$
             - github.com/waybill-mq/waybill/internal/brokerurl$
             - github.com/waybill-mq/waybill/internal/certs$
+            - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/message$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: drivers use only the driver contract }
@@ -190,9 +190,10 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
         storage-leaves:
           list-mode: lax
-          files: ["${base-path}/internal/{format,jslog,jswait,layout,message,pbwire,shardmap}/*.go", "!$test"]
+          files: ["${base-path}/internal/{wire,wire/format,storage/jslog,nats/jswait,storage/layout,storage/message,storage/pbwire,shard/shardmap}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/kvdoc$
             - github.com/waybill-mq/waybill/internal/layout$
@@ -206,6 +207,7 @@ linters:
           files: ["${base-path}/internal/ledger/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/jslog$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/mesh$
@@ -215,9 +217,10 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
         storage-hosting:
           list-mode: lax
-          files: ["${base-path}/internal/{lease,tombstone}/*.go", "!$test"]
+          files: ["${base-path}/internal/shard/{lease,tombstone}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/jslog$
             - github.com/waybill-mq/waybill/internal/jswait$
             - github.com/waybill-mq/waybill/internal/kvdoc$

@@ -136,6 +136,13 @@ channels:
       worker: {$ref: "#/components/parameters/worker"}
     messages:
       signal: {$ref: "#/components/messages/cancelSignal"}
+  warn:
+    address: wb.v1.worker.{worker}.warn
+    description: A router sends a warning for the worker's log. Subscribing is optional, and the worker does not reply.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      warning: {contentType: text/plain, payload: {type: string}}
   revalidate:
     address: wb.v1.revalidate.{shard}
     description: A worker checks whether deliveries are still assigned to it.
@@ -277,6 +284,10 @@ operations:
     reply:
       channel: {$ref: "#/channels/inflight"}
       messages: [{$ref: "#/channels/inflight/messages/inflight"}]
+  logWarning:
+    action: receive
+    channel: {$ref: "#/channels/warn"}
+    messages: [{$ref: "#/channels/warn/messages/warning"}]
   cancelHandler:
     action: receive
     channel: {$ref: "#/channels/cancel"}
@@ -515,6 +526,11 @@ components:
         max_priority: {type: integer, minimum: 0, maximum: 255}
         rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m, or none. Omitted keeps the queue's value."}
         group_rate_limit: {type: string, description: "Like rate_limit, for each message group. Requires type fifo."}
+        group_field: {type: string, description: "FIFO queues only. The payload field that holds the message group."}
+        serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group. The default is true for observers."}
+        queue_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight across all workers."}
+        delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
+        priority_field: {type: string, description: "The payload field that holds the priority. Not for observers."}
         draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:
@@ -559,6 +575,8 @@ components:
         on_dead_letter: {type: string, description: "FIFO queues only: continue, block or divert."}
         rate_limit: {type: string, description: "Maximum job starts per period across the mesh, such as 100/1m, or none."}
         group_rate_limit: {type: string, description: "FIFO queues only. Like rate_limit, for each message group."}
+        serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group."}
+        delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
         poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}
         redeliver_on_engine_restart: {type: boolean, description: Has no effect.}
 
@@ -566,8 +584,9 @@ components:
       type: object
       required: [queue]
       properties:
-        queue: {type: string, description: "Dot-separated tokens of [A-Za-z0-9_-], at most 200 bytes."}
-        config: {description: A QueueDefinition. An omitted field keeps its value; null resets it to the default.}
+        queue: {type: string, description: "NAME, EXECUTION/ROUTE, */ROUTE, TOPIC::observer:ID or TOPIC::@GROUP."}
+        options: {type: object, description: Queue options by name. An omitted option keeps its value; null resets it.}
+        config: {description: A QueueDefinition instead of options. An omitted field keeps its value; null resets it to the default.}
 
     DefineReply:
       type: object

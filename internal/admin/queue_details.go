@@ -56,7 +56,8 @@ func ShowQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDetails, 
 			return nil, err
 		}
 		if len(page.Queues) == 0 {
-			return nil, unknownName(ctx, nc, "queue", queue)
+			kind, name := Source{Queue: queue}.describe()
+			return nil, unknownName(ctx, nc, kind, name)
 		}
 		q.Counts, q.Effective = page.Queues[0], page.Queues[0].Effective
 	}

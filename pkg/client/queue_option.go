@@ -63,7 +63,9 @@ func subscriptionOptions(kind protocol.Kind, opts []QueueOption) (o protocol.Que
 //
 //   - NAME, a named queue, which Define creates if necessary
 //   - EXECUTION/ROUTE, or */ROUTE for the route in all executions
-//   - TOPIC::observer:ID or TOPIC::@GROUP, for which a secured mesh requires the role operator
+//   - TOPIC::observer:ID or TOPIC::@GROUP
+//
+// On a secured mesh, all but the first form require the role operator.
 //
 // Define returns INVALID_ARGS if an option is invalid, and UNSUPPORTED if the queue's broker lacks it. It returns
 // CONFLICT if a registered worker has set another ordering, or if a named queue has another MaxPriority.

@@ -59,6 +59,9 @@ func NormalizeOptions(o QueueOptions, kind Kind) QueueOptions {
 	if kind == KindObserve && o.Type == TypeFIFO && o.GroupField == "" && !o.Serial.IsSet {
 		o.Serial.Value = true
 	}
+	if d, isLimited := o.Retention.Duration(); isLimited {
+		o.Retention = Retention(d.String())
+	}
 	o.Serial.IsSet = o.Serial.Value
 	return o
 }

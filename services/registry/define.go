@@ -1,11 +1,9 @@
 package registry
 
 import (
-	"cmp"
 	"context"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -29,21 +27,20 @@ func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protoco
 	return s.workers.Define(ctx, queue, q.Options)
 }
 
-// authorizeDefine returns an error unless the sender may set the options of a route or an observer's queue. The latter
-// needs an operator, because a worker's observers count toward its limits only when it subscribes.
+// authorizeDefine returns an error unless the sender may set the options of a route or an observer's queue. It needs an
+// operator, because such a queue counts toward no limit of a worker.
 func (s *Service) authorizeDefine(ctx context.Context, queue string) error {
-	user, err := s.accounts.Store.Sender(ctx, protocol.RoleWorker)
-	if err != nil {
+	if _, err := s.accounts.Store.Sender(ctx, protocol.RoleOperator); err != nil {
 		return err
 	}
 	if subscriber, ok := scope.ParseSubscriber(queue); ok {
 		if subscriber.Kind == scope.KindListener {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "%s belongs to a listener, which stores no options: set them when subscribing", queue)
 		}
-		return cmp.Or(access.CheckRole(user, protocol.RoleOperator), scope.CheckReserved(subscriber.Topic))
+		return scope.CheckReserved(subscriber.Topic)
 	}
 	execution, _, _ := strings.Cut(strings.TrimPrefix(queue, scope.QueuePrefix), "/")
-	if err := cmp.Or(access.CheckName(user, access.Execution, execution), scope.CheckReserved(execution)); err != nil || execution == scope.AllExecutions {
+	if err := scope.CheckReserved(execution); err != nil || execution == scope.AllExecutions {
 		return err
 	}
 	return s.executions.CheckOpen(ctx, execution)

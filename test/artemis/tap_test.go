@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// wire reads and writes STOMP frames. A heartbeat is a nil frame.
-var wire = harness.Codec[*frame.Frame]{
+// frameCodec reads and writes STOMP frames. A heartbeat is a nil frame.
+var frameCodec = harness.Codec[*frame.Frame]{
 	Reader: func(from io.Reader) func() (*frame.Frame, error) { return frame.NewReader(from).Read },
 	Writer: func(to io.Writer) func(*frame.Frame) error { return frame.NewWriter(to).Write },
 }
@@ -89,7 +89,7 @@ func newTap(t *testing.T, server *live.Artemis) *wiretap {
 		t.Fatal(err)
 	}
 	p := &wiretap{target: target}
-	p.Wiretap = harness.NewWiretap(t, target.Host, wire, func() *tappedConn { return &tappedConn{tap: p, open: map[string]string{}} })
+	p.Wiretap = harness.NewWiretap(t, target.Host, frameCodec, func() *tappedConn { return &tappedConn{tap: p, open: map[string]string{}} })
 	return p
 }
 

@@ -19,7 +19,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/cli"
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/layout"
@@ -32,7 +31,7 @@ import (
 
 func runOK(t *testing.T, m *harness.Mesh, args ...string) string {
 	t.Helper()
-	return runExpecting(t, m, cli.ExitOK, args...)
+	return runExpecting(t, m, harness.ExitOK, args...)
 }
 
 // runExpecting runs a command, checks its exit code and returns its output.
@@ -111,7 +110,7 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 	c := startAwaitingRestore(t, harness.NodeOptions{})
 	runOK(t, c.Mesh, "restore", file)
 	c.AwaitReady()
-	wantOutput(t, runExpecting(t, c.Mesh, cli.ExitRefused, "restore", file), "already holds a mesh")
+	wantOutput(t, runExpecting(t, c.Mesh, harness.ExitRefused, "restore", file), "already holds a mesh")
 	wantThreeReplicas(t, c.Mesh)
 	t.Run("three nodes", func(t *testing.T) { checkRestored(t, c.For(t), pending) }) // its workers stop with it
 
@@ -143,12 +142,12 @@ func TestRestore_RefusesDamagedFileAndUsedDirectory(t *testing.T) {
 	file, data := filepath.Join(dir, "backup"), filepath.Join(dir, "data")
 	wantOutput(t, runOK(t, source, "backup", file), "external brokers")
 	wantOutput(t, runOK(t, source, "restore", file, "--verify"), "is intact")
-	wantOutput(t, runExpecting(t, source, cli.ExitRefused, "restore", file, "--data", source.Data), "is not empty")
+	wantOutput(t, runExpecting(t, source, harness.ExitRefused, "restore", file, "--data", source.Data), "is not empty")
 
 	if err := os.Truncate(file, 100); err != nil {
 		t.Fatal(err)
 	}
-	wantOutput(t, runExpecting(t, source, cli.ExitUsage, "restore", file, "--data", data), "truncated")
+	wantOutput(t, runExpecting(t, source, harness.ExitUsage, "restore", file, "--data", data), "truncated")
 	if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("data directory after a refused restore: got %v, want it not to exist", err)
 	}
@@ -163,23 +162,23 @@ func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
 	as := func(u secured.User, url string, want int, args ...string) string {
 		return runExpecting(t, c.Mesh, want, slices.Concat(args, []string{"--nats", url, "--nkey", u.Auth.NKey, "--tlsca", u.Auth.CA})...)
 	}
-	as(operator, source.NATS(), cli.ExitRefused, "backup", file)
-	as(source.Admin, source.NATS(), cli.ExitOK, "backup", file)
+	as(operator, source.NATS(), harness.ExitRefused, "backup", file)
+	as(source.Admin, source.NATS(), harness.ExitOK, "backup", file)
 
 	url := c.All[0].URL
-	wantOutput(t, as(source.Admin, url, cli.ExitRefused, "restore", file), "role service")
-	as(source.Service, url, cli.ExitOK, "restore", file)
+	wantOutput(t, as(source.Admin, url, harness.ExitRefused, "restore", file), "role service")
+	as(source.Service, url, harness.ExitOK, "restore", file)
 	c.AwaitReady()
-	wantOutput(t, as(operator, url, cli.ExitOK, "mesh", "audit", "--actor", setup.AdminUser), "backup.begin")
+	wantOutput(t, as(operator, url, harness.ExitOK, "mesh", "audit", "--actor", setup.AdminUser), "backup.begin")
 
 	data := filepath.Join(t.TempDir(), "data")
 	runOK(t, c.Mesh, "restore", file, "--data", data)
 	open := harness.Up(t, data)
-	if code := open.Exit(harness.Timeout); code != cli.ExitRefused {
-		t.Errorf("start without authentication: got exit code %d, want %d", code, cli.ExitRefused)
+	if code := open.Exit(harness.Timeout); code != harness.ExitRefused {
+		t.Errorf("start without authentication: got exit code %d, want %d", code, harness.ExitRefused)
 	}
 	url = harness.Up(t, data, "--config", config).AwaitOutput(regexp.MustCompile(`tls://[^ ,]+`))[0]
-	as(operator, url, cli.ExitOK, "queue", "ls")
+	as(operator, url, harness.ExitOK, "queue", "ls")
 }
 
 // The test replaces the router's streams with older copies, as a restore of independent stream
@@ -233,7 +232,7 @@ func importDeadLetters(t *testing.T, m *harness.Mesh, queue string, n int) (id s
 	if err := os.WriteFile(file, lines, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	awaitCommand(t, m, cli.ExitOK, "imported", "dlq", "import", file) // the shards of a new cluster may still be moving
+	awaitCommand(t, m, harness.ExitOK, "imported", "dlq", "import", file) // the shards of a new cluster may still be moving
 	return id
 }
 

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/cli"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
@@ -117,7 +116,7 @@ func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *h
 	t.Helper()
 	const queue, n = "/queue/run/paused", 10
 	importDeadLetters(t, nodes.Mesh, queue, n)
-	awaitCommand(t, nodes.Mesh, cli.ExitOK, "paused", "queue", "pause", queue)
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "paused", "queue", "pause", queue)
 	shards := []string{"dlq-00", shardhost.NewRouterShards(16).ForQueue(queue)}
 	others := slices.Clone(nodes.All)
 	for _, i := range awaitClusterStatus(t, nodes.URL, "a healthy cluster", isHealthy).Instances {
@@ -128,15 +127,15 @@ func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *h
 	if len(others) == 0 { // a shard moved while the instances were replying
 		others = nodes.All
 	}
-	awaitCommand(t, nodes.Mesh, cli.ExitOK, "", "dlq", "redrive", queue, "--rate", "5", "--detach")
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "", "dlq", "redrive", queue, "--rate", "5", "--detach")
 	return others[0], func() {
 		t.Helper()
-		awaitCommand(t, nodes.Mesh, cli.ExitOK, `redrive +completed`, "task", "ls")
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, `redrive +completed`, "task", "ls")
 		harness.Await(t, "each dead letter to be ready once", func() bool {
 			q := nodes.Queue("run", "paused")
 			return q.Ready == n && q.Dead+q.InHandover == 0
 		})
-		awaitCommand(t, nodes.Mesh, cli.ExitOK, `"paused": true`, "--json", "queue", "peek", queue)
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, `"paused": true`, "--json", "queue", "peek", queue)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/cli"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -65,7 +64,7 @@ func TestSchedules_PublishEachTickOnceDespiteNodeKills(t *testing.T) {
 	for _, name := range []string{"a", "b", "c", "d"} {
 		logs[name] = &tickLog{arrived: arrived, ids: map[int64]map[string]bool{}}
 		harness.Work(t, c, "cron", name, logs[name].handle)
-		awaitCommand(t, nodes.Mesh, cli.ExitOK, "next run", "schedule", "add", name, "* * * * * *", "--queue", "cron/"+name)
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, "next run", "schedule", "add", name, "* * * * * *", "--queue", "cron/"+name)
 	}
 	awaitTicks := func(after time.Time) {
 		t.Helper()

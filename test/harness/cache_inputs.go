@@ -6,6 +6,5 @@ package harness
 // triple the time to link a test binary, so the Makefile, which never uses cached results, omits them
 // with the build tag "uncached".
 import (
-	_ "github.com/waybill-mq/waybill/cmd/waybill/cli" // the waybill program
 	_ "github.com/waybill-mq/waybill/internal/daemon" // the standalone services
 )

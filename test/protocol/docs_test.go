@@ -3,6 +3,7 @@ package protocol_test
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"go/ast"
 	"go/parser"
@@ -28,8 +29,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 const (
 	docs     = "../../docs/reference/"
-	source   = "../../pkg/protocol/"
-	fixtures = source + "testdata/wire/v1/"
+	fixtures = "../../pkg/protocol/testdata/wire/v1/"
 )
 
 // internalSubjects lists the subjects used only between services.
@@ -83,11 +83,7 @@ func object(t *testing.T, document map[string]any, path ...string) map[string]an
 func constants(t *testing.T, prefix string) map[string]string {
 	t.Helper()
 	text := map[string]string{}
-	files, err := filepath.Glob(source + "*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, path := range files {
+	for _, path := range sourceFiles(t) {
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
@@ -123,6 +119,8 @@ func stringValue(e ast.Expr, known map[string]string) (string, bool) {
 	case *ast.Ident:
 		s, ok := known[e.Name]
 		return s, ok
+	case *ast.SelectorExpr:
+		return stringValue(e.Sel, known)
 	case *ast.BinaryExpr:
 		left, ok1 := stringValue(e.X, known)
 		right, ok2 := stringValue(e.Y, known)
@@ -239,7 +237,15 @@ func TestDocs_MatchSchemas(t *testing.T) {
 				got = append(got, field)
 			}
 			slices.Sort(got)
-			if want := fieldsOf(reflect.TypeOf(example)); !slices.Equal(got, want) {
+			want := fieldsOf(reflect.TypeOf(example))
+			if name == "QueueDefinition" {
+				want = slices.DeleteFunc(want, func(field string) bool { return field == "retention" })
+				for i, field := range want {
+					want[i] = cmp.Or(protocol.ConfigNames[field], field)
+				}
+				slices.Sort(want)
+			}
+			if !slices.Equal(got, want) {
 				t.Errorf("asyncapi.yaml has fields %v for %s, want %v: update docs/reference/asyncapi.yaml and docs/reference/protocol.md", got, name, want)
 			}
 			compiled, err := compiler.Compile("asyncapi.json#/components/schemas/" + name)
@@ -338,4 +344,17 @@ type errorBody struct {
 		Code        int    `json:"code"`
 		Description string `json:"description"`
 	} `json:"error"`
+}
+
+// sourceFiles returns the Go files that define the protocol, with each package after those that it imports.
+func sourceFiles(t *testing.T) (all []string) {
+	t.Helper()
+	for _, dir := range []string{"pkg/protocol", "pkg/x/clientwire", "internal/wire"} {
+		files, err := filepath.Glob("../../" + dir + "/*.go")
+		if err != nil || len(files) == 0 {
+			t.Fatalf("%s: got %v and %v, want Go files", dir, files, err)
+		}
+		all = append(all, files...)
+	}
+	return all
 }

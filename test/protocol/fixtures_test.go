@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -76,11 +75,7 @@ func TestFixtures_CoverEveryType(t *testing.T) {
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
 	}
-	sources, err := filepath.Glob(source + "*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, path := range sources {
+	for _, path := range sourceFiles(t) {
 		if strings.HasSuffix(path, "_test.go") {
 			continue
 		}

@@ -103,8 +103,8 @@ func parseFrame(frame []byte) *wireFrame {
 	return s
 }
 
-// wire reads and writes Pulsar frames.
-var wire = harness.Codec[*wireFrame]{
+// frameCodec reads and writes Pulsar frames.
+var frameCodec = harness.Codec[*wireFrame]{
 	Reader: func(from io.Reader) func() (*wireFrame, error) {
 		return func() (*wireFrame, error) {
 			var size [sizeFieldLen]byte
@@ -171,7 +171,7 @@ type wiretap struct {
 
 func newTap(t *testing.T, server *live.Pulsar) *wiretap {
 	t.Helper()
-	return &wiretap{harness.NewWiretap(t, server.Address(), wire, func() *tappedConn {
+	return &wiretap{harness.NewWiretap(t, server.Address(), frameCodec, func() *tappedConn {
 		return &tappedConn{topics: map[uint64]string{}, open: map[string]bool{}}
 	})}
 }

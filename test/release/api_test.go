@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/test/baseline"
 )
 
-// publicPackages are the packages whose API is stable, except those in a directory named internal.
+// publicPackages are the packages whose API is stable, except those in a directory named internal or x.
 // waybilltest is a pattern, because a pattern may match nothing in a baseline that lacks the package.
 var publicPackages = []string{"./pkg/...", "./cmd/waybill/up", "./cmd/waybill/waybilltest..."}
 
@@ -66,7 +66,7 @@ func TestAPI_CheckDetectsBreakingChanges(t *testing.T) {
 func breakingChanges(old, current map[string]*types.Package) []string {
 	var changes []string
 	for path, pkg := range old {
-		if slices.Contains(strings.Split(path, "/"), "internal") {
+		if !isStable(path) {
 			continue
 		}
 		if current[path] == nil {
@@ -81,4 +81,36 @@ func breakingChanges(old, current map[string]*types.Package) []string {
 	}
 	slices.Sort(changes)
 	return changes
+}
+
+func isStable(path string) bool {
+	return !slices.ContainsFunc(strings.Split(path, "/"), func(dir string) bool { return dir == "internal" || dir == "x" })
+}
+
+// The count covers exported package-level names and the exported methods of those types.
+func TestAPI_HasAtMost500Names(t *testing.T) {
+	t.Parallel()
+	total := 0
+	for path, pkg := range typeCheck(t, root, nil, publicPackages...) {
+		for _, name := range pkg.Scope().Names() {
+			if object := pkg.Scope().Lookup(name); isStable(path) && object.Exported() {
+				total += 1 + countMethods(object)
+			}
+		}
+	}
+	t.Logf("the stable API has %d names", total)
+	if total > 500 {
+		t.Error("want at most 500: move the names that applications do not need to pkg/x or internal")
+	}
+}
+
+func countMethods(object types.Object) (n int) {
+	if named, ok := object.Type().(*types.Named); ok && named.Obj() == object {
+		for method := range named.Methods() {
+			if method.Exported() {
+				n++
+			}
+		}
+	}
+	return n
 }

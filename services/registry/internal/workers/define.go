@@ -31,11 +31,18 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch protocol.
 	if err != nil {
 		return reply, err
 	}
+	cache, err := d.synced(ctx)
+	if err != nil {
+		return reply, err
+	}
+	for _, sub := range cache.subscribers(queue) { // a reopened execution has subscribers but no stored options
+		doc.Options = doc.Options.Newer(sub.Stored)
+	}
 	next, err := patchOptions(queue, doc.Options.QueueOptions, patch)
 	if err != nil {
 		return reply, err
 	}
-	overrides, err := d.checkSubscribers(ctx, queue, next, doc.Reservations)
+	overrides, err := checkSubscribers(cache, queue, next, doc.Reservations)
 	if err != nil {
 		return reply, err
 	}
@@ -59,6 +66,9 @@ func patchOptions(queue string, stored protocol.QueueOptions, patch protocol.Opt
 	if scope.SubscribedTopic(queue) != "" {
 		kind = protocol.KindObserve
 	}
+	if stored.Type != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves these behind
+		stored.OnDeadLetter, stored.GroupRateLimit = "", ""
+	}
 	// The default of Serial does not apply to a queue that already uses its publishers' groups.
 	stored.Serial.IsSet = stored.Type == protocol.TypeFIFO && stored.GroupField == ""
 	next, err := patch.WithResets().Apply(stored)
@@ -67,11 +77,7 @@ func patchOptions(queue string, stored protocol.QueueOptions, patch protocol.Opt
 
 // checkSubscribers returns CONFLICT if next contradicts the ordering of a worker that is registered or registering. It
 // returns a warning if a subscriber sets another option to a different value.
-func (d *Directory) checkSubscribers(ctx context.Context, queue string, next protocol.QueueOptions, reservations []orderingReservation) (warnings []string, err error) {
-	cache, err := d.synced(ctx)
-	if err != nil {
-		return nil, err
-	}
+func checkSubscribers(cache *workerCache, queue string, next protocol.QueueOptions, reservations []orderingReservation) (warnings []string, err error) {
 	var orderings []protocol.QueueOptions
 	for _, r := range reservations {
 		record := cache.worker(r.Worker)

@@ -83,6 +83,9 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 	for _, peer := range peers { // a reopened execution has subscribers but no stored options
 		doc.Options = doc.Options.Newer(peer.Stored)
 	}
+	if doc.Options.Defined && protocol.OptionsConflict(doc.Options.QueueOptions, sub.Ordering()) {
+		return protocol.Errorf(protocol.CodeConflict, "%s is defined with (%s), but the subscription sets (%s): omit these options, or run `waybill queue define`", sub.Queue, doc.Options.Describe(), sub.Ordering().Describe())
+	}
 	reserved, err := m.reserve(ctx, sub, &doc, peers)
 	if err != nil {
 		return err

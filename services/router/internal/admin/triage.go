@@ -185,9 +185,8 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 	if err != nil {
 		return reply, err
 	}
-	if s.failedBefore = q.FailedBefore; q.Direct {
-		clear(s.unreachable) // the caller has found the message on a connected broker
-	}
+	s.failedBefore = q.FailedBefore
+	clear(s.unreachable) // see finish
 	selected := 0
 	reply.Next, err = s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		if selected > 0 || len(s.unreachable) > 0 { // an error in another queue would hide the count
@@ -214,6 +213,19 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 	err = cmp.Or(err, shardhost.BrokersUnavailableError(s.unreachable.messages()))
 	if selected > 0 && protocol.CodeOf(err) == protocol.CodeUnavailable {
 		err = protocol.Errorf(protocol.CodeTimeout, "the broker confirmed only %d of %d dead letters of the batch: %s", reply.Count, selected, protocol.AsError(err).Message)
+	}
+	if err != nil || reply.Next != "" || q.Direct {
+		return reply, err
+	}
+	return t.finish(reply)
+}
+
+// finish ends an operation that has covered the connected brokers. It fails while another broker is not connected, but
+// only in a batch that has changed nothing.
+func (t *Triage) finish(reply protocol.DLQApplyReply) (protocol.DLQApplyReply, error) {
+	err := shardhost.BrokersUnavailableError(pendingBrokers(t.Messages.Placement()).messages())
+	if err != nil && reply.Count > 0 {
+		reply.Next, err = scanCursor{}.String(), nil // the other broker's queues can be anywhere in the order
 	}
 	return reply, err
 }

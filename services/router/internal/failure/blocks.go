@@ -121,8 +121,11 @@ func (b *Blocks) blockFor(e *broker.Entry) *groupBlock {
 	if len(b.byGroup) == 0 {
 		return nil
 	}
-	if block := b.byGroup[groupKeyOf(e)]; block != nil && block.deadLetterID == e.ID {
-		return block
+	// A serial queue has only the group 0, but the replay precedes the options that make it serial.
+	for _, key := range []groupKey{groupKeyOf(e), {e.Queue.Name, 0}} {
+		if block := b.byGroup[key]; block != nil && block.deadLetterID == e.ID {
+			return block
+		}
 	}
 	return nil
 }

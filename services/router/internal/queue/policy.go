@@ -90,7 +90,7 @@ func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(q.Options.QueueOption
 // setPolicy applies p to the queue and regroups its messages if the ordering changed.
 func (q *Queue) setPolicy(p Policy) {
 	q.requeueDeferred()
-	renumbered := q.Policy.Serial.Value != p.Serial.Value && (q.Jobs == nil || q.Policy != &defaultPolicy) // a definition arrives after the blocks are restored
+	renumbered := q.Policy.Serial.Value != p.Serial.Value && q.Policy != &defaultPolicy // the first options can arrive after the blocks are restored
 	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
 		q.table.UnblockGroups(q.Name)
 	}

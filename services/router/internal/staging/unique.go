@@ -22,6 +22,9 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 		p.Unique = nil // the store replies with the receipt of the original
 		return false, nil
 	}
+	if q := st.queueForRoute(p.Route); q.IsFIFO() && q.Policy.DelayMs.Value > 0 { // it would wait in the shard, and overtake those in the retry service
+		return false, protocol.Errorf(protocol.CodeUnsupported, "a FIFO queue with delay_ms does not support unique keys; the message was not stored: omit the key, or reset the option")
+	}
 	if p.Unique.Holder, p.Unique.IsHeld = st.Keys.Holder(p.Route.Queue, p.Unique.Key); !p.Unique.IsHeld || p.Unique.Replace {
 		return false, nil
 	}
