@@ -108,7 +108,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/services/router/internal/{admin,placement/brokerpool,ingress,stores,workers}/*.go", "!$test"]
           allow:
-            - github.com/waybill-mq/waybill/services/router/internal/brokerpool$
+            - github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
             - github.com/waybill-mq/waybill/services/router/internal/limits$
             - github.com/waybill-mq/waybill/services/router/internal/publish$
@@ -133,10 +133,10 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/failure, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/migrate, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/migrate, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/move, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/spill, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/move, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/spill, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
         router-components:
           list-mode: lax
@@ -151,10 +151,10 @@ linters:
           allow:
             - github.com/waybill-mq/waybill/services/router/broker/driver$
             - github.com/waybill-mq/waybill/services/router/broker/driverutil$
-            - github.com/waybill-mq/waybill/internal/brokerurl$
-            - github.com/waybill-mq/waybill/internal/certs$
+            - github.com/waybill-mq/waybill/internal/config/brokerurl$
+            - github.com/waybill-mq/waybill/internal/security/certs$
             - github.com/waybill-mq/waybill/internal/wire$
-            - github.com/waybill-mq/waybill/internal/message$
+            - github.com/waybill-mq/waybill/internal/storage/message$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: drivers use only the driver contract }
             - { pkg: github.com/waybill-mq/waybill/services, desc: drivers use only the driver contract }
@@ -192,42 +192,42 @@ linters:
           list-mode: lax
           files: ["${base-path}/internal/{wire,wire/format,storage/jslog,nats/jswait,storage/layout,storage/message,storage/pbwire,shard/shardmap}/*.go", "!$test"]
           allow:
-            - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
-            - github.com/waybill-mq/waybill/internal/jswait$
-            - github.com/waybill-mq/waybill/internal/kvdoc$
-            - github.com/waybill-mq/waybill/internal/layout$
-            - github.com/waybill-mq/waybill/internal/mesh$
-            - github.com/waybill-mq/waybill/internal/pbwire$
-            - github.com/waybill-mq/waybill/internal/shardmap$
+            - github.com/waybill-mq/waybill/internal/nats/jswait$
+            - github.com/waybill-mq/waybill/internal/storage/kvdoc$
+            - github.com/waybill-mq/waybill/internal/storage/layout$
+            - github.com/waybill-mq/waybill/internal/nats/mesh$
+            - github.com/waybill-mq/waybill/internal/storage/pbwire$
+            - github.com/waybill-mq/waybill/internal/shard/shardmap$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
         storage-ledger:
           list-mode: lax
-          files: ["${base-path}/internal/ledger/*.go", "!$test"]
+          files: ["${base-path}/internal/storage/ledger/*.go", "!$test"]
           allow:
-            - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
-            - github.com/waybill-mq/waybill/internal/jslog$
-            - github.com/waybill-mq/waybill/internal/jswait$
-            - github.com/waybill-mq/waybill/internal/mesh$
-            - github.com/waybill-mq/waybill/internal/message$
-            - github.com/waybill-mq/waybill/internal/pbwire$
+            - github.com/waybill-mq/waybill/internal/storage/jslog$
+            - github.com/waybill-mq/waybill/internal/nats/jswait$
+            - github.com/waybill-mq/waybill/internal/nats/mesh$
+            - github.com/waybill-mq/waybill/internal/storage/message$
+            - github.com/waybill-mq/waybill/internal/storage/pbwire$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
         storage-hosting:
           list-mode: lax
           files: ["${base-path}/internal/shard/{lease,tombstone}/*.go", "!$test"]
           allow:
-            - github.com/waybill-mq/waybill/internal/format$
+            - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
-            - github.com/waybill-mq/waybill/internal/jslog$
-            - github.com/waybill-mq/waybill/internal/jswait$
-            - github.com/waybill-mq/waybill/internal/kvdoc$
-            - github.com/waybill-mq/waybill/internal/layout$
-            - github.com/waybill-mq/waybill/internal/ledger$
-            - github.com/waybill-mq/waybill/internal/mesh$
-            - github.com/waybill-mq/waybill/internal/shardmap$
+            - github.com/waybill-mq/waybill/internal/storage/jslog$
+            - github.com/waybill-mq/waybill/internal/nats/jswait$
+            - github.com/waybill-mq/waybill/internal/storage/kvdoc$
+            - github.com/waybill-mq/waybill/internal/storage/layout$
+            - github.com/waybill-mq/waybill/internal/storage/ledger$
+            - github.com/waybill-mq/waybill/internal/nats/mesh$
+            - github.com/waybill-mq/waybill/internal/shard/shardmap$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
     dogsled:

@@ -18,7 +18,7 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
 export GORACE := $(strip $(GORACE) atexit_sleep_ms=0)
 
 SERVICES := $(patsubst %/go.mod,%,$(wildcard services/*/go.mod))
-MODULES  := test cmd/waybill internal $(SERVICES) pkg
+MODULES  := test examples cmd/waybill internal $(SERVICES) pkg
 # This module is outside the workspace, so that Asynq and River are not dependencies of Waybill.
 PEERS    := test/bench/peers
 PATTERNS := $(patsubst %,./%/...,$(MODULES))
@@ -68,7 +68,7 @@ run-cluster: ## Run the demo on three local nodes and kill one of them halfway
 
 # The slowest packages start first. Many tests wait for timers, so more packages run at once than there are cores.
 # GOGC and cache-link.sh save CPU time. test/harness/cache_inputs.go explains the tag.
-test: SLOWEST := ./test/conformance ./cmd/waybill/cli ./services/router ./test/sdk ./services/registry ./test/security
+test: SLOWEST := ./test/conformance ./cmd/waybill/internal/cli ./services/router ./test/sdk ./services/registry ./test/security
 test: ## Run the tests that need only Go (under 150 s once compiled)
 	@start=$$(date +%s); result=PASS; \
 	GOGC=400 $(GOTEST) -tags uncached -toolexec '"$(CURDIR)/test/make/cache-link.sh"' -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \

@@ -4,7 +4,7 @@ package main
 import (
 	"os"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/cli"
+	"github.com/waybill-mq/waybill/cmd/waybill/internal/cli"
 	"github.com/waybill-mq/waybill/internal/daemon"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -21,7 +21,7 @@ func (b Builtin) InMemory() bool { return b.StoreMethod == StoreMemory }
 
 // BuiltinOf returns the builtin configuration of a, or the zero value if a is another kind of
 // adapter.
-func BuiltinOf(a protocol.Adapter) Builtin {
+func BuiltinOf(a wire.Adapter) Builtin {
 	var b Builtin
 	if a.Name == AdapterBuiltin && json.Unmarshal(a.Config, &b) != nil {
 		return Builtin{}
@@ -30,7 +30,7 @@ func BuiltinOf(a protocol.Adapter) Builtin {
 }
 
 // rabbitLocation identifies a RabbitMQ broker by its server, virtual host and name prefix.
-func rabbitLocation(a protocol.Adapter) (string, error) {
+func rabbitLocation(a wire.Adapter) (string, error) {
 	server, path, err := splitURL("amqp_url", textOption(a, "amqp_url"), "5672", "5671")
 	if err != nil {
 		return "", err
@@ -40,6 +40,6 @@ func rabbitLocation(a protocol.Adapter) (string, error) {
 }
 
 // queuePrefix returns the prefix of the RabbitMQ queues that belong to no execution.
-func queuePrefix(a protocol.Adapter) string {
+func queuePrefix(a wire.Adapter) string {
 	return cmp.Or(textOption(a, "prefix"), scope.DefaultAMQPPrefix)
 }

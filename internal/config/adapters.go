@@ -3,6 +3,7 @@ package config
 import (
 	"encoding/json"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,7 +16,7 @@ type adapterKind struct {
 	example string
 	// location returns a human-readable identity of the broker, without secrets. Two configurations
 	// with the same location refer to the same broker. It is nil for builtin.
-	location func(protocol.Adapter) (string, error)
+	location func(wire.Adapter) (string, error)
 	// topicsOnly is set if the broker supports topics but not queues.
 	topicsOnly bool
 }
@@ -54,7 +55,7 @@ func kindOf(name string) adapterKind {
 }
 
 // textOption returns the value of a string key in the config of a, or the key's default if it is not set.
-func textOption(a protocol.Adapter, name string) string {
+func textOption(a wire.Adapter, name string) string {
 	var given options
 	_ = json.Unmarshal(a.Config, &given) // an adapter without a config has the defaults
 	text, isSet := given[name].(string)
@@ -72,12 +73,12 @@ func isRemoteKind(k *adapterKind) bool { return k.location != nil }
 func IsTopicsOnly(name string) bool { return kindOf(name).topicsOnly }
 
 // IsRemote reports whether a stores its messages on a broker other than builtin.
-func IsRemote(a protocol.Adapter) bool { return kindOf(a.Name).location != nil }
+func IsRemote(a wire.Adapter) bool { return kindOf(a.Name).location != nil }
 
 // BrokerLocation returns the identity of a remote adapter's broker, without secrets. Adapters with
 // the same location refer to the same broker, as do those whose locations differ only in their
 // addresses and share one of them.
-func BrokerLocation(a protocol.Adapter) (string, error) {
+func BrokerLocation(a wire.Adapter) (string, error) {
 	if location := kindOf(a.Name).location; location != nil {
 		return location(a)
 	}
@@ -86,6 +87,6 @@ func BrokerLocation(a protocol.Adapter) (string, error) {
 
 // SameQueueNames reports whether two adapters of the same kind would give their queues the same
 // names on one broker.
-func SameQueueNames(a, b protocol.Adapter) bool {
+func SameQueueNames(a, b wire.Adapter) bool {
 	return a.Name != AdapterRabbitMQ || queuePrefix(a) == queuePrefix(b)
 }

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/brokerurl"
+	"github.com/waybill-mq/waybill/internal/config/brokerurl"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -1,6 +1,6 @@
 package config
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import "github.com/waybill-mq/waybill/internal/wire"
 
 // DefaultSTOMPURL is the default Artemis URL.
 const DefaultSTOMPURL = "stomp://localhost:61613"
@@ -22,7 +22,7 @@ func artemisKeys() []Key {
 
 // artemisLocation identifies an Artemis broker by its server only, because its queue names have no
 // prefix.
-func artemisLocation(a protocol.Adapter) (string, error) {
+func artemisLocation(a wire.Adapter) (string, error) {
 	server, _, err := splitURL("url", textOption(a, "url"), "61613", "61613")
 	return server, err
 }

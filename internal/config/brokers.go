@@ -9,13 +9,14 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 func brokerKeys() []Key {
 	return []Key{{
-		Name: "state", Default: string(protocol.BrokerActive), Allowed: []string{string(protocol.BrokerActive), string(protocol.BrokerDraining), string(protocol.BrokerRetired)},
+		Name: "state", Default: string(wire.BrokerActive), Allowed: []string{string(wire.BrokerActive), string(wire.BrokerDraining), string(wire.BrokerRetired)},
 		Doc: "Broker state. An active broker accepts messages. A draining broker only delivers its backlog. A retired broker is unused and must be empty.",
 	}}
 }
@@ -80,7 +81,7 @@ func (r *Result) checkBrokers() {
 	}
 }
 
-func (r *Result) checkRoute(key string, route protocol.Route) {
+func (r *Result) checkRoute(key string, route wire.Route) {
 	b, known := r.Config.Brokers[route.Broker]
 	switch {
 	case route.Broker == AdapterBuiltin, route.Broker == r.Config.Adapter.Name:
@@ -90,7 +91,7 @@ func (r *Result) checkRoute(key string, route protocol.Route) {
 			names = slices.Insert(names, 1, r.Config.Adapter.Name)
 		}
 		r.Problems = append(r.Problems, Problem{Key: join(key, "broker"), Text: fmt.Sprintf("unknown broker %.64q: must be %s", route.Broker, oneOf(names))})
-	case b.State != protocol.BrokerActive:
+	case b.State != wire.BrokerActive:
 		r.Problems = append(r.Problems, Problem{Key: join(key, "broker"), Text: fmt.Sprintf("%s is %s and accepts no new messages; choose another broker or make it active", route.Broker, b.State)})
 	}
 	kind := b.Name
@@ -118,7 +119,7 @@ func (r *Result) checkQueues() {
 		return // an invalid route is reported separately
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Config.QueueConfigs)) {
-		if name == protocol.DefaultQueue && r.Config.QueueConfigs[name] == protocol.DefaultQueueDefinition() {
+		if name == protocol.DefaultQueue && r.Config.QueueConfigs[name] == wire.DefaultQueueDefinition() {
 			continue
 		}
 		id := routing.BrokerForQueue(scope.JobsQueue(name))
@@ -133,20 +134,20 @@ func (r *Result) checkQueues() {
 
 // configuredBroker is a remote broker with its name and key path in the configuration.
 type configuredBroker struct {
-	protocol.Broker
+	wire.Broker
 
 	name, key string
 }
 
 // configuredBrokers returns the external brokers that are not retired, starting with the default
 // broker (the adapter key).
-func configuredBrokers(c *protocol.Config) []configuredBroker {
+func configuredBrokers(c *wire.Config) []configuredBroker {
 	var all []configuredBroker
 	if IsRemote(c.Adapter) {
-		all = append(all, configuredBroker{protocol.Broker{Adapter: c.Adapter, State: protocol.BrokerActive}, c.Adapter.Name, "adapter"})
+		all = append(all, configuredBroker{wire.Broker{Adapter: c.Adapter, State: wire.BrokerActive}, c.Adapter.Name, "adapter"})
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Brokers)) {
-		if b := c.Brokers[name]; b.State != protocol.BrokerRetired {
+		if b := c.Brokers[name]; b.State != wire.BrokerRetired {
 			all = append(all, configuredBroker{b, name, join("brokers", name)})
 		}
 	}

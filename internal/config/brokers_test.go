@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 func mustParse(t *testing.T, text string) config.Document {
@@ -88,7 +88,7 @@ routes:
 // A broker keeps its ID while its location is unchanged. A removed broker drains under a unique
 // name.
 func TestResolveBrokers_KeepsIDsAndDrainsRemoved(t *testing.T) {
-	var brokers []protocol.PlacedBroker
+	var brokers []wire.PlacedBroker
 	for _, step := range []struct{ text, want string }{
 		{"adapter: {name: builtin}", ""},
 		{"adapter: {name: rabbitmq, config: {amqp_url: 'amqp://a/'}}", "rabbitmq=rabbitmq active"},
@@ -110,7 +110,7 @@ func TestResolveBrokers_KeepsIDsAndDrainsRemoved(t *testing.T) {
 }
 
 // formatBrokers formats brokers, with each hash suffix replaced by #.
-func formatBrokers(brokers []protocol.PlacedBroker) string {
+func formatBrokers(brokers []wire.PlacedBroker) string {
 	texts := make([]string, len(brokers))
 	for i, b := range brokers {
 		texts[i] = maskSuffix(b.Name) + "=" + maskSuffix(b.ID) + " " + string(b.State)
@@ -147,7 +147,7 @@ func TestMerge_DropsConfigWhenKindChanges(t *testing.T) {
 }
 
 func TestRedact_MasksPasswordKeys(t *testing.T) {
-	d := protocol.ConfigDifference{Key: "brokers.one.config.password", After: []byte(`"s3cret"`)}
+	d := wire.ConfigDifference{Key: "brokers.one.config.password", After: []byte(`"s3cret"`)}
 	config.RedactDifference(&d)
 	result := string(config.Redacted([]byte(`{"brokers":{"one":{"config":{"password":"s3cret","amqp_url":"amqp://u:s3cret@h"}}}}`)))
 	if strings.Contains(string(d.After)+result, "s3cret") || !strings.Contains(result, "amqp://u:") {

@@ -11,9 +11,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // Problem is an error or a warning about a configuration key.
@@ -35,7 +36,7 @@ func (p Problem) String() string { return "key " + redact.Text(cmp.Or(p.Key, "(a
 type Result struct {
 	// Config is the effective configuration, including defaults. It is invalid if there are
 	// Problems other than unknown keys.
-	Config   protocol.Config
+	Config   wire.Config
 	Problems []Problem
 	Warnings []Problem
 

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -54,7 +55,7 @@ func TestParse_ListFormFile(t *testing.T) {
 		}
 	}
 	effective := config.Check(read.Document).Config
-	d := protocol.DefaultQueueDefinition()
+	d := wire.DefaultQueueDefinition()
 	if effective.QueueConfigs["plain"] != d || effective.QueueConfigs["default"] != d || effective.QueueConfigs["harness-turn"].MaxRetries != d.MaxRetries {
 		t.Errorf("got queues %+v, want the defaults applied", effective.QueueConfigs)
 	}
@@ -65,11 +66,11 @@ func TestCheck_Defaults(t *testing.T) {
 	if len(r.Problems)+len(r.Warnings) > 0 {
 		t.Fatalf("empty document: got problems %v and warnings %v, want none", r.Problems, r.Warnings)
 	}
-	want := protocol.Config{
-		Adapter:               protocol.Adapter{Name: "builtin", Config: json.RawMessage(`{"save_interval_ms":5000,"store_method":"file_based"}`)},
+	want := wire.Config{
+		Adapter:               wire.Adapter{Name: "builtin", Config: json.RawMessage(`{"save_interval_ms":5000,"store_method":"file_based"}`)},
 		SubscriberRetentionMs: 30000, RunJobsIn: "enqueuer",
-		Observers:    protocol.ObserverSettings{ActivationTimeoutMs: 30000, ObserverGraceMs: 30000},
-		QueueConfigs: map[string]protocol.QueueDefinition{"default": protocol.DefaultQueueDefinition()},
+		Observers:    wire.ObserverSettings{ActivationTimeoutMs: 30000, ObserverGraceMs: 30000},
+		QueueConfigs: map[string]wire.QueueDefinition{"default": wire.DefaultQueueDefinition()},
 	}
 	if diff := cmp.Diff(want, r.Config); diff != "" {
 		t.Errorf("(-want +got)\n%s", diff)

@@ -3,9 +3,10 @@ package config
 import (
 	"fmt"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // customKeys returns the keys of the custom adapter, which selects a broker driver by name. Only
@@ -31,7 +32,7 @@ func checkDriverName(name string) error {
 }
 
 // DriverName returns the name of the driver that an adapter selects.
-func DriverName(a protocol.Adapter) string {
+func DriverName(a wire.Adapter) string {
 	if a.Name == AdapterCustom {
 		return textOption(a, "driver")
 	}
@@ -39,7 +40,7 @@ func DriverName(a protocol.Adapter) string {
 }
 
 // customLocation identifies a broker by its URL without credentials and query, and by its driver.
-func customLocation(a protocol.Adapter) (string, error) {
+func customLocation(a wire.Adapter) (string, error) {
 	at, err := parseURL(textOption(a, "url"))
 	if err != nil {
 		return "", protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid URL")

@@ -8,23 +8,24 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestQueueDefinition(t *testing.T) {
-	standard := protocol.DefaultQueueDefinition()
-	with := func(change func(d *protocol.QueueDefinition)) protocol.QueueDefinition {
+	standard := wire.DefaultQueueDefinition()
+	with := func(change func(d *wire.QueueDefinition)) wire.QueueDefinition {
 		d := standard
 		change(&d)
 		return d
 	}
-	for text, want := range map[string]protocol.QueueDefinition{
+	for text, want := range map[string]wire.QueueDefinition{
 		"{}": standard,
 		`{"type": "standard", "concurrency": 10, "max_retries": 3, "backoff_ms": 1000, "timeout_ms": 1800000}`: standard,
-		`{"type": "fifo", "message_group_field": "session_id"}`: with(func(d *protocol.QueueDefinition) {
+		`{"type": "fifo", "message_group_field": "session_id"}`: with(func(d *wire.QueueDefinition) {
 			d.Type, d.GroupField = protocol.TypeFIFO, "session_id"
 		}),
-		`{"max_priority": 5, "priority_field": "urgency", "poll_interval_ms": 100, "redeliver_on_engine_restart": true}`: with(func(d *protocol.QueueDefinition) {
+		`{"max_priority": 5, "priority_field": "urgency", "poll_interval_ms": 100, "redeliver_on_engine_restart": true}`: with(func(d *wire.QueueDefinition) {
 			d.MaxPriority, d.PriorityField, d.PollIntervalMs, d.RedeliverOnEngineRestart = 5, "urgency", 100, true
 		}),
 	} {
@@ -71,9 +72,9 @@ func TestQueueDefinition_RejectsInvalid(t *testing.T) {
 }
 
 func TestQueueDefinition_AcceptsEveryField(t *testing.T) {
-	for _, field := range reflect.VisibleFields(reflect.TypeFor[protocol.QueueDefinition]()) {
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[wire.QueueDefinition]()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		name = cmp.Or(protocol.ConfigNames[name], name)
+		name = cmp.Or(wire.ConfigNames[name], name)
 		if _, err := parseDefinition(`{"` + name + `": null}`); strings.Contains(fmt.Sprint(err), "unknown key") && !field.Anonymous && name != "retention" {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -95,10 +96,10 @@ func TestQueueDefinition_Warnings(t *testing.T) {
 	}
 }
 
-func parseDefinition(text string) (protocol.QueueDefinition, error) {
+func parseDefinition(text string) (wire.QueueDefinition, error) {
 	document, err := config.ParseDocument([]byte(`{"queue_configs":{"q":` + text + `}}`))
 	if err != nil {
-		return protocol.QueueDefinition{}, err
+		return wire.QueueDefinition{}, err
 	}
 	r := config.Check(document)
 	return r.Config.QueueConfigs["q"], r.Err()

@@ -7,27 +7,27 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // Diff returns the differences between two documents, sorted by key. An unset key has a nil value.
-func Diff(before, after Document) []protocol.ConfigDifference {
+func Diff(before, after Document) []wire.ConfigDifference {
 	return diffValues("", map[string]any(before), map[string]any(after))
 }
 
-func diffValues(at string, before, after any) []protocol.ConfigDifference {
+func diffValues(at string, before, after any) []wire.ConfigDifference {
 	was, wasMap := before.(map[string]any)
 	is, isMap := after.(map[string]any)
 	if !wasMap && !isMap || before != nil && !wasMap || after != nil && !isMap {
 		if reflect.DeepEqual(before, after) {
 			return nil
 		}
-		return []protocol.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
+		return []wire.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
 	}
 	if at != "" && len(was) == 0 && len(is) == 0 && wasMap != isMap { // an empty entry was added or removed
-		return []protocol.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
+		return []wire.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
 	}
-	var all []protocol.ConfigDifference
+	var all []wire.ConfigDifference
 	names := map[string]any{}
 	maps.Copy(names, was)
 	maps.Copy(names, is)
@@ -49,9 +49,9 @@ func mustMarshal(value any) json.RawMessage {
 }
 
 // Overlap reports whether a and b change the same key, or a key and one nested in it.
-func Overlap(a, b []protocol.ConfigDifference) bool {
-	return slices.ContainsFunc(a, func(x protocol.ConfigDifference) bool {
-		return slices.ContainsFunc(b, func(y protocol.ConfigDifference) bool {
+func Overlap(a, b []wire.ConfigDifference) bool {
+	return slices.ContainsFunc(a, func(x wire.ConfigDifference) bool {
+		return slices.ContainsFunc(b, func(y wire.ConfigDifference) bool {
 			return x.Key == y.Key || strings.HasPrefix(x.Key, y.Key+".") || strings.HasPrefix(y.Key, x.Key+".")
 		})
 	})

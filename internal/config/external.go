@@ -3,7 +3,7 @@ package config
 import (
 	"encoding/json"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // externalConsumersKey returns the external_consumers key, which every external broker that stores
@@ -16,7 +16,7 @@ func externalConsumersKey() Key {
 }
 
 // HasExternalConsumers reports whether the adapter sets external_consumers.
-func HasExternalConsumers(a protocol.Adapter) bool {
+func HasExternalConsumers(a wire.Adapter) bool {
 	var c struct {
 		ExternalConsumers bool `json:"external_consumers"`
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/format"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 )
 
 // Kind is the type of a key's value.

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -40,7 +41,7 @@ func Keys() []Key {
 	return []Key{
 		*adapterKey(),
 		{
-			Name: "subscriber_retention_ms", Kind: Number, Default: int64(protocol.DefaultSubscriberRetentionMs), Max: maxMillis,
+			Name: "subscriber_retention_ms", Kind: Number, Default: int64(wire.DefaultSubscriberRetentionMs), Max: maxMillis,
 			Doc: "How long the queue of an observer (durable topic subscriber) or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
 		},
 		{
@@ -146,14 +147,14 @@ func observerKeys() []Key {
 			Doc: "Delivery timeout for observers (durable topic subscribers) that do not set their own, in milliseconds.",
 		},
 		{
-			Name: "observer_grace_ms", Kind: Number, Default: int64(protocol.DefaultObserverGraceMs), Max: maxMillis,
+			Name: "observer_grace_ms", Kind: Number, Default: int64(wire.DefaultObserverGraceMs), Max: maxMillis,
 			Doc: "How long the ID of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds.",
 		},
 	}
 }
 
 func queueKeys() []Key {
-	d := protocol.DefaultQueueDefinition()
+	d := wire.DefaultQueueDefinition()
 	return []Key{
 		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
 		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Required for fifo queues, unless serial is set."},

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -16,14 +17,14 @@ import (
 // are matched by location and keep their IDs. A broker that was removed from the configuration may
 // still hold messages, so it stays in the list as draining. A broker configured as retired is
 // omitted.
-func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protocol.PlacedBroker {
-	var now []protocol.PlacedBroker
+func ResolveBrokers(c *wire.Config, before []wire.PlacedBroker) []wire.PlacedBroker {
+	var now []wire.PlacedBroker
 	for _, b := range configuredBrokers(c) {
 		location, err := BrokerLocation(b.Adapter)
 		if err != nil {
 			continue // Check rejects this configuration
 		}
-		now = append(now, protocol.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Address: location})
+		now = append(now, wire.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Address: location})
 	}
 	removed := inheritIDs(now, before)
 	for i := range now {
@@ -40,8 +41,8 @@ func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protoc
 		if isRetired(c, b.Address) {
 			continue
 		}
-		b.State, b.Replaced = protocol.BrokerDraining, true
-		if slices.ContainsFunc(current, func(p protocol.PlacedBroker) bool { return p.Name == b.Name }) {
+		b.State, b.Replaced = wire.BrokerDraining, true
+		if slices.ContainsFunc(current, func(p wire.PlacedBroker) bool { return p.Name == b.Name }) {
 			b.Name = uniqueName(b.Name, b.Address)
 		}
 		now = append(now, b)
@@ -52,17 +53,17 @@ func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protoc
 // inheritIDs gives each broker in now the ID of the broker in before that has its location, and
 // returns the rest of before. A changed list of addresses can overlap several brokers, so the
 // closest matches are made first, and each ID is used only once.
-func inheritIDs(now, before []protocol.PlacedBroker) []protocol.PlacedBroker {
+func inheritIDs(now, before []wire.PlacedBroker) []wire.PlacedBroker {
 	rest := slices.Clone(before)
-	for _, matches := range []func(a, b protocol.PlacedBroker) bool{
-		func(a, b protocol.PlacedBroker) bool { return a.Address == b.Address },
-		func(a, b protocol.PlacedBroker) bool {
+	for _, matches := range []func(a, b wire.PlacedBroker) bool{
+		func(a, b wire.PlacedBroker) bool { return a.Address == b.Address },
+		func(a, b wire.PlacedBroker) bool {
 			return a.Name == b.Name && locationsOverlap(a.Address, b.Address)
 		},
-		func(a, b protocol.PlacedBroker) bool { return locationsOverlap(a.Address, b.Address) },
+		func(a, b wire.PlacedBroker) bool { return locationsOverlap(a.Address, b.Address) },
 	} {
 		for i := range now {
-			j := slices.IndexFunc(rest, func(old protocol.PlacedBroker) bool { return matches(now[i], old) })
+			j := slices.IndexFunc(rest, func(old wire.PlacedBroker) bool { return matches(now[i], old) })
 			if now[i].ID == "" && j >= 0 {
 				now[i].ID = rest[j].ID
 				rest = slices.Delete(rest, j, j+1)
@@ -72,13 +73,13 @@ func inheritIDs(now, before []protocol.PlacedBroker) []protocol.PlacedBroker {
 	return rest
 }
 
-func isIDTaken(all []protocol.PlacedBroker, id string) bool {
-	return slices.ContainsFunc(all, func(p protocol.PlacedBroker) bool { return p.ID == id })
+func isIDTaken(all []wire.PlacedBroker, id string) bool {
+	return slices.ContainsFunc(all, func(p wire.PlacedBroker) bool { return p.ID == id })
 }
 
-func isRetired(c *protocol.Config, location string) bool {
+func isRetired(c *wire.Config, location string) bool {
 	for _, b := range c.Brokers {
-		if at, err := BrokerLocation(b.Adapter); err == nil && b.State == protocol.BrokerRetired && locationsOverlap(at, location) {
+		if at, err := BrokerLocation(b.Adapter); err == nil && b.State == wire.BrokerRetired && locationsOverlap(at, location) {
 			return true
 		}
 	}
@@ -87,7 +88,7 @@ func isRetired(c *protocol.Config, location string) bool {
 
 // DuplicateBrokerError returns the CONFLICT error for two entries that refer to the same broker.
 // Each would treat the other's queues as its own.
-func DuplicateBrokerError(a, b *protocol.PlacedBroker) error {
+func DuplicateBrokerError(a, b *wire.PlacedBroker) error {
 	return protocol.Errorf(protocol.CodeConflict, "%s (%s) and %s (%s) are the same broker; configure it only once", a.Name, a.Address, b.Name, b.Address)
 }
 
@@ -100,8 +101,8 @@ func uniqueName(name, location string) string {
 
 // PlacementOf returns the placement (the mapping of queues to brokers) for a configuration and the
 // brokers that ResolveBrokers returned for it.
-func PlacementOf(c *protocol.Config, brokers []protocol.PlacedBroker) protocol.Placement {
-	p := protocol.Placement{Brokers: brokers, Adapter: AdapterBuiltin, Routes: make([]protocol.Route, len(c.Routes))}
+func PlacementOf(c *wire.Config, brokers []wire.PlacedBroker) wire.Placement {
+	p := wire.Placement{Brokers: brokers, Adapter: AdapterBuiltin, Routes: make([]wire.Route, len(c.Routes))}
 	ids := map[string]string{}
 	for _, b := range brokers {
 		if !b.Replaced {
@@ -133,7 +134,7 @@ type compiledRoute struct {
 }
 
 // NewRouting compiles the routes of a placement.
-func NewRouting(p *protocol.Placement) (*Routing, error) {
+func NewRouting(p *wire.Placement) (*Routing, error) {
 	r := &Routing{adapter: p.Adapter, idByDiagnosticTag: make(map[string]string, len(p.Brokers))}
 	for _, b := range p.Brokers {
 		r.idByDiagnosticTag[scope.DiagnosticTag(b.ID)] = b.ID

@@ -1,7 +1,7 @@
 package config
 
 import (
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -31,7 +31,7 @@ func pulsarKeys() []Key {
 }
 
 // pulsarLocation identifies a Pulsar broker by its server, tenant and namespace.
-func pulsarLocation(a protocol.Adapter) (string, error) {
+func pulsarLocation(a wire.Adapter) (string, error) {
 	server, _, err := splitURL("url", textOption(a, "url"), "6650", "6651")
 	if err != nil {
 		return "", err

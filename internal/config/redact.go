@@ -8,8 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // passwordKey is not a key of any adapter, but a document from another version may contain it.
@@ -41,7 +41,7 @@ func Redacted(data json.RawMessage) json.RawMessage { return redactJSON("", data
 
 // RedactStored masks the secrets in stored. It replaces the map and slice that it changes, so the
 // originals can be shared.
-func RedactStored(stored *protocol.StoredConfig) {
+func RedactStored(stored *wire.StoredConfig) {
 	stored.Config.Adapter.Config = Redacted(stored.Config.Adapter.Config)
 	stored.Config.Brokers = maps.Clone(stored.Config.Brokers)
 	for name, b := range stored.Config.Brokers {
@@ -67,7 +67,7 @@ func redactJSON(at string, data json.RawMessage) json.RawMessage {
 
 // RedactDifference masks the secrets in d. If d is nested in the value of a secret key, its path is
 // cut off at that key.
-func RedactDifference(d *protocol.ConfigDifference) {
+func RedactDifference(d *wire.ConfigDifference) {
 	var masked json.RawMessage
 	if key, isNested := enclosingSecret(d.Key); isNested {
 		d.Key, masked = key, mustMarshal(redact.Mask)

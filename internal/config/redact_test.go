@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // hasSecret reports whether text contains one of the secrets that these tests use.
@@ -79,7 +79,7 @@ func TestRedact_KeepsQueuesAndBrokersNamedLikeSecretKeys(t *testing.T) {
 		t.Errorf("got %s, want %s", got, text)
 	}
 	const key = "queue_configs.reset.password.concurrency"
-	d := protocol.ConfigDifference{Key: key, After: json.RawMessage("2")}
+	d := wire.ConfigDifference{Key: key, After: json.RawMessage("2")}
 	config.RedactDifference(&d)
 	if d.Key != key || string(d.After) != "2" || d.Before != nil {
 		t.Errorf("got %s: %s to %s, want the difference unchanged", d.Key, d.Before, d.After)

@@ -1,6 +1,6 @@
 package config
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import "github.com/waybill-mq/waybill/internal/wire"
 
 // DefaultRedisURL is the default Redis URL.
 const DefaultRedisURL = "redis://localhost:6379"
@@ -16,7 +16,7 @@ func redisKeys() []Key {
 
 // redisLocation identifies a Redis broker by its server only, because all databases share the same
 // channels.
-func redisLocation(a protocol.Adapter) (string, error) {
+func redisLocation(a wire.Adapter) (string, error) {
 	server, _, err := splitURL("redis_url", textOption(a, "redis_url"), "6379", "6379")
 	return server, err
 }

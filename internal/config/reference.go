@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/secretref"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -50,7 +51,7 @@ func checkReferences(text string, inQuery bool) error {
 // ResolveSecrets returns the config of an adapter with each secret reference in its URLs replaced by
 // the secret. It returns INVALID_ARGS if a reference cannot be resolved. The result must be passed
 // only to the broker's driver.
-func ResolveSecrets(a protocol.Adapter, secrets secretref.Resolver) (json.RawMessage, error) {
+func ResolveSecrets(a wire.Adapter, secrets secretref.Resolver) (json.RawMessage, error) {
 	if !secretref.Contains(string(a.Config)) {
 		return a.Config, nil
 	}

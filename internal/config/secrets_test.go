@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/secretref"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 func TestEdit_KeepsMaskedSecretOnlyForSameRecipient(t *testing.T) {
@@ -113,7 +113,7 @@ func TestReferences_AreRefusedWhereTheyWouldBePrinted(t *testing.T) {
 
 func TestBrokerLocation_MasksTokenInPath(t *testing.T) {
 	location := func(token string) string {
-		got, err := config.BrokerLocation(protocol.Adapter{Name: "custom", Config: json.RawMessage(`{"driver": "d", "url": "https://h/` + token + `"}`)})
+		got, err := config.BrokerLocation(wire.Adapter{Name: "custom", Config: json.RawMessage(`{"driver": "d", "url": "https://h/` + token + `"}`)})
 		if err != nil {
 			t.Fatal(err)
 		}

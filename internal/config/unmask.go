@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // Edit returns the result of a client's change to d: the merge of both, or only the change if

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -29,9 +30,9 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 		return err
 	}
 	defer nc.Close()
-	isChecked := func(a protocol.Ready) bool { return a.Service == service && (f.Name == "" || a.Instance == f.Name) }
-	replies, _, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{},
-		anyInstance(checkIdleTimeout, func(r protocol.Ready) bool { return isChecked(r) && (r.Ready || f.Name != "") }))
+	isChecked := func(a wire.Ready) bool { return a.Service == service && (f.Name == "" || a.Instance == f.Name) }
+	replies, _, err := mesh.Gather(ctx, nc, wire.OpReady.Subject, protocol.Empty{},
+		anyInstance(checkIdleTimeout, func(r wire.Ready) bool { return isChecked(r) && (r.Ready || f.Name != "") }))
 	detail := ""
 	for _, a := range replies {
 		if !isChecked(a) {
@@ -52,8 +53,8 @@ func checkReady(ctx context.Context, service string, f *Flags) error {
 }
 
 // anyInstance expects one reply that matches.
-func anyInstance(timeout time.Duration, matches func(protocol.Ready) bool) mesh.Members[protocol.Ready] {
-	return mesh.Members[protocol.Ready]{Timeout: timeout, Missing: func(replies []protocol.Ready) mesh.Missing {
+func anyInstance(timeout time.Duration, matches func(wire.Ready) bool) mesh.Members[wire.Ready] {
+	return mesh.Members[wire.Ready]{Timeout: timeout, Missing: func(replies []wire.Ready) mesh.Missing {
 		if slices.ContainsFunc(replies, matches) {
 			return nil
 		}

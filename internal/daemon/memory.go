@@ -8,7 +8,7 @@ import (
 	"runtime/metrics"
 	"sync"
 
-	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 )
 
 const (

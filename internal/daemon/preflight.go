@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jswait"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/jswait"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -70,7 +70,7 @@ func awaitName(ctx context.Context, nc *nats.Conn, service string, f *Flags, log
 	ctx, cancel := context.WithTimeout(ctx, f.Drain+commitTimeout)
 	defer cancel()
 	for logged := false; ; logged = true {
-		taken, err := isNameTaken(ctx, nc, protocol.Ready{Service: service, Instance: f.Name})
+		taken, err := isNameTaken(ctx, nc, wire.Ready{Service: service, Instance: f.Name})
 		if err != nil || !taken {
 			return err
 		}
@@ -83,13 +83,13 @@ func awaitName(ctx context.Context, nc *nats.Conn, service string, f *Flags, log
 	}
 }
 
-func isNameTaken(ctx context.Context, nc *nats.Conn, self protocol.Ready) (bool, error) {
+func isNameTaken(ctx context.Context, nc *nats.Conn, self wire.Ready) (bool, error) {
 	// A request is lost if its recipients die, so one attempt must not use the whole wait.
 	const attemptTimeout = 3 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	_, missing, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{},
-		anyInstance(mesh.Linger, func(r protocol.Ready) bool { return r.Service == self.Service && r.Instance == self.Instance }))
+	_, missing, err := mesh.Gather(ctx, nc, wire.OpReady.Subject, protocol.Empty{},
+		anyInstance(mesh.Linger, func(r wire.Ready) bool { return r.Service == self.Service && r.Instance == self.Instance }))
 	if len(missing) == 0 {
 		return true, nil
 	}

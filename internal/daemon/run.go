@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/telemetry"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // Service is the lifecycle interface that every service implements.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Auth sets how the client logs in to NATS and uses TLS. If auth.NKey is the key file of a Waybill
@@ -58,7 +59,7 @@ func (o *options) resolveLogin() error {
 	}
 	o.nats = slices.Concat(o.nats, login)
 	if o.user != protocol.LocalUser {
-		o.nats = append(o.nats, nats.CustomInboxPrefix(protocol.InboxPrefix+o.user))
+		o.nats = append(o.nats, nats.CustomInboxPrefix(clientwire.InboxPrefix+o.user))
 	}
 	return nil
 }

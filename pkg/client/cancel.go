@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // ErrMessageCancelled is wrapped by the context.Cause of a handler's context when an operator cancels
@@ -78,12 +79,12 @@ func (ps *handlerParents) cancel(j *deliveryRecord, cause error) {
 
 // onCancelSignal cancels the handler of a delivery whose message an operator has canceled.
 func (p *session) onCancelSignal(msg *nats.Msg) {
-	var signal protocol.CancelSignal
+	var signal clientwire.CancelSignal
 	if err := json.Unmarshal(msg.Data, &signal); err != nil {
 		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
 		return
 	}
-	if w, j := p.tracker.findOrRevoke(protocol.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
+	if w, j := p.tracker.findOrRevoke(clientwire.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
 		p.c.log.Info("cancelling the handler of a cancelled message", "message_id", signal.MessageID, "queue", w.source(), "actor", signal.Actor)
 		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCancelled, signal.Actor))
 	}

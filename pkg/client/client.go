@@ -19,10 +19,11 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/nodewatch"
-	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
-	"github.com/waybill-mq/waybill/pkg/redact"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/nodewatch"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 const (
@@ -151,7 +152,7 @@ func (o *options) inboxSuffix() string {
 	if !o.named {
 		return "."
 	}
-	return "." + protocol.PublisherToken(o.name) + "."
+	return "." + clientwire.PublisherToken(o.name) + "."
 }
 
 func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
@@ -334,7 +335,7 @@ func (c *Client) requestOnce(ctx context.Context, action string, msg *nats.Msg) 
 // exchange sends msg to a service once and returns the reply. It changes the subject of msg to the
 // form for the client's user. The errors are those of roundTrip.
 func (c *Client) exchange(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
-	msg.Subject = protocol.UserSubject(c.user, msg.Subject)
+	msg.Subject = clientwire.UserSubject(c.user, msg.Subject)
 	return c.roundTrip(ctx, msg, c.nc.RequestMsgWithContext)
 }
 

@@ -13,7 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // coalescerFixture is a Publisher whose connection records the messages.
@@ -45,7 +46,7 @@ func (f *coalescerFixture) add(producer, subject, body string) *call {
 	n := f.last.Add(1)
 	c := &call{slot: int(n), number: n, destination: subject[:1], done: func(_ *Receipt, err error) { f.results[n] = protocol.CodeOf(err) }}
 	f.calls[n].Store(c)
-	reply := c.replySubject(protocol.PublishStamp{Producer: "inbox." + producer, ExpiresMs: 1}, false)
+	reply := c.replySubject(clientwire.PublishStamp{Producer: "inbox." + producer, ExpiresMs: 1}, false)
 	if err := f.coalescer.send(c, &nats.Msg{Subject: subject, Reply: reply, Data: []byte(body)}); err != nil {
 		f.t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // Handler processes one delivery. Its return value settles the delivery:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // NATS discards a publish or subscription that the connection's permissions deny, and reports only
@@ -62,10 +63,10 @@ func (d *denials) deny(subject string) bool {
 // onDenied fails the pending operations on a denied subject. It reports whether callers receive the
 // denial as an error.
 func (c *Client) onDenied(subject string) bool {
-	rest, isPublish := strings.CutPrefix(subject, protocol.UserSubject(c.user, protocol.SubjectShard))
+	rest, isPublish := strings.CutPrefix(subject, clientwire.UserSubject(c.user, clientwire.SubjectShard))
 	if !isPublish {
 		// A user that may not subscribe to a call's reply subject may not send the call either.
-		return c.denials.deny(subject) || strings.HasPrefix(subject, protocol.CallPrefix+c.user+".")
+		return c.denials.deny(subject) || strings.HasPrefix(subject, clientwire.CallPrefix+c.user+".")
 	}
 	_, destination, _ := strings.Cut(rest, ".")
 	err := c.publishForbidden(destination)

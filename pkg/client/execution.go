@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -34,7 +35,7 @@ func (c *Client) ExecutionStatus(ctx context.Context, execution string) (status 
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	reply, err := c.request(ctx, "read the status of execution "+execution, &nats.Msg{Subject: protocol.SubjectExecutionStatus + execution})
+	reply, err := c.request(ctx, "read the status of execution "+execution, &nats.Msg{Subject: clientwire.SubjectExecutionStatus + execution})
 	if err != nil {
 		return status, err
 	}

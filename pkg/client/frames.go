@@ -6,7 +6,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 func lastToken(subject string) string { return subject[strings.LastIndexByte(subject, '.')+1:] }
@@ -14,12 +15,12 @@ func lastToken(subject string) string { return subject[strings.LastIndexByte(sub
 // receive dispatches each delivery in a frame (a batch in one NATS message) to its worker. It never
 // blocks.
 func (p *session) receive(msg *nats.Msg) {
-	shard, _, ok := protocol.SplitOutcome(msg.Reply)
+	shard, _, ok := clientwire.SplitOutcome(msg.Reply)
 	if !ok {
 		p.c.log.Warn("ignoring deliveries without a valid reply subject for their outcomes", "subject", msg.Subject)
 		return
 	}
-	prefix := protocol.SubjectOutcome + shard + "."
+	prefix := clientwire.SubjectOutcome + shard + "."
 	epoch, all := frame.Deliveries(msg.Data)
 	var w *Worker
 	subscription := "" // the subscription id of w
@@ -55,7 +56,7 @@ func (p *session) workerOf(subscription string) *Worker {
 // replyNoResponders sends the status that NATS sends for a subject without subscribers, which makes
 // the router redeliver the message.
 func (p *session) replyNoResponders(reply string) {
-	if _, _, ok := protocol.SplitOutcome(reply); !ok {
+	if _, _, ok := clientwire.SplitOutcome(reply); !ok {
 		return // not sent by a router
 	}
 	msg := nats.Msg{Subject: reply, Header: nats.Header{protocol.HeaderStatus: {protocol.StatusNoResponders}}}

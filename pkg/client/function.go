@@ -13,9 +13,10 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // FunctionHandler handles one function call. An error created with protocol.Errorf keeps its code,
@@ -26,7 +27,7 @@ type FunctionHandler func(ctx context.Context, input []byte) (output []byte, err
 // Function is a function that this client serves.
 type Function struct {
 	c       *Client
-	spec    protocol.FunctionSpec
+	spec    clientwire.FunctionSpec
 	handler FunctionHandler
 	limiter *limiter[*functionCall]
 	sub     *nats.Subscription
@@ -62,7 +63,7 @@ func (c *Client) Handle(ctx context.Context, namespace, id string, h FunctionHan
 			return nil, err
 		}
 	}
-	f := &Function{c: c, spec: protocol.FunctionSpec{Namespace: namespace, ID: id}, handler: h}
+	f := &Function{c: c, spec: clientwire.FunctionSpec{Namespace: namespace, ID: id}, handler: h}
 	f.ctx, f.cancel = context.WithCancelCause(context.Background())
 	f.limiter = newLimiter(&c.pool, o.concurrency, f.run)
 	f.initJobWorker(o.concurrency)
@@ -79,7 +80,7 @@ func functionSubject(namespace, id string) (string, error) {
 	if err := scope.CheckFunction(id); err != nil {
 		return "", err
 	}
-	return protocol.FunctionSubject(namespace, id), nil
+	return clientwire.FunctionSubject(namespace, id), nil
 }
 
 func (f *Function) start(ctx context.Context, subject string) error {
@@ -97,7 +98,7 @@ func (f *Function) start(ctx context.Context, subject string) error {
 	if err != nil {
 		return err
 	}
-	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, guard(f.c.log, f.receive)); err != nil {
+	if f.sub, err = f.c.nc.QueueSubscribe(subject, clientwire.FunctionGroup, guard(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
 	return f.c.session.addFunction(ctx, f) // registration ends with a flush, so the NATS subscription is then active
@@ -227,7 +228,7 @@ func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (
 	if err != nil {
 		return nil, err
 	}
-	target := protocol.FunctionSpec{Namespace: namespace, ID: id}
+	target := clientwire.FunctionSpec{Namespace: namespace, ID: id}
 	ctx, span := c.tracer.StartCall(ctx, trace.SpanKindClient, target)
 	defer func() { tracing.EndCall(span, err) }()
 	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
@@ -261,7 +262,7 @@ func (c *Client) requestWorker(ctx context.Context, msg *nats.Msg) (*nats.Msg, e
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	msg.Reply = protocol.CallPrefix + c.user + "." + rand.Text()
+	msg.Reply = clientwire.CallPrefix + c.user + "." + rand.Text()
 	// A wildcard subscription would also receive the replies for the user's other clients.
 	replies := make(chan *nats.Msg, 1)
 	sub, err := c.nc.ChanSubscribe(msg.Reply, replies)

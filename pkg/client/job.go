@@ -8,7 +8,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // Job returns the destination for jobs of a function in a named queue (a mesh-wide job queue; see
@@ -19,7 +20,7 @@ func Job(queue, namespace, function string) Destination {
 		return Destination{err: err}
 	}
 	return Destination{
-		subject:  protocol.PublishJobSubject(namespace, queue),
+		subject:  clientwire.PublishJobSubject(namespace, queue),
 		shardKey: scope.JobsQueue(queue),
 		function: function,
 	}
@@ -66,7 +67,7 @@ type jobKey struct{}
 // initJobWorker creates the worker that runs the function's handler for jobs. The handler's error
 // settles the job, and its output is discarded.
 func (f *Function) initJobWorker(concurrency int) {
-	spec := protocol.SubscriptionSpec{
+	spec := clientwire.SubscriptionSpec{
 		Concurrency: &concurrency,
 		// A job may come from a FIFO queue, so it must never run twice concurrently.
 		QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO},
@@ -79,6 +80,6 @@ func (f *Function) initJobWorker(concurrency int) {
 }
 
 // declaration returns the function's entry in a registration request.
-func (f *Function) declaration() protocol.DeclaredFunction {
-	return protocol.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.limiter.limit}
+func (f *Function) declaration() clientwire.DeclaredFunction {
+	return clientwire.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.limiter.limit}
 }

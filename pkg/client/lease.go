@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// leaseTTL is well below protocol.KeepaliveTimeout, after which the routers
+	// leaseTTL is well below clientwire.KeepaliveTimeout, after which the routers
 	// reassign a worker's deliveries.
 	leaseTTL     = 5 * time.Second
 	leaseRenewal = time.Second

@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
 
 var meshURL = flag.String("mesh", "", "NATS URL of a disposable mesh for the examples; without it they are only compiled")

@@ -9,7 +9,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // Destination identifies where a message is published. Create one with Queue, Topic or Job.
@@ -27,7 +28,7 @@ func Queue(execution, route string) Destination {
 	if err != nil {
 		return Destination{err: err}
 	}
-	return Destination{subject: protocol.PublishQueueSubject(execution, route), shardKey: scope.ScopedName(execution, route)}
+	return Destination{subject: clientwire.PublishQueueSubject(execution, route), shardKey: scope.ScopedName(execution, route)}
 }
 
 // Topic returns the destination for a topic. Every subscriber of the topic (see Listen and Observe)
@@ -38,7 +39,7 @@ func Topic(name string) Destination {
 	if err != nil {
 		return Destination{err: err}
 	}
-	return Destination{subject: protocol.PublishTopicSubject(topic), shardKey: topic + "::"}
+	return Destination{subject: clientwire.PublishTopicSubject(topic), shardKey: topic + "::"}
 }
 
 // Message is a message to publish.

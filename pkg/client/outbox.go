@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // outboxBytes is the batch size at which put flushes synchronously.
@@ -51,7 +51,7 @@ func (o *outbox) append(shard string, outcome *frame.Outcome) int {
 	defer o.mu.Unlock()
 	x := o.shards[shard]
 	if x == nil {
-		x = &outcomeBatch{subject: protocol.SubjectOutcome + shard + "." + protocol.OutcomeFrame}
+		x = &outcomeBatch{subject: clientwire.SubjectOutcome + shard + "." + clientwire.OutcomeFrame}
 		o.shards[shard] = x
 	}
 	if len(x.frame) == 0 {

@@ -3,7 +3,7 @@ package client
 import (
 	"sync"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // producer numbers a series of publishes so that shard owners can enforce their order.
@@ -25,8 +25,8 @@ type producer struct {
 // send calls publish with a stamp that holds the producer's id, the expiry and, if ordered, the
 // next sequence number. The lock keeps concurrent publishes in sequence order on the connection. A
 // publish that failed to send is not recorded as a predecessor, so it does not block later ones.
-func (p *producer) send(destination string, expiresMs int64, publish func(protocol.PublishStamp) error) error {
-	stamp := protocol.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
+func (p *producer) send(destination string, expiresMs int64, publish func(clientwire.PublishStamp) error) error {
+	stamp := clientwire.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
 	if !p.ordered {
 		return publish(stamp)
 	}

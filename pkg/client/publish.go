@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // senderMaxPending limits the pending publishes of Publish and PublishMany.
@@ -49,7 +50,7 @@ func (c *Client) producerID(publisher string) string {
 	if publisher == "" {
 		return c.sender.nextID()
 	}
-	return c.sender.nextIDWith("." + protocol.PublisherToken(publisher) + ".")
+	return c.sender.nextIDWith("." + clientwire.PublisherToken(publisher) + ".")
 }
 
 // PublishMany publishes messages in a pipeline and returns one Result per message, in the same

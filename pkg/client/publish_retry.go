@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -72,7 +73,7 @@ func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	receipt, err := sender.waitOrAbandon(ctx, f)
 	if err != nil && (resent || protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
 		r.maybeStored = true
-		if limit := c.since.Add(protocol.PublishRetryWindow); limit.Before(r.deadline) {
+		if limit := c.since.Add(clientwire.PublishRetryWindow); limit.Before(r.deadline) {
 			r.deadline = limit
 		}
 	}

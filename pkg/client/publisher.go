@@ -14,8 +14,9 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 const (
@@ -263,18 +264,18 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		if err != nil {
 			p.release(slot)
 			if errors.Is(err, errDenied) {
-				err = p.c.publishForbidden(strings.TrimPrefix(m.To.subject, protocol.Prefix+"pub."))
+				err = p.c.publishForbidden(strings.TrimPrefix(m.To.subject, clientwire.Prefix+"pub."))
 			}
 			return nil, nil, err
 		}
-		msg.Subject = protocol.UserShardSubject(p.c.user, protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
+		msg.Subject = clientwire.UserShardSubject(p.c.user, clientwire.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
 		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: msg.Subject, destination: m.To.shardKey}
 		if resend {
 			c.attempts = &attempts{msg: msg, unsampled: p.c.isUnsampled(ctx, msg), ownID: m.DedupID != ""}
 			return c, msg, p.enqueue(ctx, from, c)
 		}
 		p.calls[slot].Store(c)
-		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
+		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp clientwire.PublishStamp) error {
 			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
 			return p.send(c, msg)
 		})
@@ -315,7 +316,7 @@ func (p *Publisher) enqueue(ctx context.Context, from *producer, c *call) (err e
 	if from == p.ordered { // the caller may reuse its buffer, whereas PublishMany returns only at the end
 		c.attempts.msg.Data = bytes.Clone(c.attempts.msg.Data)
 	} else if _, ok := ctx.Deadline(); ok { // PublishMany abandons the call at the deadline
-		c.attempts.timeout = protocol.PublishRetryWindow
+		c.attempts.timeout = clientwire.PublishRetryWindow
 	}
 	p.calls[c.slot].Store(c)
 	select {
@@ -375,7 +376,7 @@ func errPublisherClosed() error {
 	return protocol.Errorf(protocol.CodeUnavailable, "the publisher is closed; the message was not sent")
 }
 
-func (c *call) replySubject(stamp protocol.PublishStamp, unsampled bool) string {
+func (c *call) replySubject(stamp clientwire.PublishStamp, unsampled bool) string {
 	b := stamp.AppendReply(make([]byte, 0, 192))
 	if c.attempts != nil && c.attempts.generated {
 		b = append(b, protocol.ReplyDedup...)

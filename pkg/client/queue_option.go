@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // QueueOption sets one of the protocol.QueueOptions. It has the same meaning in Define and as the WorkOption of a
@@ -76,7 +77,7 @@ func (c *Client) Define(ctx context.Context, queue string, opts ...QueueOption) 
 	}
 	q := protocol.DefineRequest{Queue: queue, Options: values}
 	var reply protocol.DefineReply
-	if err := c.callRegistry(ctx, fmt.Sprintf("define the queue %.200q", queue), protocol.SubjectDefine, q, &reply); err != nil {
+	if err := c.callRegistry(ctx, fmt.Sprintf("define the queue %.200q", queue), clientwire.SubjectDefine, q, &reply); err != nil {
 		return false, err
 	}
 	for _, warning := range reply.Warnings {

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // dedupPause is how long publishes to a destination omit the generated deduplication id after a router
@@ -27,7 +28,7 @@ var errNotSent = protocol.Errorf(protocol.CodeUnavailable, "the connection was l
 // the oldest. When that one has a result, it sends the others again in order.
 type resender struct {
 	publish func(*call, *nats.Msg) error
-	expiry  func(now time.Time) int64 // returns protocol.PublishStamp.ExpiresMs
+	expiry  func(now time.Time) int64 // returns clientwire.PublishStamp.ExpiresMs
 
 	mu        sync.Mutex
 	pipelines map[pipelineKey]*pipeline
@@ -70,7 +71,7 @@ type attempts struct {
 // canRepeat reports whether another attempt cannot store a second copy of the message.
 func (c *call) canRepeat(now time.Time) bool {
 	a := c.attempts
-	return !a.unanswered && !a.maybeStored || (a.ownID || a.generated) && now.Sub(c.since) < protocol.PublishRetryWindow
+	return !a.unanswered && !a.maybeStored || (a.ownID || a.generated) && now.Sub(c.since) < clientwire.PublishRetryWindow
 }
 
 // isHopeless reports whether c has no attempt in progress and must not get another one.
@@ -118,7 +119,7 @@ func (r *resender) send(c *call, previous uint64, now time.Time) bool {
 		a.generated = !a.ownID && !now.Before(r.dedupFull[l.destination])
 	}
 	l.from.sequence++
-	stamp := protocol.PublishStamp{Producer: l.from.id, Sequence: l.from.sequence, Previous: previous, ExpiresMs: r.expiry(now)}
+	stamp := clientwire.PublishStamp{Producer: l.from.id, Sequence: l.from.sequence, Previous: previous, ExpiresMs: r.expiry(now)}
 	a.msg.Reply = c.replySubject(stamp, a.unsampled)
 	err := r.publish(c, a.msg)
 	if err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // resenderFixture drives a resender with the messages of one producer to one destination.
@@ -39,7 +40,7 @@ func testResender(t *testing.T, test func(f *resenderFixture)) {
 }
 
 func (f *resenderFixture) record(_ *call, m *nats.Msg) error {
-	stamp, err := protocol.ParsePublishStamp(m.Reply)
+	stamp, err := clientwire.ParsePublishStamp(m.Reply)
 	if err := errors.Join(err, f.sendErr); err != nil {
 		return err
 	}
@@ -181,7 +182,7 @@ func TestResender_DoesNotRepeatUnsafely(t *testing.T) {
 	})
 	testResender(t, func(f *resenderFixture) {
 		f.start("old")
-		f.probeAfter(protocol.PublishRetryWindow)
+		f.probeAfter(clientwire.PublishRetryWindow)
 		f.wantSent("old")
 	})
 }

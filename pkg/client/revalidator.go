@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -147,11 +148,11 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 	}
 }
 
-func (r *revalidator) request(ctx context.Context, shard string, tokens []string) (protocol.RevalidateReply, error) {
+func (r *revalidator) request(ctx context.Context, shard string, tokens []string) (clientwire.RevalidateReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaseTTL)
 	defer cancel()
-	var reply protocol.RevalidateReply
-	body, err := json.Marshal(protocol.RevalidateRequest{WorkerID: r.p.id, Tokens: tokens})
+	var reply clientwire.RevalidateReply
+	body, err := json.Marshal(clientwire.RevalidateRequest{WorkerID: r.p.id, Tokens: tokens})
 	if err != nil {
 		return reply, err
 	}
@@ -161,7 +162,7 @@ func (r *revalidator) request(ctx context.Context, shard string, tokens []string
 	}
 	// An error ends the check, because the checks of other shards wait for it.
 	msg, err := repeatRequest(ctx, interval, func(error) bool { return false }, func(ctx context.Context) (*nats.Msg, error) {
-		return r.p.c.requestOnce(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
+		return r.p.c.requestOnce(ctx, actionWork, &nats.Msg{Subject: clientwire.SubjectRevalidate + shard, Data: body})
 	})
 	if err == nil {
 		err = json.Unmarshal(msg.Data, &reply)

@@ -14,8 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
-	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
 
 const (
@@ -150,7 +151,7 @@ func (p *session) checkPermission(ctx context.Context, item any) error {
 	if started {
 		return nil
 	}
-	denied, err := p.c.deniesSubscription(ctx, p.subject(protocol.VerbProbe))
+	denied, err := p.c.deniesSubscription(ctx, p.subject(clientwire.VerbProbe))
 	if !denied {
 		return err
 	}
@@ -162,7 +163,7 @@ func (p *session) checkPermission(ctx context.Context, item any) error {
 
 // subject returns the subject on which the session serves a verb.
 func (p *session) subject(verb string) string {
-	return protocol.WorkerSubject(protocol.QualifyWorker(p.c.user, p.id), verb)
+	return clientwire.WorkerSubject(clientwire.QualifyWorker(p.c.user, p.id), verb)
 }
 
 // registerNew registers item together with other pending items, so that thousands of subscriptions
@@ -290,11 +291,11 @@ func (p *session) start() error {
 	p.inbox, p.outbox = p.c.nc.NewInbox(), newOutbox(p.c.nc)
 	p.revalidator = newRevalidator(p)
 	for subject, handler := range map[string]nats.MsgHandler{
-		p.inbox:                          p.onKeepaliveReply,
-		p.subject(protocol.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
-		p.subject(protocol.VerbInFlight): p.onInFlightRequest,
-		p.subject(protocol.VerbCancel):   p.onCancelSignal,
-		p.subject(protocol.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
+		p.inbox:                            p.onKeepaliveReply,
+		p.subject(clientwire.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
+		p.subject(clientwire.VerbInFlight): p.onInFlightRequest,
+		p.subject(clientwire.VerbCancel):   p.onCancelSignal,
+		p.subject(clientwire.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)
@@ -364,14 +365,14 @@ func (p *session) keepaliveInterval() time.Duration {
 func (p *session) sendKeepalive(ctx context.Context) {
 	connection := p.connection()
 	p.mu.Lock()
-	body, err := json.Marshal(protocol.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection})
+	body, err := json.Marshal(clientwire.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection})
 	p.mu.Unlock()
 	if err != nil || !p.c.online.isOpen.Load() {
 		return
 	}
 	mark := p.latestSeq()
 	p.outbox.flush()
-	if p.c.nc.PublishRequest(protocol.UserSubject(p.c.user, protocol.SubjectKeepalive+p.id), p.inbox, body) == nil {
+	if p.c.nc.PublishRequest(clientwire.UserSubject(p.c.user, clientwire.SubjectKeepalive+p.id), p.inbox, body) == nil {
 		p.confirm(ctx, connection, mark)
 	}
 }
@@ -398,7 +399,7 @@ func (p *session) latestSeq() uint64 {
 func (p *session) connection() uint64 { return p.c.nc.Stats().Reconnects }
 
 func (p *session) onKeepaliveReply(msg *nats.Msg) {
-	var reply protocol.KeepaliveReply
+	var reply clientwire.KeepaliveReply
 	if msg.Header.Get(protocol.HeaderStatus) == "" && json.Unmarshal(msg.Data, &reply) == nil && !reply.Known {
 		p.requestRegistration()
 	}
@@ -448,8 +449,8 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 	if d == nil {
 		return errClosed()
 	}
-	var registered protocol.RegisterReply
-	if err := p.c.callRegistry(ctx, actionWork, protocol.SubjectRegister, d.request, &registered); err != nil {
+	var registered clientwire.RegisterReply
+	if err := p.c.callRegistry(ctx, actionWork, clientwire.SubjectRegister, d.request, &registered); err != nil {
 		return err
 	}
 	return p.apply(ctx, d, &registered)
@@ -457,10 +458,10 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 
 // registration is a register request with the workers and functions that it contains.
 type registration struct {
-	request protocol.RegisterRequest
+	request clientwire.RegisterRequest
 	workers map[string]*Worker // by ref
 	// functions is keyed by namespace and id.
-	functions map[protocol.FunctionSpec]*Function
+	functions map[clientwire.FunctionSpec]*Function
 	all       []any
 }
 
@@ -473,7 +474,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 		return nil
 	}
 	p.revision++
-	d := &registration{workers: make(map[string]*Worker, len(p.workers)), functions: make(map[protocol.FunctionSpec]*Function), request: protocol.RegisterRequest{
+	d := &registration{workers: make(map[string]*Worker, len(p.workers)), functions: make(map[clientwire.FunctionSpec]*Function), request: clientwire.RegisterRequest{
 		WorkerID: p.id, Name: p.c.name, Namespace: p.c.namespace, SDK: sdk, Revision: p.revision, Frames: true, Jobs: !p.closed,
 		Outcomes: []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled},
 	}}
@@ -510,7 +511,7 @@ func (p *session) hasRejected() bool {
 	return slices.ContainsFunc(p.workers, func(w *Worker) bool { return !p.unregistered[w] && w.rejectionError() != nil })
 }
 
-func (p *session) apply(ctx context.Context, d *registration, r *protocol.RegisterReply) error {
+func (p *session) apply(ctx context.Context, d *registration, r *clientwire.RegisterReply) error {
 	for i := range r.Subscriptions {
 		if w := d.workers[r.Subscriptions[i].Ref]; w != nil {
 			w.attach(r.Subscriptions[i].ID)
@@ -615,12 +616,12 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 
 // sendOutcome queues a delivery's outcome for the next batch to its shard.
 func (p *session) sendOutcome(j *deliveryRecord) {
-	token := j.key[len(protocol.SubjectOutcome)+len(j.shard)+1:]
+	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
 	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
 }
 
 func (p *session) onInFlightRequest(msg *nats.Msg) {
-	var q protocol.InFlightRequest
+	var q clientwire.InFlightRequest
 	if err := json.Unmarshal(msg.Data, &q); err != nil {
 		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
 		return
@@ -704,9 +705,9 @@ func (p *session) deregister(ctx context.Context) {
 	}
 	p.deregistered.Store(true)
 	p.mu.Lock()
-	deregister := protocol.DeregisterRequest{WorkerID: p.id, Revision: p.revision}
+	deregister := clientwire.DeregisterRequest{WorkerID: p.id, Revision: p.revision}
 	p.mu.Unlock()
-	if err := p.c.callRegistry(ctx, actionWork, protocol.SubjectDeregister, deregister, new(protocol.Empty)); err != nil {
+	if err := p.c.callRegistry(ctx, actionWork, clientwire.SubjectDeregister, deregister, new(protocol.Empty)); err != nil {
 		p.c.log.Debug("failed to deregister", "error", err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // shardInfoTTL is how long a router's reply is cached. Refreshing it bounds the drift between the
@@ -24,7 +25,7 @@ var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is availa
 // shardInfo holds the shard count and clock reading from a router, and the local time at which they
 // arrived.
 type shardInfo struct {
-	protocol.ShardInfo
+	clientwire.ShardInfo
 	received time.Time
 }
 
@@ -32,7 +33,7 @@ type shardInfo struct {
 // adds the elapsed local monotonic time to the router's reading, so the local wall clock does not
 // matter. If the router's reply was delayed, the result is too early, never too late.
 func (i *shardInfo) expiry(now time.Time) int64 {
-	return i.TimeMs + (now.Sub(i.received) + protocol.PublishTTL).Milliseconds()
+	return i.TimeMs + (now.Sub(i.received) + clientwire.PublishTTL).Milliseconds()
 }
 
 // shardCache fetches the shard count and the routers' time on first use.
@@ -105,7 +106,7 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply, err := s.request(ctx, &nats.Msg{Subject: protocol.SubjectShardInfo})
+	reply, err := s.request(ctx, &nats.Msg{Subject: clientwire.SubjectShardInfo})
 	if errors.Is(err, nats.ErrNoResponders) {
 		return nil, errNoRouter
 	}
@@ -113,11 +114,11 @@ func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardIn
 		return nil, err
 	}
 	if err != nil {
-		return nil, requestError(ctx, protocol.SubjectShardInfo, err)
+		return nil, requestError(ctx, clientwire.SubjectShardInfo, err)
 	}
 	info := &shardInfo{received: time.Now()}
 	if err := json.Unmarshal(reply.Data, &info.ShardInfo); err != nil || info.Shards < 1 {
-		return nil, protocol.Errorf(protocol.CodeInternal, "invalid reply %.200q on %s; the message was not sent", reply.Data, protocol.SubjectShardInfo)
+		return nil, protocol.Errorf(protocol.CodeInternal, "invalid reply %.200q on %s; the message was not sent", reply.Data, clientwire.SubjectShardInfo)
 	}
 	s.info.Store(info)
 	s.latest.Store(info)

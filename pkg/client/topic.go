@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Listen creates a listener, a non-durable subscription to a topic, and returns once the mesh
@@ -52,7 +53,7 @@ func (c *Client) Observe(ctx context.Context, topic string, h Handler, opts ...W
 // serve the function, the observer is inactive and messages stay queued without consuming attempts.
 // An empty namespace means the client's namespace.
 func (c *Client) ObserveFunction(ctx context.Context, topic, namespace, id string, opts ...WorkOption) (*Worker, error) {
-	target := protocol.FunctionSpec{Namespace: cmp.Or(namespace, c.namespace), ID: id}
+	target := clientwire.FunctionSpec{Namespace: cmp.Or(namespace, c.namespace), ID: id}
 	if _, err := functionSubject(target.Namespace, target.ID); err != nil {
 		return nil, err
 	}
@@ -65,7 +66,7 @@ func (c *Client) ObserveFunction(ctx context.Context, topic, namespace, id strin
 	return c.subscribe(ctx, spec, h)
 }
 
-func observerSpec(topic string, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
+func observerSpec(topic string, h Handler, opts []WorkOption) (clientwire.SubscriptionSpec, error) {
 	spec, err := topicSpec(protocol.KindObserve, topic, h, opts)
 	if err == nil && spec.ObserverID == "" && spec.Group == "" {
 		spec.ObserverID = uuid.NewString()
@@ -75,7 +76,7 @@ func observerSpec(topic string, h Handler, opts []WorkOption) (protocol.Subscrip
 
 // functionHandler returns a Handler that calls target, or requeues the delivery if target is not
 // being served.
-func (p *session) functionHandler(target protocol.FunctionSpec) Handler {
+func (p *session) functionHandler(target clientwire.FunctionSpec) Handler {
 	return func(ctx context.Context, d *Delivery) error {
 		f := p.function(target)
 		if f == nil {
@@ -87,7 +88,7 @@ func (p *session) functionHandler(target protocol.FunctionSpec) Handler {
 }
 
 // function returns the served function that matches target, or nil.
-func (p *session) function(target protocol.FunctionSpec) *Function {
+func (p *session) function(target clientwire.FunctionSpec) *Function {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, f := range p.functions {
@@ -99,13 +100,13 @@ func (p *session) function(target protocol.FunctionSpec) *Function {
 }
 
 // inactiveError requeues a delivery to an observer whose function is not being served.
-type inactiveError struct{ target protocol.FunctionSpec }
+type inactiveError struct{ target clientwire.FunctionSpec }
 
 func (e inactiveError) Error() string {
 	return fmt.Sprintf("%s: the function %s in namespace %s is not served", protocol.CodeObserverNotActive, e.target.ID, e.target.Namespace)
 }
 
-func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
+func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (clientwire.SubscriptionSpec, error) {
 	spec, err := newSpec(kind, h, opts)
 	if err != nil {
 		return spec, err

@@ -12,7 +12,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // TracerProvider sets the provider for the client's spans, one per publish, handled delivery and
@@ -84,7 +85,7 @@ func (c *Client) spanDestination(d Destination) *tracing.Destination {
 }
 
 func (d Destination) spanDestination() *tracing.Destination {
-	if topic, ok := strings.CutPrefix(d.subject, protocol.SubjectPublishTopic); ok {
+	if topic, ok := strings.CutPrefix(d.subject, clientwire.SubjectPublishTopic); ok {
 		return tracing.NewDestination(scope.TopicPrefix + topic)
 	}
 	return tracing.NewDestination(d.shardKey) // the queue's full name

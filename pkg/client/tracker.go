@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Limits on the retained outcomes of finished deliveries.
@@ -188,12 +189,12 @@ func (m *deliveryTracker) updateOwner(shard string, epoch uint64) bool {
 
 // inFlightReport lists all running deliveries of a shard, and as many recently finished ones as fit
 // in about limit bytes.
-func (m *deliveryTracker) inFlightReport(shard string, limit int) protocol.InFlightReport {
+func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InFlightReport {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var c protocol.InFlightReport
+	var c clientwire.InFlightReport
 	var finished []*deliveryRecord
-	prefix := protocol.SubjectOutcome + shard + "."
+	prefix := clientwire.SubjectOutcome + shard + "."
 	for key, j := range m.records {
 		if token, ok := strings.CutPrefix(key, prefix); ok && j.worker != nil {
 			c.Running = append(c.Running, token)
@@ -208,7 +209,7 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) protocol.InFli
 	for i := len(finished) - 1; i >= 0 && limit > 0; i-- {
 		j := finished[i]
 		token := j.key[len(prefix):]
-		c.Completed = append(c.Completed, protocol.CompletedDelivery{Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs()})
+		c.Completed = append(c.Completed, clientwire.CompletedDelivery{Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs()})
 		limit -= len(token) + 2*len(j.text) + 64
 	}
 	return c

@@ -9,13 +9,14 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // Worker handles the deliveries of one subscription to a route or topic.
 type Worker struct {
 	c           *Client
-	spec        protocol.SubscriptionSpec
+	spec        clientwire.SubscriptionSpec
 	handler     Handler
 	limiter     *limiter[*Delivery]
 	destination *tracing.Destination
@@ -57,7 +58,7 @@ func (c *Client) Work(ctx context.Context, execution, route string, h Handler, o
 }
 
 // subscribe creates a worker for spec and returns once it is registered.
-func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, h Handler) (*Worker, error) {
+func (c *Client) subscribe(ctx context.Context, spec clientwire.SubscriptionSpec, h Handler) (*Worker, error) {
 	w := c.newWorker(spec, h)
 	w.destination = w.spanDestination()
 	w.spec.Ref = c.session.nextRef()
@@ -68,7 +69,7 @@ func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, 
 	return w, nil
 }
 
-func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
+func (c *Client) newWorker(spec clientwire.SubscriptionSpec, h Handler) *Worker {
 	w := &Worker{c: c, spec: spec, handler: wrap(h, c.middleware), ready: newGate(), parents: newHandlerParents()}
 	w.watchdog.w = w
 	limit := protocol.MaxConcurrency // the router enforces the actual limit
@@ -80,7 +81,7 @@ func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
 }
 
 // routeSpec is like newSpec, but rejects the options that apply only to topics.
-func routeSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
+func routeSpec(h Handler, opts []WorkOption) (clientwire.SubscriptionSpec, error) {
 	spec, err := newSpec(protocol.KindWork, h, opts)
 	if err != nil {
 		return spec, err
@@ -92,8 +93,8 @@ func routeSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) 
 }
 
 // newSpec validates h and converts opts to a subscription spec.
-func newSpec(kind protocol.Kind, h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
-	none := protocol.SubscriptionSpec{}
+func newSpec(kind protocol.Kind, h Handler, opts []WorkOption) (clientwire.SubscriptionSpec, error) {
+	none := clientwire.SubscriptionSpec{}
 	if h == nil {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "the handler is nil")
 	}
@@ -107,7 +108,7 @@ func newSpec(kind protocol.Kind, h Handler, opts []WorkOption) (protocol.Subscri
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "Filter applies only to Observe: omit it")
 	}
 	queue, err := subscriptionOptions(kind, o.queue)
-	return protocol.SubscriptionSpec{
+	return clientwire.SubscriptionSpec{
 		Name: o.name, Execution: o.execution, ObserverID: o.observerID, Group: o.group,
 		Concurrency: o.concurrency, Filters: o.filters, QueueOptions: queue,
 	}, err
@@ -312,7 +313,7 @@ func (w *Worker) rejectionError() error {
 }
 
 // declaration returns the worker's entry in a registration request.
-func (w *Worker) declaration() protocol.SubscriptionSpec {
+func (w *Worker) declaration() clientwire.SubscriptionSpec {
 	spec := w.spec
 	spec.Draining = w.draining.Load()
 	return spec

@@ -21,7 +21,3 @@ const (
 	JitterEqual Jitter = "equal" // more than half of the delay, up to all of it
 	JitterFull  Jitter = "full"  // more than zero, up to the whole delay
 )
-
-// JitterSteps is the number of values that a jittered delay can take. It is small because RabbitMQ
-// needs one holding queue for each distinct delay.
-const JitterSteps = 8

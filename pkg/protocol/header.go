@@ -1,8 +1,6 @@
 package protocol
 
-import (
-	"strings"
-)
+import "strings"
 
 // Headers that the mesh defines. All other headers belong to the publisher and are delivered
 // unchanged.

@@ -47,12 +47,3 @@ func (r RateLimit) Validate() error {
 }
 
 const rateLimitForms = `COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and a period from 1s to 24h in whole s, m or h; or "none"`
-
-// RateLimits holds the rate limits of a queue. They apply across all of its workers, and every attempt
-// counts. Deliveries are spread evenly over the period.
-type RateLimits struct {
-	// RateLimit limits the deliveries of the whole queue.
-	RateLimit RateLimit `json:"rate_limit,omitempty"`
-	// GroupRateLimit limits the deliveries of each message group. It requires a FIFO queue.
-	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
-}

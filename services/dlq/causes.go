@@ -6,9 +6,10 @@ import (
 	"math"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,10 +32,10 @@ type causeSummaries struct {
 }
 
 // handleCauses groups the dead letters of a shard that match a selector.
-func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
 	s, err := newScan(shard, q.Selector, q.After)
 	if err != nil {
-		return protocol.DLQCausesReply{}, err
+		return wire.DLQCausesReply{}, err
 	}
 	if s.needsLog() {
 		var causes triage.Causes
@@ -49,7 +50,7 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 	for {
 		summaries, err := shardhost.Query(ctx, shard, func(d *dlqShard) causeSummaries { return summarizeCauses(s.scopeIndex(d), s.selector, q.Limit) })
 		if err != nil {
-			return protocol.DLQCausesReply{}, err
+			return wire.DLQCausesReply{}, err
 		}
 		if reply, complete, err := summaries.describe(ctx, shard); complete || err != nil {
 			return reply, err
@@ -118,8 +119,8 @@ func hasCause(q *ledger.Queue, cause triage.CauseID, since, until int64) bool {
 
 // describe reads a sample of each cause from the log. complete is false if the sample of a cause with
 // other dead letters was removed in the meantime, so that the summaries must be computed again.
-func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*dlqShard]) (reply protocol.DLQCausesReply, complete bool, err error) {
-	reply = protocol.DLQCausesReply{Total: s.total, OmittedCauses: s.omitted}
+func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*dlqShard]) (reply wire.DLQCausesReply, complete bool, err error) {
+	reply = wire.DLQCausesReply{Total: s.total, OmittedCauses: s.omitted}
 	for i := range s.causes {
 		summary := &s.causes[i]
 		sample, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(*protocol.DeadLetter)) {
@@ -141,7 +142,7 @@ func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*d
 	return reply, true, nil
 }
 
-func (c *causeSummary) describe(sample *protocol.DeadLetter) protocol.DLQCause {
+func (c *causeSummary) describe(sample *protocol.DeadLetter) wire.DLQCause {
 	cause := triage.NewCause(sample)
 	cause.ID, cause.Sample.Cause = sample.Cause, sample.Cause // differs if the sample is unreadable
 	cause.Count, cause.Queues = int64(c.count), c.queues

@@ -4,10 +4,10 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/progress"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
 var closeRPC = shardhost.CloseExecutionRequest[*dlqShard]()

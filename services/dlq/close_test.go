@@ -4,19 +4,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // sendClose sends an execution's state to every shard, as the registry does, and returns the number
 // of its remaining dead letters.
-func sendClose(t *testing.T, m *shardhosttest.Mesh, q protocol.CloseRequest) (left int64) {
+func sendClose(t *testing.T, m *shardhosttest.Mesh, q wire.CloseRequest) (left int64) {
 	t.Helper()
 	for i := range 4 {
-		left += request[protocol.CloseReply](t, m, protocol.SubjectDLQShard+shardmap.Name("dlq", i)+"."+protocol.VerbClose, q).Live
+		left += request[wire.CloseReply](t, m, wire.SubjectDLQShard+shardmap.Name("dlq", i)+"."+wire.VerbClose, q).Live
 	}
 	return left
 }
@@ -27,16 +28,16 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 	m := startMesh(t)
 	letters := newTestDeadLetters(60, 3)
 	m.HandOver(letters...)
-	if left := sendClose(t, m, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionClosed}); left != 20 {
+	if left := sendClose(t, m, wire.CloseRequest{Execution: "e1", State: wire.ExecutionClosed}); left != 20 {
 		t.Errorf("execution has %d dead letters, want 20", left)
 	}
-	for _, q := range []protocol.DLQOpRequest{{Queue: queueOf(1)}, {MessageID: letters[1].Message.ID.String()}} {
-		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.OpDLQRedrive.Subject, q)
+	for _, q := range []wire.DLQOpRequest{{Queue: queueOf(1)}, {MessageID: letters[1].Message.ID.String()}} {
+		_, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, wire.OpDLQRedrive.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
 			t.Errorf("redriving %+v: got %v, want EXECUTION_CLOSED", q, err)
 		}
 	}
-	all := request[protocol.DLQOpReply](t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true})
+	all := request[wire.DLQOpReply](t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true})
 	if all.Count != 40 || all.Refused != 20 {
 		t.Errorf("redriving all: got %+v, want 40, and 20 refused", all)
 	}
@@ -44,8 +45,8 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 	if got := listAll(t, m, "", 50); len(got) != 20 {
 		t.Errorf("%d dead letters remain, want 20", len(got))
 	}
-	sendClose(t, m, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionOpen})
-	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true}); n != 20 {
+	sendClose(t, m, wire.CloseRequest{Execution: "e1", State: wire.ExecutionOpen})
+	if n := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true}); n != 20 {
 		t.Errorf("reopened: redrove %d, want 20", n)
 	}
 	m.Await(60)
@@ -55,7 +56,7 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 func TestPurge_DropsDeadLetters(t *testing.T) {
 	m := startMesh(t)
 	m.HandOver(newTestDeadLetters(30, 3)...)
-	purged := protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionPurged}
+	purged := wire.CloseRequest{Execution: "e1", State: wire.ExecutionPurged}
 	meshtest.Eventually(t, "the execution's dead letters are dropped", func() bool { return sendClose(t, m, purged) == 0 })
 	m.HandOver(newTestDeadLetter(queueOf(1), time.Hour), newTestDeadLetter(queueOf(2), time.Hour))
 	meshtest.Eventually(t, "late arrivals are dropped", func() bool { return sendClose(t, m, purged) == 0 })
@@ -63,6 +64,6 @@ func TestPurge_DropsDeadLetters(t *testing.T) {
 		t.Errorf("got %d dead letters, want the 21 of other executions", got)
 	}
 	meshtest.Eventually(t, "discards are counted", func() bool {
-		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Counters[protocol.CountDiscarded] == 11
+		return request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{}).Counters[wire.CountDiscarded] == 11
 	})
 }

@@ -16,11 +16,12 @@ import (
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -29,7 +30,7 @@ var editRPC = rpc[editRequest, protocol.DeadLetter]{Verb: "edit", Handle: handle
 
 // editRequest edits a dead letter in a DLQ shard. Its queue is always set.
 type editRequest struct {
-	protocol.DLQEditRequest
+	wire.DLQEditRequest
 	Limits sizeLimits `json:"limits"`
 }
 
@@ -58,7 +59,7 @@ func (l sizeLimits) check(m *message.Message) error {
 // edit changes the payload of a dead letter. A dead letter on a remote broker is first moved to a
 // DLQ shard, because a broker can neither replace a message atomically nor hold its original payload
 // in a header.
-func (s *Service) edit(ctx context.Context, q protocol.DLQEditRequest) (none protocol.DeadLetter, err error) {
+func (s *Service) edit(ctx context.Context, q wire.DLQEditRequest) (none protocol.DeadLetter, err error) {
 	if err := checkEdit(&q); err != nil {
 		return none, err
 	}
@@ -79,14 +80,14 @@ func (s *Service) edit(ctx context.Context, q protocol.DLQEditRequest) (none pro
 		shard = s.shardOf(q.Queue)
 	}
 	if remote != nil && !q.DryRun { // if the shard has the dead letter too, this completes an interrupted move
-		if err := s.transfer(ctx, protocol.DeadLetterRef{Queue: q.Queue, MessageID: q.MessageID}); err != nil {
+		if err := s.transfer(ctx, wire.DeadLetterRef{Queue: q.Queue, MessageID: q.MessageID}); err != nil {
 			return none, err
 		}
 	}
 	return shardhost.SendRequest(ctx, s.host, shard, editRPC, request)
 }
 
-func checkEdit(q *protocol.DLQEditRequest) error {
+func checkEdit(q *wire.DLQEditRequest) error {
 	if (q.Payload == nil) == (len(q.Patch) == 0) {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "an edit needs either a payload or a patch: set exactly one")
 	}
@@ -95,13 +96,13 @@ func checkEdit(q *protocol.DLQEditRequest) error {
 
 // findEditTarget finds the dead letter that q selects and sets q.Queue. It returns the DLQ shard that
 // holds the dead letter, its copy on a remote broker, or both.
-func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest) (shard string, remote *protocol.DeadLetter, err error) {
+func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (shard string, remote *protocol.DeadLetter, err error) {
 	id, err := uuid.Parse(q.MessageID)
 	if err != nil || id == uuid.Nil {
 		return "", nil, notFoundError(q.MessageID)
 	}
 	// Brokers are searched first, so that a dead letter that is moving to a shard is not missed.
-	selector := protocol.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue}
+	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue}
 	found, remoteErr := find(ctx, s.routerSources(selector), selector, true)
 	shards, err := s.locate(ctx, id)
 	if err != nil {
@@ -129,10 +130,10 @@ func (s *Service) findEditTarget(ctx context.Context, q *protocol.DLQEditRequest
 }
 
 // transfer moves a dead letter from its remote broker to its DLQ shard, unless it is gone.
-func (s *Service) transfer(ctx context.Context, ref protocol.DeadLetterRef) error {
+func (s *Service) transfer(ctx context.Context, ref wire.DeadLetterRef) error {
 	ctx, cancel := context.WithTimeout(ctx, shardhost.BrokerRequestTimeout)
 	defer cancel()
-	reply, err := mesh.RequestOwner[protocol.DLQOpReply](ctx, s.host.Conn, s.host.Routers.ForQueue(ref.Queue), shardhost.VerbDLQTransfer, ref)
+	reply, err := mesh.RequestOwner[wire.DLQOpReply](ctx, s.host.Conn, s.host.Routers.ForQueue(ref.Queue), shardhost.VerbDLQTransfer, ref)
 	err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
 	if e := protocol.AsError(err); e != nil {
 		return protocol.Errorf(e.Code, "failed to move the dead letter from its broker, and its payload was not changed: %s", e.Message)
@@ -304,7 +305,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 			respond(nil)
 			return
 		}
-		batch := &protocol.DLQApplyRequest{Action: redrive, Actor: q.Actor}
+		batch := &wire.DLQApplyRequest{Action: redrive, Actor: q.Actor}
 		var letters []*deadLetter
 		if l := d.find(location{old.ID, q.Queue}); l != nil {
 			letters = append(letters, l)

@@ -7,8 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestApplyPatch_ReportsInvalidInput(t *testing.T) {
@@ -46,7 +48,7 @@ func TestEdit_KeepsOriginalWithinLimit(t *testing.T) {
 		return b
 	}
 	edit := func(m *message.Message, payload []byte) (*message.Message, error) {
-		q := editRequest{protocol.DLQEditRequest{Payload: payload}, sizeLimits{Payload: 10_000, Stored: 15_000}}
+		q := editRequest{wire.DLQEditRequest{Payload: payload}, sizeLimits{Payload: 10_000, Stored: 15_000}}
 		return q.apply(m)
 	}
 	for _, original := range [][]byte{nil, []byte("x"), random(0)} {
@@ -79,7 +81,7 @@ func TestParseExported_RefusesInvalidDeadLetters(t *testing.T) {
 		"job header":      func(l *protocol.DeadLetter) { l.Headers = header(protocol.HeaderFunction, "f") },
 		"no function":     func(l *protocol.DeadLetter) { l.Queue = "/jobs/a" },
 		"built-in function": func(l *protocol.DeadLetter) {
-			l.Queue, l.Headers = "/jobs/a", header(protocol.HeaderFunction, protocol.FunctionRedrive)
+			l.Queue, l.Headers = "/jobs/a", header(protocol.HeaderFunction, clientwire.FunctionRedrive)
 		},
 	} {
 		l := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000001", Queue: "/queue/e/r"}

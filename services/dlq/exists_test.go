@@ -6,9 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,7 +33,7 @@ func TestExists_PreviousOwnerReportsNothingAsMissing(t *testing.T) {
 		return shard
 	}
 	previous, current := open("previous"), open("current")
-	q := protocol.DLQExistsRequest{DeadLetters: []protocol.DeadLetterRef{{Queue: "/queue/e/r", MessageID: protocol.MessageID{1}.String()}}}
+	q := wire.DLQExistsRequest{DeadLetters: []wire.DeadLetterRef{{Queue: "/queue/e/r", MessageID: protocol.MessageID{1}.String()}}}
 
 	if reply, err := handleExists(ctx, previous, q); err == nil {
 		t.Errorf("previous owner replied %v, want an error", reply.Exists)

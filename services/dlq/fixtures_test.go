@@ -3,8 +3,8 @@ package dlq
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/triage"
-	"github.com/waybill-mq/waybill/internal/wiretest"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
 )
 
 func TestFixtures_StayCompatible(t *testing.T) {

@@ -11,10 +11,12 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // importBatch holds the dead letters of an import request that precede the first refused one.
@@ -36,12 +38,12 @@ func (b *importBatch) isNew(m *storedMessage) bool {
 
 // importDeadLetters stores exported dead letters. The DLQ shards store them even if their queue is on
 // a remote broker, so that an import is checked for duplicates and committed in one step.
-func (s *Service) importDeadLetters(ctx context.Context, q protocol.DLQImportRequest) (reply protocol.DLQImportReply, err error) {
+func (s *Service) importDeadLetters(ctx context.Context, q wire.DLQImportRequest) (reply wire.DLQImportReply, err error) {
 	if err := shardhost.CheckActor(q.Actor); err != nil {
 		return reply, err
 	}
-	if len(q.DeadLetters) > protocol.MaxDLQImport {
-		return reply, protocol.Errorf(protocol.CodeLimitExceeded, "the request has %d dead letters, and none was stored: send at most %d at a time", len(q.DeadLetters), protocol.MaxDLQImport)
+	if len(q.DeadLetters) > wire.MaxDLQImport {
+		return reply, protocol.Errorf(protocol.CodeLimitExceeded, "the request has %d dead letters, and none was stored: send at most %d at a time", len(q.DeadLetters), wire.MaxDLQImport)
 	}
 	var b importBatch
 	ids := make([]protocol.MessageID, 0, len(q.DeadLetters))
@@ -213,7 +215,7 @@ func checkExportedHeaders(headers map[string][]string, isJob bool) error {
 
 // checkJobFunction returns an error unless the headers of a job name a function that a worker can run.
 func checkJobFunction(h nats.Header) error {
-	f := protocol.FunctionSpec{ID: h.Get(protocol.HeaderFunction), Namespace: cmp.Or(h.Get(protocol.HeaderNamespace), protocol.DefaultNamespace)}
+	f := clientwire.FunctionSpec{ID: h.Get(protocol.HeaderFunction), Namespace: cmp.Or(h.Get(protocol.HeaderNamespace), protocol.DefaultNamespace)}
 	switch {
 	case f.ID == "":
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the message is in a job queue but has no function in the header %s: enqueue a new job instead", protocol.HeaderFunction)

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -6,19 +6,20 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // list returns one page of the dead letters of a queue, topic or execution, and their number.
-func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (list protocol.DLQPage, err error) {
+func (s *Service) list(ctx context.Context, q wire.DLQListRequest) (list wire.DLQPage, err error) {
 	if q.Offset < 0 || q.Limit < 0 || q.Limit > triage.MaxPage {
 		return list, protocol.Errorf(protocol.CodeInvalidArgs,
 			"invalid offset %d or limit %d: neither may be negative, and limit must be at most %d", q.Offset, q.Limit, triage.MaxPage)
 	}
 	list.DeadLetters, list.Next = []protocol.DeadLetter{}, q.After
-	search := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Direct: true}
+	search := wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Direct: true}
 	for skip, more := q.Offset, true; more; more = list.Next != "" && len(list.DeadLetters) == 0 {
 		search.After, search.Limit, search.Full = list.Next, cmp.Or(min(skip, triage.MaxPage), q.Limit), q.Payloads && skip == 0
 		page, err := s.searchDeadLetters(ctx, search)
@@ -46,11 +47,11 @@ func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (list pro
 
 // find returns the dead letters of the one message that selector names, oldest first. If a broker is unavailable, it
 // returns UNAVAILABLE together with the dead letters that it has found.
-func find(ctx context.Context, sources triage.Sources, selector protocol.DLQSelector, full bool) (found []protocol.DeadLetter, err error) {
+func find(ctx context.Context, sources triage.Sources, selector wire.DLQSelector, full bool) (found []protocol.DeadLetter, err error) {
 	// A search of all remote queues may read every dead letter, so it comes second.
 	for _, recent := range []bool{true, false} {
 		found, err = nil, nil
-		q := protocol.DLQSearchRequest{Selector: selector, Full: full, Direct: true, Recent: recent}
+		q := wire.DLQSearchRequest{Selector: selector, Full: full, Direct: true, Recent: recent}
 		for more := true; more; more = q.After != "" {
 			page, searchErr := sources.Search(ctx, q)
 			if searchErr != nil {
@@ -68,11 +69,11 @@ func find(ctx context.Context, sources triage.Sources, selector protocol.DLQSele
 
 // show returns a dead letter with its headers and payload. If the message was dead-lettered in several queues, show
 // returns the most recent failure.
-func (s *Service) show(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
+func (s *Service) show(ctx context.Context, q wire.DLQShowRequest) (protocol.DeadLetter, error) {
 	if id, err := uuid.Parse(q.MessageID); err != nil || id == uuid.Nil {
 		return protocol.DeadLetter{}, notFoundError(q.MessageID)
 	}
-	selector := protocol.DLQSelector{MessageIDs: []string{q.MessageID}}
+	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}}
 	found, err := find(ctx, s.sources(selector), selector, true)
 	if len(found) == 0 {
 		return protocol.DeadLetter{}, cmp.Or(err, notFoundError(q.MessageID))

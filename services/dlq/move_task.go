@@ -10,9 +10,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/task"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/task"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,14 +33,14 @@ type moveCursor struct {
 	DLQ    deadLetterCursor     `json:"dlq,omitzero"`
 }
 
-func (k moveTasks) start(ctx context.Context, q protocol.BrokerMoveRequest) (protocol.Task, error) {
+func (k moveTasks) start(ctx context.Context, q wire.BrokerMoveRequest) (wire.Task, error) {
 	_, err := config.MatchQueues(q.Pattern)
 	if err := cmp.Or(err, checkTaskActor(q.Actor), task.CheckSettings(0, q.Rate, 0)); err != nil {
-		return protocol.Task{}, err
+		return wire.Task{}, err
 	}
-	r := task.Record{Task: protocol.Task{Kind: protocol.TaskMove, Pattern: q.Pattern, To: q.To, Rate: q.Rate, Actor: q.Actor}}
+	r := task.Record{Task: wire.Task{Kind: wire.TaskMove, Pattern: q.Pattern, To: q.To, Rate: q.Rate, Actor: q.Actor}}
 	if r.Task.Total, err = k.count(ctx, shardhost.MoveStep{Pattern: q.Pattern, To: q.To}); err != nil {
-		return protocol.Task{}, err
+		return wire.Task{}, err
 	}
 	return k.s.startTask(ctx, &r, q.DryRun)
 }
@@ -89,7 +90,7 @@ func (k moveTasks) routerShards() ([]string, error) {
 func requestRouter[R any](ctx context.Context, s *Service, shard, verb string, q any) (R, error) {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
-	reply, err := mesh.Request[R](ctx, s.host.Conn, protocol.SubjectRouterShard+shard+"."+verb, q)
+	reply, err := mesh.Request[R](ctx, s.host.Conn, wire.SubjectRouterShard+shard+"."+verb, q)
 	if mesh.IsUndelivered(err) {
 		err = protocol.Errorf(protocol.CodeUnavailable, "no router owns shard %s: check the routers with `waybill mesh stats`", shard)
 	}
@@ -97,7 +98,7 @@ func requestRouter[R any](ctx context.Context, s *Service, shard, verb string, q
 }
 
 // Step moves one batch from one shard.
-func (k moveTasks) Step(ctx context.Context, t *protocol.Task, cursor string, limit int) (task.Result, error) {
+func (k moveTasks) Step(ctx context.Context, t *wire.Task, cursor string, limit int) (task.Result, error) {
 	var c moveCursor
 	routers, err := k.routerShards()
 	if err == nil && cursor != "" {
@@ -130,4 +131,4 @@ func (k moveTasks) Step(ctx context.Context, t *protocol.Task, cursor string, li
 }
 
 // Check does nothing, because a move detects an unavailable broker in its next step.
-func (moveTasks) Check(context.Context, *protocol.Task) (int64, error) { return 0, nil }
+func (moveTasks) Check(context.Context, *wire.Task) (int64, error) { return 0, nil }

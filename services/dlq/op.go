@@ -7,12 +7,13 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
@@ -33,7 +34,7 @@ func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result 
 
 // stageOp adds the redrive or discard of a dead letter to the next ledger commit and reports
 // whether it was added.
-func (d *dlqShard) stageOp(l *deadLetter, q *protocol.DLQApplyRequest, by trace.SpanContext, b *shardhost.BatchTracker) bool {
+func (d *dlqShard) stageOp(l *deadLetter, q *wire.DLQApplyRequest, by trace.SpanContext, b *shardhost.BatchTracker) bool {
 	e := l.entry
 	d.remove(l)
 	spans := d.traceOp(by, q.Action, e)
@@ -62,13 +63,13 @@ func redriveMeta(e *ledger.Entry, spans string) message.Meta {
 const maxApplyBatch = 1024
 
 // handleApply redrives or discards the next dead letters of a shard that match a selector.
-func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
 	if err := cmp.Or(triage.CheckAction(q.Action), shardhost.CheckActor(q.Actor)); err != nil {
-		return protocol.DLQApplyReply{}, err
+		return wire.DLQApplyReply{}, err
 	}
 	s, err := newScan(shard, q.Selector, q.After)
 	if err != nil {
-		return protocol.DLQApplyReply{}, err
+		return wire.DLQApplyReply{}, err
 	}
 	s.existingOnly = true
 	var letters []*deadLetter
@@ -77,7 +78,7 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 		return true
 	})
 	if err != nil || len(letters) == 0 {
-		return protocol.DLQApplyReply{Next: next}, err
+		return wire.DLQApplyReply{Next: next}, err
 	}
 	by := trace.SpanContextFromContext(ctx)
 	var refusal error
@@ -93,12 +94,12 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q proto
 	if err == nil {
 		err = refusal
 	}
-	return protocol.DLQApplyReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld, Next: next}, err
+	return wire.DLQApplyReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld, Next: next}, err
 }
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
 // they were selected. It changes nothing if their unique keys must be checked first; see keyCheck.run.
-func (d *dlqShard) applyTo(letters []*deadLetter, q *protocol.DLQApplyRequest, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+func (d *dlqShard) applyTo(letters []*deadLetter, q *wire.DLQApplyRequest, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
 	if q.Action == redrive && keys.collect(d, letters) {
 		respond(shardhost.AdminBatchResult{})
 		return
@@ -113,14 +114,14 @@ func (d *dlqShard) applyTo(letters []*deadLetter, q *protocol.DLQApplyRequest, k
 }
 
 // applyOp redrives or discards the selected dead letters on all shards and remote brokers.
-func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (wire.DLQOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	_, known, err := target.FirstBatch(op, q.Actor, maxApplyBatch)
 	if err != nil {
-		return protocol.DLQOpReply{}, err
+		return wire.DLQOpReply{}, err
 	}
-	var done protocol.DLQOpReply
-	batch := protocol.DLQApplyRequest{Action: op, Selector: protocol.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Limit: maxApplyBatch, Actor: q.Actor}
+	var done wire.DLQOpReply
+	batch := wire.DLQApplyRequest{Action: op, Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Limit: maxApplyBatch, Actor: q.Actor}
 	ctx, span := s.tracer.StartAdmin(ctx, op)
 	if q.MessageID == "" {
 		err = s.applyToExisting(ctx, batch, &done)
@@ -129,7 +130,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpReques
 		err = s.applyToMessage(ctx, batch, &done)
 	}
 	if err == nil && done.Count+done.Refused == 0 && q.Queue+q.Topic != "" {
-		if _, listErr := s.list(ctx, protocol.DLQListRequest{Queue: q.Queue, Topic: q.Topic, Limit: 1}); protocol.CodeOf(listErr) == protocol.CodeUnsupported {
+		if _, listErr := s.list(ctx, wire.DLQListRequest{Queue: q.Queue, Topic: q.Topic, Limit: 1}); protocol.CodeOf(listErr) == protocol.CodeUnsupported {
 			err = listErr
 		}
 	}
@@ -144,7 +145,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpReques
 }
 
 // applyToExisting applies q to the dead letters that exist now, so it ends even if they fail again.
-func (s *Service) applyToExisting(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) (err error) {
+func (s *Service) applyToExisting(ctx context.Context, q wire.DLQApplyRequest, done *wire.DLQOpReply) (err error) {
 	if q.After, err = (deadLetterTasks{s}).firstCursor(ctx, q.Selector); err != nil {
 		return err
 	}
@@ -154,7 +155,7 @@ func (s *Service) applyToExisting(ctx context.Context, q protocol.DLQApplyReques
 
 // applyToMessage applies q, which selects one message, in each queue that has it. An unavailable broker is an error only
 // if the message is not found elsewhere.
-func (s *Service) applyToMessage(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) error {
+func (s *Service) applyToMessage(ctx context.Context, q wire.DLQApplyRequest, done *wire.DLQOpReply) error {
 	found, err := find(ctx, s.sources(q.Selector), q.Selector, false)
 	if len(found) == 0 {
 		return err
@@ -164,7 +165,7 @@ func (s *Service) applyToMessage(ctx context.Context, q protocol.DLQApplyRequest
 		queues[found[i].Queue] = true
 	}
 	for queue := range queues {
-		q.Direct, q.Selector = true, protocol.DLQSelector{MessageIDs: q.Selector.MessageIDs, Queue: queue}
+		q.Direct, q.Selector = true, wire.DLQSelector{MessageIDs: q.Selector.MessageIDs, Queue: queue}
 		before := done.Count + done.Refused
 		if err := s.applyAll(ctx, q, done); err != nil && done.Count+done.Refused == before {
 			return err
@@ -174,7 +175,7 @@ func (s *Service) applyToMessage(ctx context.Context, q protocol.DLQApplyRequest
 }
 
 // applyAll runs the batches of q and adds their results to done.
-func (s *Service) applyAll(ctx context.Context, q protocol.DLQApplyRequest, done *protocol.DLQOpReply) error {
+func (s *Service) applyAll(ctx context.Context, q wire.DLQApplyRequest, done *wire.DLQOpReply) error {
 	for {
 		reply, err := s.apply(ctx, q)
 		done.Count += reply.Count

@@ -5,7 +5,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 )
 
 // The original payload of an edited message is stored as a Zstandard frame whose dictionary is the

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 var expireRPC = rpc[shardhost.DLQExpireRequest, shardhost.DLQExpireReply]{Verb: "expire", Handle: handleExpire}
@@ -34,7 +34,7 @@ type retention struct {
 // run sweeps until ctx ends. Only the owner of the first shard sweeps. Sweeps that overlap during a
 // failover are harmless, because each keeps the same newest dead letters.
 func (r retention) run(ctx context.Context) {
-	var applied protocol.DLQRetention
+	var applied wire.DLQRetention
 	var due time.Time
 	for mesh.Sleep(ctx, checkInterval) {
 		if r.host.Owned.Get(r.host.Name(0)) == nil {
@@ -47,7 +47,7 @@ func (r retention) run(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		if limits == (protocol.DLQRetention{}) || limits == applied && began.Before(due) {
+		if limits == (wire.DLQRetention{}) || limits == applied && began.Before(due) {
 			continue
 		}
 		if err := r.sweep(ctx, limits); err != nil && ctx.Err() == nil {
@@ -58,7 +58,7 @@ func (r retention) run(ctx context.Context) {
 }
 
 // sweep applies the limits once.
-func (r retention) sweep(ctx context.Context, limits protocol.DLQRetention) error {
+func (r retention) sweep(ctx context.Context, limits wire.DLQRetention) error {
 	q := shardhost.DLQExpireRequest{MaxBytes: limits.MaxBytes}
 	if limits.MaxAgeMs > 0 {
 		q.Before = time.Now().Add(-time.Duration(limits.MaxAgeMs) * time.Millisecond).UnixNano()
@@ -72,15 +72,15 @@ func (r retention) sweep(ctx context.Context, limits protocol.DLQRetention) erro
 	}))
 }
 
-func (r retention) readLimits(ctx context.Context) (protocol.DLQRetention, error) {
+func (r retention) readLimits(ctx context.Context) (wire.DLQRetention, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
-	stored, err := mesh.Call(ctx, r.host.Conn, protocol.OpConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Call(ctx, r.host.Conn, wire.OpConfig, wire.ConfigRequest{})
 	return stored.Config.DeadLetters, err
 }
 
 // expire repeats request until no shard has more dead letters to expire, and logs the results.
-func (r retention) expire(limits protocol.DLQRetention, request func() ([]shardhost.DLQExpireReply, error)) error {
+func (r retention) expire(limits wire.DLQRetention, request func() ([]shardhost.DLQExpireReply, error)) error {
 	for {
 		replies, err := request()
 		more := false

@@ -11,10 +11,11 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -63,7 +64,7 @@ func parseCursor(text string) (c scanCursor, err error) {
 // goroutine of the request.
 type scan struct {
 	shard    *shardhost.Shard[*dlqShard]
-	scope    protocol.DLQSelector
+	scope    wire.DLQSelector
 	selector *triage.Selector
 	cursor   scanCursor
 	// read loads each dead letter even if the selector does not need it.
@@ -91,7 +92,7 @@ type scanStep struct {
 	total int // dead letters in the scan's index
 }
 
-func newScan(shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector, after string) (*scan, error) {
+func newScan(shard *shardhost.Shard[*dlqShard], q wire.DLQSelector, after string) (*scan, error) {
 	selector, err := triage.Compile(q)
 	if err != nil {
 		return nil, err
@@ -245,7 +246,7 @@ func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 }
 
 // handleBounds returns a cursor that covers only the dead letters that the shard holds now.
-func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSelector) (string, error) {
+func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.DLQSelector) (string, error) {
 	return shardhost.Query(ctx, shard, func(d *dlqShard) string {
 		// A last key of 0 would mean that the bounds are not set. No dead letter has the key 1 and the
 		// lowest failure time.
@@ -258,7 +259,7 @@ func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q prot
 }
 
 // handleSearch returns the next page of a shard's dead letters that match a selector.
-func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQSearchRequest) (triage.Page, error) {
+func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.DLQSearchRequest) (triage.Page, error) {
 	var page triage.Page
 	s, err := newScan(shard, q.Selector, q.After)
 	if err != nil {

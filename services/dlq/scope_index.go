@@ -1,8 +1,8 @@
 package dlq
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
 // minGrouped is the number of dead letters from which a scopeIndex maintains its groups. Smaller

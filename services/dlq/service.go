@@ -9,11 +9,11 @@ import (
 
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/task"
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/task"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 const serviceName = "dlq"
@@ -37,8 +37,8 @@ func New(o Options) (*Service, error) {
 		NewOwner: func() *dlqShard { return newDLQShard(&s.host.Routers, s.admit, s.tracer) },
 		Requests: s.requests,
 		Attach:   func(shard *shardhost.Shard[*dlqShard]) func(context.Context) { return s.tasks.attach(shard) },
-		Queues:   protocol.OpDLQQueues, Executions: protocol.OpDLQExecutions,
-		Fill:  func(info *protocol.QueueInfo, idle int64) { info.Dead = idle },
+		Queues:   wire.OpDLQQueues, Executions: wire.OpDLQExecutions,
+		Fill:  func(info *wire.QueueInfo, idle int64) { info.Dead = idle },
 		Gauge: "messages_dead",
 	})
 	if err != nil {
@@ -46,7 +46,7 @@ func New(o Options) (*Service, error) {
 	}
 	s.host = host
 	s.tasks = newTaskHost(host, map[string]task.Kind{
-		protocol.TaskRedrive: deadLetterTasks{s}, protocol.TaskDiscard: deadLetterTasks{s}, protocol.TaskMove: moveTasks{s},
+		wire.TaskRedrive: deadLetterTasks{s}, wire.TaskDiscard: deadLetterTasks{s}, wire.TaskMove: moveTasks{s},
 	}, o.Logger)
 	return s, nil
 }
@@ -60,21 +60,21 @@ func (s *Service) Start(ctx context.Context) error {
 		s.host.Go("retention", func(ctx context.Context, log *slog.Logger) { retention{s.host, log}.run(ctx) })
 		return errors.Join(
 			s.tasks.addEndpoints(),
-			mesh.Handle(m, protocol.OpTaskRedrive, deadLetterTasks{s}.starter(protocol.TaskRedrive)),
-			mesh.Handle(m, protocol.OpTaskDiscard, deadLetterTasks{s}.starter(protocol.TaskDiscard)),
-			mesh.Handle(m, protocol.OpTaskMove, moveTasks{s}.start),
-			mesh.Handle(m, protocol.OpDLQList, s.list),
-			mesh.Handle(m, protocol.OpDLQShow, s.show),
-			mesh.Handle(m, protocol.OpDLQSearch, s.searchDeadLetters),
-			mesh.Handle(m, protocol.OpDLQCauses, s.causes),
-			mesh.Handle(m, protocol.OpDLQRedrive, func(ctx context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+			mesh.Handle(m, wire.OpTaskRedrive, deadLetterTasks{s}.starter(wire.TaskRedrive)),
+			mesh.Handle(m, wire.OpTaskDiscard, deadLetterTasks{s}.starter(wire.TaskDiscard)),
+			mesh.Handle(m, wire.OpTaskMove, moveTasks{s}.start),
+			mesh.Handle(m, wire.OpDLQList, s.list),
+			mesh.Handle(m, wire.OpDLQShow, s.show),
+			mesh.Handle(m, wire.OpDLQSearch, s.searchDeadLetters),
+			mesh.Handle(m, wire.OpDLQCauses, s.causes),
+			mesh.Handle(m, wire.OpDLQRedrive, func(ctx context.Context, q wire.DLQOpRequest) (wire.DLQOpReply, error) {
 				return s.applyOp(ctx, redrive, q)
 			}),
-			mesh.Handle(m, protocol.OpDLQDiscard, func(ctx context.Context, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+			mesh.Handle(m, wire.OpDLQDiscard, func(ctx context.Context, q wire.DLQOpRequest) (wire.DLQOpReply, error) {
 				return s.applyOp(ctx, discard, q)
 			}),
-			mesh.Handle(m, protocol.OpDLQEdit, s.edit),
-			mesh.Handle(m, protocol.OpDLQImport, s.importDeadLetters),
+			mesh.Handle(m, wire.OpDLQEdit, s.edit),
+			mesh.Handle(m, wire.OpDLQImport, s.importDeadLetters),
 		)
 	})
 }

@@ -13,14 +13,15 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
 
@@ -59,7 +60,7 @@ func startMesh(t *testing.T) *shardhosttest.Mesh {
 	m.StartRouter(4)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	return m
 }
@@ -104,7 +105,7 @@ func listAll(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []pro
 	t.Helper()
 	var all []protocol.DeadLetter
 	for {
-		page := request[protocol.DLQPage](t, m, protocol.OpDLQList.Subject, protocol.DLQListRequest{Queue: queue, Offset: len(all), Limit: limit})
+		page := request[wire.DLQPage](t, m, wire.OpDLQList.Subject, wire.DLQListRequest{Queue: queue, Offset: len(all), Limit: limit})
 		if len(page.DeadLetters) == 0 {
 			if int(page.Total) != len(all) {
 				t.Fatalf("pages contain %d dead letters, want %d", len(all), page.Total)
@@ -117,12 +118,12 @@ func listAll(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []pro
 
 func count(t *testing.T, m *shardhosttest.Mesh) int64 {
 	t.Helper()
-	return request[protocol.DLQPage](t, m, protocol.OpDLQList.Subject, protocol.DLQListRequest{Limit: 1}).Total
+	return request[wire.DLQPage](t, m, wire.OpDLQList.Subject, wire.DLQListRequest{Limit: 1}).Total
 }
 
-func applyOp(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.DLQOpRequest) int64 {
+func applyOp(t *testing.T, m *shardhosttest.Mesh, subject string, q wire.DLQOpRequest) int64 {
 	t.Helper()
-	return request[protocol.DLQOpReply](t, m, subject, q).Count
+	return request[wire.DLQOpReply](t, m, subject, q).Count
 }
 
 func TestShow_ReturnsFullMessage(t *testing.T) {
@@ -136,7 +137,7 @@ func TestShow_ReturnsFullMessage(t *testing.T) {
 			p.Message.Body, p.Message.Headers = body, headers
 			p.Meta.Generation, p.Meta.Reason, p.Meta.Error = 2, protocol.ReasonTimeout, "line 1\nline 2"
 			m.HandOver(p)
-			got := request[protocol.DeadLetter](t, m, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: p.Message.ID.String()})
+			got := request[protocol.DeadLetter](t, m, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: p.Message.ID.String()})
 			if !bytes.Equal(got.Payload, body) || !maps.EqualFunc(got.Headers, headers, slices.Equal) {
 				t.Errorf("got %d bytes with headers %q, want %d with %q", len(got.Payload), got.Headers, len(body), headers)
 			}
@@ -200,7 +201,7 @@ func TestList_LargeOffsets(t *testing.T) {
 		t.Fatalf("got %d dead letters, want %d", len(all), n)
 	}
 	for _, offset := range []int{999, 1000, 1001, 1500, 2222, 2990, 2999, 3000, 9999} {
-		page := request[protocol.DLQPage](t, m, protocol.OpDLQList.Subject, protocol.DLQListRequest{Offset: offset, Limit: 20})
+		page := request[wire.DLQPage](t, m, wire.OpDLQList.Subject, wire.DLQListRequest{Offset: offset, Limit: 20})
 		want := all[min(offset, n):min(offset+20, n)]
 		same := func(a, b protocol.DeadLetter) bool { return a.MessageID == b.MessageID }
 		if !slices.EqualFunc(page.DeadLetters, want, same) || page.Total != n {
@@ -216,7 +217,7 @@ func TestList_LimitsPageSize(t *testing.T) {
 		messages[i].Meta.Error = strings.Repeat("\x01", protocol.MaxErrorText) // six bytes each in JSON
 	}
 	m.HandOver(messages...)
-	respond, err := m.Conn.RequestWithContext(meshtest.Context(t), protocol.OpDLQList.Subject, []byte(`{"limit":1000}`))
+	respond, err := m.Conn.RequestWithContext(meshtest.Context(t), wire.OpDLQList.Subject, []byte(`{"limit":1000}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -234,7 +235,7 @@ func TestRedrive_ResetsAttempts(t *testing.T) {
 	one.Message.Body, one.Meta.Generation, one.Meta.WorkerLost, one.Meta.Incomplete = []byte{}, 4, 5, 6
 	m.HandOver(one, newTestDeadLetter(queueOf(1), 1), newTestDeadLetter(queueOf(2), 2))
 	id := one.Message.ID.String()
-	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}); n != 1 {
+	if n := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}); n != 1 {
 		t.Errorf("redrove %d, want 1", n)
 	}
 	got := m.Await(1)[0]
@@ -245,15 +246,15 @@ func TestRedrive_ResetsAttempts(t *testing.T) {
 		!maps.EqualFunc(got.Message.Headers, one.Message.Headers, slices.Equal) || got.Message.PublishedAt != one.Message.PublishedAt {
 		t.Errorf("got %+v, want %+v", got.Message, one.Message)
 	}
-	for _, q := range []protocol.DLQOpRequest{{MessageID: id}, {MessageID: "no-such-id"}, {Queue: "/queue/none/here"}} {
-		if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, q); n != 0 {
+	for _, q := range []wire.DLQOpRequest{{MessageID: id}, {MessageID: "no-such-id"}, {Queue: "/queue/none/here"}} {
+		if n := applyOp(t, m, wire.OpDLQRedrive.Subject, q); n != 0 {
 			t.Errorf("%+v redrove %d, want 0", q, n)
 		}
 	}
-	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
+	if n := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
 		t.Errorf("redrive by queue: got %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true}); n != 1 {
+	if n := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true}); n != 1 {
 		t.Errorf("redrive all: got %d, want 1", n)
 	}
 	m.Await(3)
@@ -261,8 +262,8 @@ func TestRedrive_ResetsAttempts(t *testing.T) {
 		t.Errorf("%d dead letters remain, want 0", n)
 	}
 	meshtest.Eventually(t, "redrives are counted and handovers are complete", func() bool {
-		stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
-		return stats.Counters[protocol.CountRedriven] == 3 && stats.Gauges["messages_in_handover"] == 0 && stats.Gauges["messages_dead"] == 0
+		stats := request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{})
+		return stats.Counters[wire.CountRedriven] == 3 && stats.Gauges["messages_in_handover"] == 0 && stats.Gauges["messages_dead"] == 0
 	})
 }
 
@@ -272,25 +273,25 @@ func TestDiscard_DeletesDeadLetters(t *testing.T) {
 	m.HandOver(one, newTestDeadLetter(queueOf(1), 1), newTestDeadLetter(queueOf(2), 2), newTestDeadLetter(queueOf(3), 3))
 	id := one.Message.ID.String()
 	for i, want := range []int64{1, 0} {
-		if n := applyOp(t, m, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: id}); n != want {
+		if n := applyOp(t, m, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: id}); n != want {
 			t.Errorf("discard %d: got %d, want %d", i+1, n, want)
 		}
 	}
-	_, err := mesh.Request[protocol.DeadLetter](meshtest.Context(t), m.Conn, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: id})
+	_, err := mesh.Request[protocol.DeadLetter](meshtest.Context(t), m.Conn, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: id})
 	if protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("show after discard: got %v, want NOT_FOUND", err)
 	}
-	if n := applyOp(t, m, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
+	if n := applyOp(t, m, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
 		t.Errorf("discard by queue: got %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{All: true}); n != 2 {
+	if n := applyOp(t, m, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{All: true}); n != 2 {
 		t.Errorf("discard all: got %d, want 2", n)
 	}
 	if n, back := count(t, m), len(m.Arrivals()); n != 0 || back != 0 {
 		t.Errorf("%d dead letters remain and %d were redriven, want 0 and 0", n, back)
 	}
-	page := request[protocol.QueuesPage](t, m, protocol.OpDLQQueues.Subject, protocol.QueuesRequest{Queue: queueOf(1)})
-	if len(page.Queues) != 1 || page.Queues[0].Counters[protocol.CountDiscarded] != 2 || page.Queues[0].Dead != 0 {
+	page := request[wire.QueuesPage](t, m, wire.OpDLQQueues.Subject, wire.QueuesRequest{Queue: queueOf(1)})
+	if len(page.Queues) != 1 || page.Queues[0].Counters[wire.CountDiscarded] != 2 || page.Queues[0].Dead != 0 {
 		t.Errorf("got %+v, want two discarded", page.Queues)
 	}
 }
@@ -307,18 +308,18 @@ func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
 	}
 	id := msg.ID.String()
 	shown := func() string {
-		return request[protocol.DeadLetter](t, m, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: id}).Queue
+		return request[protocol.DeadLetter](t, m, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: id}).Queue
 	}
 	if got := shown(); got != queueOf(1) {
 		t.Errorf("show returned queue %s, want %s, which failed last", got, queueOf(1))
 	}
-	if n := applyOp(t, m, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: queueOf(1)}); n != 1 {
+	if n := applyOp(t, m, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: queueOf(1)}); n != 1 {
 		t.Errorf("discard by queue: got %d, want 1", n)
 	}
 	if got := shown(); got != queueOf(2) {
 		t.Errorf("show returned queue %s, want %s", got, queueOf(2))
 	}
-	if n := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}); n != 5 {
+	if n := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}); n != 5 {
 		t.Errorf("redrove %d, want the remaining 5", n)
 	}
 	back := map[string]bool{}
@@ -333,21 +334,21 @@ func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
 func TestRequests_RejectInvalidArguments(t *testing.T) {
 	m := startMesh(t)
 	m.HandOver(newTestDeadLetter(queueOf(1), 0))
-	for _, q := range []protocol.DLQOpRequest{{}, {Queue: queueOf(1), All: true}, {MessageID: "x", Queue: "y", Topic: "z"}} {
-		for _, subject := range []string{protocol.OpDLQRedrive.Subject, protocol.OpDLQDiscard.Subject} {
-			_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, subject, q)
+	for _, q := range []wire.DLQOpRequest{{}, {Queue: queueOf(1), All: true}, {MessageID: "x", Queue: "y", Topic: "z"}} {
+		for _, subject := range []string{wire.OpDLQRedrive.Subject, wire.OpDLQDiscard.Subject} {
+			_, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, subject, q)
 			if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 				t.Errorf("%s %+v: got %v, want INVALID_ARGS", subject, q, err)
 			}
 		}
 	}
-	for _, q := range []protocol.DLQListRequest{{Offset: -1}, {Limit: -1}, {Limit: 1001}} {
-		_, err := mesh.Request[protocol.DLQPage](meshtest.Context(t), m.Conn, protocol.OpDLQList.Subject, q)
+	for _, q := range []wire.DLQListRequest{{Offset: -1}, {Limit: -1}, {Limit: 1001}} {
+		_, err := mesh.Request[wire.DLQPage](meshtest.Context(t), m.Conn, wire.OpDLQList.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}
-	act := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(1), 4)) + ".apply"
+	act := wire.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(1), 4)) + ".apply"
 	_, err := mesh.Request[protocol.Empty](meshtest.Context(t), m.Conn, act, map[string]any{"action": "whatever", "limit": 9})
 	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("unknown action: got %v, want INVALID_ARGS", err)
@@ -366,9 +367,9 @@ func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
 		wg     sync.WaitGroup
 		counts [3]int64
 	)
-	for i, subject := range []string{protocol.OpDLQRedrive.Subject, protocol.OpDLQRedrive.Subject, protocol.OpDLQDiscard.Subject} {
+	for i, subject := range []string{wire.OpDLQRedrive.Subject, wire.OpDLQRedrive.Subject, wire.OpDLQDiscard.Subject} {
 		wg.Go(func() {
-			reply, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, subject, protocol.DLQOpRequest{All: true})
+			reply, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, subject, wire.DLQOpRequest{All: true})
 			if err != nil {
 				t.Error(err)
 			}
@@ -385,7 +386,7 @@ func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
 		seen[a.Message.ID] = true
 	}
 	meshtest.Eventually(t, "handovers are complete", func() bool {
-		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Gauges["messages_in_handover"] == 0
+		return request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{}).Gauges["messages_in_handover"] == 0
 	})
 	if back := len(m.Arrivals()); back != redriven || len(seen) != redriven {
 		t.Errorf("%d messages arrived (%d distinct), want %d", back, len(seen), redriven)
@@ -401,7 +402,7 @@ func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
 	for round := range rounds {
 		redriven := make(chan int64, 1)
 		go func() {
-			reply, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true})
+			reply, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true})
 			if err != nil {
 				t.Error(err)
 			}
@@ -429,12 +430,12 @@ func TestDeadLetters_SurviveRestart(t *testing.T) {
 	m.StartRouter(4)
 	s := start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	m.HandOver(newTestDeadLetters(60, 5)...)
 	before := listAll(t, m, "", 7)
-	applyOp(t, m, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: before[10].MessageID})
-	applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: before[20].MessageID})
+	applyOp(t, m, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: before[10].MessageID})
+	applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: before[20].MessageID})
 	want := slices.Delete(slices.Delete(slices.Clone(before), 20, 21), 10, 11)
 	stop(t, s)
 	start(t, m, "one")
@@ -451,7 +452,7 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 	first := start(t, m, "one")
 	start(t, m, "two")
 	meshtest.Eventually(t, "both instances own shards", func() bool {
-		stats, err := meshtest.Gather[protocol.Stats](meshtest.Context(t), m.Conn, protocol.OpStats.Subject, protocol.Empty{}, 0)
+		stats, err := meshtest.Gather[wire.Stats](meshtest.Context(t), m.Conn, wire.OpStats.Subject, protocol.Empty{}, 0)
 		return err == nil && len(stats) == 2 && stats[0].Gauges["shards"] == 2 && stats[1].Gauges["shards"] == 2
 	})
 	const n = 80
@@ -465,7 +466,7 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 	if all := listAll(t, m, "", 30); len(all) != n {
 		t.Fatalf("after stopping one instance: got %d dead letters, want %d", len(all), n)
 	}
-	if got := applyOp(t, m, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true}); got != n {
+	if got := applyOp(t, m, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true}); got != n {
 		t.Errorf("redrove %d, want %d", got, n)
 	}
 	m.Await(n)
@@ -481,7 +482,7 @@ func TestRedrive_SurvivesFailover(t *testing.T) {
 	var redriving sync.WaitGroup
 	redriving.Go(func() {
 		// The reply may be lost in the failover, so only the final state is checked.
-		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true})
+		_, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true})
 		if err != nil {
 			t.Logf("interrupted redrive: %v", err)
 		}
@@ -489,7 +490,7 @@ func TestRedrive_SurvivesFailover(t *testing.T) {
 	start(t, m, "one")
 	redriving.Wait()
 	meshtest.Eventually(t, "the remaining dead letters are redriven", func() bool {
-		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{All: true})
+		_, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), m.Conn, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{All: true})
 		return err == nil && len(m.Arrivals()) >= n
 	})
 	seen := map[protocol.MessageID]bool{}

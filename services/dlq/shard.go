@@ -7,14 +7,15 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/tombstone"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // dlqShard owns one ledger of dead letters. It indexes those that have not been redriven or
@@ -193,8 +194,8 @@ func (d *dlqShard) indexesOf(l *deadLetter) []*scopeIndex {
 // exists reports which of the given dead letters are in the ledger, including those whose redrive
 // or discard is still pending. Pending removals are tracked by message id only, so such a dead
 // letter is reported as present whichever queue the request names.
-func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
-	reply := protocol.DLQExistsReply{Exists: make([]bool, len(q.DeadLetters))}
+func (d *dlqShard) exists(q wire.DLQExistsRequest) wire.DLQExistsReply {
+	reply := wire.DLQExistsReply{Exists: make([]bool, len(q.DeadLetters))}
 	for i, name := range q.DeadLetters {
 		id, err := uuid.Parse(name.MessageID)
 		if err != nil {
@@ -208,8 +209,8 @@ func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
 // handleExists reports a dead letter as missing only after a commit has succeeded. The router then
 // unblocks a FIFO group, and an instance that has not yet noticed a failover lacks the dead letters
 // that the new owner has received. Fencing makes its commit fail.
-func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQExistsRequest) (protocol.DLQExistsReply, error) {
-	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(protocol.DLQExistsReply)) {
+func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.DLQExistsRequest) (wire.DLQExistsReply, error) {
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(wire.DLQExistsReply)) {
 		reply := d.exists(q)
 		if !slices.Contains(reply.Exists, false) {
 			respond(reply)

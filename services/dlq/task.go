@@ -6,11 +6,12 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/task"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/task"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // maxTaskActor leaves room for the task's ID in the actor of a message's history.
@@ -20,14 +21,14 @@ const maxTaskActor = 100
 type deadLetterTasks struct{ s *Service }
 
 // starter returns the handler that starts tasks of the given kind.
-func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.TaskStartRequest) (protocol.Task, error) {
-	return func(ctx context.Context, q protocol.TaskStartRequest) (protocol.Task, error) {
+func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskStartRequest) (wire.Task, error) {
+	return func(ctx context.Context, q wire.TaskStartRequest) (wire.Task, error) {
 		if err := checkTaskStart(kind, &q); err != nil {
-			return protocol.Task{}, err
+			return wire.Task{}, err
 		}
-		r := task.Record{Task: protocol.Task{Kind: kind, Selector: q.Selector, Limit: q.Limit, Rate: q.Rate, Actor: q.Actor}}
-		if kind == protocol.TaskRedrive {
-			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, protocol.DefaultMaxFailedPercent)
+		r := task.Record{Task: wire.Task{Kind: kind, Selector: q.Selector, Limit: q.Limit, Rate: q.Rate, Actor: q.Actor}}
+		if kind == wire.TaskRedrive {
+			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, wire.DefaultMaxFailedPercent)
 		}
 		// The cursor comes first, so that the total is never less than what the task can affect.
 		var err error
@@ -35,7 +36,7 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.Tas
 			r.Task.Total, err = k.count(ctx, q.Selector)
 		}
 		if err != nil {
-			return protocol.Task{}, err
+			return wire.Task{}, err
 		}
 		if q.Limit > 0 {
 			r.Task.Total = min(r.Task.Total, q.Limit)
@@ -45,10 +46,10 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, protocol.Tas
 }
 
 // startTask stores and starts a task. For a dry run, it returns the task as completed instead.
-func (s *Service) startTask(ctx context.Context, r *task.Record, dryRun bool) (protocol.Task, error) {
+func (s *Service) startTask(ctx context.Context, r *task.Record, dryRun bool) (wire.Task, error) {
 	if dryRun {
 		now := time.Now().UTC()
-		r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = protocol.TaskCompleted, now, now
+		r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = wire.TaskCompleted, now, now
 		return r.Task, nil
 	}
 	r.Task.ID, r.Trace = task.NewID(), tracing.Headers{}
@@ -63,14 +64,14 @@ func checkTaskActor(actor string) error {
 	return nil
 }
 
-func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
+func checkTaskStart(kind string, q *wire.TaskStartRequest) error {
 	selector, err := triage.Compile(q.Selector)
 	switch {
 	case err != nil:
 		return err
 	case selector.MatchesAll() && !q.All:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "nothing selected to %s: set a field of selector, or set all to select every dead letter", kind)
-	case kind != protocol.TaskRedrive && q.MaxFailedPercent != 0:
+	case kind != wire.TaskRedrive && q.MaxFailedPercent != 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "discarded messages cannot fail again: omit max_failed_percent")
 	default:
 		return cmp.Or(checkTaskActor(q.Actor), task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent))
@@ -79,7 +80,7 @@ func checkTaskStart(kind string, q *protocol.TaskStartRequest) error {
 
 // firstCursor returns a cursor that covers only the dead letters that the DLQ shards hold now. It does
 // not depend on clocks, because a shard's keys increase in the order of arrival.
-func (k deadLetterTasks) firstCursor(ctx context.Context, selector protocol.DLQSelector) (string, error) {
+func (k deadLetterTasks) firstCursor(ctx context.Context, selector wire.DLQSelector) (string, error) {
 	shards, err := shardhost.Broadcast(ctx, k.s.host, boundsRPC, selector)
 	if err != nil {
 		return "", err
@@ -93,15 +94,15 @@ func (k deadLetterTasks) firstCursor(ctx context.Context, selector protocol.DLQS
 
 // count returns the number of dead letters that match selector, or UNAVAILABLE if a shard or broker
 // that may hold some does not reply.
-func (k deadLetterTasks) count(ctx context.Context, selector protocol.DLQSelector) (int64, error) {
-	reply, err := triage.CollectCauses(ctx, protocol.DLQCausesRequest{Selector: selector, Limit: 1}, k.s.causes)
+func (k deadLetterTasks) count(ctx context.Context, selector wire.DLQSelector) (int64, error) {
+	reply, err := triage.CollectCauses(ctx, wire.DLQCausesRequest{Selector: selector, Limit: 1}, k.s.causes)
 	return reply.Total, cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
 }
 
 // Step redrives or discards one batch.
-func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor string, limit int) (task.Result, error) {
+func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, limit int) (task.Result, error) {
 	ctx, span := k.s.tracer.StartAdmin(ctx, t.Kind)
-	reply, err := k.s.apply(ctx, protocol.DLQApplyRequest{
+	reply, err := k.s.apply(ctx, wire.DLQApplyRequest{
 		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID), FailedBefore: t.CreatedAt,
 	})
 	tracing.EndAdmin(span, reply.Count, err)
@@ -109,7 +110,7 @@ func (k deadLetterTasks) Step(ctx context.Context, t *protocol.Task, cursor stri
 }
 
 // Check counts the dead letters that t has redriven and that have failed again.
-func (k deadLetterTasks) Check(ctx context.Context, t *protocol.Task) (int64, error) {
+func (k deadLetterTasks) Check(ctx context.Context, t *wire.Task) (int64, error) {
 	s := &t.Selector
-	return k.count(ctx, protocol.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID})
+	return k.count(ctx, wire.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID})
 }

@@ -11,10 +11,11 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/task"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/task"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -29,12 +30,12 @@ type taskHost struct {
 	log     *slog.Logger
 	manager atomic.Pointer[task.Manager] // the latest one, which may have stopped
 
-	add    rpc[task.Record, protocol.Task]
-	list   rpc[protocol.TasksRequest, protocol.TasksPage]
-	show   rpc[protocol.TaskRequest, protocol.Task]
-	pause  rpc[protocol.TaskRequest, protocol.Task]
-	resume rpc[protocol.TaskResumeRequest, protocol.Task]
-	cancel rpc[protocol.TaskRequest, protocol.Task]
+	add    rpc[task.Record, wire.Task]
+	list   rpc[wire.TasksRequest, wire.TasksPage]
+	show   rpc[wire.TaskRequest, wire.Task]
+	pause  rpc[wire.TaskRequest, wire.Task]
+	resume rpc[wire.TaskResumeRequest, wire.Task]
+	cancel rpc[wire.TaskRequest, wire.Task]
 }
 
 func newTaskHost(host *shardhost.Host[*dlqShard], kinds map[string]task.Kind, log *slog.Logger) *taskHost {
@@ -70,24 +71,24 @@ func forward[Q, R any](h *taskHost, req rpc[Q, R]) func(context.Context, Q) (R, 
 func (h *taskHost) addEndpoints() error {
 	m := h.host.Mesh
 	return errors.Join(
-		mesh.Handle(m, protocol.OpTasks, forward(h, h.list)),
-		mesh.Handle(m, protocol.OpTaskShow, forward(h, h.show)),
-		mesh.Handle(m, protocol.OpTaskPause, forward(h, h.pause)),
-		mesh.Handle(m, protocol.OpTaskResume, h.resumeTask),
-		mesh.Handle(m, protocol.OpTaskCancel, forward(h, h.cancel)),
+		mesh.Handle(m, wire.OpTasks, forward(h, h.list)),
+		mesh.Handle(m, wire.OpTaskShow, forward(h, h.show)),
+		mesh.Handle(m, wire.OpTaskPause, forward(h, h.pause)),
+		mesh.Handle(m, wire.OpTaskResume, h.resumeTask),
+		mesh.Handle(m, wire.OpTaskCancel, forward(h, h.cancel)),
 	)
 }
 
 // resumeTask resumes a task or changes its settings. For a move, it requires the role that starting one requires.
 // The subject's access rule cannot do so, because it does not depend on the task.
-func (h *taskHost) resumeTask(ctx context.Context, q protocol.TaskResumeRequest) (protocol.Task, error) {
+func (h *taskHost) resumeTask(ctx context.Context, q wire.TaskResumeRequest) (wire.Task, error) {
 	if mesh.UserOf(ctx) != "" {
-		t, err := forward(h, h.show)(ctx, protocol.TaskRequest{ID: q.ID})
-		if err == nil && t.Kind == protocol.TaskMove {
+		t, err := forward(h, h.show)(ctx, wire.TaskRequest{ID: q.ID})
+		if err == nil && t.Kind == wire.TaskMove {
 			err = h.requireAdmin(ctx)
 		}
 		if err != nil {
-			return protocol.Task{}, err
+			return wire.Task{}, err
 		}
 	}
 	return forward(h, h.resume)(ctx, q)
@@ -103,7 +104,7 @@ func (h *taskHost) requireAdmin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = store.Sender(ctx, protocol.RoleAdmin)
+	_, err = store.Sender(ctx, wire.RoleAdmin)
 	return err
 }
 

@@ -4,28 +4,29 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func awaitTask(t *testing.T, m *shardhosttest.Mesh, id string, is func(protocol.Task) bool) (task protocol.Task) {
+func awaitTask(t *testing.T, m *shardhosttest.Mesh, id string, is func(wire.Task) bool) (task wire.Task) {
 	t.Helper()
 	meshtest.Eventually(t, "the task to make progress", func() bool {
-		task = request[protocol.Task](t, m, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: id})
+		task = request[wire.Task](t, m, wire.OpTaskShow.Subject, wire.TaskRequest{ID: id})
 		return is(task)
 	})
 	return task
 }
 
-func isCompleted(t protocol.Task) bool { return t.State == protocol.TaskCompleted }
+func isCompleted(t wire.Task) bool { return t.State == wire.TaskCompleted }
 
 func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
 	const n = 600
 	in := startIncident(t, n)
-	var tasks []protocol.Task
-	for _, selector := range []protocol.DLQSelector{{}, {Error: "503"}, {Queue: queueOf(1)}, {}} {
-		tasks = append(tasks, request[protocol.Task](t, in.Mesh, protocol.OpTaskRedrive.Subject, protocol.TaskStartRequest{Selector: selector, All: true, Rate: 1000}))
+	var tasks []wire.Task
+	for _, selector := range []wire.DLQSelector{{}, {Error: "503"}, {Queue: queueOf(1)}, {}} {
+		tasks = append(tasks, request[wire.Task](t, in.Mesh, wire.OpTaskRedrive.Subject, wire.TaskStartRequest{Selector: selector, All: true, Rate: 1000}))
 	}
 	var done int64
 	for _, task := range tasks {
@@ -47,8 +48,8 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m.StartRouter(4)
 	first := start(t, m, "one")
 	m.HandOver(newTestDeadLetters(10, 2)...)
-	task := request[protocol.Task](t, m, protocol.OpTaskDiscard.Subject, protocol.TaskStartRequest{All: true, Rate: 0.001})
-	awaitTask(t, m, task.ID, func(now protocol.Task) bool { return now.Done == 1 })
+	task := request[wire.Task](t, m, wire.OpTaskDiscard.Subject, wire.TaskStartRequest{All: true, Rate: 0.001})
+	awaitTask(t, m, task.ID, func(now wire.Task) bool { return now.Done == 1 })
 	var later []shardhosttest.TestMessage
 	for i := range 20 {
 		later = append(later, newTestDeadLetter(queueOf(i), time.Duration(i%3)*time.Second))
@@ -56,10 +57,10 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m.HandOver(later...)
 	stop(t, first)
 	start(t, m, "two")
-	if got := request[protocol.Task](t, m, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: task.ID}); got.State != protocol.TaskRunning {
+	if got := request[wire.Task](t, m, wire.OpTaskShow.Subject, wire.TaskRequest{ID: task.ID}); got.State != wire.TaskRunning {
 		t.Errorf("got %+v after the failover, want a running task", got)
 	}
-	request[protocol.Task](t, m, protocol.OpTaskResume.Subject, protocol.TaskResumeRequest{ID: task.ID, Rate: 1000})
+	request[wire.Task](t, m, wire.OpTaskResume.Subject, wire.TaskResumeRequest{ID: task.ID, Rate: 1000})
 	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
 		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))
 	}

@@ -3,13 +3,14 @@ package dlq
 import (
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // sources returns every store that may hold dead letters that match selector.
-func (s *Service) sources(selector protocol.DLQSelector) triage.Sources {
+func (s *Service) sources(selector wire.DLQSelector) triage.Sources {
 	sources := s.routerSources(selector)
 	for _, name := range s.host.Names() {
 		sources[name] = shardSource{s.host, name}
@@ -18,22 +19,22 @@ func (s *Service) sources(selector protocol.DLQSelector) triage.Sources {
 }
 
 // searchDeadLetters returns one page of the dead letters that match a selector.
-func (s *Service) searchDeadLetters(ctx context.Context, q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
+func (s *Service) searchDeadLetters(ctx context.Context, q wire.DLQSearchRequest) (wire.DLQSearchPage, error) {
 	return s.sources(q.Selector).Search(ctx, q)
 }
 
 // causes groups the next dead letters that match a selector. Pass it to triage.CollectCauses to count
 // all of them.
-func (s *Service) causes(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+func (s *Service) causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
 	return s.sources(q.Selector).Causes(ctx, q)
 }
 
 // apply redrives or discards one batch of the dead letters that match a selector. The cursor excludes
 // the dead letters that reach a DLQ shard later; see deadLetterTasks.firstCursor. On remote brokers,
 // which have no order of arrival, apply excludes those that failed at or after q.FailedBefore.
-func (s *Service) apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+func (s *Service) apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
 	if q.Action == redrive && !s.host.Routers.Known() {
-		return protocol.DLQApplyReply{}, errNoRouter
+		return wire.DLQApplyReply{}, errNoRouter
 	}
 	return s.sources(q.Selector).Apply(ctx, q)
 }
@@ -46,14 +47,14 @@ type shardSource struct {
 	name string
 }
 
-func (s shardSource) Search(ctx context.Context, q protocol.DLQSearchRequest) (triage.Page, error) {
+func (s shardSource) Search(ctx context.Context, q wire.DLQSearchRequest) (triage.Page, error) {
 	return shardhost.SendRequest(ctx, s.host, s.name, searchRPC, q)
 }
 
-func (s shardSource) Causes(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+func (s shardSource) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
 	return shardhost.SendRequest(ctx, s.host, s.name, causesRPC, q)
 }
 
-func (s shardSource) Apply(ctx context.Context, q protocol.DLQApplyRequest) (protocol.DLQApplyReply, error) {
+func (s shardSource) Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
 	return shardhost.SendRequest(ctx, s.host, s.name, applyRPC, q)
 }

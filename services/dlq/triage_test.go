@@ -13,10 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
@@ -42,7 +43,7 @@ func startIncident(t *testing.T, n int) *incident {
 	in.StartRouter(4)
 	in.service = start(t, in.Mesh, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, in.Mesh, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, in.Mesh, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	for i := range in.letters {
 		l := &in.letters[i]
@@ -54,11 +55,11 @@ func startIncident(t *testing.T, n int) *incident {
 	return in
 }
 
-func (in *incident) causes(selector protocol.DLQSelector) protocol.DLQCausesReply {
+func (in *incident) causes(selector wire.DLQSelector) wire.DLQCausesReply {
 	in.t.Helper()
-	reply, err := triage.CollectCauses(meshtest.Context(in.t), protocol.DLQCausesRequest{Selector: selector},
-		func(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-			return mesh.Request[protocol.DLQCausesReply](ctx, in.Conn, protocol.OpDLQCauses.Subject, q)
+	reply, err := triage.CollectCauses(meshtest.Context(in.t), wire.DLQCausesRequest{Selector: selector},
+		func(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
+			return mesh.Request[wire.DLQCausesReply](ctx, in.Conn, wire.OpDLQCauses.Subject, q)
 		})
 	if err != nil {
 		in.t.Fatal(err)
@@ -67,10 +68,10 @@ func (in *incident) causes(selector protocol.DLQSelector) protocol.DLQCausesRepl
 }
 
 // search reads all pages and calls afterPage, if not nil, with each.
-func (in *incident) search(q protocol.DLQSearchRequest, afterPage func([]protocol.DeadLetter)) (all []protocol.DeadLetter) {
+func (in *incident) search(q wire.DLQSearchRequest, afterPage func([]protocol.DeadLetter)) (all []protocol.DeadLetter) {
 	in.t.Helper()
 	for {
-		page := request[protocol.DLQSearchPage](in.t, in.Mesh, protocol.OpDLQSearch.Subject, q)
+		page := request[wire.DLQSearchPage](in.t, in.Mesh, wire.OpDLQSearch.Subject, q)
 		all = append(all, page.DeadLetters...)
 		if afterPage != nil {
 			afterPage(page.DeadLetters)
@@ -82,7 +83,7 @@ func (in *incident) search(q protocol.DLQSearchRequest, afterPage func([]protoco
 }
 
 // apply runs all batches and returns their sum.
-func (in *incident) apply(q protocol.DLQApplyRequest) (sum protocol.DLQApplyReply) {
+func (in *incident) apply(q wire.DLQApplyRequest) (sum wire.DLQApplyReply) {
 	for {
 		reply, err := in.service.Apply(meshtest.Context(in.t), q)
 		if err != nil || reply.Count > int64(q.Limit) {
@@ -96,7 +97,7 @@ func (in *incident) apply(q protocol.DLQApplyRequest) (sum protocol.DLQApplyRepl
 }
 
 // check compares search and causes with the dead letters for which selected returns true.
-func (in *incident) check(name string, selector protocol.DLQSelector, selected func(i int) bool) {
+func (in *incident) check(name string, selector wire.DLQSelector, selected func(i int) bool) {
 	in.t.Helper()
 	var wantIDs, gotIDs []string
 	var want triage.Causes
@@ -106,7 +107,7 @@ func (in *incident) check(name string, selector protocol.DLQSelector, selected f
 			want.Add(&protocol.DeadLetter{Queue: l.Meta.Queue, Reason: l.Meta.Reason, Error: l.Meta.Error, LastFailure: time.Unix(0, l.Meta.LastFailure).UTC()})
 		}
 	}
-	found := in.search(protocol.DLQSearchRequest{Selector: selector, Limit: 97}, nil)
+	found := in.search(wire.DLQSearchRequest{Selector: selector, Limit: 97}, nil)
 	if !slices.IsSortedFunc(found, func(a, b protocol.DeadLetter) int { return a.LastFailure.Compare(b.LastFailure) }) {
 		in.t.Errorf("%s: the dead letters are not sorted by failure time", name)
 	}
@@ -123,7 +124,7 @@ func (in *incident) check(name string, selector protocol.DLQSelector, selected f
 	}
 }
 
-func describeCauses(reply protocol.DLQCausesReply) string {
+func describeCauses(reply wire.DLQCausesReply) string {
 	var text strings.Builder
 	fmt.Fprintln(&text, reply.Total, reply.OmittedCauses)
 	for _, c := range reply.Causes {
@@ -137,26 +138,26 @@ func (in *incident) checkSelectors(exists func(i int) bool) {
 	since, until := epoch.Add(100*time.Second), epoch.Add(103*time.Second)
 	id := func(i int) string { return in.letters[i].Message.ID.String() }
 	for name, test := range map[string]struct {
-		selector protocol.DLQSelector
+		selector wire.DLQSelector
 		selected func(i int) bool
 	}{
-		"all":           {protocol.DLQSelector{}, func(int) bool { return true }},
-		"cause":         {protocol.DLQSelector{Cause: causeOf(incidentErrors[2])}, func(i int) bool { return i%5 == 2 }},
-		"unknown cause": {protocol.DLQSelector{Cause: "0123456789ab"}, func(int) bool { return false }},
-		"queue":         {protocol.DLQSelector{Queue: queueOf(1)}, func(i int) bool { return i%7 == 1 }},
-		"unknown queue": {protocol.DLQSelector{Queue: queueOf(99)}, func(int) bool { return false }},
+		"all":           {wire.DLQSelector{}, func(int) bool { return true }},
+		"cause":         {wire.DLQSelector{Cause: causeOf(incidentErrors[2])}, func(i int) bool { return i%5 == 2 }},
+		"unknown cause": {wire.DLQSelector{Cause: "0123456789ab"}, func(int) bool { return false }},
+		"queue":         {wire.DLQSelector{Queue: queueOf(1)}, func(i int) bool { return i%7 == 1 }},
+		"unknown queue": {wire.DLQSelector{Queue: queueOf(99)}, func(int) bool { return false }},
 		"execution and cause": {
-			protocol.DLQSelector{Execution: "e3", Cause: causeOf(incidentErrors[4])}, func(i int) bool { return i%7 == 3 && i%5 == 4 },
+			wire.DLQSelector{Execution: "e3", Cause: causeOf(incidentErrors[4])}, func(i int) bool { return i%7 == 3 && i%5 == 4 },
 		},
-		"ids":           {protocol.DLQSelector{MessageIDs: []string{id(5), id(6), id(5), id(12)}}, func(i int) bool { return i == 5 || i == 6 || i == 12 }},
-		"ids and queue": {protocol.DLQSelector{MessageIDs: []string{id(5), id(6)}, Queue: queueOf(6)}, func(i int) bool { return i == 6 }},
-		"error":         {protocol.DLQSelector{Error: "invalid sku"}, func(i int) bool { return i%5 == 4 }},
-		"payload":       {protocol.DLQSelector{Search: `:401}`}, func(i int) bool { return i == 401 }},
+		"ids":           {wire.DLQSelector{MessageIDs: []string{id(5), id(6), id(5), id(12)}}, func(i int) bool { return i == 5 || i == 6 || i == 12 }},
+		"ids and queue": {wire.DLQSelector{MessageIDs: []string{id(5), id(6)}, Queue: queueOf(6)}, func(i int) bool { return i == 6 }},
+		"error":         {wire.DLQSelector{Error: "invalid sku"}, func(i int) bool { return i%5 == 4 }},
+		"payload":       {wire.DLQSelector{Search: `:401}`}, func(i int) bool { return i == 401 }},
 		"filter": {
-			protocol.DLQSelector{Filter: []byte(`{"input.n":{"$lt":90},"metadata.headers.x-tenant":{"$eq":"tenant-1"}}`)},
+			wire.DLQSelector{Filter: []byte(`{"input.n":{"$lt":90},"metadata.headers.x-tenant":{"$eq":"tenant-1"}}`)},
 			func(i int) bool { return i < 90 && i%3 == 1 },
 		},
-		"time": {protocol.DLQSelector{Since: since, Until: until}, func(i int) bool {
+		"time": {wire.DLQSelector{Since: since, Until: until}, func(i int) bool {
 			return in.letters[i].Meta.LastFailure >= since.UnixNano() && in.letters[i].Meta.LastFailure < until.UnixNano()
 		}},
 	} {
@@ -168,7 +169,7 @@ func TestTriage_MatchesSelectorsAfterRemovalAndRestart(t *testing.T) {
 	in := startIncident(t, 700)
 	in.checkSelectors(func(int) bool { return true })
 
-	discard := protocol.DLQApplyRequest{Action: triage.Discard, Selector: protocol.DLQSelector{Search: "tenant-0"}, Limit: 50}
+	discard := wire.DLQApplyRequest{Action: triage.Discard, Selector: wire.DLQSelector{Search: "tenant-0"}, Limit: 50}
 	if got := in.apply(discard).Count; got != 234 {
 		t.Errorf("discarded %d dead letters, want 234", got)
 	}
@@ -183,12 +184,12 @@ func TestTriage_MatchesSelectorsAfterRemovalAndRestart(t *testing.T) {
 func TestSearch_ContinuesWhileDeadLettersChange(t *testing.T) {
 	in := startIncident(t, 200)
 	pages := 0
-	found := in.search(protocol.DLQSearchRequest{Limit: 30}, func(page []protocol.DeadLetter) {
+	found := in.search(wire.DLQSearchRequest{Limit: 30}, func(page []protocol.DeadLetter) {
 		var ids []string
 		for _, l := range page {
 			ids = append(ids, l.MessageID)
 		}
-		in.apply(protocol.DLQApplyRequest{Action: triage.Discard, Selector: protocol.DLQSelector{MessageIDs: ids}, Limit: 100})
+		in.apply(wire.DLQApplyRequest{Action: triage.Discard, Selector: wire.DLQSelector{MessageIDs: ids}, Limit: 100})
 		pages++
 		in.HandOver(newTestDeadLetter(queueOf(1), time.Duration(pages)*time.Hour))
 	})
@@ -204,7 +205,7 @@ func TestSearch_PagesBetweenEqualFailures(t *testing.T) {
 	second := first
 	second.Meta.Queue = "orders::@b"
 	in.HandOver(first, second)
-	if got := in.search(protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Topic: "orders"}, Limit: 1}, nil); len(got) != 2 || got[0].Queue == got[1].Queue {
+	if got := in.search(wire.DLQSearchRequest{Selector: wire.DLQSelector{Topic: "orders"}, Limit: 1}, nil); len(got) != 2 || got[0].Queue == got[1].Queue {
 		t.Errorf("got %+v, want one dead letter of each subscriber", got)
 	}
 }
@@ -219,7 +220,7 @@ func TestSearch_ReturnsExactBytesInBoundedPages(t *testing.T) {
 	}
 	in.HandOver(letters...)
 	for _, unordered := range []bool{false, true} {
-		found := in.search(protocol.DLQSearchRequest{Full: true, Unordered: unordered}, func(page []protocol.DeadLetter) {
+		found := in.search(wire.DLQSearchRequest{Full: true, Unordered: unordered}, func(page []protocol.DeadLetter) {
 			size := 0
 			for i := range page {
 				size += triage.EncodedSize(&page[i])
@@ -245,7 +246,7 @@ func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
 		letters[i].Meta.Error = "no user " + strings.Map(func(digit rune) rune { return digit - '0' + 'g' }, strconv.Itoa(i))
 	}
 	in.HandOver(letters...)
-	for _, selector := range []protocol.DLQSelector{{}, {Search: "body"}} {
+	for _, selector := range []wire.DLQSelector{{}, {Search: "body"}} {
 		got := in.causes(selector)
 		if got.Total != unique+3 || len(got.Causes) != triage.DefaultCauses || got.OmittedCauses == 0 || got.Causes[0].Count != 3 {
 			t.Errorf("%+v: got %d dead letters, %d causes and %d omitted, want the cause with 3 dead letters first", selector, got.Total, len(got.Causes), got.OmittedCauses)
@@ -255,8 +256,8 @@ func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
 
 func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
 	in := startIncident(t, 350)
-	sendClose(t, in.Mesh, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionClosed})
-	q := protocol.DLQApplyRequest{Action: triage.Redrive, Selector: protocol.DLQSelector{Cause: causeOf(incidentErrors[0])}, Limit: 16}
+	sendClose(t, in.Mesh, wire.CloseRequest{Execution: "e1", State: wire.ExecutionClosed})
+	q := wire.DLQApplyRequest{Action: triage.Redrive, Selector: wire.DLQSelector{Cause: causeOf(incidentErrors[0])}, Limit: 16}
 	var total atomic.Int64
 	var overlapping sync.WaitGroup
 	for range 3 {
@@ -272,13 +273,13 @@ func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
 	if arrived := len(in.Await(180)); total.Load() != 180 || arrived != 180 {
 		t.Errorf("redrove %d dead letters, of which %d arrived, want 180", total.Load(), arrived)
 	}
-	in.check("after the redrive", protocol.DLQSelector{}, func(i int) bool { return i%7 == 1 || i%5 == 2 || i%5 == 4 })
+	in.check("after the redrive", wire.DLQSelector{}, func(i int) bool { return i%7 == 1 || i%5 == 2 || i%5 == 4 })
 }
 
 func TestApply_IgnoresLaterArrivals(t *testing.T) {
 	in := startIncident(t, 0)
 	in.HandOver(newTestDeadLetter(queueOf(1), time.Second), newTestDeadLetter(queueOf(1), time.Hour))
-	q := protocol.DLQApplyRequest{Action: triage.Discard, Limit: 1}
+	q := wire.DLQApplyRequest{Action: triage.Discard, Limit: 1}
 	first, err := in.service.Apply(meshtest.Context(t), q)
 	if err != nil {
 		t.Fatal(err)
@@ -293,16 +294,16 @@ func TestApply_IgnoresLaterArrivals(t *testing.T) {
 func TestSearch_RejectsInvalidRequests(t *testing.T) {
 	in := startIncident(t, 0)
 	for _, test := range []struct {
-		q    protocol.DLQSearchRequest
+		q    wire.DLQSearchRequest
 		code protocol.Code
 	}{
-		{q: protocol.DLQSearchRequest{Limit: 1001}},
-		{q: protocol.DLQSearchRequest{After: "nonsense"}},
-		{q: protocol.DLQSearchRequest{After: "eyJkbHEtMDAiOiJ4In0"}}, // {"dlq-00":"x"}
-		{q: protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: "503"}}},
-		{protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Filter: []byte(`[]`)}}, protocol.CodeInvalidFilter},
+		{q: wire.DLQSearchRequest{Limit: 1001}},
+		{q: wire.DLQSearchRequest{After: "nonsense"}},
+		{q: wire.DLQSearchRequest{After: "eyJkbHEtMDAiOiJ4In0"}}, // {"dlq-00":"x"}
+		{q: wire.DLQSearchRequest{Selector: wire.DLQSelector{Cause: "503"}}},
+		{wire.DLQSearchRequest{Selector: wire.DLQSelector{Filter: []byte(`[]`)}}, protocol.CodeInvalidFilter},
 	} {
-		_, err := mesh.Request[protocol.DLQSearchPage](meshtest.Context(t), in.Conn, protocol.OpDLQSearch.Subject, test.q)
+		_, err := mesh.Request[wire.DLQSearchPage](meshtest.Context(t), in.Conn, wire.OpDLQSearch.Subject, test.q)
 		if want := cmp.Or(test.code, protocol.CodeInvalidArgs); protocol.CodeOf(err) != want {
 			t.Errorf("%+v: got %v, want %s", test.q, err, want)
 		}

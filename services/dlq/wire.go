@@ -1,9 +1,10 @@
 package dlq
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -11,12 +12,12 @@ type rpc[Q, R any] = shardhost.Request[*dlqShard, Q, R]
 
 // Requests served by the owner of a DLQ shard.
 var (
-	boundsRPC = rpc[protocol.DLQSelector, string]{Verb: "bounds", Handle: handleBounds}
-	existsRPC = rpc[protocol.DLQExistsRequest, protocol.DLQExistsReply]{Verb: protocol.VerbExists, Handle: handleExists}
+	boundsRPC = rpc[wire.DLQSelector, string]{Verb: "bounds", Handle: handleBounds}
+	existsRPC = rpc[wire.DLQExistsRequest, wire.DLQExistsReply]{Verb: wire.VerbExists, Handle: handleExists}
 
-	searchRPC = rpc[protocol.DLQSearchRequest, triage.Page]{Verb: "search", Handle: handleSearch}
-	causesRPC = rpc[protocol.DLQCausesRequest, protocol.DLQCausesReply]{Verb: "causes", Handle: handleCauses}
-	applyRPC  = rpc[protocol.DLQApplyRequest, protocol.DLQApplyReply]{Verb: "apply", Handle: handleApply}
+	searchRPC = rpc[wire.DLQSearchRequest, triage.Page]{Verb: "search", Handle: handleSearch}
+	causesRPC = rpc[wire.DLQCausesRequest, wire.DLQCausesReply]{Verb: "causes", Handle: handleCauses}
+	applyRPC  = rpc[wire.DLQApplyRequest, wire.DLQApplyReply]{Verb: "apply", Handle: handleApply}
 )
 
 // sortKey holds a dead letter's sort order and its key in the ledger.

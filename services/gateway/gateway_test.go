@@ -13,16 +13,16 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
-
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
+	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -76,8 +76,8 @@ func get(t *testing.T, g *gateway.Service, path string, change ...func(*http.Req
 
 // fakeService is a service instance that replies to readiness and stats requests.
 type fakeService struct {
-	ready atomic.Pointer[protocol.Ready]
-	stats atomic.Pointer[protocol.Stats]
+	ready atomic.Pointer[wire.Ready]
+	stats atomic.Pointer[wire.Stats]
 	mesh  *mesh.Service
 	nc    *nats.Conn
 }
@@ -90,8 +90,8 @@ func startFakeService(t *testing.T, server *natsserver.Server, service string) *
 	}
 	t.Cleanup(nc.Close)
 	s := &fakeService{nc: nc}
-	s.ready.Store(&protocol.Ready{Service: service, Instance: "i", Ready: true})
-	s.stats.Store(&protocol.Stats{Service: service, Instance: "i"})
+	s.ready.Store(&wire.Ready{Service: service, Instance: "i", Ready: true})
+	s.stats.Store(&wire.Stats{Service: service, Instance: "i"})
 	s.mesh, err = mesh.NewService(nc, mesh.ServiceOptions{Name: service})
 	if err != nil {
 		t.Fatal(err)
@@ -101,11 +101,11 @@ func startFakeService(t *testing.T, server *natsserver.Server, service string) *
 			t.Error(err)
 		}
 	})
-	err = mesh.BroadcastEndpoint(s.mesh, "ready", protocol.OpReady.Subject, func(context.Context, protocol.Empty) (protocol.Ready, error) { return *s.ready.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "ready", wire.OpReady.Subject, func(context.Context, protocol.Empty) (wire.Ready, error) { return *s.ready.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = mesh.BroadcastEndpoint(s.mesh, "stats", protocol.OpStats.Subject, func(context.Context, protocol.Empty) (protocol.Stats, error) { return *s.stats.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "stats", wire.OpStats.Subject, func(context.Context, protocol.Empty) (wire.Stats, error) { return *s.stats.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestReadyz_RequiresAllServices(t *testing.T) {
 	if status, body := get(t, g, "/readyz"); status != http.StatusOK || body != "ready\n" {
 		t.Errorf("with all services: %d %s", status, body)
 	}
-	all["router"].ready.Store(&protocol.Ready{Service: "router", Instance: "i", NotReady: []string{"router-03 is being opened"}})
+	all["router"].ready.Store(&wire.Ready{Service: "router", Instance: "i", NotReady: []string{"router-03 is being opened"}})
 	if status, body := get(t, g, "/readyz"); status != http.StatusServiceUnavailable || body != "not ready:\n- router i: router-03 is being opened\n" {
 		t.Errorf("with a router that is not ready: %d %s", status, body)
 	}
@@ -179,11 +179,11 @@ func TestMetrics_SumInstances(t *testing.T) {
 	g := mustStart(t, server)
 	one, two := startFakeService(t, server, "router"), startFakeService(t, server, "router")
 	published := func(s *fakeService, n uint64) {
-		s.stats.Store(&protocol.Stats{
+		s.stats.Store(&wire.Stats{
 			Service: "router", Instance: "i",
 			Counters: map[string]uint64{"published": n, "superseded": 1, "bad name!": 1},
 			Gauges:   map[string]float64{"shards": 8, "instances": 99},
-			Brokers: map[string]protocol.BrokerStats{
+			Brokers: map[string]wire.BrokerStats{
 				"up": {Up: true, Ready: 3, Delayed: 2, Dead: 1}, "down": {Up: n != 7, Ready: 5},
 			},
 		})

@@ -21,18 +21,19 @@ import (
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/bind"
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/upgrade"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/upgrade"
+	"github.com/waybill-mq/waybill/internal/security/bind"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
@@ -91,7 +92,7 @@ type Options struct {
 	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
 	// MetricsRoutes is the number of routes that have their own series in /metrics, at most
-	// protocol.MaxStatsRoutes. The others share one. The default is DefaultMetricsRoutes.
+	// wire.MaxStatsRoutes. The others share one. The default is DefaultMetricsRoutes.
 	MetricsRoutes int
 	// Drain is how long Stop waits for active webhook calls before it cancels them and requeues
 	// their messages. The default is client.DefaultDrainTimeout.
@@ -137,8 +138,8 @@ func New(o Options) (*Service, error) {
 	if err := scope.CheckToken(o.Instance); err != nil {
 		return nil, err
 	}
-	if o.MetricsRoutes < 1 || o.MetricsRoutes > protocol.MaxStatsRoutes {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --metrics-routes %d: use 1 to %d", o.MetricsRoutes, protocol.MaxStatsRoutes)
+	if o.MetricsRoutes < 1 || o.MetricsRoutes > wire.MaxStatsRoutes {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --metrics-routes %d: use 1 to %d", o.MetricsRoutes, wire.MaxStatsRoutes)
 	}
 	host, _, err := net.SplitHostPort(o.Listen)
 	if err != nil {
@@ -265,18 +266,18 @@ func (s *Service) openUsers(ctx context.Context, nc *nats.Conn) (*users.Store, e
 // addEndpoints subscribes to the NATS requests and events that the gateway handles.
 func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor *diagnose.Monitor) error {
 	invalidate := func(*nats.Msg) { monitor.Invalidate() }
-	_, errConfig := m.Raw("config", protocol.SubjectConfigChanged, "", invalidate) // named queues may have changed
-	_, errWorkers := m.Raw("workers", protocol.SubjectWorkerChanged, "", invalidate)
+	_, errConfig := m.Raw("config", wire.SubjectConfigChanged, "", invalidate) // named queues may have changed
+	_, errWorkers := m.Raw("workers", wire.SubjectWorkerChanged, "", invalidate)
 	return errors.Join(
 		errConfig, errWorkers,
-		mesh.Handle(m, protocol.OpStats, s.stats),
-		mesh.Handle(m, protocol.OpReady, s.ready),
+		mesh.Handle(m, wire.OpStats, s.stats),
+		mesh.Handle(m, wire.OpReady, s.ready),
 		jslog.ServeStorage(m),
-		mesh.Handle(m, protocol.OpWebhookSet, webhooks.Set),
-		mesh.Handle(m, protocol.OpWebhookShow, webhooks.Show),
-		mesh.Handle(m, protocol.OpWebhookRemove, webhooks.Remove),
-		mesh.Handle(m, protocol.OpWebhookRotate, webhooks.Rotate),
-		mesh.Handle(m, protocol.OpWebhooks, webhooks.List),
+		mesh.Handle(m, wire.OpWebhookSet, webhooks.Set),
+		mesh.Handle(m, wire.OpWebhookShow, webhooks.Show),
+		mesh.Handle(m, wire.OpWebhookRemove, webhooks.Remove),
+		mesh.Handle(m, wire.OpWebhookRotate, webhooks.Rotate),
+		mesh.Handle(m, wire.OpWebhooks, webhooks.List),
 	)
 }
 
@@ -343,13 +344,13 @@ func (s *Service) Done() <-chan struct{} { return s.stop.Done() }
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.
 func (s *Service) Err() error { return s.stop.Err() }
 
-func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
-	return protocol.Stats{
+func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
+	return wire.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{}, Gauges: map[string]float64{},
 	}, nil
 }
 
-func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	return protocol.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: true}, nil
+func (s *Service) ready(context.Context, protocol.Empty) (wire.Ready, error) {
+	return wire.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: true}, nil
 }

@@ -5,9 +5,10 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-func allExecutionsRequest(worker string, change func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
+func allExecutionsRequest(worker string, change func(*clientwire.SubscriptionSpec)) clientwire.RegisterRequest {
 	h := routeRequest(worker, "", "parse")
 	h.Subscriptions[0].AllExecutions = true
 	change(&h.Subscriptions[0])
@@ -17,15 +18,15 @@ func allExecutionsRequest(worker string, change func(*protocol.SubscriptionSpec)
 func TestAllExecutions_ValidatesAndMergesOptions(t *testing.T) {
 	nc := startRegistries(t, 1)
 	for name, c := range map[string]struct {
-		change func(*protocol.SubscriptionSpec)
+		change func(*clientwire.SubscriptionSpec)
 		want   protocol.Code
 	}{
-		"execution":    {func(s *protocol.SubscriptionSpec) { s.Execution = "e1" }, protocol.CodeInvalidArgs},
-		"listener":     {func(s *protocol.SubscriptionSpec) { s.Kind = protocol.KindListen }, protocol.CodeInvalidArgs},
-		"scoped route": {func(s *protocol.SubscriptionSpec) { s.Route = "/queue/e1/parse" }, protocol.CodeInvalidName},
-		"literal star": {func(s *protocol.SubscriptionSpec) { s.AllExecutions, s.Execution = false, "*" }, protocol.CodeInvalidName},
-		"topic with star": {func(s *protocol.SubscriptionSpec) {
-			*s = protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindListen, Topic: "t", Execution: "*"}
+		"execution":    {func(s *clientwire.SubscriptionSpec) { s.Execution = "e1" }, protocol.CodeInvalidArgs},
+		"listener":     {func(s *clientwire.SubscriptionSpec) { s.Kind = protocol.KindListen }, protocol.CodeInvalidArgs},
+		"scoped route": {func(s *clientwire.SubscriptionSpec) { s.Route = "/queue/e1/parse" }, protocol.CodeInvalidName},
+		"literal star": {func(s *clientwire.SubscriptionSpec) { s.AllExecutions, s.Execution = false, "*" }, protocol.CodeInvalidName},
+		"topic with star": {func(s *clientwire.SubscriptionSpec) {
+			*s = clientwire.SubscriptionSpec{Ref: "r", Kind: protocol.KindListen, Topic: "t", Execution: "*"}
 		}, protocol.CodeInvalidName},
 	} {
 		if got := registerErrorCode(t, nc, allExecutionsRequest("invalid", c.change)); got != c.want {
@@ -33,13 +34,13 @@ func TestAllExecutions_ValidatesAndMergesOptions(t *testing.T) {
 		}
 	}
 
-	register(t, nc, allExecutionsRequest("a", func(s *protocol.SubscriptionSpec) { s.Type = protocol.TypeFIFO }))
-	register(t, nc, allExecutionsRequest("b", func(*protocol.SubscriptionSpec) {}))
+	register(t, nc, allExecutionsRequest("a", func(s *clientwire.SubscriptionSpec) { s.Type = protocol.TypeFIFO }))
+	register(t, nc, allExecutionsRequest("b", func(*clientwire.SubscriptionSpec) {}))
 	sub := workers(t, nc)[1].Subscriptions[0]
 	if sub.Queue != "/queue/*/parse" || sub.Concurrency != protocol.DefaultConcurrency || sub.Stored.Type != protocol.TypeFIFO {
 		t.Errorf("got %+v, want /queue/*/parse with the default concurrency and inherited FIFO order", sub)
 	}
-	reply := register(t, nc, allExecutionsRequest("c", func(s *protocol.SubscriptionSpec) { s.Type = protocol.TypeConcurrent }))
+	reply := register(t, nc, allExecutionsRequest("c", func(s *clientwire.SubscriptionSpec) { s.Type = protocol.TypeConcurrent }))
 	if len(reply.Refused) != 1 || reply.Refused[0].Error.Code != protocol.CodeConflict {
 		t.Errorf("got the refusals %+v, want one CONFLICT", reply.Refused)
 	}

@@ -5,9 +5,10 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -19,15 +20,15 @@ func TestAuditLog_RecordsStartupChangesAndBuiltinFunctionsOnce(t *testing.T) {
 	mustStop(t, mustStart(t, server, o))
 	mustStart(t, server, o) // changes nothing
 	nc := meshtest.Connect(t, server)
-	meshtest.Reply(t, nc, protocol.OpDLQRedrive.Subject, protocol.DLQOpReply{})
-	subject := protocol.FunctionSubject("app", protocol.FunctionRedrive)
-	if _, err := mesh.Request[protocol.RedriveReply](mesh.WithUser(meshtest.Context(t), "alice"), nc, subject, protocol.TargetRequest{Queue: "mail"}); err != nil {
+	meshtest.Reply(t, nc, wire.OpDLQRedrive.Subject, wire.DLQOpReply{})
+	subject := clientwire.FunctionSubject("app", clientwire.FunctionRedrive)
+	if _, err := mesh.Request[wire.RedriveReply](mesh.WithUser(meshtest.Context(t), "alice"), nc, subject, wire.TargetRequest{Queue: "mail"}); err != nil {
 		t.Fatal(err)
 	}
 	var got [][5]string
 	meshtest.Eventually(t, "the function call's entry", func() bool {
 		got = nil
-		for _, e := range request[protocol.AuditLogPage](t, nc, protocol.OpAuditLog.Subject, protocol.AuditLogRequest{}).Entries {
+		for _, e := range request[wire.AuditLogPage](t, nc, wire.OpAuditLog.Subject, wire.AuditLogRequest{}).Entries {
 			got = append(got, [5]string{e.Actor, e.SelfReported, e.Action, e.Target, e.Detail})
 		}
 		return len(got) > 0 && got[0][0] == "alice"

@@ -10,22 +10,23 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
 // configure records the highest settings revision that the fake router receives.
 func (l *fakeRouter) configure(m *nats.Msg) {
-	var now protocol.Settings
+	var now wire.Settings
 	if json.Unmarshal(m.Data, &now) == nil {
 		l.respond(m, func() { l.configured = max(l.configured, now.Revision) })
 	}
 }
 
 func (l *fakeRouter) define(m *nats.Msg) {
-	var definition protocol.ShardDefineRequest
+	var definition wire.ShardDefineRequest
 	if json.Unmarshal(m.Data, &definition) == nil {
 		l.respond(m, func() {
 			if !definition.Check {
@@ -48,19 +49,19 @@ func (l *fakeRouter) respond(m *nats.Msg, record func()) {
 	m.Respond([]byte("{}"))
 }
 
-func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
+func configOf(t *testing.T, nc *nats.Conn) wire.StoredConfig {
 	t.Helper()
-	return request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.Empty{})
+	return request[wire.StoredConfig](t, nc, wire.OpConfig.Subject, protocol.Empty{})
 }
 
-func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+func edit(t *testing.T, nc *nats.Conn, e wire.ConfigEdit) (wire.ConfigEditReply, error) {
 	t.Helper()
-	return mesh.Request[protocol.ConfigEditReply](meshtest.Context(t), nc, protocol.OpConfigEdit.Subject, e)
+	return mesh.Request[wire.ConfigEditReply](meshtest.Context(t), nc, wire.OpConfigEdit.Subject, e)
 }
 
-func mustEdit(t *testing.T, nc *nats.Conn, change string) protocol.ConfigEditReply {
+func mustEdit(t *testing.T, nc *nats.Conn, change string) wire.ConfigEditReply {
 	t.Helper()
-	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
+	edited, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
 	if err != nil {
 		t.Fatalf("%s: %v", change, err)
 	}
@@ -104,18 +105,18 @@ func TestConfig_SeedEditAndRollback(t *testing.T) {
 	if got := settingsOf(t, nc); got.SubscriberRetentionMs != 2000 || got.Revision != edited.Revision {
 		t.Errorf("settings after restart: %+v", got)
 	}
-	restored, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, IfRevision: &edited.Revision, Actor: "ops"})
+	restored, err := edit(t, nc, wire.ConfigEdit{Restore: begun.Revision, IfRevision: &edited.Revision, Actor: "ops"})
 	if err != nil || restored.Restores != begun.Revision {
 		t.Fatalf("rollback: %+v, %v", restored, err)
 	}
 	if now := configOf(t, nc); !cmp.Equal(now.Config, begun.Config) {
 		t.Errorf("configuration after rollback (-want +got): %s", cmp.Diff(begun.Config, now.Config))
 	}
-	history := request[protocol.ConfigHistory](t, nc, protocol.OpConfigHistory.Subject, protocol.Empty{})
+	history := request[wire.ConfigHistory](t, nc, wire.OpConfigHistory.Subject, protocol.Empty{})
 	if len(history.Revisions) != 3 || history.Revisions[0].Revision != restored.Revision || len(history.Revisions[2].Differences) != 4 {
 		t.Errorf("history: %+v", history)
 	}
-	if then := request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{Revision: edited.Revision}); then.Config.SubscriberRetentionMs != 2000 {
+	if then := request[wire.StoredConfig](t, nc, wire.OpConfig.Subject, wire.ConfigRequest{Revision: edited.Revision}); then.Config.SubscriberRetentionMs != 2000 {
 		t.Errorf("revision %d: %+v", edited.Revision, then)
 	}
 }
@@ -173,25 +174,25 @@ func TestConfigEdit_InvalidEditChangesNothing(t *testing.T) {
 		`{"subscriber_retention_ms":1,"queue_configs":{"q":{"concurrency":0}}}`: {protocol.CodeInvalidArgs, "key queue_configs.q.concurrency"},
 		`[]`: {protocol.CodeInvalidArgs, "JSON object"},
 	} {
-		if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change)}); protocol.CodeOf(err) != want.code || !strings.Contains(err.Error(), want.contains) {
+		if _, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(change)}); protocol.CodeOf(err) != want.code || !strings.Contains(err.Error(), want.contains) {
 			t.Errorf("%s: %v", change, err)
 		}
 	}
 	stale := before.Revision - 1
-	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), IfRevision: &stale}); protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "ops") {
+	if _, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), IfRevision: &stale}); protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "ops") {
 		t.Errorf("edit of a stale revision: got %v, want CONFLICT", err)
 	}
-	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: 999}); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := edit(t, nc, wire.ConfigEdit{Restore: 999}); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("restore of an unknown revision: got %v, want NOT_FOUND", err)
 	}
-	if checked, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), Check: true}); err != nil || len(checked.Differences) != 1 {
+	if checked, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), Check: true}); err != nil || len(checked.Differences) != 1 {
 		t.Errorf("dry run: %+v, %v", checked, err)
 	}
 	if now := configOf(t, nc); now.Revision != before.Revision {
 		t.Errorf("configuration changed: %+v", now)
 	}
 	l.setUnavailable(true)
-	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":77}`)}); protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "router-0") {
+	if _, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":77}`)}); protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "router-0") {
 		t.Errorf("without shard confirmation: got %v, want UNAVAILABLE", err)
 	}
 	if now := configOf(t, nc); now.Config.SubscriberRetentionMs != 77 {
@@ -213,7 +214,7 @@ func TestListDefinitions_ReadsConfigOnce(t *testing.T) {
 	}
 	var names []string
 	for after, more := "", true; more; {
-		page := request[protocol.DefinitionsPage](t, nc, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{After: after, Limit: 1})
+		page := request[wire.DefinitionsPage](t, nc, wire.OpDefinitions.Subject, wire.DefinitionsRequest{After: after, Limit: 1})
 		if len(page.Queues) != 1 || page.Revision != edited.Revision {
 			t.Fatalf("page after %q: %+v", after, page)
 		}
@@ -247,7 +248,7 @@ func TestConfigEdit_Concurrent(t *testing.T) {
 		go func() {
 			change := func(key string, expect *uint64) error {
 				body, _ := json.Marshal(map[string]any{"queue_configs": map[string]any{key: map[string]any{"max_retries": i + 1}}})
-				_, err := mesh.Request[protocol.ConfigEditReply](t.Context(), nc, protocol.OpConfigEdit.Subject, protocol.ConfigEdit{Change: body, IfRevision: expect})
+				_, err := mesh.Request[wire.ConfigEditReply](t.Context(), nc, wire.OpConfigEdit.Subject, wire.ConfigEdit{Change: body, IfRevision: expect})
 				return err
 			}
 			shared := change("shared", &base)
@@ -278,11 +279,11 @@ func (l *fakeRouter) lastConfigured() uint64 {
 	return l.configured
 }
 
-func (l *fakeRouter) lastDefined() protocol.ShardDefineRequest {
+func (l *fakeRouter) lastDefined() wire.ShardDefineRequest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.defined) == 0 {
-		return protocol.ShardDefineRequest{}
+		return wire.ShardDefineRequest{}
 	}
 	return l.defined[len(l.defined)-1]
 }

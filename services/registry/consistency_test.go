@@ -4,8 +4,9 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -22,10 +23,10 @@ func TestRegistries_ListConfirmedRegistrations(t *testing.T) {
 		q := routeRequest("w", id, "a")
 		q.Revision = uint64(i + 1)
 		for f := range 500 {
-			q.Functions = append(q.Functions, protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: "n", ID: "f" + strconv.Itoa(f)}})
+			q.Functions = append(q.Functions, clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: "n", ID: "f" + strconv.Itoa(f)}})
 		}
 		register(t, nc, q)
-		page := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: id})
+		page := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: id})
 		if got := len(page.Subscriptions); got != 1 {
 			t.Fatalf("registration %d: got %d subscriptions, want 1", i+1, got)
 		}

@@ -4,7 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -30,7 +31,7 @@ func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protoco
 // authorizeDefine returns an error unless the sender may set the options of a route or an observer's queue. It needs an
 // operator, because such a queue counts toward no limit of a worker.
 func (s *Service) authorizeDefine(ctx context.Context, queue string) error {
-	if _, err := s.accounts.Store.Sender(ctx, protocol.RoleOperator); err != nil {
+	if _, err := s.accounts.Store.Sender(ctx, wire.RoleOperator); err != nil {
 		return err
 	}
 	if subscriber, ok := scope.ParseSubscriber(queue); ok {

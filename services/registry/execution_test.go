@@ -9,7 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -24,7 +25,7 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	subscriptions := func() []float64 {
 		var all []float64
-		stats, err := meshtest.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.OpStats.Subject, nil, 0)
+		stats, err := meshtest.Gather[wire.Stats](meshtest.Context(t), nc, wire.OpStats.Subject, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,9 +34,9 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 		}
 		return all
 	}
-	closed := func() (states []protocol.ExecutionState) {
+	closed := func() (states []wire.ExecutionState) {
 		for range 4 { // either registry may respond
-			for _, e := range request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{}).Executions {
+			for _, e := range request[wire.ExecutionsPage](t, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{}).Executions {
 				states = append(states, e.State)
 			}
 		}
@@ -45,14 +46,14 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	register(t, nc, routeRequest("w2", "other", "a"))
 	meshtest.Eventually(t, "both registries have two subscriptions", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	for _, purge := range []bool{false, true} { // repeating it has no effect
-		got := request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
-		if got.State != protocol.ExecutionDeleted || got.ClosedAt.IsZero() || time.Until(got.Until) < 23*time.Hour {
+		got := request[wire.Execution](t, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
+		if got.State != wire.ExecutionDeleted || got.ClosedAt.IsZero() || time.Until(got.Until) < 23*time.Hour {
 			t.Errorf("closing: got %+v", got)
 		}
 	}
-	meshtest.Eventually(t, "both registries report the execution as deleted", func() bool { return slices.Equal(closed(), []protocol.ExecutionState{protocol.ExecutionDeleted}) })
+	meshtest.Eventually(t, "both registries report the execution as deleted", func() bool { return slices.Equal(closed(), []wire.ExecutionState{wire.ExecutionDeleted}) })
 	meshtest.Eventually(t, "the subscription is suspended", func() bool { return slices.Equal(subscriptions(), []float64{1, 1}) })
-	request[protocol.Empty](t, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: execution})
+	request[protocol.Empty](t, nc, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: execution})
 	meshtest.Eventually(t, "the subscription is restored", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	meshtest.Eventually(t, "none is closed", func() bool { return len(closed()) == 0 })
 }
@@ -64,10 +65,10 @@ func TestTombstone_Expires(t *testing.T) {
 	mustStart(t, server, registry.Options{KeepaliveTimeout: time.Minute, Tombstone: 500 * time.Millisecond})
 	nc := meshtest.Connect(t, server)
 	register(t, nc, routeRequest("w1", execution, "a"))
-	request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution})
+	request[wire.Execution](t, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: execution})
 	meshtest.Eventually(t, "the execution is open and subscribed again", func() bool {
-		page := request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{})
-		subs := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
+		page := request[wire.ExecutionsPage](t, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{})
+		subs := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: execution})
 		return len(page.Executions) == 0 && len(subs.Subscriptions) == 1
 	})
 }
@@ -81,9 +82,9 @@ func TestFinalize_RetriesUntilQueuesAreDeleted(t *testing.T) {
 	mustStart(t, server, registry.Options{})
 	var requests atomic.Int64
 	deleted := make(chan struct{}, shards*1000)
-	if _, err := shard.nc.Subscribe(protocol.SubjectRouterShard+"*."+protocol.VerbClose, func(m *nats.Msg) {
-		var q protocol.CloseRequest
-		var r protocol.CloseReply
+	if _, err := shard.nc.Subscribe(wire.SubjectRouterShard+"*."+wire.VerbClose, func(m *nats.Msg) {
+		var q wire.CloseRequest
+		var r wire.CloseReply
 		if json.Unmarshal(m.Data, &q) == nil && q.Delete {
 			if r.Queues = 1; requests.Add(1) > 50*shards { // more attempts than one close request makes
 				r.Queues = 0
@@ -101,8 +102,8 @@ func TestFinalize_RetriesUntilQueuesAreDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	nc := meshtest.Connect(t, server)
-	closed := request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution})
-	if closed.State != protocol.ExecutionDeleted {
+	closed := request[wire.Execution](t, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: execution})
+	if closed.State != wire.ExecutionDeleted {
 		t.Errorf("closed: %+v", closed)
 	}
 	meshtest.Eventually(t, "both shards have deleted the queues", func() bool { return len(deleted) >= shards })

@@ -7,23 +7,25 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
 // observerRequest returns a registration with one observer (a durable topic subscriber) that is
 // specified by function id and args.
-func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
-	spec := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
+func observerRequest(args string, change ...func(*clientwire.SubscriptionSpec)) clientwire.RegisterRequest {
+	spec := clientwire.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
 		f(&spec)
 	}
-	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}
+	return clientwire.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []clientwire.SubscriptionSpec{spec}}
 }
 
-func registerObserver(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.Subscription {
+func registerObserver(t *testing.T, nc *nats.Conn, h clientwire.RegisterRequest) wire.Subscription {
 	t.Helper()
 	h.Revision = nextRevision(t, nc)
 	if r := register(t, nc, h); len(r.Subscriptions) != 1 {
@@ -40,10 +42,10 @@ func nextRevision(t *testing.T, nc *nats.Conn) uint64 {
 	return 1
 }
 
-func registerErrorCode(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.Code {
+func registerErrorCode(t *testing.T, nc *nats.Conn, h clientwire.RegisterRequest) protocol.Code {
 	t.Helper()
 	h.Revision = 1 << 40
-	_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
+	_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, h)
 	return protocol.CodeOf(err)
 }
 
@@ -54,12 +56,12 @@ func TestOnMessage_IsPrivate(t *testing.T) {
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	for _, namespace := range []string{"default", "mine"} {
-		_, err := mesh.Request[protocol.Empty](meshtest.Context(t), nc, protocol.FunctionSubject(namespace, protocol.FunctionOnMessage), map[string]int{})
+		_, err := mesh.Request[protocol.Empty](meshtest.Context(t), nc, clientwire.FunctionSubject(namespace, protocol.FunctionOnMessage), map[string]int{})
 		if protocol.CodeOf(err) != protocol.CodeForbidden {
 			t.Errorf("called in %s: %v", namespace, err)
 		}
 	}
-	h := protocol.RegisterRequest{WorkerID: "w1", Name: "w1", Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: protocol.FunctionOnMessage}}}}
+	h := clientwire.RegisterRequest{WorkerID: "w1", Name: "w1", Functions: []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "mine", ID: protocol.FunctionOnMessage}}}}
 	if code := registerErrorCode(t, nc, h); code != protocol.CodeForbidden {
 		t.Errorf("served: %s", code)
 	}
@@ -70,7 +72,7 @@ func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	mustStart(t, server, registry.Options{})
 	shard := startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
-	h := observerRequest(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "orders::process"} })
+	h := observerRequest(`{"topic":"news"}`, func(s *clientwire.SubscriptionSpec) { s.Target = &clientwire.FunctionSpec{ID: "orders::process"} })
 	h.Namespace = "mine"
 	r := register(t, nc, h)
 	if len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], string(protocol.CodeObserverNotActive)) || !strings.Contains(r.Warnings[0], "orders::process") {
@@ -79,12 +81,12 @@ func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	if w, _ := shard.last(); !w.Subscriptions[0].Inactive || !w.Subscriptions[0].Draining {
 		t.Errorf("before its function is served: %+v", w)
 	}
-	h.Revision, h.Functions = 2, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "default", ID: "orders::process"}}}
+	h.Revision, h.Functions = 2, []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "default", ID: "orders::process"}}}
 	register(t, nc, h)
 	if w, _ := shard.last(); !w.Subscriptions[0].Inactive {
 		t.Errorf("with the function of another namespace: %+v", w)
 	}
-	h.Revision, h.Functions = 3, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: "orders::process"}}}
+	h.Revision, h.Functions = 3, []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "mine", ID: "orders::process"}}}
 	if r := register(t, nc, h); len(r.Warnings) > 0 {
 		t.Errorf("warnings: %q", r.Warnings)
 	}
@@ -92,7 +94,7 @@ func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	if sub := w.Subscriptions[0]; sub.Inactive || sub.Draining || sub.Target == nil || sub.Target.Namespace != "mine" {
 		t.Errorf("with its function: %+v", sub)
 	}
-	all := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{}).Subscriptions
+	all := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{}).Subscriptions
 	if w.Namespace != "mine" || len(all) != 1 || all[0].Namespace != "mine" {
 		t.Errorf("namespace: %+v, %+v", w, all)
 	}

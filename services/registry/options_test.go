@@ -9,9 +9,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -26,7 +28,7 @@ func startRegistries(t *testing.T, n int) *nats.Conn {
 	return meshtest.Connect(t, server)
 }
 
-func groupMember(worker, group, config string) protocol.RegisterRequest {
+func groupMember(worker, group, config string) clientwire.RegisterRequest {
 	h := topicRequest(worker, "news", "")
 	h.Subscriptions[0].Group, h.Subscriptions[0].QueueConfig = group, json.RawMessage(config)
 	return h
@@ -42,7 +44,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 	join := func(worker, config string) string {
 		t.Helper()
 		r := register(t, nc, groupMember(worker, "g", config))
-		if got := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: "news::@g"}); got != want {
+		if got := request[protocol.QueueOptions](t, nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: "news::@g"}); got != want {
 			t.Errorf("after %s: got %+v, want %+v", config, got, want)
 		}
 		return strings.Join(r.Warnings, "\n")
@@ -58,7 +60,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 		t.Errorf("got warnings %q, want the other worker and its value", warnings)
 	}
 	join("first", all) // a repeated registration is not a change
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "first"})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "first"})
 	join("later", `{}`)
 	want.Type, want.OnDeadLetter, want.BackoffType = protocol.TypeConcurrent, protocol.DeadLetterContinue, protocol.BackoffExponential
 	want.GroupField, want.DelayMs = "", protocol.Some[int64](0)
@@ -79,13 +81,13 @@ func TestOrdering_ConflictIsRefused(t *testing.T) {
 		holder, other := groupMember(name, name, configs[0]), groupMember(name+"2", name, configs[1])
 		register(t, nc, holder)
 		other.Subscriptions[0].Ref = "new"
-		holder.Revision, holder.Subscriptions = 2, []protocol.SubscriptionSpec{other.Subscriptions[0], holder.Subscriptions[0]}
-		for _, h := range []protocol.RegisterRequest{other, holder} {
+		holder.Revision, holder.Subscriptions = 2, []clientwire.SubscriptionSpec{other.Subscriptions[0], holder.Subscriptions[0]}
+		for _, h := range []clientwire.RegisterRequest{other, holder} {
 			if r := register(t, nc, h).Refused; len(r) != 1 || r[0].Ref != "new" || r[0].Error.Code != protocol.CodeConflict {
 				t.Errorf("worker %s: refused = %+v, want CONFLICT for the new subscription", h.WorkerID, r)
 			}
 		}
-		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: name})
+		request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: name})
 		if r := register(t, nc, other).Refused; len(r) != 0 {
 			t.Errorf("%s: refused after the holder left: %+v", name, r)
 		}
@@ -101,7 +103,7 @@ func TestOrdering_SimultaneousConflictHasOneWinner(t *testing.T) {
 		var wg sync.WaitGroup
 		for i, kind := range []string{"fifo", "concurrent"} {
 			wg.Go(func() {
-				r, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, groupMember(kind+group, group, `{"type":"`+kind+`"}`))
+				r, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, groupMember(kind+group, group, `{"type":"`+kind+`"}`))
 				if err != nil {
 					t.Error(err)
 				}

@@ -7,19 +7,21 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
 // withQueueConfig returns a registration of an observer (a durable topic subscriber) with the given
 // queue_config.
-func withQueueConfig(config string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
+func withQueueConfig(config string, change ...func(*clientwire.SubscriptionSpec)) clientwire.RegisterRequest {
 	return observerRequest(`{"topic":"news","queue_config":`+config+`}`, change...)
 }
 
 // freshID gives an observer a new queue, so that it inherits no options.
-func freshID(spec *protocol.SubscriptionSpec) { spec.ObserverID = rand.Text() }
+func freshID(spec *clientwire.SubscriptionSpec) { spec.ObserverID = rand.Text() }
 
 func TestQueueConfig_Parse(t *testing.T) {
 	server := meshtest.Server(t)
@@ -66,7 +68,7 @@ func TestQueueConfig_Parse(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("%s: %s", config, diff)
 		}
-		if kept := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: sub.Queue}); kept.Merge(sub.Shared()) != kept || kept.Type != want.Type {
+		if kept := request[protocol.QueueOptions](t, nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: sub.Queue}); kept.Merge(sub.Shared()) != kept || kept.Type != want.Type {
 			t.Errorf("%s is stored as %+v", config, kept)
 		}
 	}

@@ -8,9 +8,11 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -23,7 +25,7 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	for i := range n {
 		all.Go(func() {
 			meshtest.Eventually(t, "the registration", func() bool {
-				_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, routeRequest(fmt.Sprintf("w%04d", i), execution, "a"))
+				_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, routeRequest(fmt.Sprintf("w%04d", i), execution, "a"))
 				if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 					t.Error(err)
 				}
@@ -33,8 +35,8 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	}
 	all.Wait()
 	var ids []string
-	for q := (protocol.WorkersRequest{Limit: 300}); ; {
-		page := request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, q)
+	for q := (wire.WorkersRequest{Limit: 300}); ; {
+		page := request[wire.WorkersPage](t, nc, wire.OpWorkers.Subject, q)
 		for _, w := range page.Workers {
 			ids = append(ids, w.ID)
 		}
@@ -47,8 +49,8 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 		t.Errorf("%d workers in pages", len(ids))
 	}
 	var subs []string
-	for q := (protocol.SubscriptionsRequest{Limit: 400}); ; q.Offset += 400 {
-		page := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, q)
+	for q := (wire.SubscriptionsRequest{Limit: 400}); ; q.Offset += 400 {
+		page := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, q)
 		for _, s := range page.Subscriptions {
 			subs = append(subs, s.ID)
 		}
@@ -60,8 +62,8 @@ func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	if len(subs) != n || len(slices.Compact(subs)) != n {
 		t.Errorf("%d subscriptions in pages", len(subs))
 	}
-	for _, q := range []any{protocol.WorkersRequest{Limit: -1}, protocol.WorkersRequest{Limit: 1 << 20}} {
-		if _, err := mesh.Request[protocol.WorkersPage](meshtest.Context(t), nc, protocol.OpWorkers.Subject, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+	for _, q := range []any{wire.WorkersRequest{Limit: -1}, wire.WorkersRequest{Limit: 1 << 20}} {
+		if _, err := mesh.Request[wire.WorkersPage](meshtest.Context(t), nc, wire.OpWorkers.Subject, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}

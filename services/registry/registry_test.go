@@ -17,12 +17,14 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -61,33 +63,33 @@ func request[R any](t *testing.T, nc *nats.Conn, subject string, q any) R {
 	return r
 }
 
-func register(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.RegisterReply {
+func register(t *testing.T, nc *nats.Conn, h clientwire.RegisterRequest) clientwire.RegisterReply {
 	t.Helper()
-	return request[protocol.RegisterReply](t, nc, protocol.SubjectRegister, h)
+	return request[clientwire.RegisterReply](t, nc, clientwire.SubjectRegister, h)
 }
 
-func workers(t *testing.T, nc *nats.Conn) []protocol.Worker {
+func workers(t *testing.T, nc *nats.Conn) []wire.Worker {
 	t.Helper()
-	return request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, protocol.WorkersRequest{}).Workers
+	return request[wire.WorkersPage](t, nc, wire.OpWorkers.Subject, wire.WorkersRequest{}).Workers
 }
 
 // watchWorkers returns a function that waits for the next worker change.
-func watchWorkers(t *testing.T, nc *nats.Conn) func() protocol.Worker {
+func watchWorkers(t *testing.T, nc *nats.Conn) func() wire.Worker {
 	t.Helper()
-	sub, err := nc.SubscribeSync(protocol.SubjectWorkerChanged)
+	sub, err := nc.SubscribeSync(wire.SubjectWorkerChanged)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := nc.FlushWithContext(meshtest.Context(t)); err != nil {
 		t.Fatal(err)
 	}
-	return func() protocol.Worker {
+	return func() wire.Worker {
 		t.Helper()
 		msg, err := sub.NextMsgWithContext(meshtest.Context(t))
 		if err != nil {
 			t.Fatal(err)
 		}
-		var changed protocol.WorkerChanged
+		var changed wire.WorkerChanged
 		if err := json.Unmarshal(msg.Data, &changed); err != nil {
 			t.Fatal(err)
 		}
@@ -95,10 +97,10 @@ func watchWorkers(t *testing.T, nc *nats.Conn) func() protocol.Worker {
 	}
 }
 
-func routeRequest(worker, execution, route string) protocol.RegisterRequest {
-	return protocol.RegisterRequest{
+func routeRequest(worker, execution, route string) clientwire.RegisterRequest {
+	return clientwire.RegisterRequest{
 		WorkerID: worker, Name: "host/" + worker, Revision: 1,
-		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Execution: execution, Route: route}},
+		Subscriptions: []clientwire.SubscriptionSpec{{Ref: "r", Execution: execution, Route: route}},
 	}
 }
 
@@ -111,10 +113,10 @@ func TestRegister_StoresRecord(t *testing.T) {
 	next := watchWorkers(t, nc)
 	h := routeRequest("w1", execution, "/queue/scraping.tasks")
 	h.Subscriptions[0].Name = "web-scraper"
-	h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "default", ID: "math::add"}}}
+	h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "default", ID: "math::add"}}}
 
 	got := register(t, nc, h)
-	if got.User != "local" || got.KeepaliveMs != protocol.KeepaliveInterval.Milliseconds() || len(got.Warnings) != 0 || len(got.Subscriptions) != 1 {
+	if got.User != "local" || got.KeepaliveMs != clientwire.KeepaliveInterval.Milliseconds() || len(got.Warnings) != 0 || len(got.Subscriptions) != 1 {
 		t.Fatalf("registered: %+v", got)
 	}
 	sub := got.Subscriptions[0]
@@ -132,14 +134,14 @@ func TestRegister_StoresRecord(t *testing.T) {
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].KVRevision != changed.KVRevision {
 		t.Errorf("workers: %+v", listed)
 	}
-	subs := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
+	subs := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: execution})
 	if len(subs.Subscriptions) != 1 || subs.Subscriptions[0].Name != "web-scraper:019ce6d0" || subs.Subscriptions[0].WorkerName != "host/w1" {
 		t.Errorf("subscriptions: %+v", subs)
 	}
-	if none := request[protocol.SubscriptionsPage](t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: "other"}); len(none.Subscriptions) != 0 {
+	if none := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: "other"}); len(none.Subscriptions) != 0 {
 		t.Errorf("another execution lists %+v, want none", none)
 	}
-	fns := request[protocol.FunctionsPage](t, nc, protocol.OpFunctions.Subject, protocol.FunctionsRequest{})
+	fns := request[wire.FunctionsPage](t, nc, wire.OpFunctions.Subject, wire.FunctionsRequest{})
 	if len(fns.Functions) != 1 || fns.Functions[0].ID != "math::add" || !slices.Equal(fns.Functions[0].Workers, []string{"w1"}) {
 		t.Errorf("functions: %+v", fns)
 	}
@@ -154,7 +156,7 @@ func TestRegister_NewerRevisionReplacesOlder(t *testing.T) {
 	before := workers(t, nc)[0]
 
 	h.Revision = 2
-	h.Subscriptions = append(h.Subscriptions, protocol.SubscriptionSpec{Ref: "s", Execution: execution, Route: "b"})
+	h.Subscriptions = append(h.Subscriptions, clientwire.SubscriptionSpec{Ref: "s", Execution: execution, Route: "b"})
 	second := register(t, nc, h)
 	after := workers(t, nc)[0]
 	if second.Subscriptions[0] != first.Subscriptions[0] || len(after.Subscriptions) != 2 {
@@ -164,7 +166,7 @@ func TestRegister_NewerRevisionReplacesOlder(t *testing.T) {
 		t.Errorf("since and revision: %+v, before %+v", after, before)
 	}
 	h.Revision = 1
-	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeConflict {
+	if _, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeConflict {
 		t.Errorf("older registration: got %v, want CONFLICT", err)
 	}
 	h.Revision, h.Subscriptions = 3, nil
@@ -180,39 +182,39 @@ func TestRegister_RejectsInvalidRequest(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	number := func(n int) *int { return &n }
 	for name, c := range map[string]struct {
-		mutate func(h *protocol.RegisterRequest)
+		mutate func(h *clientwire.RegisterRequest)
 		code   protocol.Code
 	}{
-		"worker id":           {func(h *protocol.RegisterRequest) { h.WorkerID = "a.b" }, protocol.CodeInvalidName},
-		"no worker id":        {func(h *protocol.RegisterRequest) { h.WorkerID = "" }, protocol.CodeInvalidName},
-		"execution wildcard":  {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = "*" }, protocol.CodeInvalidName},
-		"execution rest":      {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = ">" }, protocol.CodeInvalidName},
-		"execution too long":  {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = strings.Repeat("a", 65) }, protocol.CodeInvalidName},
-		"route wildcard":      {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Route = "a.*" }, protocol.CodeInvalidName},
-		"another's queue":     {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Route = "/queue/other/a" }, protocol.CodeInvalidName},
-		"subscription name":   {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Name = "a b" }, protocol.CodeInvalidName},
-		"no ref":              {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Ref = "" }, protocol.CodeInvalidArgs},
-		"same ref":            {func(h *protocol.RegisterRequest) { h.Subscriptions = append(h.Subscriptions, h.Subscriptions[0]) }, protocol.CodeInvalidArgs},
-		"concurrency below 0": {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Concurrency = number(-1) }, protocol.CodeInvalidArgs},
-		"concurrency above":   {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Concurrency = number(65537) }, protocol.CodeInvalidArgs},
-		"max_retries":         {func(h *protocol.RegisterRequest) { h.Subscriptions[0].MaxRetries = -1 }, protocol.CodeInvalidArgs},
-		"backoff_ms":          {func(h *protocol.RegisterRequest) { h.Subscriptions[0].BackoffMs = -1 }, protocol.CodeInvalidArgs},
-		"timeout_ms":          {func(h *protocol.RegisterRequest) { h.Subscriptions[0].TimeoutMs = 1 << 62 }, protocol.CodeInvalidArgs},
-		"control characters":  {func(h *protocol.RegisterRequest) { h.Name = "a\nb" }, protocol.CodeInvalidArgs},
-		"function namespace": {func(h *protocol.RegisterRequest) {
-			h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "a.b", ID: "f"}}}
+		"worker id":           {func(h *clientwire.RegisterRequest) { h.WorkerID = "a.b" }, protocol.CodeInvalidName},
+		"no worker id":        {func(h *clientwire.RegisterRequest) { h.WorkerID = "" }, protocol.CodeInvalidName},
+		"execution wildcard":  {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Execution = "*" }, protocol.CodeInvalidName},
+		"execution rest":      {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Execution = ">" }, protocol.CodeInvalidName},
+		"execution too long":  {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Execution = strings.Repeat("a", 65) }, protocol.CodeInvalidName},
+		"route wildcard":      {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Route = "a.*" }, protocol.CodeInvalidName},
+		"another's queue":     {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Route = "/queue/other/a" }, protocol.CodeInvalidName},
+		"subscription name":   {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Name = "a b" }, protocol.CodeInvalidName},
+		"no ref":              {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Ref = "" }, protocol.CodeInvalidArgs},
+		"same ref":            {func(h *clientwire.RegisterRequest) { h.Subscriptions = append(h.Subscriptions, h.Subscriptions[0]) }, protocol.CodeInvalidArgs},
+		"concurrency below 0": {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Concurrency = number(-1) }, protocol.CodeInvalidArgs},
+		"concurrency above":   {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].Concurrency = number(65537) }, protocol.CodeInvalidArgs},
+		"max_retries":         {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].MaxRetries = -1 }, protocol.CodeInvalidArgs},
+		"backoff_ms":          {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].BackoffMs = -1 }, protocol.CodeInvalidArgs},
+		"timeout_ms":          {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].TimeoutMs = 1 << 62 }, protocol.CodeInvalidArgs},
+		"control characters":  {func(h *clientwire.RegisterRequest) { h.Name = "a\nb" }, protocol.CodeInvalidArgs},
+		"function namespace": {func(h *clientwire.RegisterRequest) {
+			h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "a.b", ID: "f"}}}
 		}, protocol.CodeInvalidName},
-		"function id": {func(h *protocol.RegisterRequest) {
-			h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "a", ID: "f>"}}}
+		"function id": {func(h *clientwire.RegisterRequest) {
+			h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "a", ID: "f>"}}}
 		}, protocol.CodeInvalidName},
-		"too many": {func(h *protocol.RegisterRequest) {
+		"too many": {func(h *clientwire.RegisterRequest) {
 			h.Subscriptions = slices.Repeat(h.Subscriptions, 5000)
 		}, protocol.CodeLimitExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := routeRequest("w1", execution, "a")
 			c.mutate(&h)
-			_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
+			_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, h)
 			if protocol.CodeOf(err) != c.code {
 				t.Errorf("got %v, want %s", err, c.code)
 			}
@@ -237,7 +239,7 @@ func TestDeregister_RemovesWorker(t *testing.T) {
 	register(t, nc, routeRequest("w1", execution, "a"))
 	hasConsumers := next()
 	for range 2 { // deregistration is idempotent
-		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
+		request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "w1"})
 	}
 	gone := next()
 	if !gone.Removed || gone.ID != "w1" || gone.KVRevision <= hasConsumers.KVRevision {
@@ -263,12 +265,12 @@ func TestDeregister_RejectsLateRegistration(t *testing.T) {
 		mustStart(t, server, registry.Options{Instance: name})
 	}
 	nc := meshtest.Connect(t, server)
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1", Revision: 3})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "w1", Revision: 3})
 	for revision := range uint64(4) {
 		late := routeRequest("w1", execution, "a")
 		late.Revision = revision
 		meshtest.Eventually(t, "the late registration is rejected", func() bool { // the other registry may lag
-			_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, late)
+			_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, late)
 			return protocol.CodeOf(err) == protocol.CodeConflict
 		})
 	}
@@ -290,9 +292,9 @@ func TestDeregister_ConcurrentChurn(t *testing.T) {
 		wg.Go(func() {
 			for j := range 10 {
 				h := routeRequest(fmt.Sprintf("w%d-%d", i, j), execution, "a")
-				_, err := mesh.Request[protocol.RegisterReply](ctx, nc, protocol.SubjectRegister, h)
+				_, err := mesh.Request[clientwire.RegisterReply](ctx, nc, clientwire.SubjectRegister, h)
 				if err == nil {
-					_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: h.WorkerID, Revision: h.Revision})
+					_, err = mesh.Request[protocol.Empty](ctx, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: h.WorkerID, Revision: h.Revision})
 				}
 				if err != nil {
 					t.Error(err)
@@ -323,7 +325,7 @@ func bucketMessageCount(t *testing.T, nc *nats.Conn) uint64 {
 }
 
 // nextRemoved waits for the next worker removal.
-func nextRemoved(t *testing.T, next func() protocol.Worker) protocol.Worker {
+func nextRemoved(t *testing.T, next func() wire.Worker) wire.Worker {
 	t.Helper()
 	for {
 		if w := next(); w.Removed {
@@ -341,7 +343,7 @@ func startKeepalives(t *testing.T, nc *nats.Conn, worker string) (stop func()) {
 		again := time.NewTicker(keepaliveTimeout / 6)
 		defer again.Stop()
 		for {
-			if err := nc.Publish(protocol.SubjectKeepalive+worker, []byte(`{"revision":1}`)); err != nil {
+			if err := nc.Publish(clientwire.SubjectKeepalive+worker, []byte(`{"revision":1}`)); err != nil {
 				t.Error(err)
 			}
 			select {
@@ -393,7 +395,7 @@ func TestKeepalive_UnknownWorkerGetsReply(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := nc.PublishRequest(protocol.SubjectKeepalive+worker, inbox, fmt.Appendf(nil, `{"revision":%d}`, revision)); err != nil {
+		if err := nc.PublishRequest(clientwire.SubjectKeepalive+worker, inbox, fmt.Appendf(nil, `{"revision":%d}`, revision)); err != nil {
 			t.Fatal(err)
 		}
 		msg, err := sub.NextMsgWithContext(meshtest.Context(t))
@@ -403,7 +405,7 @@ func TestKeepalive_UnknownWorkerGetsReply(t *testing.T) {
 		return msg
 	}
 	for worker, revision := range map[string]int{"unknown": 1, "w1": 2} {
-		var reply protocol.KeepaliveReply
+		var reply clientwire.KeepaliveReply
 		msg := send(worker, revision)
 		if err := json.Unmarshal(msg.Data, &reply); err != nil || reply.Known {
 			t.Errorf("%s: %s, %v", worker, msg.Data, err)
@@ -420,12 +422,12 @@ func TestKeepalive_KnownWorkerGetsNoReply(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := nc.PublishRequest(protocol.SubjectKeepalive+"w1", "answers", []byte(`{"revision":1}`)); err != nil {
+	if err := nc.PublishRequest(clientwire.SubjectKeepalive+"w1", "answers", []byte(`{"revision":1}`)); err != nil {
 		t.Fatal(err)
 	}
 	// The unknown worker's keepalive gets a reply. A reply to the first keepalive would arrive
 	// before it.
-	if err := nc.PublishRequest(protocol.SubjectKeepalive+"unknown", "answers", []byte(`{"revision":7}`)); err != nil {
+	if err := nc.PublishRequest(clientwire.SubjectKeepalive+"unknown", "answers", []byte(`{"revision":7}`)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := sub.NextMsgWithContext(meshtest.Context(t)); err != nil {
@@ -507,7 +509,7 @@ func TestRegistries_ShareState(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	counts := func() []float64 {
 		var all []float64
-		stats, err := meshtest.Gather[protocol.Stats](meshtest.Context(t), nc, protocol.OpStats.Subject, nil, 0)
+		stats, err := meshtest.Gather[wire.Stats](meshtest.Context(t), nc, wire.OpStats.Subject, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -519,12 +521,12 @@ func TestRegistries_ShareState(t *testing.T) {
 	register(t, nc, routeRequest("w1", execution, "a"))
 	register(t, nc, routeRequest("w2", execution, "b"))
 	meshtest.Eventually(t, "both registries have two workers", func() bool { return slices.Equal(counts(), []float64{2, 2}) })
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "w1"})
 	meshtest.Eventually(t, "both registries have one worker", func() bool { return slices.Equal(counts(), []float64{1, 1}) })
-	var ready []protocol.Ready
+	var ready []wire.Ready
 	meshtest.Eventually(t, "both registries report readiness", func() bool { // Gather does not wait for a slow instance
 		var err error
-		if ready, err = meshtest.Gather[protocol.Ready](meshtest.Context(t), nc, protocol.OpReady.Subject, nil, 0); err != nil {
+		if ready, err = meshtest.Gather[wire.Ready](meshtest.Context(t), nc, wire.OpReady.Subject, nil, 0); err != nil {
 			t.Fatal(err)
 		}
 		return len(ready) == 2
@@ -562,7 +564,7 @@ func TestWorkerRecord_PreservesUnknownFields(t *testing.T) {
 	if _, err := kv.Put(t.Context(), "worker.w2", []byte(`{"min_writer":99,"id":"w2","revision":1}`)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, routeRequest("w2", execution, "a")); protocol.CodeOf(err) != protocol.CodeUnsupported {
+	if _, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, routeRequest("w2", execution, "a")); protocol.CodeOf(err) != protocol.CodeUnsupported {
 		t.Errorf("record with a higher min_writer: got %v, want UNSUPPORTED", err)
 	}
 }
@@ -602,10 +604,10 @@ type fakeRouter struct {
 
 	mu          sync.Mutex
 	unavailable bool
-	synced      []protocol.Worker
+	synced      []wire.Worker
 
 	configured uint64 // the newest revision
-	defined    []protocol.ShardDefineRequest
+	defined    []wire.ShardDefineRequest
 }
 
 const shards = 2
@@ -622,9 +624,9 @@ func startFakeRouter(t *testing.T, s *natsserver.Server) *fakeRouter {
 		t.Fatal(err)
 	}
 	for verb, handle := range map[string]nats.MsgHandler{
-		protocol.VerbSyncWorker: l.syncWorker, protocol.VerbConfigure: l.configure, protocol.VerbDefine: l.define,
+		wire.VerbSyncWorker: l.syncWorker, wire.VerbConfigure: l.configure, wire.VerbDefine: l.define,
 	} {
-		if _, err := l.nc.Subscribe(protocol.SubjectRouterShard+"*."+verb, handle); err != nil {
+		if _, err := l.nc.Subscribe(wire.SubjectRouterShard+"*."+verb, handle); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -635,7 +637,7 @@ func startFakeRouter(t *testing.T, s *natsserver.Server) *fakeRouter {
 }
 
 func (l *fakeRouter) syncWorker(m *nats.Msg) {
-	var changed protocol.WorkerChanged
+	var changed wire.WorkerChanged
 	if json.Unmarshal(m.Data, &changed) != nil {
 		return
 	}
@@ -656,7 +658,7 @@ func (l *fakeRouter) setUnavailable(unavailable bool) {
 }
 
 // last returns the last worker record received and the number of records.
-func (l *fakeRouter) last() (w protocol.Worker, n int) {
+func (l *fakeRouter) last() (w wire.Worker, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n = len(l.synced); n > 0 {
@@ -665,10 +667,10 @@ func (l *fakeRouter) last() (w protocol.Worker, n int) {
 	return w, n
 }
 
-func topicRequest(worker, topic, id string) protocol.RegisterRequest {
-	return protocol.RegisterRequest{
+func topicRequest(worker, topic, id string) clientwire.RegisterRequest {
+	return clientwire.RegisterRequest{
 		WorkerID: worker, Name: "host/" + worker, Revision: 1,
-		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Kind: protocol.KindObserve, Topic: topic, ObserverID: id}},
+		Subscriptions: []clientwire.SubscriptionSpec{{Ref: "r", Kind: protocol.KindObserve, Topic: topic, ObserverID: id}},
 	}
 }
 
@@ -679,8 +681,8 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	h := topicRequest("w1", "/topic/news", "")
 	h.Subscriptions = append(h.Subscriptions,
-		protocol.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", QueueOptions: protocol.QueueOptions{MaxRetries: 5}},
-		protocol.SubscriptionSpec{Ref: "l", Kind: protocol.KindListen, Topic: "news"})
+		clientwire.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", QueueOptions: protocol.QueueOptions{MaxRetries: 5}},
+		clientwire.SubscriptionSpec{Ref: "l", Kind: protocol.KindListen, Topic: "news"})
 	got := register(t, nc, h)
 	subs := workers(t, nc)[0].Subscriptions
 	observer, group, listener := subs[0], subs[1], subs[2]
@@ -697,8 +699,8 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	if got.Subscriptions[1].Queue != group.Queue {
 		t.Errorf("registered: %+v", got)
 	}
-	policy := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: group.Queue})
-	other := request[protocol.QueueOptions](t, nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: "news::@other"})
+	policy := request[protocol.QueueOptions](t, nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: group.Queue})
+	other := request[protocol.QueueOptions](t, nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: "news::@other"})
 	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 0 {
 		t.Errorf("policies: %+v, %+v", policy, other)
 	}
@@ -708,7 +710,7 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 		t.Errorf("observer id changed: %+v", again)
 	}
 	h.Revision, h.Subscriptions[1].Ref, h.Subscriptions[1].Group, h.Subscriptions[1].ObserverID = 3, "x", "", observer.ObserverID
-	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+	if _, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("duplicate observer id in one worker: got %v, want INVALID_ARGS", err)
 	}
 }
@@ -723,7 +725,7 @@ func TestRegister_WaitsForShardConfirmation(t *testing.T) {
 	shard.setUnavailable(true)
 	answered := make(chan error, 1)
 	go func() {
-		_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, topicRequest("w1", "news", "a"))
+		_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), nc, clientwire.SubjectRegister, topicRequest("w1", "news", "a"))
 		answered <- err
 	}()
 	meshtest.Eventually(t, "the record is stored", func() bool { return len(workers(t, nc)) == 1 })
@@ -743,7 +745,7 @@ func TestRegister_WaitsForShardConfirmation(t *testing.T) {
 	if _, n := shard.last(); n != 1 {
 		t.Error("a shard was contacted for a worker without topics")
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "w1"})
 	if w, n := shard.last(); n != 2 || !w.Removed {
 		t.Errorf("after deregistration: %+v", w)
 	}
@@ -756,7 +758,7 @@ func TestObserverID_HasOneOwner(t *testing.T) {
 	}
 	startFakeRouter(t, server)
 	nc, dying := meshtest.Connect(t, server), meshtest.Connect(t, server)
-	if _, err := dying.Subscribe(protocol.WorkerSubject("w0", protocol.VerbProbe), func(m *nats.Msg) { m.Respond(nil) }); err != nil {
+	if _, err := dying.Subscribe(clientwire.WorkerSubject("w0", clientwire.VerbProbe), func(m *nats.Msg) { m.Respond(nil) }); err != nil {
 		t.Fatal(err)
 	}
 	register(t, dying, topicRequest("w0", "news", "a"))
@@ -781,7 +783,7 @@ func TestObserverID_HasOneOwner(t *testing.T) {
 
 	other, same := topicRequest("w20", "news", "a"), topicRequest("w21", "news", "a")
 	same.Name = "host/w0"
-	for _, h := range []protocol.RegisterRequest{other, same} {
+	for _, h := range []clientwire.RegisterRequest{other, same} {
 		if r := register(t, nc, h); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "host/w0") {
 			t.Errorf("while the owner is connected: %+v, want a conflict", r)
 		}
@@ -795,7 +797,7 @@ func TestObserverID_HasOneOwner(t *testing.T) {
 	if r := register(t, nc, same); len(r.Subscriptions) != 1 {
 		t.Errorf("restarted worker was refused: %+v", r)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w21"})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "w21"})
 	other.Revision = 3
 	if r := register(t, nc, other); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "until") {
 		t.Errorf("another worker got a reserved id: %+v", r)
@@ -803,7 +805,7 @@ func TestObserverID_HasOneOwner(t *testing.T) {
 }
 
 func responds(nc *nats.Conn, worker string) bool {
-	_, err := nc.Request(protocol.WorkerSubject(worker, protocol.VerbProbe), nil, 100*time.Millisecond)
+	_, err := nc.Request(clientwire.WorkerSubject(worker, clientwire.VerbProbe), nil, 100*time.Millisecond)
 	return !errors.Is(err, nats.ErrNoResponders)
 }
 
@@ -827,9 +829,9 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	for left.Revision = range uint64(70) { // more revisions than the bucket retains
 		register(t, nc, left)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
-	request[protocol.Execution](t, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: "open"})
-	request[protocol.Empty](t, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: "open"})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
+	request[wire.Execution](t, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: "open"})
+	request[protocol.Empty](t, nc, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: "open"})
 	// Copy only the streams, because the running server replaces its high-water file at any time.
 	if err := os.CopyFS(filepath.Join(crashed, "jetstream", "$G"), os.DirFS(filepath.Join(dir, "jetstream", "$G"))); err != nil {
 		t.Fatal(err)
@@ -848,7 +850,7 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].ID != "stays" {
 		t.Errorf("unexpected workers after the crash: %+v", listed)
 	}
-	if page := request[protocol.ExecutionsPage](t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{}); len(page.Executions) > 0 {
+	if page := request[wire.ExecutionsPage](t, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{}); len(page.Executions) > 0 {
 		t.Errorf("closed executions after the crash: %+v, want none", page.Executions)
 	}
 }

@@ -8,11 +8,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -21,7 +23,7 @@ func withGrace(grace time.Duration) registry.Options {
 	return registry.Options{Config: registry.ConfigOptions{Change: config.Overrides{ObserverGraceMs: &ms}.Document()}}
 }
 
-func namedObserver(worker, name, namespace string) protocol.RegisterRequest {
+func namedObserver(worker, name, namespace string) clientwire.RegisterRequest {
 	h := topicRequest(worker, "news", "a")
 	h.Name, h.Namespace = name, namespace
 	return h
@@ -29,7 +31,7 @@ func namedObserver(worker, name, namespace string) protocol.RegisterRequest {
 
 // tryObserve registers a worker and reports whether its observer (a durable topic subscriber) was
 // accepted. If not, it also returns the error message.
-func tryObserve(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) (bool, string) {
+func tryObserve(t *testing.T, nc *nats.Conn, h clientwire.RegisterRequest) (bool, string) {
 	t.Helper()
 	r := register(t, nc, h)
 	if len(r.Refused) == 0 {
@@ -43,7 +45,7 @@ func tryObserve(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) (bool, 
 
 func deregister(t *testing.T, nc *nats.Conn, worker string) {
 	t.Helper()
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: worker})
+	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: worker})
 }
 
 // After a worker leaves, its observer id is reserved for a worker with the same name and namespace.
@@ -55,7 +57,7 @@ func TestObserverID_ReservedForPreviousOwner(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	tryObserve(t, nc, namedObserver("w1", "billing", "shop"))
 	deregister(t, nc, "w1")
-	for _, other := range []protocol.RegisterRequest{namedObserver("w2", "billing", ""), namedObserver("w3", "mail", "shop")} {
+	for _, other := range []clientwire.RegisterRequest{namedObserver("w2", "billing", ""), namedObserver("w3", "mail", "shop")} {
 		ok, reason := tryObserve(t, nc, other)
 		if ok || !strings.Contains(reason, "worker billing in namespace shop") || !strings.Contains(reason, "until 20") {
 			t.Errorf("%s in namespace %q: accepted = %v, error = %s", other.Name, other.Namespace, ok, reason)
@@ -155,7 +157,7 @@ func TestObserverGrace_RestartsAfterNATSOutage(t *testing.T) {
 	second, back := mustRestart(t, first, dir, grace+time.Second)
 	fresh := meshtest.Connect(t, second)
 	meshtest.Eventually(t, "the registry has reconnected", func() bool {
-		_, err := mesh.Request[protocol.StoredConfig](meshtest.Context(t), fresh, protocol.OpConfig.Subject, protocol.Empty{})
+		_, err := mesh.Request[wire.StoredConfig](meshtest.Context(t), fresh, wire.OpConfig.Subject, protocol.Empty{})
 		return err == nil
 	})
 	other := namedObserver("w3", "other", "")

@@ -8,10 +8,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
@@ -34,7 +34,7 @@ func TestSeed_ReplaceableUntilRouterStarts(t *testing.T) {
 		s, err := registry.New(registry.Options{Mesh: mesh.ConnectOptions{URL: server.URL()}, Logger: logger, Config: registry.ConfigOptions{Seed: seed}})
 		check(err)
 		check(s.Start(ctx))
-		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.OpConfig.Subject, nil)
+		stored, err := mesh.Request[wire.StoredConfig](ctx, nc, wire.OpConfig.Subject, nil)
 		check(s.Stop(ctx))
 		check(err)
 		if got := stored.Placement.Brokers; len(got) != 1 || !strings.Contains(got[0].Address, want) {

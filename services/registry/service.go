@@ -16,18 +16,20 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/auditlog"
-	"github.com/waybill-mq/waybill/internal/backup"
-	"github.com/waybill-mq/waybill/internal/cluster"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/upgrade"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/cluster"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/upgrade"
+	"github.com/waybill-mq/waybill/internal/security/auditlog"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/backup"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/accounts"
 	"github.com/waybill-mq/waybill/services/registry/internal/executions"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
@@ -52,10 +54,10 @@ type Options struct {
 	Version  string
 	Logger   *slog.Logger // nil disables logging
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed. Workers send
-	// keepalives at a third of this interval. The default is protocol.KeepaliveTimeout.
+	// keepalives at a third of this interval. The default is clientwire.KeepaliveTimeout.
 	KeepaliveTimeout time.Duration
 	// Tombstone is how long a closed, empty execution keeps refusing publishes. The default is
-	// protocol.TombstoneTime.
+	// wire.TombstoneTime.
 	Tombstone time.Duration
 	// AuditRetention is how long audit log entries are kept, at least one hour. It is stored, and 0
 	// keeps the stored value, which is initially 90 days.
@@ -96,8 +98,8 @@ type Service struct {
 // subject token, and an error if the configuration or AuditRetention is invalid.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
-	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, protocol.KeepaliveTimeout)
-	o.Tombstone = cmp.Or(o.Tombstone, protocol.TombstoneTime)
+	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, clientwire.KeepaliveTimeout)
+	o.Tombstone = cmp.Or(o.Tombstone, wire.TombstoneTime)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	o.Config.By = cmp.Or(o.Config.By, serviceName)
 	if o.Logger == nil {
@@ -181,7 +183,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Gate: s.gate,
-		Subscriptions: func(ctx context.Context) ([]protocol.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
+		Subscriptions: func(ctx context.Context) ([]wire.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
@@ -220,35 +222,35 @@ func (s *Service) startBackground(ctx context.Context) error {
 }
 
 func (s *Service) serve(service *mesh.Service) error {
-	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
-	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
+	_, err := service.Raw("keepalive", clientwire.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
+	_, changedErr := service.Raw("workers-changed", wire.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
 	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
-		mesh.Handle(service, protocol.OpRegister, s.workers.Register),
-		mesh.Handle(service, protocol.OpDeregister, s.workers.Deregister),
-		mesh.Handle(service, protocol.OpWorkers, s.workers.ListWorkers),
-		mesh.Handle(service, protocol.OpSubscription, s.workers.ListSubscriptions),
-		mesh.Handle(service, protocol.OpFunctions, s.workers.ListFunctions),
-		mesh.Handle(service, protocol.OpPolicy, s.workers.Policy),
-		mesh.Handle(service, protocol.OpObservers, s.workers.ListObservers),
-		mesh.Handle(service, protocol.OpObserverRemove, s.workers.RemoveObserver),
-		mesh.Handle(service, protocol.OpConfig, s.config.Get),
-		mesh.Handle(service, protocol.OpConfigEdit, s.config.Edit),
-		mesh.Handle(service, protocol.OpConfigHistory, s.config.History),
-		mesh.Handle(service, protocol.OpDefine, s.define),
-		mesh.Handle(service, protocol.OpDefinitions, s.config.ListDefinitions),
-		mesh.Handle(service, protocol.OpQueueRemove, s.config.RemoveQueue),
-		mesh.Handle(service, protocol.OpExecutions, s.executions.List),
-		mesh.Handle(service, protocol.OpExecutionClose, s.executions.Close),
-		mesh.Handle(service, protocol.OpExecutionReopen, s.executions.Reopen),
-		mesh.NamedEndpoint(service, "execution-status", protocol.SubjectExecutionStatus, s.status.Status),
-		mesh.Handle(service, protocol.OpAuditLog, s.auditLog.List),
-		mesh.Handle(service, protocol.OpClusterVerify, s.cluster.Verify),
-		mesh.Handle(service, protocol.OpClusterRemove, s.cluster.Remove),
-		mesh.Handle(service, protocol.OpUpgradeStatus, s.upgrades.Status),
-		mesh.Handle(service, protocol.OpUpgradeFinalize, s.upgrades.Finalize),
-		mesh.Handle(service, protocol.OpClusterStatus, s.cluster.Status),
-		mesh.Handle(service, protocol.OpStats, s.stats),
-		mesh.Handle(service, protocol.OpReady, s.ready),
+		mesh.Handle(service, wire.OpRegister, s.workers.Register),
+		mesh.Handle(service, wire.OpDeregister, s.workers.Deregister),
+		mesh.Handle(service, wire.OpWorkers, s.workers.ListWorkers),
+		mesh.Handle(service, wire.OpSubscription, s.workers.ListSubscriptions),
+		mesh.Handle(service, wire.OpFunctions, s.workers.ListFunctions),
+		mesh.Handle(service, wire.OpPolicy, s.workers.Policy),
+		mesh.Handle(service, wire.OpObservers, s.workers.ListObservers),
+		mesh.Handle(service, wire.OpObserverRemove, s.workers.RemoveObserver),
+		mesh.Handle(service, wire.OpConfig, s.config.Get),
+		mesh.Handle(service, wire.OpConfigEdit, s.config.Edit),
+		mesh.Handle(service, wire.OpConfigHistory, s.config.History),
+		mesh.Handle(service, wire.OpDefine, s.define),
+		mesh.Handle(service, wire.OpDefinitions, s.config.ListDefinitions),
+		mesh.Handle(service, wire.OpQueueRemove, s.config.RemoveQueue),
+		mesh.Handle(service, wire.OpExecutions, s.executions.List),
+		mesh.Handle(service, wire.OpExecutionClose, s.executions.Close),
+		mesh.Handle(service, wire.OpExecutionReopen, s.executions.Reopen),
+		mesh.NamedEndpoint(service, "execution-status", clientwire.SubjectExecutionStatus, s.status.Status),
+		mesh.Handle(service, wire.OpAuditLog, s.auditLog.List),
+		mesh.Handle(service, wire.OpClusterVerify, s.cluster.Verify),
+		mesh.Handle(service, wire.OpClusterRemove, s.cluster.Remove),
+		mesh.Handle(service, wire.OpUpgradeStatus, s.upgrades.Status),
+		mesh.Handle(service, wire.OpUpgradeFinalize, s.upgrades.Finalize),
+		mesh.Handle(service, wire.OpClusterStatus, s.cluster.Status),
+		mesh.Handle(service, wire.OpStats, s.stats),
+		mesh.Handle(service, wire.OpReady, s.ready),
 		backup.Serve(service, s.o.Version),
 		jslog.ServeStorage(service),
 	)
@@ -267,10 +269,10 @@ func (s *Service) Done() <-chan struct{} { return s.stop.Done() }
 // Err returns the error that the service stopped with, if any. It is valid after Done is closed.
 func (s *Service) Err() error { return s.stop.Err() }
 
-func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
+func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 	registered, subscriptions, served := s.workers.Size()
 	failing, failures := s.cron.Stats()
-	return protocol.Stats{
+	return wire.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{"schedule_failures": failures},
 		Gauges: map[string]float64{
@@ -282,8 +284,8 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 
 // ready reports whether the watch of the worker records is in sync with the bucket. It need not
 // check the initial read, which finished before this endpoint was registered.
-func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
+func (s *Service) ready(context.Context, protocol.Empty) (wire.Ready, error) {
+	r := wire.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}

@@ -7,15 +7,16 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
 // settingsOf returns the cached settings of a registry, as the routers read them.
-func settingsOf(t *testing.T, nc *nats.Conn) protocol.Settings {
+func settingsOf(t *testing.T, nc *nats.Conn) wire.Settings {
 	t.Helper()
-	page := request[protocol.WorkersPage](t, nc, protocol.OpWorkers.Subject, protocol.WorkersRequest{})
+	page := request[wire.WorkersPage](t, nc, wire.OpWorkers.Subject, wire.WorkersRequest{})
 	if page.Settings == nil {
 		t.Fatal("the workers page does not include the settings")
 	}
@@ -28,16 +29,16 @@ func TestSettings_PersistAndPropagate(t *testing.T) {
 	server := meshtest.Server(t)
 	a := mustStart(t, server, registry.Options{Instance: "a"})
 	nc := meshtest.Connect(t, server)
-	if got := settingsOf(t, nc); got != protocol.DefaultSettings() {
+	if got := settingsOf(t, nc); got != wire.DefaultSettings() {
 		t.Errorf("initial settings: got %+v, want the defaults", got)
 	}
-	events, err := nc.SubscribeSync(protocol.SubjectSettingsChanged)
+	events, err := nc.SubscribeSync(wire.SubjectSettingsChanged)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustStart(t, server, registry.Options{Instance: "b"})
 	revision := mustEdit(t, nc, `{"subscriber_retention_ms":5000}`).Revision
-	changed := protocol.DefaultSettings()
+	changed := wire.DefaultSettings()
 	changed.SubscriberRetentionMs, changed.Revision = 5000, revision
 	if stored := configOf(t, nc); revision == 0 || stored.Config.Settings(stored.Revision) != changed {
 		t.Errorf("stored configuration: got %+v, want the settings %+v", stored, changed)
@@ -46,7 +47,7 @@ func TestSettings_PersistAndPropagate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var event protocol.Settings
+	var event wire.Settings
 	if err := json.Unmarshal(msg.Data, &event); err != nil || event != changed {
 		t.Errorf("settings event: %+v, %v", event, err)
 	}
@@ -74,7 +75,7 @@ func TestSettings_RejectInvalidValues(t *testing.T) {
 		{ActivationTimeoutMs: new(int64(protocol.MaxObserverTimeoutMs + 1))},
 		{ObserverGraceMs: new(int64(-1))},
 	} {
-		_, err := edit(t, nc, protocol.ConfigEdit{Change: change.Document().JSON()})
+		_, err := edit(t, nc, wire.ConfigEdit{Change: change.Document().JSON()})
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: %v", change, err)
 		}

@@ -9,11 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -23,7 +24,7 @@ func startMesh(t *testing.T) *shardhosttest.Mesh {
 	m.StartRouter(4)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
 	return m
 }
@@ -40,11 +41,11 @@ func newDelayedMessages(n, queues int) []shardhosttest.TestMessage {
 }
 
 // listAll reads every page of delayed messages.
-func listAll(t *testing.T, m *shardhosttest.Mesh, q protocol.DelayedListRequest) []protocol.DelayedMessage {
+func listAll(t *testing.T, m *shardhosttest.Mesh, q wire.DelayedListRequest) []wire.DelayedMessage {
 	t.Helper()
-	var all []protocol.DelayedMessage
+	var all []wire.DelayedMessage
 	for {
-		page := request[protocol.DelayedPage](t, m, protocol.OpDelayedList.Subject, q)
+		page := request[wire.DelayedPage](t, m, wire.OpDelayedList.Subject, q)
 		all = append(all, page.Messages...)
 		if page.Next == "" {
 			if int(page.Total) != len(all) {
@@ -56,9 +57,9 @@ func listAll(t *testing.T, m *shardhosttest.Mesh, q protocol.DelayedListRequest)
 	}
 }
 
-func applyOp(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.DelayedOpRequest) int64 {
+func applyOp(t *testing.T, m *shardhosttest.Mesh, subject string, q wire.DelayedOpRequest) int64 {
 	t.Helper()
-	return request[protocol.DelayedOpReply](t, m, subject, q).Count
+	return request[wire.DelayedOpReply](t, m, subject, q).Count
 }
 
 func TestList_ReportsDueTimeAndReason(t *testing.T) {
@@ -68,17 +69,17 @@ func TestList_ReportsDueTimeAndReason(t *testing.T) {
 	scheduled := newDelayedMessage("retry-02", queueOf(2), 2*time.Hour)
 	scheduled.Meta = message.Meta{Queue: queueOf(2), Attempt: 1, Due: scheduled.Meta.Due}
 	m.HandOver(scheduled, failed)
-	got := listAll(t, m, protocol.DelayedListRequest{})
-	want := []protocol.DelayedMessage{
+	got := listAll(t, m, wire.DelayedListRequest{})
+	want := []wire.DelayedMessage{
 		{
 			MessageID: failed.Message.ID.String(), Queue: queueOf(1), Execution: "e1", Route: "route.a", Attempt: 2, Generation: 2,
-			Reason: protocol.DelayRetry, Due: time.Unix(0, failed.Meta.Due).UTC(), Error: "line 1\nline 2", Source: "sub",
+			Reason: wire.DelayRetry, Due: time.Unix(0, failed.Meta.Due).UTC(), Error: "line 1\nline 2", Source: "sub",
 			PublishedAt: time.Unix(0, failed.Message.PublishedAt).UTC(), LastFailure: time.Unix(0, failed.Meta.LastFailure).UTC(),
 			SizeBytes: len(failed.Message.Body),
 		},
 		{
 			MessageID: scheduled.Message.ID.String(), Queue: queueOf(2), Execution: "e2", Route: "route.a", Attempt: 1,
-			Reason: protocol.DelayScheduled, Due: time.Unix(0, scheduled.Meta.Due).UTC(),
+			Reason: wire.DelayScheduled, Due: time.Unix(0, scheduled.Meta.Due).UTC(),
 			PublishedAt: time.Unix(0, scheduled.Message.PublishedAt).UTC(), SizeBytes: len(scheduled.Message.Body),
 		},
 	}
@@ -92,13 +93,13 @@ func TestList_PaginatesInOrder(t *testing.T) {
 	messages := newDelayedMessages(300, 7)
 	m.HandOver(messages...)
 	for _, c := range []struct {
-		q    protocol.DelayedListRequest
+		q    wire.DelayedListRequest
 		want func(p shardhosttest.TestMessage) bool
 	}{
-		{protocol.DelayedListRequest{Limit: 7}, func(shardhosttest.TestMessage) bool { return true }},
-		{protocol.DelayedListRequest{Limit: 1000}, func(shardhosttest.TestMessage) bool { return true }},
-		{protocol.DelayedListRequest{Queue: queueOf(3), Limit: 10}, func(p shardhosttest.TestMessage) bool { return p.Meta.Queue == queueOf(3) }},
-		{protocol.DelayedListRequest{Execution: "e4"}, func(p shardhosttest.TestMessage) bool { return p.Meta.Queue == queueOf(4) }},
+		{wire.DelayedListRequest{Limit: 7}, func(shardhosttest.TestMessage) bool { return true }},
+		{wire.DelayedListRequest{Limit: 1000}, func(shardhosttest.TestMessage) bool { return true }},
+		{wire.DelayedListRequest{Queue: queueOf(3), Limit: 10}, func(p shardhosttest.TestMessage) bool { return p.Meta.Queue == queueOf(3) }},
+		{wire.DelayedListRequest{Execution: "e4"}, func(p shardhosttest.TestMessage) bool { return p.Meta.Queue == queueOf(4) }},
 	} {
 		var want []string
 		for _, p := range messages {
@@ -117,7 +118,7 @@ func TestList_PaginatesInOrder(t *testing.T) {
 		}
 	}
 	due := time.Time{}
-	for _, w := range listAll(t, m, protocol.DelayedListRequest{Limit: 9}) {
+	for _, w := range listAll(t, m, wire.DelayedListRequest{Limit: 9}) {
 		if w.Due.Before(due) {
 			t.Errorf("%s is out of order", w.MessageID)
 		}
@@ -132,7 +133,7 @@ func TestList_LimitsPageSize(t *testing.T) {
 		messages[i].Meta.Error = strings.Repeat("\x01", protocol.MaxErrorText)
 	}
 	m.HandOver(messages...)
-	if got := len(listAll(t, m, protocol.DelayedListRequest{Limit: 1000})); got != len(messages) {
+	if got := len(listAll(t, m, wire.DelayedListRequest{Limit: 1000})); got != len(messages) {
 		t.Errorf("got %d messages, want %d", got, len(messages))
 	}
 }
@@ -142,24 +143,24 @@ func TestRelease_BySelector(t *testing.T) {
 	messages := newDelayedMessages(60, 3)
 	m.HandOver(messages...)
 	item := messages[4] // in queue 1
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 1 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 1 {
 		t.Errorf("released %d, want 1", n)
 	}
 	got := m.Await(1)[0]
 	if got.Message.ID != item.Message.ID || got.Meta.Attempt != 2 || got.Meta.WorkerLost != 3 || got.Meta.Due != 0 {
 		t.Errorf("got %s %+v, want the released message at attempt 2 with no due time", got.Message.ID, got.Meta)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 19 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Queue: queueOf(1)}); n != 19 {
 		t.Errorf("release by queue: got %d, want 19", n)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: "e2"}); n != 20 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Execution: "e2"}); n != 20 {
 		t.Errorf("release by execution: got %d, want 20", n)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 20 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{All: true}); n != 20 {
 		t.Errorf("release all: got %d, want 20", n)
 	}
 	m.Await(60)
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 0 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: item.Message.ID.String()}); n != 0 {
 		t.Errorf("repeated release: got %d, want 0", n)
 	}
 }
@@ -169,23 +170,23 @@ func TestCancel_DiscardsAndCounts(t *testing.T) {
 	messages := newDelayedMessages(40, 2)
 	soon := newDelayedMessage("retry-00", queueOf(9), 700*time.Millisecond)
 	m.HandOver(append(messages, soon)...)
-	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{MessageID: messages[0].Message.ID.String()}); n != 1 {
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{MessageID: messages[0].Message.ID.String()}); n != 1 {
 		t.Errorf("canceled %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 20 {
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queueOf(1)}); n != 20 {
 		t.Errorf("cancel by queue: got %d, want 20", n)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(0)}); n != 19 {
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queueOf(0)}); n != 19 {
 		t.Errorf("cancel by queue: got %d, want 19", n)
 	}
-	if left := listAll(t, m, protocol.DelayedListRequest{Execution: "e0"}); len(left) != 0 {
+	if left := listAll(t, m, wire.DelayedListRequest{Execution: "e0"}); len(left) != 0 {
 		t.Errorf("still delayed: %+v", left)
 	}
 	if got := m.Await(1); got[0].Message.ID != soon.Message.ID {
 		t.Errorf("got message %s, want the one that was not canceled", got[0].Message.ID)
 	}
 	meshtest.Eventually(t, "discards are counted", func() bool {
-		return request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{}).Counters[protocol.CountDiscarded] == 40
+		return request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{}).Counters[wire.CountDiscarded] == 40
 	})
 }
 
@@ -200,9 +201,9 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 	m.HandOver(messages...)
 	var counts [4]int64
 	var operators sync.WaitGroup
-	for i, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject, protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
+	for i, subject := range []string{wire.OpDelayedRelease.Subject, wire.OpDelayedCancel.Subject, wire.OpDelayedRelease.Subject, wire.OpDelayedCancel.Subject} {
 		operators.Go(func() {
-			reply, err := mesh.Request[protocol.DelayedOpReply](meshtest.Context(t), m.Conn, subject, protocol.DelayedOpRequest{All: true})
+			reply, err := mesh.Request[wire.DelayedOpReply](meshtest.Context(t), m.Conn, subject, wire.DelayedOpRequest{All: true})
 			if err != nil {
 				t.Error(err)
 			}
@@ -219,8 +220,8 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 		arrived[a.Message.ID] = true
 	}
 	meshtest.Eventually(t, "no delayed messages remain", func() bool {
-		stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
-		return stats.Gauges["messages_delayed"] == 0 && stats.Gauges["messages_in_handover"] == 0 && stats.Counters[protocol.CountDiscarded] == uint64(cancelled)
+		stats := request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{})
+		return stats.Gauges["messages_delayed"] == 0 && stats.Gauges["messages_in_handover"] == 0 && stats.Counters[wire.CountDiscarded] == uint64(cancelled)
 	})
 	if got := len(m.Arrivals()); got != n-cancelled {
 		t.Errorf("%d arrived and %d were canceled, want a sum of %d", got, cancelled, n)
@@ -242,7 +243,7 @@ func TestBatches_IgnoreLaterArrivals(t *testing.T) {
 	}
 	total := int64(0)
 	for until, more := uint64(0), true; more; {
-		got := request[done](t, m, protocol.SubjectRetryShard+"retry-02.op",
+		got := request[done](t, m, wire.SubjectRetryShard+"retry-02.op",
 			map[string]any{"action": "cancel", "queue": queueOf(0), "until": until, "limit": 7})
 		if got.Count > 7 || until != 0 && got.Until != until {
 			t.Fatalf("batch of 7 until key %d: got %+v", until, got)
@@ -251,7 +252,7 @@ func TestBatches_IgnoreLaterArrivals(t *testing.T) {
 		until, more = got.Until, got.More
 		m.HandOver(newDelayedMessage("retry-02", queueOf(0), time.Hour))
 	}
-	if left := len(listAll(t, m, protocol.DelayedListRequest{})); total != n || left != (n+6)/7 {
+	if left := len(listAll(t, m, wire.DelayedListRequest{})); total != n || left != (n+6)/7 {
 		t.Errorf("canceled %d and left %d, want %d and the %d later arrivals", total, left, n, (n+6)/7)
 	}
 }
@@ -264,15 +265,15 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 	messages := newDelayedMessages(40, 4)
 	m.HandOver(messages...)
 	for range 6 { // either instance may serve a request
-		if got := len(listAll(t, m, protocol.DelayedListRequest{Limit: 15})); got != 40 {
+		if got := len(listAll(t, m, wire.DelayedListRequest{Limit: 15})); got != 40 {
 			t.Errorf("got %d messages, want 40", got)
 		}
 	}
-	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(1)}); n != 10 {
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queueOf(1)}); n != 10 {
 		t.Errorf("canceled %d, want 10", n)
 	}
 	stop(t, first)
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 30 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{All: true}); n != 30 {
 		t.Errorf("released %d, want 30", n)
 	}
 	m.Await(30)
@@ -281,28 +282,28 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 func TestRequests_RejectInvalidArguments(t *testing.T) {
 	m := startMesh(t)
 	m.HandOver(newDelayedMessage("retry-00", queueOf(0), time.Hour))
-	for _, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
-		for _, q := range []protocol.DelayedOpRequest{
+	for _, subject := range []string{wire.OpDelayedRelease.Subject, wire.OpDelayedCancel.Subject} {
+		for _, q := range []wire.DelayedOpRequest{
 			{}, {All: true, Queue: queueOf(0)}, {MessageID: "x", All: true}, {Queue: queueOf(0), Execution: "e0"},
 		} {
-			_, err := mesh.Request[protocol.DelayedOpReply](meshtest.Context(t), m.Conn, subject, q)
+			_, err := mesh.Request[wire.DelayedOpReply](meshtest.Context(t), m.Conn, subject, q)
 			if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 				t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 			}
 		}
-		for _, q := range []protocol.DelayedOpRequest{{MessageID: "no id"}, {Queue: "/queue/>/*"}, {Execution: "*"}, {Execution: "e"}} {
+		for _, q := range []wire.DelayedOpRequest{{MessageID: "no id"}, {Queue: "/queue/>/*"}, {Execution: "*"}, {Execution: "e"}} {
 			if n := applyOp(t, m, subject, q); n != 0 {
 				t.Errorf("%+v: affected %d messages, want 0", q, n)
 			}
 		}
 	}
-	for _, q := range []protocol.DelayedListRequest{{Limit: -1}, {Limit: 1001}, {After: "x"}, {After: "1.x"}} {
-		_, err := mesh.Request[protocol.DelayedPage](meshtest.Context(t), m.Conn, protocol.OpDelayedList.Subject, q)
+	for _, q := range []wire.DelayedListRequest{{Limit: -1}, {Limit: 1001}, {After: "x"}, {After: "1.x"}} {
+		_, err := mesh.Request[wire.DelayedPage](meshtest.Context(t), m.Conn, wire.OpDelayedList.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}
-	if got := len(listAll(t, m, protocol.DelayedListRequest{})); got != 1 {
+	if got := len(listAll(t, m, wire.DelayedListRequest{})); got != 1 {
 		t.Errorf("got %d delayed messages, want 1", got)
 	}
 }
@@ -314,7 +315,7 @@ func TestShardRequests_AreValidated(t *testing.T) {
 	for i := range 3 {
 		m.HandOver(newDelayedMessage("retry-01", queueOf(i), time.Hour))
 	}
-	subject := protocol.SubjectRetryShard + "retry-01."
+	subject := wire.SubjectRetryShard + "retry-01."
 	for _, limit := range []int{-1, 0, 1, math.MinInt, math.MaxInt} {
 		page := request[struct{ Messages []any }](t, m, subject+"list", map[string]any{"limit": limit})
 		if n := len(page.Messages); n == 0 || n > 3 {
@@ -323,9 +324,9 @@ func TestShardRequests_AreValidated(t *testing.T) {
 	}
 	for verb, bodies := range map[string][]any{
 		"op": {map[string]any{}, map[string]any{"action": "redrive", "limit": 9}},
-		protocol.VerbClose: {
-			protocol.CloseRequest{}, protocol.CloseRequest{State: protocol.ExecutionPurged},
-			protocol.CloseRequest{Execution: "a/b", State: protocol.ExecutionClosed}, protocol.CloseRequest{Execution: "e0", State: "whatever"},
+		wire.VerbClose: {
+			wire.CloseRequest{}, wire.CloseRequest{State: wire.ExecutionPurged},
+			wire.CloseRequest{Execution: "a/b", State: wire.ExecutionClosed}, wire.CloseRequest{Execution: "e0", State: "whatever"},
 		},
 	} {
 		for _, body := range bodies {
@@ -335,7 +336,7 @@ func TestShardRequests_AreValidated(t *testing.T) {
 			}
 		}
 	}
-	if got := len(listAll(t, m, protocol.DelayedListRequest{})); got != 3 {
+	if got := len(listAll(t, m, wire.DelayedListRequest{})); got != 3 {
 		t.Errorf("got %d delayed messages, want 3", got)
 	}
 }
@@ -350,12 +351,12 @@ func TestOps_ApplyAfterRestart(t *testing.T) {
 	stop(t, s)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
-	if n := applyOp(t, m, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queueOf(2)}); n != 1 {
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queueOf(2)}); n != 1 {
 		t.Fatalf("canceled %d, want 1", n)
 	}
-	if n := applyOp(t, m, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{All: true}); n != 1 {
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{All: true}); n != 1 {
 		t.Fatalf("released %d, want 1", n)
 	}
 	if got := m.Await(1)[0].Message.ID; got != released.Message.ID {

@@ -5,12 +5,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 
 	"github.com/nats-io/nats.go/jetstream"
 )

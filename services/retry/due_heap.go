@@ -5,7 +5,7 @@ import (
 	"container/heap"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
 // dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival. It implements

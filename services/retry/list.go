@@ -10,9 +10,10 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -72,8 +73,8 @@ type listReply struct {
 
 // listItem is a delayed message with its exact position in the list order.
 type listItem struct {
-	Cursor  cursor                  `json:"cursor"`
-	Message protocol.DelayedMessage `json:"message"`
+	Cursor  cursor              `json:"cursor"`
+	Message wire.DelayedMessage `json:"message"`
 }
 
 var listRPC = shardhost.Request[*delayQueue, listRequest, listReply]{Verb: "list", Handle: handleList}
@@ -154,7 +155,7 @@ func limitReadSize(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
 
 // describe returns a message as it appears in a list. An unreadable message is listed with the read
 // error, so that it does not fail the whole page.
-func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error) protocol.DelayedMessage {
+func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error) wire.DelayedMessage {
 	if err != nil {
 		m = &message.Message{ID: e.ID}
 		meta.Error = "failed to read message from the log: " + err.Error()
@@ -164,8 +165,8 @@ func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
 }
 
 // list returns one page of delayed messages from all shards, ordered by due time and id.
-func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
-	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
+func (s *Service) list(ctx context.Context, q wire.DelayedListRequest) (wire.DelayedPage, error) {
+	page := wire.DelayedPage{Messages: []wire.DelayedMessage{}}
 	if q.Limit < 0 || q.Limit > maxLimit {
 		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 0 and %d", q.Limit, maxLimit)
 	}
@@ -194,7 +195,7 @@ func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (prot
 
 // merge merges the shards' sorted replies into page. It stops when the page is full, or after the
 // last message of a truncated reply, because that shard's omitted messages might come next.
-func merge(page *protocol.DelayedPage, rows []listReply, limit int) {
+func merge(page *wire.DelayedPage, rows []listReply, limit int) {
 	var all []listItem
 	for _, row := range rows {
 		all = append(all, row.Messages...)

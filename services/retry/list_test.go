@@ -4,14 +4,14 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // A shard that truncates its reply may hold messages that are due before those of other shards. The
 // page must end there, or the next page's cursor would skip them.
 func TestMerge_StopsAtTruncatedReply(t *testing.T) {
 	item := func(due int64, id string) listItem {
-		return listItem{Cursor: cursor{Due: due}, Message: protocol.DelayedMessage{MessageID: id}}
+		return listItem{Cursor: cursor{Due: due}, Message: wire.DelayedMessage{MessageID: id}}
 	}
 	for _, c := range []struct {
 		truncated bool
@@ -21,7 +21,7 @@ func TestMerge_StopsAtTruncatedReply(t *testing.T) {
 		{truncated: true, want: []string{"a", "b", "c"}, next: cursor{Due: 3}.String()},
 		{truncated: false, want: []string{"a", "b", "c", "d"}},
 	} {
-		var page protocol.DelayedPage
+		var page wire.DelayedPage
 		merge(&page, []listReply{
 			{Messages: []listItem{item(1, "a"), item(3, "c")}, More: c.truncated},
 			{Messages: []listItem{item(2, "b"), item(9, "d")}},

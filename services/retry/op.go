@@ -7,9 +7,10 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -111,11 +112,11 @@ func (s *delayQueue) takeBatch(step shardhost.AdminBatch) (taken []*ledger.Entry
 
 // applyOp releases (makes due now) or cancels (deletes) the selected delayed messages on all shards
 // and remote brokers.
-func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+func (s *Service) applyOp(ctx context.Context, op string, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
 	if err != nil || !known {
-		return protocol.DelayedOpReply{}, err
+		return wire.DelayedOpReply{}, err
 	}
 	// Router shards hold failed FIFO messages during their backoff, so apply the operation there
 	// first. Otherwise a FIFO message released by a retry shard could fail, be held by a router
@@ -124,8 +125,8 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRe
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
 	done.Count += paused
 	if err != nil || q.MessageID != "" && done.Count > 0 {
-		return protocol.DelayedOpReply{Count: done.Count, InHandover: done.Refused}, err
+		return wire.DelayedOpReply{Count: done.Count, InHandover: done.Refused}, err
 	}
 	remote, err := s.applyRemote(ctx, op, q)
-	return protocol.DelayedOpReply{Count: done.Count + remote, InHandover: done.Refused}, cmp.Or(pausedErr, err)
+	return wire.DelayedOpReply{Count: done.Count + remote, InHandover: done.Refused}, cmp.Or(pausedErr, err)
 }

@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // The delayed messages of a queue on a remote broker, such as RabbitMQ, stay on that broker. The
@@ -15,17 +15,17 @@ import (
 
 // addRemote adds the delayed messages on remote brokers to the page's total. On the last page it
 // also lists them, up to limit.
-func (s *Service) addRemote(ctx context.Context, q protocol.DelayedListRequest, page *protocol.DelayedPage, limit int) error {
+func (s *Service) addRemote(ctx context.Context, q wire.DelayedListRequest, page *wire.DelayedPage, limit int) error {
 	q.Limit = 0
 	if page.Next == "" {
 		q.Limit = limit - len(page.Messages)
 	}
-	replies, missing, err := shardhost.QueryRouterShards[protocol.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedList, q)
+	replies, missing, err := shardhost.QueryRouterShards[wire.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, q)
 	if err != nil {
 		return err
 	}
 	page.UnavailableBrokers = append(page.UnavailableBrokers, missing...)
-	var remote []protocol.DelayedMessage
+	var remote []wire.DelayedMessage
 	for _, a := range replies {
 		page.Total, page.UnavailableBrokers = page.Total+a.Total, append(page.UnavailableBrokers, a.UnavailableBrokers...)
 		remote = append(remote, a.Messages...)
@@ -38,15 +38,15 @@ func (s *Service) addRemote(ctx context.Context, q protocol.DelayedListRequest, 
 	return nil
 }
 
-func compareDelayed(a, b protocol.DelayedMessage) int {
+func compareDelayed(a, b wire.DelayedMessage) int {
 	return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 }
 
 // applyRemote releases (makes due now) or cancels delayed messages on remote brokers and returns
 // their number. It returns UNAVAILABLE if an unavailable broker may hold matching messages.
-func (s *Service) applyRemote(ctx context.Context, op string, q protocol.DelayedOpRequest) (sum int64, err error) {
-	request := protocol.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
-	replies, unavailable, err := shardhost.QueryRouterShards[protocol.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedOp, request)
+func (s *Service) applyRemote(ctx context.Context, op string, q wire.DelayedOpRequest) (sum int64, err error) {
+	request := wire.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
+	replies, unavailable, err := shardhost.QueryRouterShards[wire.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedOp, request)
 	for _, a := range replies {
 		sum, unavailable = sum+a.Count, append(unavailable, a.UnavailableBrokers...)
 	}

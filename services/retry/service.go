@@ -8,10 +8,10 @@ import (
 
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 const serviceName = "retry"
@@ -33,8 +33,8 @@ func New(o Options) (*Service, error) {
 		Service: serviceName, Options: o,
 		NewOwner: func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
 		Requests: s.requests,
-		Queues:   protocol.OpDelayedQueues, Executions: protocol.OpRetryExecutions,
-		Fill:    func(info *protocol.QueueInfo, idle int64) { info.Delayed = idle },
+		Queues:   wire.OpDelayedQueues, Executions: wire.OpRetryExecutions,
+		Fill:    func(info *wire.QueueInfo, idle int64) { info.Delayed = idle },
 		Gauge:   "messages_delayed",
 		Overdue: (*delayQueue).overdue,
 	})
@@ -52,12 +52,12 @@ func (s *Service) Start(ctx context.Context) error {
 	return s.host.Start(ctx, func() error {
 		m := s.host.Mesh
 		return errors.Join(
-			mesh.Handle(m, protocol.OpDecide, decide),
-			mesh.Handle(m, protocol.OpDelayedList, s.list),
-			mesh.Handle(m, protocol.OpDelayedRelease, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+			mesh.Handle(m, wire.OpDecide, decide),
+			mesh.Handle(m, wire.OpDelayedList, s.list),
+			mesh.Handle(m, wire.OpDelayedRelease, func(ctx context.Context, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 				return s.applyOp(ctx, shardhost.OpRelease, q)
 			}),
-			mesh.Handle(m, protocol.OpDelayedCancel, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+			mesh.Handle(m, wire.OpDelayedCancel, func(ctx context.Context, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 				return s.applyOp(ctx, shardhost.OpCancel, q)
 			}),
 		)

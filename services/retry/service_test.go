@@ -14,14 +14,15 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/retry"
 )
 
@@ -88,28 +89,28 @@ func TestDecide_RepliesInRequestOrder(t *testing.T) {
 	m := shardhosttest.Start(t)
 	start(t, m, "one")
 	at := time.Now().UnixNano()
-	q := protocol.DecideRequest{
-		Actions: []protocol.RetryAction{protocol.ActionRetryAt, protocol.ActionDeadLetter, protocol.ActionReturn},
-		Items: []protocol.DecideItem{
+	q := wire.DecideRequest{
+		Actions: []wire.RetryAction{wire.ActionRetryAt, wire.ActionDeadLetter, wire.ActionReturn},
+		Items: []wire.DecideItem{
 			{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 2, BackoffMs: 100},
 			{Outcome: protocol.Failed, At: at, Attempt: 2, MaxRetries: 2, BackoffMs: 100},
 			{Outcome: protocol.Cancelled, At: at, Attempt: 2},
 		},
 	}
-	got := request[protocol.DecideReply](t, m, protocol.OpDecide.Subject, q)
-	want := []protocol.Decision{
-		{Action: protocol.ActionRetryAt, Attempt: 2, Due: at + int64(100*time.Millisecond)},
-		{Action: protocol.ActionDeadLetter, Attempt: 2, Reason: protocol.ReasonFailed},
-		{Action: protocol.ActionReturn, Attempt: 2},
+	got := request[wire.DecideReply](t, m, wire.OpDecide.Subject, q)
+	want := []wire.Decision{
+		{Action: wire.ActionRetryAt, Attempt: 2, Due: at + int64(100*time.Millisecond)},
+		{Action: wire.ActionDeadLetter, Attempt: 2, Reason: protocol.ReasonFailed},
+		{Action: wire.ActionReturn, Attempt: 2},
 	}
 	if !slices.Equal(got.Items, want) {
 		t.Errorf("got %+v, want %+v", got.Items, want)
 	}
-	if again := request[protocol.DecideReply](t, m, protocol.OpDecide.Subject, q); !slices.Equal(again.Items, want) {
+	if again := request[wire.DecideReply](t, m, wire.OpDecide.Subject, q); !slices.Equal(again.Items, want) {
 		t.Errorf("repeated request: got %+v, want %+v", again.Items, want)
 	}
-	q.Actions = []protocol.RetryAction{protocol.ActionSettle}
-	_, err := mesh.Request[protocol.DecideReply](meshtest.Context(t), m.Conn, protocol.OpDecide.Subject, q)
+	q.Actions = []wire.RetryAction{wire.ActionSettle}
+	_, err := mesh.Request[wire.DecideReply](meshtest.Context(t), m.Conn, wire.OpDecide.Subject, q)
 	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("request without the return action: got %v, want INVALID_ARGS", err)
 	}
@@ -162,7 +163,7 @@ func TestDelayedMessages_NeverEarlyOrLost(t *testing.T) {
 		}
 	}
 	meshtest.Eventually(t, "no delayed messages remain", func() bool {
-		stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
+		stats := request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{})
 		return stats.Gauges["messages_delayed"] == 0 && stats.Gauges["messages_in_handover"] == 0
 	})
 	if got := len(m.Arrivals()); got != n {
@@ -192,7 +193,7 @@ func TestDelayedMessages_SurviveRestart(t *testing.T) {
 		}
 	}
 	meshtest.Eventually(t, "only the message due in an hour remains", func() bool {
-		page := request[protocol.QueuesPage](t, m, protocol.OpDelayedQueues.Subject, protocol.QueuesRequest{})
+		page := request[wire.QueuesPage](t, m, wire.OpDelayedQueues.Subject, wire.QueuesRequest{})
 		return len(page.Queues) == 1 && page.Queues[0].Queue == queueOf(2) && page.Queues[0].Delayed == 1
 	})
 }
@@ -210,7 +211,7 @@ func TestFailover_AfterGracefulStop(t *testing.T) {
 	stop(t, first)
 	m.Await(len(messages))
 	meshtest.Eventually(t, "the second instance owns and has drained all shards", func() bool {
-		stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
+		stats := request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{})
 		return stats.Gauges["shards"] == 4 && stats.Gauges["messages_delayed"] == 0 && stats.Gauges["messages_in_handover"] == 0
 	})
 	if got := len(m.Arrivals()); got != len(messages) {
@@ -241,38 +242,38 @@ func TestFailover_AfterCrash(t *testing.T) {
 func TestService_ReportsQueuesAndStats(t *testing.T) {
 	m := shardhosttest.Start(t)
 	s := start(t, m, "one")
-	ready := request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{})
+	ready := request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{})
 	if ready.Ready || len(ready.NotReady) != 1 {
 		t.Errorf("before a router has started: got %+v, want one reason", ready)
 	}
 	m.StartRouter(2)
 	meshtest.Eventually(t, "ready", func() bool {
-		return request[protocol.Ready](t, m, protocol.OpReady.Subject, protocol.Empty{}).Ready
+		return request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{}).Ready
 	})
 
-	loads, err := m.Conn.SubscribeSync(protocol.SubjectLoad)
+	loads, err := m.Conn.SubscribeSync(wire.SubjectLoad)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.HandOver(newDelayedMessage("retry-00", queueOf(1), time.Hour), newDelayedMessage("retry-01", queueOf(1), time.Hour), newDelayedMessage("retry-01", queueOf(2), time.Hour))
 	meshtest.Eventually(t, "a load of three messages", func() bool { return nextLoad(t, loads).Messages == 3 })
 
-	page := request[protocol.QueuesPage](t, m, protocol.OpDelayedQueues.Subject, protocol.QueuesRequest{Execution: "e1"})
+	page := request[wire.QueuesPage](t, m, wire.OpDelayedQueues.Subject, wire.QueuesRequest{Execution: "e1"})
 	if page.Instance != "one" || len(page.Queues) != 1 || page.More {
 		t.Fatalf("got %+v, want one queue", page)
 	}
 	if q := page.Queues[0]; q.Queue != queueOf(1) || q.Execution != "e1" || q.Route != "route.a" || q.Delayed != 2 || q.InHandover != 0 || q.Bytes == 0 {
 		t.Errorf("got %+v, want the sum over two shards", q)
 	}
-	page = request[protocol.QueuesPage](t, m, protocol.OpDelayedQueues.Subject, protocol.QueuesRequest{Limit: 1})
+	page = request[wire.QueuesPage](t, m, wire.OpDelayedQueues.Subject, wire.QueuesRequest{Limit: 1})
 	if len(page.Queues) != 1 || page.Queues[0].Queue != queueOf(1) || !page.More {
 		t.Errorf("the first page: got %+v, want the first queue and more", page)
 	}
-	page = request[protocol.QueuesPage](t, m, protocol.OpDelayedQueues.Subject, protocol.QueuesRequest{Limit: 1, After: queueOf(1)})
+	page = request[wire.QueuesPage](t, m, wire.OpDelayedQueues.Subject, wire.QueuesRequest{Limit: 1, After: queueOf(1)})
 	if len(page.Queues) != 1 || page.Queues[0].Queue != queueOf(2) || page.More {
 		t.Errorf("after the first queue: got %+v", page)
 	}
-	stats := request[protocol.Stats](t, m, protocol.OpStats.Subject, protocol.Empty{})
+	stats := request[wire.Stats](t, m, wire.OpStats.Subject, protocol.Empty{})
 	if stats.Service != "retry" || stats.Instance != "one" || stats.Version != "1.2.3" || stats.Gauges["messages_delayed"] != 3 {
 		t.Errorf("got %+v", stats)
 	}
@@ -287,7 +288,7 @@ func TestService_ReportsQueuesAndStats(t *testing.T) {
 	}
 }
 
-func nextLoad(t *testing.T, loads *nats.Subscription) (load protocol.Load) {
+func nextLoad(t *testing.T, loads *nats.Subscription) (load wire.Load) {
 	t.Helper()
 	msg, err := loads.NextMsgWithContext(meshtest.Context(t))
 	if err != nil {

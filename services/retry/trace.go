@@ -3,8 +3,8 @@ package retry
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // tracerName is the instrumentation scope of the service's spans.

@@ -4,8 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -14,7 +16,7 @@ import (
 func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.configure(func(c *protocol.StoredConfig) { c.Config.RunJobsIn = "worker" })
+	f.configure(func(c *wire.StoredConfig) { c.Config.RunJobsIn = "worker" })
 	start := func() error {
 		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Shards: 1, Logger: f.log})
 		f.must(err)
@@ -22,10 +24,10 @@ func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 		f.must(s.Stop(f.timeoutContext()))
 		return err
 	}
-	if err := start(); protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), protocol.FunctionFunctionsInfo) {
+	if err := start(); protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), clientwire.FunctionFunctionsInfo) {
 		t.Errorf("without function info: got %v, want UNSUPPORTED", err)
 	}
-	f.serve(protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionFunctionsInfo), func([]byte) any { return protocol.FunctionDetail{} })
+	f.serve(clientwire.FunctionSubject(protocol.DefaultNamespace, clientwire.FunctionFunctionsInfo), func([]byte) any { return wire.FunctionDetail{} })
 	if err := start(); err != nil {
 		t.Errorf("with function info: got %v, want nil", err)
 	}

@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -19,7 +21,7 @@ func TestAllExecutions_ServesThousandsAcrossFailover(t *testing.T) {
 	f := newFixture(t)
 	first := f.startRouter("a", func(o *router.Options) { o.DrainTimeout = time.Millisecond })
 	f.mustPublish("other") // waits until the router accepts publishes
-	p := f.startWorker(scope.ScopedName(scope.AllExecutions, "r"), func(s *protocol.Subscription) {
+	p := f.startWorker(scope.ScopedName(scope.AllExecutions, "r"), func(s *wire.Subscription) {
 		s.Execution, s.Route, s.Concurrency = scope.AllExecutions, "r", concurrency
 	})
 	p.setReport(nil) // an empty in-flight report would make the router requeue the deliveries that the test holds
@@ -27,7 +29,7 @@ func TestAllExecutions_ServesThousandsAcrossFailover(t *testing.T) {
 	for i := range executions {
 		execution := "run-" + strconv.Itoa(i)
 		pending[execution] = true
-		_, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishQueueSubject(execution, "r"), []byte(execution))
+		_, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishQueueSubject(execution, "r"), []byte(execution))
 		f.must(err)
 	}
 	for range concurrency {
@@ -39,7 +41,7 @@ func TestAllExecutions_ServesThousandsAcrossFailover(t *testing.T) {
 		t.Fatalf("got %d deliveries beyond the concurrency, want none", n)
 	}
 
-	p.setReport(&protocol.InFlightReport{})
+	p.setReport(&clientwire.InFlightReport{})
 	f.startRouter("b", nil)
 	for len(pending) > 0 {
 		m := p.next()

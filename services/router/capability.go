@@ -4,11 +4,11 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // KnownBroker describes a kind of broker that this build supports.
@@ -32,7 +32,7 @@ func KnownBrokers() []KnownBroker {
 // VerifyPlacement connects to the brokers of p, a mapping of queues to brokers, and disconnects
 // again. It returns the error with which a router would refuse to start, such as UNAVAILABLE for an
 // unreachable broker. secretsDir corresponds to Options.BrokerSecrets.
-func VerifyPlacement(ctx context.Context, p protocol.Placement, secretsDir string) error {
+func VerifyPlacement(ctx context.Context, p wire.Placement, secretsDir string) error {
 	pool := brokerpool.New(brokerpool.Options{Log: slog.New(slog.DiscardHandler), NewBroker: drivers.WithSecrets(secretsDir), OnChange: func(*brokerpool.Placement) {}})
 	err := pool.Open(ctx, p)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)

@@ -10,9 +10,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 	smallFrames    = 84 << 10 // a NATS max_payload so small that dead-lettering all successors takes several commits
 )
 
-func withDivertPolicy(s *protocol.Subscription) {
+func withDivertPolicy(s *wire.Subscription) {
 	s.Type, s.OnDeadLetter = protocol.TypeFIFO, protocol.DeadLetterDivert
 }
 
@@ -29,7 +31,7 @@ func (f *fixture) publishInGroup(route string, n int) {
 	f.Helper()
 	for i := range n {
 		m := &nats.Msg{
-			Subject: protocol.PublishQueueSubject("e1", route), Data: []byte(strconv.Itoa(i)),
+			Subject: clientwire.PublishQueueSubject("e1", route), Data: []byte(strconv.Itoa(i)),
 			Header: nats.Header{protocol.HeaderGroup: {"g"}},
 		}
 		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
@@ -90,7 +92,7 @@ func TestDivert_ResumesAfterCrash(t *testing.T) {
 	p := f.startWorker(queueOf("r"), withDivertPolicy)
 	p.reply(p.next(), protocol.Rejected)
 	f.await("all messages to be dead-lettered", func() bool {
-		return f.queue("r").Counters[protocol.CountDeadLettered] == 1+successorCount
+		return f.queue("r").Counters[wire.CountDeadLettered] == 1+successorCount
 	})
 	f.must(s.Stop(context.Background()))
 	frames := f.readLog()
@@ -120,7 +122,7 @@ func checkDiversionResumes(t *testing.T, frames []*jetstream.RawStreamMsg) (insi
 	f.restoreLog(frames)
 	f.startRouter("b", withOneShard)
 	before := f.queue("r") // no DLQ service has started, so no dead letter has left the router yet
-	decided := before.Counters[protocol.CountDeadLettered] > 0
+	decided := before.Counters[wire.CountDeadLettered] > 0
 	p := f.startWorker(queueOf("r"), withDivertPolicy)
 	f.startSink("dlq")
 	if !decided {
@@ -130,9 +132,9 @@ func checkDiversionResumes(t *testing.T, frames []*jetstream.RawStreamMsg) (insi
 		}
 		p.reply(d, protocol.Rejected)
 	}
-	t.Logf("%d frames: ready %d, in handover %d, dead-lettered %d", len(frames), before.Ready, before.InHandover, before.Counters[protocol.CountDeadLettered])
+	t.Logf("%d frames: ready %d, in handover %d, dead-lettered %d", len(frames), before.Ready, before.InHandover, before.Counters[wire.CountDeadLettered])
 	q := f.awaitEmpty("r")
-	if n := q.Counters[protocol.CountDeadLettered]; n != 1+successorCount || len(p.deliveries) != 0 {
+	if n := q.Counters[wire.CountDeadLettered]; n != 1+successorCount || len(p.deliveries) != 0 {
 		t.Errorf("%d frames: %d of %d dead-lettered with %d deliveries, want all with none", len(frames), n, 1+successorCount, len(p.deliveries))
 	}
 	f.publishInGroup("r", 1)

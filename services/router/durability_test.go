@@ -8,7 +8,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -56,8 +58,8 @@ func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
 	replies, err := f.nc.SubscribeSync(inbox + ".>")
 	f.must(err)
 	publish := sync.OnceFunc(func() {
-		stamp := protocol.PublishStamp{Producer: inbox, ExpiresMs: time.Now().Add(protocol.PublishTTL).UnixMilli()}
-		subject := protocol.ShardSubject(0, protocol.PublishQueueSubject("e1", "r"))
+		stamp := clientwire.PublishStamp{Producer: inbox, ExpiresMs: time.Now().Add(clientwire.PublishTTL).UnixMilli()}
+		subject := clientwire.ShardSubject(0, clientwire.PublishQueueSubject("e1", "r"))
 		f.check(f.nc.PublishRequest(subject, string(stamp.AppendReply(nil))+"1", nil))
 		if m, err := replies.NextMsgWithContext(f.timeoutContext()); err == nil {
 			t.Errorf("got %s before the first measurement, want no responders", m.Data)
@@ -67,9 +69,9 @@ func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
 	})
 	f.startRouter("a", func(o *router.Options) {
 		o.Shards = 1
-		o.Space = func() (protocol.DiskSpace, error) {
+		o.Space = func() (wire.DiskSpace, error) {
 			publish()
-			return protocol.DiskSpace{Free: 1 << 30, Total: 1 << 30}, nil
+			return wire.DiskSpace{Free: 1 << 30, Total: 1 << 30}, nil
 		}
 	})
 }

@@ -7,19 +7,21 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // setExecutionState sends the state of execution e1 to every shard, as the registry does. It
 // returns the numbers of remaining messages and queues.
-func (f *fixture) setExecutionState(q protocol.CloseRequest) (left, queues int64) {
+func (f *fixture) setExecutionState(q wire.CloseRequest) (left, queues int64) {
 	f.Helper()
 	q.Execution = "e1"
 	for i := range 4 {
-		subject := protocol.SubjectRouterShard + shardmap.Name("router", i) + "." + protocol.VerbClose
-		r, err := mesh.Request[protocol.CloseReply](f.timeoutContext(), f.nc, subject, q)
+		subject := wire.SubjectRouterShard + shardmap.Name("router", i) + "." + wire.VerbClose
+		r, err := mesh.Request[wire.CloseReply](f.timeoutContext(), f.nc, subject, q)
 		f.must(err)
 		left, queues = left+r.Live, queues+r.Queues
 	}
@@ -34,7 +36,7 @@ func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 	f := newFixture(t)
 	f.setDecider(nil)
 	f.startRouter("a", nil)
-	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 2 })
+	p := f.startWorker(queueOf("r"), func(s *wire.Subscription) { s.Concurrency = 2 })
 	f.mustPublish("r")
 	p.reply(p.next(), protocol.Failed)
 	f.mustPublish("r")
@@ -43,7 +45,7 @@ func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 	f.mustPublish("r")
 	p.next()
 	f.await("two in-flight deliveries", func() bool { return f.queue("r").InFlight == 2 })
-	purged := protocol.CloseRequest{State: protocol.ExecutionPurged}
+	purged := wire.CloseRequest{State: wire.ExecutionPurged}
 	f.await("only the delivery that awaits a decision to remain", func() bool { left, _ := f.setExecutionState(purged); return left == 1 })
 	p.reply(running, protocol.Acknowledged)
 	f.setDecider(retryImmediately)
@@ -51,23 +53,23 @@ func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 	if went := f.receivedBy("retry"); len(went) != 0 {
 		t.Errorf("retry service received %+v, want nothing", went)
 	}
-	if q := f.queue("r"); q.Counters[protocol.CountDiscarded] != 4 || q.Counters[protocol.CountAcknowledged] != 0 {
+	if q := f.queue("r"); q.Counters[wire.CountDiscarded] != 4 || q.Counters[wire.CountAcknowledged] != 0 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 	if _, refused := f.publish("r"); refused == nil || refused.Code != protocol.CodeExecutionClosed {
 		t.Errorf("publish: got %v, want EXECUTION_CLOSED", refused)
 	}
-	f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionClosed, Delete: true})
+	f.setExecutionState(wire.CloseRequest{State: wire.ExecutionClosed, Delete: true})
 	if _, queues := f.setExecutionState(purged); queues != 1 {
 		t.Errorf("got %d queues, want only the one with a consumer", queues)
 	}
 	p.record.Subscriptions = nil
 	f.announceWorker(p.record)
 	f.await("the queue to be deleted", func() bool {
-		_, queues := f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionClosed, Delete: true})
+		_, queues := f.setExecutionState(wire.CloseRequest{State: wire.ExecutionClosed, Delete: true})
 		return queues == 0
 	})
-	f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionOpen})
+	f.setExecutionState(wire.CloseRequest{State: wire.ExecutionOpen})
 	f.mustPublish("r")
 	if q := f.queue("r"); q.Ready != 1 {
 		t.Errorf("after reopening: got %+v, want 1 ready", q)
@@ -83,7 +85,7 @@ func TestSchedule_HoldsMessagesUntilRetryServiceStarts(t *testing.T) {
 	p := f.startWorker(queueOf("r"), nil)
 	schedule := func(in time.Duration) time.Time {
 		due := time.Now().Add(in)
-		m := nats.NewMsg(protocol.PublishQueueSubject("e1", "r"))
+		m := nats.NewMsg(clientwire.PublishQueueSubject("e1", "r"))
 		m.Header.Set(protocol.HeaderDeliverAt, strconv.FormatInt(due.UnixMilli(), 10))
 		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
 		f.must(err)

@@ -9,13 +9,15 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // groupMember registers a consumer group member with a filter.
-func (f *fixture) groupMember(topic, group, filter string, change func(*protocol.Subscription)) *fakeWorker {
+func (f *fixture) groupMember(topic, group, filter string, change func(*wire.Subscription)) *fakeWorker {
 	f.Helper()
-	p := f.startWorker(topic+"::@"+group, func(s *protocol.Subscription) {
+	p := f.startWorker(topic+"::@"+group, func(s *wire.Subscription) {
 		s.Kind, s.Topic, s.Filters = protocol.KindObserve, topic, json.RawMessage(filter)
 		if change != nil {
 			change(s)
@@ -58,7 +60,7 @@ func TestFilter_UnknownSyntaxRetainsMessages(t *testing.T) {
 	}
 	f.await("the remaining messages to be filtered", func() bool {
 		q := f.queueNamed(queue)
-		return q.Ready == 0 && q.Counters[protocol.CountFiltered] == 2 && q.Counters[protocol.CountAcknowledged] == 8
+		return q.Ready == 0 && q.Counters[wire.CountFiltered] == 2 && q.Counters[wire.CountAcknowledged] == 8
 	})
 	if n := len(current.deliveries) + len(newer.deliveries); n > 0 {
 		t.Errorf("got %d extra deliveries", n)
@@ -84,7 +86,7 @@ func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 	for w := range 4 {
 		publishing.Go(func() {
 			for i := w; i < messages; i += 4 {
-				m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishTopicSubject("news"), fmt.Appendf(nil, `{"kind":%d,"n":%d,"pad":%q}`, i%kinds, i, pad))
+				m, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishTopicSubject("news"), fmt.Appendf(nil, `{"kind":%d,"n":%d,"pad":%q}`, i%kinds, i, pad))
 				if err != nil || protocol.ParseErrorBody(m.Data) != nil {
 					f.Errorf("publishing: %v, %s", err, m.Data)
 				}
@@ -99,7 +101,7 @@ func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 	for i, wants := range [][]int{{0, 1}, {1, 2, 3}, {3, 4}} {
 		filter, err := json.Marshal(map[string]any{"input.kind": map[string]any{"$in": wants}})
 		f.must(err)
-		p := f.startWorker(queue, func(s *protocol.Subscription) {
+		p := f.startWorker(queue, func(s *wire.Subscription) {
 			s.Kind, s.Topic, s.Filters, s.Concurrency, s.MaxRetries = protocol.KindObserve, "news", filter, 1+10*i, 100
 		})
 		random := rand.New(rand.NewPCG(uint64(i), 1))
@@ -122,7 +124,7 @@ func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 		})
 	}
 	f.startRouter("b", nil)
-	var q protocol.QueueInfo
+	var q wire.QueueInfo
 	f.await("the backlog to drain", func() bool {
 		q = f.queueNamed(queue)
 		return q.Consumers == 3 && q.Ready+q.InFlight == 0
@@ -135,7 +137,7 @@ func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 		}
 	}
 	retried := len(f.receivedBy("retry"))
-	if len(acknowledged)+retried != messages/kinds*(kinds-1) || q.Counters[protocol.CountFiltered] != messages/kinds || q.Counters[protocol.CountRetried] != uint64(retried) {
+	if len(acknowledged)+retried != messages/kinds*(kinds-1) || q.Counters[wire.CountFiltered] != messages/kinds || q.Counters[wire.CountRetried] != uint64(retried) {
 		t.Errorf("unexpected totals: %d acknowledged, %d retried, queue %+v", len(acknowledged), retried, q)
 	}
 }

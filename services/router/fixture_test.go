@@ -11,15 +11,17 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -38,13 +40,13 @@ type fixture struct {
 	log *slog.Logger
 
 	mu               sync.Mutex
-	config           protocol.StoredConfig
+	config           wire.StoredConfig
 	revision         uint64
-	workers          map[string]protocol.Worker
-	settings         *protocol.Settings                          // nil if the registry sends no settings
-	registryFailures int                                         // number of registry requests that will fail
-	decide           func(protocol.DecideItem) protocol.Decision // nil simulates an unresponsive retry service
-	received         map[string][]message.Meta                   // handovers by service: "retry" or "dlq"
+	workers          map[string]wire.Worker
+	settings         *wire.Settings                      // nil if the registry sends no settings
+	registryFailures int                                 // number of registry requests that will fail
+	decide           func(wire.DecideItem) wire.Decision // nil simulates an unresponsive retry service
+	received         map[string][]message.Meta           // handovers by service: "retry" or "dlq"
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -63,7 +65,7 @@ func newFixtureWithoutSinks(t *testing.T) *fixture { return newFixtureWithMaxPay
 func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
 	t.Helper()
 	f := &fixture{
-		T: t, workers: make(map[string]protocol.Worker), received: make(map[string][]message.Meta),
+		T: t, workers: make(map[string]wire.Worker), received: make(map[string][]message.Meta),
 		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 	f.decide = retryImmediately
@@ -75,33 +77,33 @@ func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
 	t.Cleanup(func() { f.must(server.Stop(context.Background())) })
 	f.url = server.URL()
 	f.nc = f.connect()
-	f.serve(protocol.OpWorkers.Subject, f.listWorkers)
+	f.serve(wire.OpWorkers.Subject, f.listWorkers)
 	f.config.Placement.Adapter = "builtin"
-	f.serve(protocol.OpConfig.Subject, func([]byte) any {
+	f.serve(wire.OpConfig.Subject, func([]byte) any {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return f.config
 	})
-	f.serve(protocol.OpDefinitions.Subject, func([]byte) any { return protocol.DefinitionsPage{} })
-	f.serve(protocol.OpDecide.Subject, f.handleDecide)
+	f.serve(wire.OpDefinitions.Subject, func([]byte) any { return wire.DefinitionsPage{} })
+	f.serve(wire.OpDecide.Subject, f.handleDecide)
 	return f
 }
 
 // retryImmediately decides like the retry service, but without any backoff.
-func retryImmediately(i protocol.DecideItem) protocol.Decision {
-	d := protocol.Decision{Attempt: i.Attempt, WorkerLost: i.WorkerLost, Incomplete: i.Incomplete}
+func retryImmediately(i wire.DecideItem) wire.Decision {
+	d := wire.Decision{Attempt: i.Attempt, WorkerLost: i.WorkerLost, Incomplete: i.Incomplete}
 	switch i.Outcome {
 	case protocol.Failed, protocol.Timeout:
-		d.Action, d.Attempt, d.Due = protocol.ActionRetryAt, i.Attempt+1, i.At
+		d.Action, d.Attempt, d.Due = wire.ActionRetryAt, i.Attempt+1, i.At
 		if int(i.Attempt) >= i.MaxRetries {
-			d.Action, d.Attempt, d.Reason = protocol.ActionDeadLetter, i.Attempt, protocol.ReasonFailed
+			d.Action, d.Attempt, d.Reason = wire.ActionDeadLetter, i.Attempt, protocol.ReasonFailed
 		}
 	case protocol.Rejected:
-		d.Action, d.Reason = protocol.ActionDeadLetter, protocol.ReasonRejected
+		d.Action, d.Reason = wire.ActionDeadLetter, protocol.ReasonRejected
 	case protocol.WorkerLost:
-		d.Action, d.WorkerLost = protocol.ActionReturn, i.WorkerLost+1
+		d.Action, d.WorkerLost = wire.ActionReturn, i.WorkerLost+1
 	default:
-		d.Action, d.Incomplete = protocol.ActionReturn, i.Incomplete+1
+		d.Action, d.Incomplete = wire.ActionReturn, i.Incomplete+1
 	}
 	return d
 }
@@ -153,7 +155,7 @@ func (f *fixture) listWorkers([]byte) any {
 		f.registryFailures--
 		return json.RawMessage(protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnavailable, "not now")))
 	}
-	page := protocol.WorkersPage{Settings: f.settings}
+	page := wire.WorkersPage{Settings: f.settings}
 	for _, w := range f.workers {
 		page.Workers = append(page.Workers, w)
 	}
@@ -163,11 +165,11 @@ func (f *fixture) listWorkers([]byte) any {
 func (f *fixture) handleDecide(body []byte) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var q protocol.DecideRequest
+	var q wire.DecideRequest
 	if err := json.Unmarshal(body, &q); err != nil || f.decide == nil {
 		return nil
 	}
-	var r protocol.DecideReply
+	var r wire.DecideReply
 	for _, i := range q.Items {
 		r.Items = append(r.Items, f.decide(i))
 	}
@@ -175,7 +177,7 @@ func (f *fixture) handleDecide(body []byte) any {
 }
 
 // setDecider replaces the fake retry service's decision function.
-func (f *fixture) setDecider(decide func(protocol.DecideItem) protocol.Decision) {
+func (f *fixture) setDecider(decide func(wire.DecideItem) wire.Decision) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.decide = decide
@@ -231,7 +233,7 @@ func (f *fixture) receivedBy(service string) []message.Meta {
 }
 
 // configure changes the configuration that the fake registry serves.
-func (f *fixture) configure(change func(*protocol.StoredConfig)) {
+func (f *fixture) configure(change func(*wire.StoredConfig)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change(&f.config)
@@ -257,31 +259,31 @@ func (f *fixture) startRouter(name string, change func(*router.Options)) *router
 type fakeWorker struct {
 	f          *fixture
 	nc         *nats.Conn
-	record     protocol.Worker
+	record     wire.Worker
 	deliveries chan *nats.Msg
 
 	mu       sync.Mutex
-	report   *protocol.InFlightReport // nil means that in-flight requests get no reply
-	finished map[string]bool          // by token; set only by runDeduplicating
+	report   *clientwire.InFlightReport // nil means that in-flight requests get no reply
+	finished map[string]bool            // by token; set only by runDeduplicating
 }
 
 // startWorker registers a worker with one subscription.
-func (f *fixture) startWorker(queue string, change func(*protocol.Subscription)) *fakeWorker {
+func (f *fixture) startWorker(queue string, change func(*wire.Subscription)) *fakeWorker {
 	f.Helper()
-	p := &fakeWorker{f: f, nc: f.connect(), deliveries: make(chan *nats.Msg, 10000), report: &protocol.InFlightReport{}}
+	p := &fakeWorker{f: f, nc: f.connect(), deliveries: make(chan *nats.Msg, 10000), report: &clientwire.InFlightReport{}}
 	id := nuid.Next()
-	sub := protocol.Subscription{
-		ID: id + "-1", Worker: id, Queue: queue, Deliver: protocol.DeliverSubject("local", id+"-1"),
+	sub := wire.Subscription{
+		ID: id + "-1", Worker: id, Queue: queue, Deliver: wire.DeliverSubject("local", id+"-1"),
 		Concurrency: 10, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
 	}
 	if change != nil {
 		change(&sub)
 	}
-	sub.Stored = protocol.StoredOptions{UpdatedAt: time.Now(), QueueOptions: sub.Shared()}
-	p.record = protocol.Worker{ID: id, Name: "program", Since: time.Now(), Subscriptions: []protocol.Subscription{sub}}
+	sub.Stored = wire.StoredOptions{UpdatedAt: time.Now(), QueueOptions: sub.Shared()}
+	p.record = wire.Worker{ID: id, Name: "program", Since: time.Now(), Subscriptions: []wire.Subscription{sub}}
 	p.subscribe(sub.Deliver, func(m *nats.Msg) { p.deliveries <- m })
-	p.subscribe(protocol.WorkerSubject(id, protocol.VerbProbe), func(m *nats.Msg) { f.check(m.Respond(nil)) })
-	p.subscribe(protocol.WorkerSubject(id, protocol.VerbInFlight), p.handleInFlightRequest)
+	p.subscribe(clientwire.WorkerSubject(id, clientwire.VerbProbe), func(m *nats.Msg) { f.check(m.Respond(nil)) })
+	p.subscribe(clientwire.WorkerSubject(id, clientwire.VerbInFlight), p.handleInFlightRequest)
 	f.must(p.nc.Flush())
 	f.announceWorker(p.record)
 	return p
@@ -316,14 +318,14 @@ func (p *fakeWorker) handleInFlightRequest(m *nats.Msg) {
 
 // setReport replaces the list of running and completed deliveries that the worker reports to the
 // router.
-func (p *fakeWorker) setReport(c *protocol.InFlightReport) {
+func (p *fakeWorker) setReport(c *clientwire.InFlightReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report = c
 }
 
 // announceWorker updates the fake registry with w and publishes the change event.
-func (f *fixture) announceWorker(w protocol.Worker) {
+func (f *fixture) announceWorker(w wire.Worker) {
 	f.Helper()
 	f.mu.Lock()
 	f.revision++
@@ -334,16 +336,16 @@ func (f *fixture) announceWorker(w protocol.Worker) {
 	}
 	settings := f.settings
 	f.mu.Unlock()
-	body, err := json.Marshal(protocol.WorkerChanged{Worker: w, Settings: settings})
+	body, err := json.Marshal(wire.WorkerChanged{Worker: w, Settings: settings})
 	f.must(err)
-	f.must(f.nc.Publish(protocol.SubjectWorkerChanged, body))
+	f.must(f.nc.Publish(wire.SubjectWorkerChanged, body))
 }
 
 // updateSettings changes the mesh settings and publishes the change event.
-func (f *fixture) updateSettings(change func(*protocol.Settings)) {
+func (f *fixture) updateSettings(change func(*wire.Settings)) {
 	f.Helper()
 	f.mu.Lock()
-	settings := protocol.DefaultSettings()
+	settings := wire.DefaultSettings()
 	if f.settings != nil {
 		settings = *f.settings
 	}
@@ -353,7 +355,7 @@ func (f *fixture) updateSettings(change func(*protocol.Settings)) {
 	f.mu.Unlock()
 	body, err := json.Marshal(settings)
 	f.must(err)
-	f.must(f.nc.Publish(protocol.SubjectSettingsChanged, body))
+	f.must(f.nc.Publish(wire.SubjectSettingsChanged, body))
 }
 
 func (p *fakeWorker) deregister() {
@@ -387,7 +389,7 @@ func (p *fakeWorker) runDeduplicating(run func(m *nats.Msg)) {
 	p.finished = map[string]bool{}
 	p.mu.Unlock()
 	p.ackAfter(func(m *nats.Msg) {
-		_, token, _ := protocol.SplitOutcome(m.Reply)
+		_, token, _ := clientwire.SplitOutcome(m.Reply)
 		p.mu.Lock()
 		finished := p.finished[token]
 		p.finished[token] = finished
@@ -402,11 +404,11 @@ func (p *fakeWorker) runDeduplicating(run func(m *nats.Msg)) {
 }
 
 // buildReport returns the in-flight report for runDeduplicating.
-func (p *fakeWorker) buildReport() *protocol.InFlightReport {
-	c := &protocol.InFlightReport{}
+func (p *fakeWorker) buildReport() *clientwire.InFlightReport {
+	c := &clientwire.InFlightReport{}
 	for token, finished := range p.finished {
 		if finished {
-			c.Completed = append(c.Completed, protocol.CompletedDelivery{Token: token, Outcome: protocol.Acknowledged})
+			c.Completed = append(c.Completed, clientwire.CompletedDelivery{Token: token, Outcome: protocol.Acknowledged})
 			continue
 		}
 		c.Running = append(c.Running, token)
@@ -447,7 +449,7 @@ func (p *fakeWorker) handleAll(run func(m *nats.Msg) protocol.Outcome) {
 
 func (f *fixture) publish(route string) (protocol.PublishAck, *protocol.Error) {
 	f.Helper()
-	m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishQueueSubject("e1", route), []byte("payload"))
+	m, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishQueueSubject("e1", route), []byte("payload"))
 	f.must(err)
 	if refused := protocol.ParseErrorBody(m.Data); refused != nil {
 		return protocol.PublishAck{}, refused
@@ -469,16 +471,16 @@ func (f *fixture) mustPublish(route string) protocol.PublishAck {
 func queueOf(route string) string { return scope.ScopedName("e1", route) }
 
 // queue returns the routers' info about a route's queue.
-func (f *fixture) queue(route string) protocol.QueueInfo {
+func (f *fixture) queue(route string) wire.QueueInfo {
 	f.Helper()
-	pages, err := meshtest.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: queueOf(route)}, 100*time.Millisecond)
+	pages, err := meshtest.Gather[wire.QueuesPage](f.timeoutContext(), f.nc, wire.OpQueues.Subject, wire.QueuesRequest{Queue: queueOf(route)}, 100*time.Millisecond)
 	f.must(err)
 	for _, page := range pages {
 		for _, q := range page.Queues {
 			return q
 		}
 	}
-	return protocol.QueueInfo{}
+	return wire.QueueInfo{}
 }
 
 func (f *fixture) await(what string, condition func() bool) {
@@ -498,9 +500,9 @@ func (f *fixture) await(what string, condition func() bool) {
 
 // awaitEmpty waits until a route's queue has no messages that are ready, in flight or being
 // transferred to another service.
-func (f *fixture) awaitEmpty(route string) protocol.QueueInfo {
+func (f *fixture) awaitEmpty(route string) wire.QueueInfo {
 	f.Helper()
-	var q protocol.QueueInfo
+	var q wire.QueueInfo
 	f.await("an empty queue", func() bool {
 		q = f.queue(route)
 		return q.Queue != "" && q.Ready+q.InFlight+q.InHandover == 0

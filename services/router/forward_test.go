@@ -6,10 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -66,7 +67,7 @@ func TestPublish_ForwardedToShardOwner(t *testing.T) {
 	f.startRouter("b", nil)
 	f.await("both routers to own half of the shards", func() bool { return f.ownedShards("a") == 2 && f.ownedShards("b") == 2 })
 	f.await("both routers to be ready", func() bool {
-		ready, err := meshtest.Gather[protocol.Ready](f.timeoutContext(), f.nc, protocol.OpReady.Subject, protocol.Empty{}, 100*time.Millisecond)
+		ready, err := meshtest.Gather[wire.Ready](f.timeoutContext(), f.nc, wire.OpReady.Subject, protocol.Empty{}, 100*time.Millisecond)
 		return err == nil && len(ready) == 2 && ready[0].Ready && ready[1].Ready
 	})
 	end := time.NewTimer(4 * ownerProbeInterval)

@@ -6,16 +6,18 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // framedWorker starts a worker that accepts frames, which are batches of deliveries in one NATS
 // message. It unpacks them into individual messages on its deliveries channel.
-func (f *fixture) framedWorker(queue string, change func(*protocol.Subscription)) *fakeWorker {
+func (f *fixture) framedWorker(queue string, change func(*wire.Subscription)) *fakeWorker {
 	f.Helper()
 	p := f.startWorker(queue, change)
-	p.enableFrames(protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames))
+	p.enableFrames(wire.DeliverSubject("local", p.record.ID+"."+wire.DeliverFrames))
 	return p
 }
 
@@ -28,7 +30,7 @@ func (p *fakeWorker) enableFrames(subject string) {
 }
 
 func (p *fakeWorker) unpackFrame(m *nats.Msg) {
-	shard, _, _ := protocol.SplitOutcome(m.Reply)
+	shard, _, _ := clientwire.SplitOutcome(m.Reply)
 	epoch, all := frame.Deliveries(m.Data)
 	for d, err := range all {
 		if err != nil || epoch == 0 || d.Subscription != p.record.Subscriptions[0].ID {
@@ -36,7 +38,7 @@ func (p *fakeWorker) unpackFrame(m *nats.Msg) {
 			return
 		}
 		p.deliveries <- &nats.Msg{
-			Subject: m.Subject, Reply: protocol.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body,
+			Subject: m.Subject, Reply: clientwire.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body,
 			Header: nats.Header{protocol.HeaderAttempt: {strconv.FormatUint(uint64(d.Attempt), 10)}, protocol.HeaderMessageID: {d.ID.String()}},
 		}
 	}
@@ -49,10 +51,10 @@ func (p *fakeWorker) replyInFrame(outcomes map[*nats.Msg]protocol.Outcome) {
 	var shard string
 	for m, o := range outcomes {
 		var token string
-		shard, token, _ = protocol.SplitOutcome(m.Reply)
+		shard, token, _ = clientwire.SplitOutcome(m.Reply)
 		b = frame.AppendOutcome(b, &frame.Outcome{Token: token, Outcome: o, Text: "why"})
 	}
-	p.f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
+	p.f.must(p.nc.Publish(clientwire.SubjectOutcome+shard+"."+clientwire.OutcomeFrame, b))
 }
 
 func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
@@ -74,7 +76,7 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	p.replyInFrame(map[*nats.Msg]protocol.Outcome{again: protocol.Acknowledged, a: protocol.Failed})
 	q := f.awaitEmpty("r")
 	for counter, want := range map[string]uint64{
-		protocol.CountAcknowledged: 2, protocol.CountFailed: 1, protocol.CountRejected: 1, protocol.CountDelivered: 5,
+		wire.CountAcknowledged: 2, wire.CountFailed: 1, wire.CountRejected: 1, wire.CountDelivered: 5,
 	} {
 		if q.Counters[counter] != want {
 			t.Errorf("%s is %d, want %d", counter, q.Counters[counter], want)
@@ -91,9 +93,9 @@ func TestFrames_NoRespondersRequeuesFrame(t *testing.T) {
 	for range 5 {
 		f.mustPublish("r")
 	}
-	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 0 })
+	p := f.startWorker(queueOf("r"), func(s *wire.Subscription) { s.Concurrency = 0 })
 	f.await("the worker to register", func() bool { return f.queue("r").Consumers == 1 })
-	p.record.Frames = protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames)
+	p.record.Frames = wire.DeliverSubject("local", p.record.ID+"."+wire.DeliverFrames)
 	p.record.Subscriptions[0].Concurrency = 5
 	p.setReport(nil) // the worker does not report its running deliveries, so only "no responders" can requeue them
 	f.announceWorker(p.record)
@@ -103,7 +105,7 @@ func TestFrames_NoRespondersRequeuesFrame(t *testing.T) {
 		p.reply(p.next(), protocol.Acknowledged)
 	}
 	q := f.awaitEmpty("r")
-	if q.Counters[protocol.CountAcknowledged] != 5 || q.Counters[protocol.CountWorkerLost] != 0 {
+	if q.Counters[wire.CountAcknowledged] != 5 || q.Counters[wire.CountWorkerLost] != 0 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -125,7 +127,7 @@ func TestFrames_NoRespondersRequeuesSingleDelivery(t *testing.T) {
 	}
 	p.reply(again, protocol.Acknowledged)
 	p.reply(b, protocol.Acknowledged)
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountDelivered] != 2 {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountDelivered] != 2 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -137,12 +139,12 @@ func TestFrames_IgnoresMalformedOutcomes(t *testing.T) {
 	f.mustPublish("r")
 	p := f.framedWorker(queueOf("r"), nil)
 	m := p.next()
-	shard, token, _ := protocol.SplitOutcome(m.Reply)
+	shard, token, _ := clientwire.SplitOutcome(m.Reply)
 	for _, b := range [][]byte{nil, {}, {9}, []byte("junk"), append(frame.AppendOutcome(nil, &frame.Outcome{Token: token + "x"}), 0xff)} {
-		f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
+		f.must(p.nc.Publish(clientwire.SubjectOutcome+shard+"."+clientwire.OutcomeFrame, b))
 	}
 	p.reply(m, protocol.Acknowledged)
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountDelivered] != 1 {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountDelivered] != 1 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }

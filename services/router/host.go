@@ -10,15 +10,16 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -26,7 +27,7 @@ import (
 // replyKindOwner marks a reply to a liveness probe of a shard's owner, which the router handles
 // itself. A service's reply subject has the form <inbox>.<kind>.<shard>. Replies that are passed to a
 // shard append .<detail>.
-const replyKindOwner = protocol.VerbOwner
+const replyKindOwner = wire.VerbOwner
 
 // host runs the shards that this router owns and connects them to incoming publishes and worker
 // updates.
@@ -174,11 +175,11 @@ func (h *host) load() (messages, bytes int64) {
 	return messages, bytes
 }
 
-func (h *host) loadReport() protocol.Load {
-	load := protocol.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]protocol.ShardLoad{}}
+func (h *host) loadReport() wire.Load {
+	load := wire.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]wire.ShardLoad{}}
 	load.Messages, load.Bytes = h.load()
 	for sh := range h.owned {
-		load.Shards[sh.Name()] = protocol.ShardLoad{Usage: sh.Usage()}
+		load.Shards[sh.Name()] = wire.ShardLoad{Usage: sh.Usage()}
 	}
 	return load
 }
@@ -193,14 +194,14 @@ func (h *host) publishLoad() {
 		}
 	}
 	h.env.Limits.Tracker.ReportPublishers(load)
-	if err := h.env.PublishJSON(protocol.SubjectLoad, "", load); err != nil {
+	if err := h.env.PublishJSON(wire.SubjectLoad, "", load); err != nil {
 		h.env.Log.Debug("failed to publish load report", "error", err)
 	}
 }
 
 // receiveLoad records the load report of another instance.
 func (h *host) receiveLoad(m *nats.Msg) {
-	var load protocol.Load
+	var load wire.Load
 	if json.Unmarshal(m.Data, &load) == nil && (load.Service != serviceName || load.Instance != h.env.Instance) {
 		h.env.Limits.RecordPeer(load)
 	}
@@ -222,7 +223,7 @@ func (h *host) processStats() admin.ProcessStats {
 }
 
 // ready replies to a readiness request with the reasons, if any, why this router is not ready.
-func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
+func (h *host) ready(context.Context, protocol.Empty) (wire.Ready, error) {
 	_, notReady := h.env.Leases.Ready()
 	if !h.view.Workers.Loaded() {
 		notReady = append(notReady, "workers have not been loaded from the registry")
@@ -233,7 +234,7 @@ func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	if !h.env.HandoverTargets.Known() {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
-	return protocol.Ready{
+	return wire.Ready{
 		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady,
 		Warnings: h.env.Brokers.Current().UnavailableBrokers(), Version: h.version, ShardCoverage: h.env.Leases.Coverage(),
 	}, nil

@@ -5,10 +5,11 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
@@ -37,11 +38,11 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 	}
 	handle := func(context.Context, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil }
 	endpoints := &shardhost.Endpoints{Service: service, Leases: h.env.Leases, Shard: "router-00"}
-	shardhost.ServeVerb(endpoints, protocol.VerbDeleteQueue, handle)
+	shardhost.ServeVerb(endpoints, wire.VerbDeleteQueue, handle)
 	if err := errors.Join(endpoints.Err, service.Flush(ctx)); err != nil {
 		t.Fatal(err)
 	}
-	_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.OwnerSubject("router-00", protocol.VerbDeleteQueue), protocol.Empty{})
+	_, err = mesh.Request[protocol.Empty](ctx, nc, wire.OwnerSubject("router-00", wire.VerbDeleteQueue), protocol.Empty{})
 	if protocol.CodeOf(err) != protocol.CodeUnavailable || mesh.IsNoResponders(err) {
 		t.Errorf("got %v, want an UNAVAILABLE reply", err)
 	}

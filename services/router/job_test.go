@@ -5,7 +5,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // jobWorker starts a worker that accepts jobs for a function. The function appears only in the
@@ -13,7 +15,7 @@ import (
 func (f *fixture) jobWorker(function string) *fakeWorker {
 	f.Helper()
 	p := f.startWorker("/queue/e/unused", nil)
-	deliver := protocol.DeliverSubject("local", p.record.ID+"-f")
+	deliver := wire.DeliverSubject("local", p.record.ID+"-f")
 	p.subscribe(deliver, func(m *nats.Msg) { p.deliveries <- m })
 	f.must(p.nc.Flush())
 	f.mu.Lock()
@@ -21,7 +23,7 @@ func (f *fixture) jobWorker(function string) *fakeWorker {
 	f.revision++
 	w := f.workers[p.record.ID]
 	w.KVRevision = f.revision
-	w.Functions = []protocol.ServedFunction{{DeclaredFunction: protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}}, Deliver: deliver}}
+	w.Functions = []clientwire.ServedFunction{{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}}, Deliver: deliver}}
 	f.workers[w.ID] = w
 	return p
 }
@@ -34,7 +36,7 @@ func TestWorkerCache_RetriesFailedRefresh(t *testing.T) {
 	f.registryFailures = 3
 	p := f.jobWorker("late")
 	f.startRouter("a", nil)
-	m := &nats.Msg{Subject: protocol.PublishJobSubject(protocol.DefaultNamespace, protocol.DefaultQueue), Header: nats.Header{protocol.HeaderFunction: {"late"}}, Data: []byte("1")}
+	m := &nats.Msg{Subject: clientwire.PublishJobSubject(protocol.DefaultNamespace, protocol.DefaultQueue), Header: nats.Header{protocol.HeaderFunction: {"late"}}, Data: []byte("1")}
 	f.await("the job to be stored", func() bool {
 		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
 		return err == nil && protocol.ParseErrorBody(reply.Data) == nil

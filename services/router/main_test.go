@@ -3,7 +3,7 @@ package router_test
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 )
 
 func TestMain(m *testing.M) { meshtest.Main(m) }

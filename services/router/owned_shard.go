@@ -5,10 +5,11 @@ import (
 	"context"
 	"errors"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/progress"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
@@ -54,25 +55,25 @@ func (o *ownedShard) serve(index int) error {
 	probe := o.host.ingress.ProbeEndpoint(index)
 	controls := o.Controls()
 	e := &o.requests
-	e.Raw("sync-worker", protocol.OwnerSubject(o.Name(), protocol.VerbSyncWorker), o.SyncWorker)
-	shardhost.ServeVerb(e, protocol.VerbConfigure, o.Configure)
-	shardhost.ServeVerb(e, protocol.VerbClose, o.SetExecutionState)
+	e.Raw("sync-worker", wire.OwnerSubject(o.Name(), wire.VerbSyncWorker), o.SyncWorker)
+	shardhost.ServeVerb(e, wire.VerbConfigure, o.Configure)
+	shardhost.ServeVerb(e, wire.VerbClose, o.SetExecutionState)
 	shardhost.ServeVerb(e, progress.Verb, controls.Progress.Report)
-	shardhost.ServeVerb(e, protocol.VerbDeleteQueue, o.DeleteQueue)
-	shardhost.ServeVerb(e, protocol.VerbDefine, o.Define)
-	shardhost.ServeVerb(e, protocol.VerbSetOptions, o.SetOptions)
-	shardhost.ServeVerb(e, protocol.VerbAudit, o.Audit)
-	shardhost.ServeVerb(e, protocol.VerbAcceptLoss, o.AcceptLoss)
-	shardhost.ServeVerb(e, protocol.VerbEntry, o.EntryState)
+	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
+	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
+	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)
+	shardhost.ServeVerb(e, wire.VerbAudit, o.Audit)
+	shardhost.ServeVerb(e, wire.VerbAcceptLoss, o.AcceptLoss)
+	shardhost.ServeVerb(e, wire.VerbEntry, o.EntryState)
 	shardhost.ServeVerb(e, shardhost.VerbDLQAdmit, writes.Admit)
 	shardhost.ServeVerb(e, shardhost.VerbDLQTransfer, writes.Transfer)
 	shardhost.ServeVerb(e, shardhost.VerbDLQExpire, writes.Expire)
 	shardhost.ServeVerb(e, shardhost.VerbDLQSearch, triage.Search)
 	shardhost.ServeVerb(e, shardhost.VerbDLQCauses, triage.Causes)
 	shardhost.ServeVerb(e, shardhost.VerbDLQApply, triage.Apply)
-	shardhost.ServeVerb(e, protocol.VerbDelayedList, remote.ListDelayed)
-	shardhost.ServeVerb(e, protocol.VerbDelayedOp, remote.ApplyDelayedOp)
-	shardhost.ServeVerb(e, protocol.VerbBrokerHistory, remote.History)
+	shardhost.ServeVerb(e, wire.VerbDelayedList, remote.ListDelayed)
+	shardhost.ServeVerb(e, wire.VerbDelayedOp, remote.ApplyDelayedOp)
+	shardhost.ServeVerb(e, wire.VerbBrokerHistory, remote.History)
 	shardhost.ServeVerb(e, shardhost.VerbPausedList, o.ListPaused)
 	shardhost.ServeVerb(e, shardhost.VerbPausedOp, o.ApplyToPaused)
 	shardhost.ServeVerb(e, control.VerbPause, controls.Pauses.Pause)
@@ -83,8 +84,8 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, shardhost.VerbMoveCount, controls.Mover.Count)
 	shardhost.ServeVerb(e, shardhost.VerbMove, controls.Mover.Step)
 	shardhost.ServeVerb(e, shardhost.VerbDLQMove, controls.Mover.ImportDeadLetters)
-	shardhost.ServeVerb(e, protocol.VerbValidate, o.Validate)
-	e.Add(mesh.Serve(o.host.mesh, "revalidate-"+o.Name(), protocol.SubjectRevalidate+o.Name(), o.Revalidate))
+	shardhost.ServeVerb(e, wire.VerbValidate, o.Validate)
+	e.Add(mesh.Serve(o.host.mesh, "revalidate-"+o.Name(), clientwire.SubjectRevalidate+o.Name(), o.Revalidate))
 	e.Raw(probe.Name, probe.Subject, probe.Handle)
 	return cmp.Or(e.Err, o.publishes.Err)
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // 1 MB is the default max_payload of NATS, with which a commit holds less than a NATS message.
@@ -15,7 +16,7 @@ func TestPublish_TooLargeNamesTrueLimit(t *testing.T) {
 	f.startRouter("a", withOneShard)
 	// namedLimit publishes a payload and returns the first limit in the refusal, or 0 if it is stored.
 	namedLimit := func(size int) int {
-		reply, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishQueueSubject("e1", "r"), make([]byte, size))
+		reply, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishQueueSubject("e1", "r"), make([]byte, size))
 		f.must(err)
 		refused := protocol.ParseErrorBody(reply.Data)
 		if refused == nil {

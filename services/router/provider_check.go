@@ -6,8 +6,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -22,7 +23,7 @@ const (
 func (s *Service) checkProvider(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()
-	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
+	subject := clientwire.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
 	replies, _, err := mesh.Gather(ctx, s.conn, subject, protocol.Empty{}, mesh.AtLeast[json.RawMessage](1, providerCheckStall))
 	if len(replies) == 0 && !errors.Is(err, &protocol.Error{Code: protocol.CodeInternal}) {
 		return nil

@@ -6,8 +6,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -26,7 +27,7 @@ func TestStart_RejectsConflictingEnqueueProvider(t *testing.T) {
 		return r.Stop(f.timeoutContext())
 	}
 	f.must(start())
-	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
+	subject := clientwire.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
 	for name, reply := range map[string]*nats.Msg{
 		"accepting provider": {Data: []byte("{}")},
 		"failing provider":   {Header: nats.Header{protocol.HeaderServiceError: {"what?"}, protocol.HeaderServiceErrorCode: {"500"}}},

@@ -5,15 +5,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
 	t.Parallel()
-	const subject = protocol.SubjectEvent + "router.suspect"
+	const subject = wire.SubjectEvent + "router.suspect"
 	f := newFixture(t)
-	f.setDecider(func(i protocol.DecideItem) protocol.Decision {
-		return protocol.Decision{Action: protocol.ActionReturn, Attempt: i.Attempt, WorkerLost: protocol.SuspectThreshold}
+	f.setDecider(func(i wire.DecideItem) wire.Decision {
+		return wire.Decision{Action: wire.ActionReturn, Attempt: i.Attempt, WorkerLost: wire.SuspectThreshold}
 	})
 	f.startRouter("a", nil)
 	announcements, err := f.nc.SubscribeSync(subject)

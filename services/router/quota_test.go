@@ -6,8 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -32,7 +34,7 @@ func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
 	for name, limit := range map[string]func(*router.Options){
 		"memory": smallMemory,
 		"storage": func(o *router.Options) {
-			o.Space = func() (protocol.DiskSpace, error) { return protocol.DiskSpace{Free: 64 << 10, Total: 64 << 10}, nil }
+			o.Space = func() (wire.DiskSpace, error) { return wire.DiskSpace{Free: 64 << 10, Total: 64 << 10}, nil }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -41,7 +43,7 @@ func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
 			f.startRouter("a", limit)
 			publishWithID := func() {
 				reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), &nats.Msg{
-					Subject: protocol.PublishQueueSubject("e1", "r"), Header: nats.Header{protocol.HeaderDedup: {"id"}}, Data: []byte("payload"),
+					Subject: clientwire.PublishQueueSubject("e1", "r"), Header: nats.Header{protocol.HeaderDedup: {"id"}}, Data: []byte("payload"),
 				})
 				f.must(err)
 				if refused := protocol.ParseErrorBody(reply.Data); refused != nil {
@@ -76,14 +78,14 @@ func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.startRouter("a", smallMemory)
-	dead := protocol.Usage{Memory: 48 << 10}
-	load, err := json.Marshal(protocol.Load{Service: "dlq", Instance: "a", Shards: map[string]protocol.ShardLoad{
-		"dlq-00": {Usage: dead, Queues: map[string]protocol.Usage{queueOf("r"): dead}},
+	dead := wire.Usage{Memory: 48 << 10}
+	load, err := json.Marshal(wire.Load{Service: "dlq", Instance: "a", Shards: map[string]wire.ShardLoad{
+		"dlq-00": {Usage: dead, Queues: map[string]wire.Usage{queueOf("r"): dead}},
 	}})
 	f.must(err)
-	f.must(f.nc.Publish(protocol.SubjectLoad, load))
+	f.must(f.nc.Publish(wire.SubjectLoad, load))
 	f.await("the load report", func() bool {
-		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{})
+		stats, err := mesh.Request[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{})
 		f.must(err)
 		return stats.Gauges["memory_quota_ratio"] >= 0.75
 	})

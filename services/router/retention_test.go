@@ -5,15 +5,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const newsObserverQueue = "news::observer:x"
 
-func withRetention(ms int64) func(*protocol.Settings) {
-	return func(s *protocol.Settings) { s.SubscriberRetentionMs = ms }
+func withRetention(ms int64) func(*wire.Settings) {
+	return func(s *wire.Settings) { s.SubscriberRetentionMs = ms }
 }
 
 func (f *fixture) publishAndCountListeners(topic, text string) int {
@@ -148,13 +149,13 @@ func TestActivationTimeout_FollowsSetting(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.startRouter("a", nil)
-	f.updateSettings(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 3_000_000 })
-	limited := func(s *protocol.Subscription) {
+	f.updateSettings(func(s *wire.Settings) { s.Observers.ActivationTimeoutMs = 3_000_000 })
+	limited := func(s *wire.Subscription) {
 		s.Kind, s.Topic, s.TimeoutMs = protocol.KindObserve, "news", 0
 	}
 	p := f.startWorker(newsObserverQueue, limited)
 	f.syncWorker("news", p.record)
-	own := f.startWorker("news::observer:own", func(s *protocol.Subscription) {
+	own := f.startWorker("news::observer:own", func(s *wire.Subscription) {
 		limited(s)
 		s.TimeoutMs = 7000
 	})
@@ -171,12 +172,12 @@ func TestActivationTimeout_FollowsSetting(t *testing.T) {
 	if got := limit(own); got != "7000" {
 		t.Errorf("explicit timeout = %s, want 7000", got)
 	}
-	f.updateSettings(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 100 })
+	f.updateSettings(func(s *wire.Settings) { s.Observers.ActivationTimeoutMs = 100 })
 	f.await("the new timeout to apply", func() bool {
 		f.publishAndCountListeners("news", "x")
 		return p.next().Header.Get(protocol.HeaderTimeout) == "100"
 	})
-	f.await("a delivery to time out", func() bool { return f.queueNamed(newsObserverQueue).Counters[protocol.CountFailed] > 0 })
+	f.await("a delivery to time out", func() bool { return f.queueNamed(newsObserverQueue).Counters[wire.CountFailed] > 0 })
 }
 
 func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
@@ -184,8 +185,8 @@ func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
 	f := newFixture(t)
 	f.startRouter("a", nil)
 	f.updateSettings(withRetention(0))
-	missed := func() uint64 { return f.queueNamed(newsObserverQueue).Counters[protocol.CountMissed] }
-	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + protocol.VerbDeleteQueue
+	missed := func() uint64 { return f.queueNamed(newsObserverQueue).Counters[wire.CountMissed] }
+	subject := wire.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + wire.VerbDeleteQueue
 	for range 2 {
 		observer := f.observer()
 		if got := missed(); got != 0 {
@@ -195,7 +196,7 @@ func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
 		f.await("the retention to expire", func() bool { return !f.queueNamed(newsObserverQueue).Receiving })
 		f.publishAndCountListeners("news", "x")
 		f.await("one missed message", func() bool { return missed() == 1 })
-		_, err := mesh.Request[protocol.DeleteQueueReply](f.timeoutContext(), f.nc, subject, protocol.DeleteQueueRequest{Queue: newsObserverQueue})
+		_, err := mesh.Request[wire.DeleteQueueReply](f.timeoutContext(), f.nc, subject, wire.DeleteQueueRequest{Queue: newsObserverQueue})
 		f.must(err)
 	}
 }

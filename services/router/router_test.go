@@ -13,9 +13,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -47,9 +49,9 @@ func TestTotalLimit_CountsOtherServices(t *testing.T) {
 		f.mustPublish("r" + strconv.Itoa(i))
 	}
 	body := []byte(`{"service":"dlq","instance":"dlq-a","messages":4}`)
-	f.must(f.nc.Publish(protocol.SubjectLoad, body))
+	f.must(f.nc.Publish(wire.SubjectLoad, body))
 	f.await("the dead letters to be counted", func() bool {
-		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{})
+		stats, err := mesh.Request[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{})
 		f.must(err)
 		return stats.Gauges["total_messages_ratio"] == 1
 	})
@@ -80,7 +82,7 @@ func TestByteLimit_CountsStagedPublishes(t *testing.T) {
 	})
 	f.must(err)
 	for range n {
-		f.must(f.nc.PublishRequest(protocol.PublishQueueSubject("e1", "r"), inbox, make([]byte, size)))
+		f.must(f.nc.PublishRequest(clientwire.PublishQueueSubject("e1", "r"), inbox, make([]byte, size)))
 	}
 	f.await("all replies", func() bool { return stored.Load()+refused.Load() == n })
 	if stored.Load() != (1<<20)/size {
@@ -93,15 +95,15 @@ func TestRetryOutage_DoesNotBlockNewMessages(t *testing.T) {
 	f := newFixture(t)
 	f.setDecider(nil)
 	f.startRouter("a", nil)
-	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 2 })
+	p := f.startWorker(queueOf("r"), func(s *wire.Subscription) { s.Concurrency = 2 })
 	for range 10 { // many more than the concurrency
 		f.mustPublish("r")
 		p.reply(p.next(), protocol.Failed)
 	}
 	f.mustPublish("r")
 	p.reply(p.next(), protocol.Acknowledged)
-	f.await("the new message to be acknowledged", func() bool { return f.queue("r").Counters[protocol.CountAcknowledged] == 1 })
-	if q := f.queue("r"); q.Ready != 10 || q.Counters[protocol.CountFailed] != 0 {
+	f.await("the new message to be acknowledged", func() bool { return f.queue("r").Counters[wire.CountAcknowledged] == 1 })
+	if q := f.queue("r"); q.Ready != 10 || q.Counters[wire.CountFailed] != 0 {
 		t.Errorf("during the outage: got %+v, want 10 ready and none counted as failed", q)
 	}
 	f.setDecider(retryImmediately)
@@ -111,7 +113,7 @@ func TestRetryOutage_DoesNotBlockNewMessages(t *testing.T) {
 			t.Errorf("attempt %d", m.Attempt)
 		}
 	}
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountFailed] != 10 || q.Counters[protocol.CountRetried] != 10 {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountFailed] != 10 || q.Counters[wire.CountRetried] != 10 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -119,11 +121,11 @@ func TestRetryOutage_DoesNotBlockNewMessages(t *testing.T) {
 func TestDecision_UnknownActionRequeuesMessage(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.setDecider(func(i protocol.DecideItem) protocol.Decision {
+	f.setDecider(func(i wire.DecideItem) wire.Decision {
 		if i.Incomplete > 0 {
 			return retryImmediately(i)
 		}
-		return protocol.Decision{Action: "teleport", Attempt: i.Attempt, Incomplete: 1}
+		return wire.Decision{Action: "teleport", Attempt: i.Attempt, Incomplete: 1}
 	})
 	f.startRouter("a", nil)
 	p := f.startWorker(queueOf("r"), nil)
@@ -147,13 +149,13 @@ func TestStop_WaitsForInFlightDeliveries(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Stop(context.Background()) }()
 	f.await("publishes to be refused", func() bool {
-		_, err := f.nc.Request(protocol.PublishQueueSubject("e1", "other"), nil, time.Second)
+		_, err := f.nc.Request(clientwire.PublishQueueSubject("e1", "other"), nil, time.Second)
 		return err != nil
 	})
 	p.reply(m, protocol.Acknowledged)
 	f.must(<-stopped)
 	f.startRouter("b", nil)
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountDelivered] != 1 {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountDelivered] != 1 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -170,12 +172,12 @@ func TestStop_ReturnsAfterDrainTimeout(t *testing.T) {
 		t.Errorf("Err() = %v, want nil", err)
 	}
 	// The next owner recovers the running delivery and accepts its outcome.
-	_, token, _ := protocol.SplitOutcome(m.Reply)
-	p.setReport(&protocol.InFlightReport{Running: []string{token}})
+	_, token, _ := clientwire.SplitOutcome(m.Reply)
+	p.setReport(&clientwire.InFlightReport{Running: []string{token}})
 	f.startRouter("b", nil)
 	f.await("the delivery to be recovered", func() bool { return f.queue("r").InFlight == 1 })
 	p.reply(m, protocol.Acknowledged)
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountDelivered] != 1 {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountDelivered] != 1 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -188,11 +190,11 @@ func TestRecovery_AppliesOutcomesCompletedWithoutOwner(t *testing.T) {
 	var tokens []string
 	for range 3 {
 		f.mustPublish("r")
-		_, token, _ := protocol.SplitOutcome(p.next().Reply)
+		_, token, _ := clientwire.SplitOutcome(p.next().Reply)
 		tokens = append(tokens, token)
 	}
 	f.must(s.Stop(context.Background()))
-	p.setReport(&protocol.InFlightReport{Completed: []protocol.CompletedDelivery{
+	p.setReport(&clientwire.InFlightReport{Completed: []clientwire.CompletedDelivery{
 		{Token: tokens[0], Outcome: protocol.Acknowledged},
 		{Token: tokens[1], Outcome: protocol.Failed, Error: "no luck"},
 		{Token: tokens[2], Outcome: protocol.Rejected},
@@ -200,8 +202,8 @@ func TestRecovery_AppliesOutcomesCompletedWithoutOwner(t *testing.T) {
 	}})
 	f.startRouter("b", nil)
 	q := f.awaitEmpty("r")
-	if q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountFailed] != 1 ||
-		q.Counters[protocol.CountRejected] != 1 || q.Counters[protocol.CountDelivered] != 3 {
+	if q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountFailed] != 1 ||
+		q.Counters[wire.CountRejected] != 1 || q.Counters[wire.CountDelivered] != 3 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -218,7 +220,7 @@ func TestRecovery_RedeliversAfterWorkerTimeout(t *testing.T) {
 	began := time.Now()
 	f.startRouter("b", nil)
 	m := p.next()
-	if waited := time.Since(began); waited < protocol.KeepaliveTimeout/2 {
+	if waited := time.Since(began); waited < clientwire.KeepaliveTimeout/2 {
 		t.Errorf("redelivered after %v, while the worker might still be running the message", waited)
 	}
 	p.reply(m, protocol.Acknowledged)
@@ -246,9 +248,9 @@ func TestInFlightAudit_RecoversLostOutcome(t *testing.T) {
 	f.startRouter("a", nil)
 	p := f.startWorker(queueOf("r"), nil)
 	f.mustPublish("r")
-	_, token, _ := protocol.SplitOutcome(p.next().Reply)
-	p.setReport(&protocol.InFlightReport{Completed: []protocol.CompletedDelivery{{Token: token, Outcome: protocol.Acknowledged}}})
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountDelivered] != 1 || q.Counters[protocol.CountAcknowledged] != 1 {
+	_, token, _ := clientwire.SplitOutcome(p.next().Reply)
+	p.setReport(&clientwire.InFlightReport{Completed: []clientwire.CompletedDelivery{{Token: token, Outcome: protocol.Acknowledged}}})
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountDelivered] != 1 || q.Counters[wire.CountAcknowledged] != 1 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -267,14 +269,14 @@ func TestWorkerLost_RedeliversInFlightMessage(t *testing.T) {
 		t.Errorf("attempt %s", second.Header.Get(protocol.HeaderAttempt))
 	}
 	p.reply(first, protocol.Failed) // the message was reassigned, so a failure from the first worker has no effect
-	f.await("the late failure to be superseded", func() bool { return f.queue("r").Counters[protocol.CountSuperseded] == 1 })
+	f.await("the late failure to be superseded", func() bool { return f.queue("r").Counters[wire.CountSuperseded] == 1 })
 	p.reply(first, protocol.Acknowledged) // an acknowledgment from the first worker still counts
 	q := f.awaitEmpty("r")
-	if q.Counters[protocol.CountWorkerLost] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountFailed] != 0 {
+	if q.Counters[wire.CountWorkerLost] != 1 || q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountFailed] != 0 {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 	other.reply(second, protocol.Rejected)
-	f.await("the second outcome to be superseded", func() bool { return f.stats()[protocol.CountSuperseded] == 2 })
+	f.await("the second outcome to be superseded", func() bool { return f.stats()[wire.CountSuperseded] == 2 })
 	if n := len(f.receivedBy("dlq")); n != 0 {
 		t.Errorf("got %d dead letters for an acknowledged message, want 0", n)
 	}
@@ -283,7 +285,7 @@ func TestWorkerLost_RedeliversInFlightMessage(t *testing.T) {
 // stats returns the sum of all routers' counters.
 func (f *fixture) stats() map[string]uint64 {
 	f.Helper()
-	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
 	sum := map[string]uint64{}
 	for _, s := range all {
@@ -353,7 +355,7 @@ func (f *fixture) publishRoundRobin(programs []*fakeWorker, n int) []string {
 // tryPublish publishes one message. It returns UNAVAILABLE errors, which occur while a shard moves,
 // and fails the test on others.
 func (f *fixture) tryPublish(route string) (string, error) {
-	ack, err := mesh.Request[protocol.PublishAck](f.timeoutContext(), f.nc, protocol.PublishQueueSubject("e1", route), "payload")
+	ack, err := mesh.Request[protocol.PublishAck](f.timeoutContext(), f.nc, clientwire.PublishQueueSubject("e1", route), "payload")
 	if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
 		f.Fatalf("publishing: %v", err)
 	}
@@ -363,9 +365,9 @@ func (f *fixture) tryPublish(route string) (string, error) {
 // ownedShards returns the number of shards that a router owns.
 func (f *fixture) ownedShards(instance string) int {
 	f.Helper()
-	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
-	i := slices.IndexFunc(all, func(s protocol.Stats) bool { return s.Instance == instance })
+	i := slices.IndexFunc(all, func(s wire.Stats) bool { return s.Instance == instance })
 	if i < 0 {
 		return 0
 	}
@@ -378,16 +380,16 @@ func TestBacklog_DeliveredFromLogAfterRestart(t *testing.T) {
 	s := f.startRouter("a", nil)
 	const n = 2000
 	for range n {
-		f.must(f.nc.Publish(protocol.PublishQueueSubject("e1", "r"), []byte("x")))
+		f.must(f.nc.Publish(clientwire.PublishQueueSubject("e1", "r"), []byte("x")))
 	}
 	f.await("the backlog", func() bool { return f.queue("r").Ready == n })
 	f.must(s.Stop(context.Background())) // empties the body cache
 	f.startRouter("b", nil)
-	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 1 })
+	p := f.startWorker(queueOf("r"), func(s *wire.Subscription) { s.Concurrency = 1 })
 	for range n {
 		p.reply(p.next(), protocol.Acknowledged)
 	}
-	if q := f.awaitEmpty("r"); q.Counters[protocol.CountAcknowledged] != n || q.Counters[protocol.CountDelivered] != n {
+	if q := f.awaitEmpty("r"); q.Counters[wire.CountAcknowledged] != n || q.Counters[wire.CountDelivered] != n {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -403,7 +405,7 @@ func TestListQueues_Paginates(t *testing.T) {
 	f.await("the consumer", func() bool { return f.queue("waits").Consumers == 1 })
 	var names []string
 	for after, more := "", true; more; {
-		page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "e1", After: after, Limit: 7})
+		page, err := mesh.Request[wire.QueuesPage](f.timeoutContext(), f.nc, wire.OpQueues.Subject, wire.QueuesRequest{Execution: "e1", After: after, Limit: 7})
 		f.must(err)
 		for _, q := range page.Queues {
 			names = append(names, q.Queue)
@@ -416,7 +418,7 @@ func TestListQueues_Paginates(t *testing.T) {
 	if len(names) != 31 || !slices.IsSorted(names) || len(slices.Compact(names)) != 31 {
 		t.Errorf("%d queues: %v", len(names), names)
 	}
-	page, err := mesh.Request[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "other"})
+	page, err := mesh.Request[wire.QueuesPage](f.timeoutContext(), f.nc, wire.OpQueues.Subject, wire.QueuesRequest{Execution: "other"})
 	f.must(err)
 	if len(page.Queues) != 0 {
 		t.Errorf("another execution has queues %v, want none", page.Queues)
@@ -428,7 +430,7 @@ func TestReady_ReportsReadyAfterStart(t *testing.T) {
 	f := newFixture(t)
 	f.startRouter("a", nil)
 	f.await("the router to be ready", func() bool {
-		r, err := mesh.Request[protocol.Ready](f.timeoutContext(), f.nc, protocol.OpReady.Subject, protocol.Empty{})
+		r, err := mesh.Request[wire.Ready](f.timeoutContext(), f.nc, wire.OpReady.Subject, protocol.Empty{})
 		f.must(err)
 		return r.Ready && len(r.NotReady) == 0
 	})
@@ -447,7 +449,7 @@ func TestLifecycle_RestartsUnderLoad(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				f.check(f.nc.Publish(protocol.PublishQueueSubject("e1", "r"), []byte("x")))
+				f.check(f.nc.Publish(clientwire.PublishQueueSubject("e1", "r"), []byte("x")))
 				f.check(f.nc.Flush())
 			}
 		}
@@ -466,7 +468,7 @@ func TestLifecycle_RestartsUnderLoad(t *testing.T) {
 	publishing.Wait()
 	f.startRouter("last", nil)
 	q := f.awaitEmpty("r")
-	if q.Counters[protocol.CountPublished] != q.Counters[protocol.CountAcknowledged] {
+	if q.Counters[wire.CountPublished] != q.Counters[wire.CountAcknowledged] {
 		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
@@ -498,24 +500,24 @@ func TestRecovery_AcceptsReportOfUsersWorker(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	s := f.startRouter("a", func(o *router.Options) { o.DrainTimeout = time.Millisecond })
-	deliveries, err := f.nc.SubscribeSync(protocol.DeliverSubject("alice", "s"))
+	deliveries, err := f.nc.SubscribeSync(wire.DeliverSubject("alice", "s"))
 	f.must(err)
-	_, err = f.nc.Subscribe(protocol.WorkerSubject("alice/w", protocol.VerbProbe), func(m *nats.Msg) { _ = m.Respond(nil) }) // fails only at the end of the test
+	_, err = f.nc.Subscribe(clientwire.WorkerSubject("alice/w", clientwire.VerbProbe), func(m *nats.Msg) { _ = m.Respond(nil) }) // fails only at the end of the test
 	f.must(err)
-	f.announceWorker(protocol.Worker{ID: "alice/w", User: "alice", Subscriptions: []protocol.Subscription{{
+	f.announceWorker(wire.Worker{ID: "alice/w", User: "alice", Subscriptions: []wire.Subscription{{
 		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
 	}}})
 	f.mustPublish("r")
 	m, err := deliveries.NextMsgWithContext(f.timeoutContext())
 	f.must(err)
 	f.must(s.Stop(context.Background()))
-	_, token, _ := protocol.SplitOutcome(m.Reply)
-	f.serve(protocol.WorkerSubject("alice/w", protocol.VerbInFlight), func([]byte) any {
-		return protocol.InFlightReport{Completed: []protocol.CompletedDelivery{{Token: token, Outcome: protocol.Acknowledged}}}
+	_, token, _ := clientwire.SplitOutcome(m.Reply)
+	f.serve(clientwire.WorkerSubject("alice/w", clientwire.VerbInFlight), func([]byte) any {
+		return clientwire.InFlightReport{Completed: []clientwire.CompletedDelivery{{Token: token, Outcome: protocol.Acknowledged}}}
 	})
 	f.must(f.nc.Flush())
 	f.startRouter("b", nil)
-	if got := f.awaitEmpty("r").Counters[protocol.CountAcknowledged]; got != 1 {
+	if got := f.awaitEmpty("r").Counters[wire.CountAcknowledged]; got != 1 {
 		t.Errorf("got %d acknowledged messages, want 1", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,7 +16,7 @@ func TestSchedule_DueFIFOMessageDoesNotOvertake(t *testing.T) {
 	f := newFixture(t)
 	f.startRouter("a", nil)
 	const messages = 20
-	p := f.startWorker(newsObserverQueue, func(s *protocol.Subscription) {
+	p := f.startWorker(newsObserverQueue, func(s *wire.Subscription) {
 		s.Kind, s.Topic, s.Type, s.DelayMs = protocol.KindObserve, "news", protocol.TypeFIFO, protocol.Some[int64](1)
 	})
 	f.syncWorker("news", p.record)
@@ -28,13 +29,13 @@ func TestSchedule_DueFIFOMessageDoesNotOvertake(t *testing.T) {
 		q := f.queueNamed(newsObserverQueue)
 		return q.Ready+q.InFlight+q.InHandover == 0
 	})
-	handedOver, before := len(f.receivedBy("retry")), f.queueNamed(newsObserverQueue).Counters[protocol.CountDelivered]
+	handedOver, before := len(f.receivedBy("retry")), f.queueNamed(newsObserverQueue).Counters[wire.CountDelivered]
 	for range messages {
 		f.publishAndCountListeners("news", "x")
 	}
 	after := before
 	f.await("all messages to be handed over", func() bool {
-		after = f.queueNamed(newsObserverQueue).Counters[protocol.CountDelivered]
+		after = f.queueNamed(newsObserverQueue).Counters[wire.CountDelivered]
 		return len(f.receivedBy("retry"))-handedOver+int(after-before) >= messages
 	})
 	if after != before {

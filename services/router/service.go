@@ -14,13 +14,14 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/quota"
-	"github.com/waybill-mq/waybill/internal/upgrade"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/upgrade"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -66,7 +67,7 @@ type Options struct {
 	Limits Limits
 	// Space returns the free and total storage of a NATS server that runs in this process. If Space
 	// is nil, the router measures the storage over its NATS connection.
-	Space func() (protocol.DiskSpace, error)
+	Space func() (wire.DiskSpace, error)
 	// Slack is the number of bytes by which the log may exceed twice its live data before it is
 	// compacted. The default is ledger.DefaultSlack, or less on a small disk.
 	Slack int64
@@ -94,7 +95,7 @@ type Options struct {
 	BrokerSecrets string
 	// NewBroker creates the client of a remote broker. The default selects one of drivers.All and
 	// resolves the secrets in its options.
-	NewBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
+	NewBroker func(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error)
 }
 
 // DefaultStallThreshold is the default of Options.StallThreshold.

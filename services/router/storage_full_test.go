@@ -7,8 +7,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // While the log is full, publishes are refused. Those already accepted are stored and acknowledged
@@ -50,7 +51,7 @@ func TestPublish_RefusedWhileLogIsFull(t *testing.T) {
 	}
 	f.await("a refusal", func() bool {
 		sent++
-		f.must(f.nc.PublishRequest(protocol.PublishQueueSubject("e1", "r"), inbox, []byte("x")))
+		f.must(f.nc.PublishRequest(clientwire.PublishQueueSubject("e1", "r"), inbox, []byte("x")))
 		collect()
 		return refused > 0
 	})

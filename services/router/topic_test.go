@@ -7,10 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -18,15 +20,15 @@ const shardCount = 4 // matches fixture.startRouter
 
 // syncWorker sends a worker's record to a topic's shard and waits for the confirmation, as the
 // registry does.
-func (f *fixture) syncWorker(topic string, w protocol.Worker) {
+func (f *fixture) syncWorker(topic string, w wire.Worker) {
 	f.Helper()
 	f.announceWorker(w)
 	f.mu.Lock()
 	w.KVRevision = f.revision
 	f.mu.Unlock()
-	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex(topic, shardCount)) + "." + protocol.VerbSyncWorker
+	subject := wire.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex(topic, shardCount)) + "." + wire.VerbSyncWorker
 	f.await("the shard to confirm", func() bool {
-		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: w})
+		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, wire.WorkerChanged{Worker: w})
 		return err == nil
 	})
 }
@@ -34,14 +36,14 @@ func (f *fixture) syncWorker(topic string, w protocol.Worker) {
 // subscriber registers a worker that subscribes to a topic.
 func (f *fixture) subscriber(topic, queue string, kind protocol.Kind) *fakeWorker {
 	f.Helper()
-	p := f.startWorker(queue, func(s *protocol.Subscription) { s.Kind, s.Topic = kind, topic })
+	p := f.startWorker(queue, func(s *wire.Subscription) { s.Kind, s.Topic = kind, topic })
 	f.syncWorker(topic, p.record)
 	return p
 }
 
 func (f *fixture) publishTopic(topic string, data []byte) (protocol.PublishAck, *protocol.Error) {
 	f.Helper()
-	m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishTopicSubject(topic), data)
+	m, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishTopicSubject(topic), data)
 	f.must(err)
 	if refused := protocol.ParseErrorBody(m.Data); refused != nil {
 		return protocol.PublishAck{}, refused
@@ -51,16 +53,16 @@ func (f *fixture) publishTopic(topic string, data []byte) (protocol.PublishAck, 
 	return ack, nil
 }
 
-func (f *fixture) queueNamed(name string) protocol.QueueInfo {
+func (f *fixture) queueNamed(name string) wire.QueueInfo {
 	f.Helper()
-	pages, err := meshtest.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: name}, 100*time.Millisecond)
+	pages, err := meshtest.Gather[wire.QueuesPage](f.timeoutContext(), f.nc, wire.OpQueues.Subject, wire.QueuesRequest{Queue: name}, 100*time.Millisecond)
 	f.must(err)
 	for _, page := range pages {
 		for _, q := range page.Queues {
 			return q
 		}
 	}
-	return protocol.QueueInfo{}
+	return wire.QueueInfo{}
 }
 
 // A topic publish is stored in the topic's shard regardless of which router receives it. This
@@ -137,7 +139,7 @@ func TestBindings_SurviveFailover(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	s := f.startRouter("a", nil)
-	f.updateSettings(func(s *protocol.Settings) { s.Observers.ObserverGraceMs = 1000 }) // shortens the time allowed for reconnecting
+	f.updateSettings(func(s *wire.Settings) { s.Observers.ObserverGraceMs = 1000 }) // shortens the time allowed for reconnecting
 	observer, listener := f.subscriber("news", "news::observer:x", protocol.KindObserve), f.subscriber("news", "news::listen:y", protocol.KindListen)
 	f.must(s.Stop(context.Background()))
 	for _, p := range []*fakeWorker{observer, listener} { // both deregister while no router is running
@@ -157,9 +159,9 @@ func TestBindings_SurviveFailover(t *testing.T) {
 		return !q.DetachedAt.IsZero() && q.Ready > 0
 	})
 	f.await("the listener's queue to be deleted", func() bool { return f.queueNamed("news::listen:y").Queue == "" })
-	all, err := meshtest.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
+	all, err := meshtest.Gather[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
-	if n := all[0].Counters[protocol.CountDiscarded]; n == 0 {
+	if n := all[0].Counters[wire.CountDiscarded]; n == 0 {
 		t.Error("the listener's messages were not counted as discarded")
 	}
 }
@@ -177,8 +179,8 @@ func TestSyncWorker_IgnoresOlderRecord(t *testing.T) {
 	now := p.record
 	now.Subscriptions = nil
 	f.syncWorker("news", now)
-	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + protocol.VerbSyncWorker
-	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: old})
+	subject := wire.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + wire.VerbSyncWorker
+	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, wire.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {
 		t.Errorf("%+v, %v", ack, refused)
@@ -187,10 +189,10 @@ func TestSyncWorker_IgnoresOlderRecord(t *testing.T) {
 	f.mu.Lock()
 	f.workers[old.ID] = old // simulates a stale listing
 	f.mu.Unlock()
-	body, err := json.Marshal(protocol.WorkerChanged{Worker: old})
+	body, err := json.Marshal(wire.WorkerChanged{Worker: old})
 	f.must(err)
-	f.must(f.nc.Publish(protocol.SubjectWorkerChanged, body))
-	_, err = mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: old})
+	f.must(f.nc.Publish(wire.SubjectWorkerChanged, body))
+	_, err = mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, wire.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {
 		t.Errorf("after deregistration: got %+v, %v, want 0 listeners", ack, refused)

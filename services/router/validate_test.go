@@ -12,12 +12,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/shardmap"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -100,12 +102,12 @@ func (s *minimalStore) DeadLetter(*broker.Entry, broker.Meta) bool     { return 
 func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.configure(func(c *protocol.StoredConfig) {
-		c.Placement = protocol.Placement{Adapter: "minimal", Brokers: []protocol.PlacedBroker{{ID: "minimal", Name: "minimal", State: protocol.BrokerActive}}}
+	f.configure(func(c *wire.StoredConfig) {
+		c.Placement = wire.Placement{Adapter: "minimal", Brokers: []wire.PlacedBroker{{ID: "minimal", Name: "minimal", State: wire.BrokerActive}}}
 	})
 	f.startRouter("a", func(o *router.Options) {
 		o.Shards = 1
-		o.NewBroker = func(protocol.PlacedBroker, *slog.Logger) (broker.Remote, error) { return minimalBroker{}, nil }
+		o.NewBroker = func(wire.PlacedBroker, *slog.Logger) (broker.Remote, error) { return minimalBroker{}, nil }
 	})
 	refused := func(what string, err error) {
 		t.Helper()
@@ -114,7 +116,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		}
 	}
 	publish := func(header ...string) error {
-		m := &nats.Msg{Subject: protocol.PublishQueueSubject("run", "r"), Header: nats.Header{}}
+		m := &nats.Msg{Subject: clientwire.PublishQueueSubject("run", "r"), Header: nats.Header{}}
 		for i := 0; i < len(header); i += 2 {
 			m.Header.Set(header[i], header[i+1])
 		}
@@ -130,18 +132,18 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	refused("delivery time", publish(protocol.HeaderDeliverAt, time.Now().Add(time.Hour).Format(time.RFC3339)))
 	refused("deduplication id", publish(protocol.HeaderDedup, "once"))
 
-	shard := protocol.SubjectRouterShard + shardmap.Name("router", 0) + "."
-	grant := func(sub protocol.Subscription) ([]string, error) {
+	shard := wire.SubjectRouterShard + shardmap.Name("router", 0) + "."
+	grant := func(sub wire.Subscription) ([]string, error) {
 		sub.Queue = "/queue/run/r"
-		granted, err := mesh.Request[protocol.ValidateReply](f.timeoutContext(), f.nc, shard+protocol.VerbValidate, protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+		granted, err := mesh.Request[wire.ValidateReply](f.timeoutContext(), f.nc, shard+wire.VerbValidate, wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 		return granted.Warnings, err
 	}
-	plain := protocol.Subscription{}
-	for what, change := range map[string]func(*protocol.Subscription){
-		"fifo":    func(s *protocol.Subscription) { s.Type = protocol.TypeFIFO },
-		"retries": func(s *protocol.Subscription) { s.MaxRetries = 3 },
-		"backoff": func(s *protocol.Subscription) { s.BackoffMs++ },
-		"delay":   func(s *protocol.Subscription) { s.DelayMs = protocol.Some[int64](1) },
+	plain := wire.Subscription{}
+	for what, change := range map[string]func(*wire.Subscription){
+		"fifo":    func(s *wire.Subscription) { s.Type = protocol.TypeFIFO },
+		"retries": func(s *wire.Subscription) { s.MaxRetries = 3 },
+		"backoff": func(s *wire.Subscription) { s.BackoffMs++ },
+		"delay":   func(s *wire.Subscription) { s.DelayMs = protocol.Some[int64](1) },
 	} {
 		sub := plain
 		change(&sub)
@@ -157,10 +159,10 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		t.Errorf("max_priority: got %v, %v, want one warning", warnings, err)
 	}
 
-	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+protocol.VerbDelayedOp,
-		protocol.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: protocol.DelayedOpRequest{Queue: "/queue/run/r"}})
+	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+wire.VerbDelayedOp,
+		wire.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: wire.DelayedOpRequest{Queue: "/queue/run/r"}})
 	refused("release", err)
-	search := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: "/queue/run/r"}, Limit: 1, Direct: true}
+	search := wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: "/queue/run/r"}, Limit: 1, Direct: true}
 	page, err := mesh.Request[triage.Page](f.timeoutContext(), f.nc, shard+shardhost.VerbDLQSearch, search)
 	if err != nil || page.Unsupported == nil {
 		t.Errorf("listing the queue's dead letters: got %+v, %v, want the reason why it has none", page, err)
@@ -170,7 +172,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	if err != nil || page.Total != 0 {
 		t.Errorf("listing all dead letters: got %+v, %v, want an empty page", page, err)
 	}
-	waiting, err := mesh.Request[protocol.DelayedPage](f.timeoutContext(), f.nc, shard+protocol.VerbDelayedList, protocol.DelayedListRequest{Limit: 1})
+	waiting, err := mesh.Request[wire.DelayedPage](f.timeoutContext(), f.nc, shard+wire.VerbDelayedList, wire.DelayedListRequest{Limit: 1})
 	if err != nil || waiting.Total != 1 || len(waiting.Messages) != 0 {
 		t.Errorf("listing delayed messages: got %+v, %v, want a total of 1 and no messages", waiting, err)
 	}

@@ -10,25 +10,26 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/cluster"
-	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/cluster"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -90,7 +91,7 @@ func (s *Service) storageOptions() limits.StorageOptions {
 		SetDurability: s.host.env.Builtin.SetDurability, Log: s.log,
 	}
 	if s.opts.Space != nil {
-		o.Measure = func(context.Context) (protocol.DiskSpace, error) { return s.opts.Space() }
+		o.Measure = func(context.Context) (wire.DiskSpace, error) { return s.opts.Space() }
 	}
 	if s.opts.ExternalSyncAlways {
 		o.DeclaredSync = protocol.DurabilityFsync
@@ -130,14 +131,14 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := mesh.Handle(s.mesh, protocol.OpReady, h.ready); err != nil {
+	if err := mesh.Handle(s.mesh, wire.OpReady, h.ready); err != nil {
 		return err
 	}
 	if err := jslog.ServeStorage(s.mesh); err != nil {
 		return err
 	}
 	// Subscribe first, because opening a shard prompts the other instances to publish their load.
-	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", h.receiveLoad); err != nil {
+	if _, err := s.mesh.Raw("load", wire.SubjectLoad, "", h.receiveLoad); err != nil {
 		return err
 	}
 	s.lifecycle.Add("shards", h.stop)
@@ -185,14 +186,14 @@ func (s *Service) serve(ctx context.Context) error {
 	}
 	reports := s.host.reports
 	err := errors.Join(
-		mesh.Handle(s.mesh, protocol.OpShardInfo, reports.ShardInfo),
-		mesh.Handle(s.mesh, protocol.OpPrepare, reports.Prepare),
-		mesh.Handle(s.mesh, protocol.OpBrokers, reports.ListBrokers),
-		mesh.Handle(s.mesh, protocol.OpQueues, reports.ListQueues),
-		mesh.Handle(s.mesh, protocol.OpRouterExecutions, reports.ListExecutions),
-		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
-		mesh.Handle(s.mesh, protocol.OpStats, reports.Stats),
-		mesh.BroadcastEndpoint(s.mesh, "latencies", protocol.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
+		mesh.Handle(s.mesh, wire.OpShardInfo, reports.ShardInfo),
+		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
+		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
+		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
+		mesh.Handle(s.mesh, wire.OpRouterExecutions, reports.ListExecutions),
+		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
+		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
+		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
 			report := s.host.env.Latencies.Report()
 			report.ShardCoverage = s.host.env.Leases.Coverage()
 			return report, nil

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -125,7 +126,7 @@ func (p *fixture) copyInterrupted(tap *wiretap, execution, lost string) {
 	second.End <- nil
 	p.awaitSettled(execution, "tasks", 0)
 	p.awaitDrained(execution + "/tasks")
-	if q := p.mesh.Queue(execution, "tasks"); q.Counters[protocol.CountDelivered] != 2 || q.Counters[protocol.CountRetried] != 1 {
+	if q := p.mesh.Queue(execution, "tasks"); q.Counters[wire.CountDelivered] != 2 || q.Counters[wire.CountRetried] != 1 {
 		p.Errorf("unexpected counters %v", q.Counters)
 	}
 }
@@ -151,7 +152,7 @@ func (p *fixture) publishUnconfirmed(tap *wiretap) {
 	harness.Receive(p, "the message", deliveries).End <- nil
 	p.awaitSettled("doubt", "tasks", 0)
 	p.awaitDrained("doubt/tasks")
-	if q := p.mesh.Queue("doubt", "tasks"); q.Counters[protocol.CountDelivered] != 1 || q.Counters[protocol.CountPublished] != 1 {
+	if q := p.mesh.Queue("doubt", "tasks"); q.Counters[wire.CountDelivered] != 1 || q.Counters[wire.CountPublished] != 1 {
 		p.Errorf("unexpected counters %v", q.Counters)
 	}
 }
@@ -170,26 +171,26 @@ func testConnectionCut(t *testing.T, server *live.Artemis) {
 	for range cuts {
 		running := p.take(deliveries, inFlight)
 		connections = max(connections, tap.ConnCount())
-		before := p.mesh.Counter(protocol.CountSuperseded)
+		before := p.mesh.Counter(wire.CountSuperseded)
 		tap.Cut()
 		harness.Await(t, "the broker to be unavailable", func() bool { return !p.mesh.Ready() })
 		for _, d := range running {
 			d.End <- nil
 		}
-		harness.Await(t, "the outcomes to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) >= before+inFlight })
+		harness.Await(t, "the outcomes to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) >= before+inFlight })
 		tap.Restore()
 	}
 	harness.AwaitWithin(t, 2*harness.Timeout, "all messages to be handled", func() bool {
 		for len(deliveries) > 0 {
 			(<-deliveries).End <- nil
 		}
-		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inFlight
+		return p.mesh.Queue("cut", "tasks").Counters[wire.CountAcknowledged] == inFlight
 	})
 	p.awaitSettled("cut", "tasks", 0)
 	if again := tap.ConnCount(); again > 2*connections {
 		t.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)
 	}
-	if lost := p.mesh.Counter(protocol.CountLost); lost != 0 {
+	if lost := p.mesh.Counter(wire.CountLost); lost != 0 {
 		t.Errorf("got %d lost outcomes, want 0", lost)
 	}
 	if ids := tap.Violations(); len(ids) > 0 {

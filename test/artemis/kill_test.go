@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -104,7 +105,7 @@ func TestBrokerKill_LosesNoConfirmedMessage(t *testing.T) {
 	l := harness.StartLoad(t, p.mesh, "kill", backoff, client.Backoff(backoff))
 	harness.Await(t, "all kinds of messages", func() bool {
 		q := p.mesh.Queue("kill", "tasks")
-		return q.Dead > 0 && q.Counters[protocol.CountRetried] > 0 && q.Counters[protocol.CountAcknowledged] > 10
+		return q.Dead > 0 && q.Counters[wire.CountRetried] > 0 && q.Counters[wire.CountAcknowledged] > 10
 	})
 	now, _ := server.Connections(t)
 	for kill := range harness.Rounds(t, 3*len(killPoints), max(60, harness.Kills(t))) {

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -26,14 +26,14 @@ func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2), client.Backoff(50*time.Millisecond))
 	p.publish(client.Queue("reissued", "tasks"), "x")
 	first := harness.Receive(p, "the message", deliveries)
-	before := p.mesh.Counter(protocol.CountSuperseded)
+	before := p.mesh.Counter(wire.CountSuperseded)
 	tap.forceRedelivery(p.T, "/queue/reissued/tasks")
 	second := harness.Receive(p, "the message again", deliveries)
 	if second.ID != first.ID || second.Attempt != 1 {
 		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
 	}
 	first.End <- nil
-	harness.Await(p, "the first delivery and its outcome to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) == before+2 })
+	harness.Await(p, "the first delivery and its outcome to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) == before+2 })
 	if q := p.server.Queues(p)["reissued/tasks"]; q.Delivering != 1 {
 		p.Errorf("superseded outcome settled the message: %+v", q)
 	}
@@ -45,7 +45,7 @@ func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	third.End <- nil
 	p.awaitSettled("reissued", "tasks", 0)
 	q := p.mesh.Queue("reissued", "tasks")
-	if q.Counters[protocol.CountSuperseded] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountRetried] != 1 {
+	if q.Counters[wire.CountSuperseded] != 1 || q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountRetried] != 1 {
 		p.Errorf("unexpected counters %v", q.Counters)
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "reissued/tasks") == 0 })
@@ -85,9 +85,9 @@ func testShardMovesToNewRouter(t *testing.T, server *live.Artemis) {
 			again[string(d.Data)] = true
 			d.End <- nil
 		}
-		return both.Counter(protocol.CountAcknowledged) == routes
+		return both.Counter(wire.CountAcknowledged) == routes
 	})
-	harness.Await(t, "the first outcomes to be superseded", func() bool { return both.Counter(protocol.CountSuperseded) == uint64(len(again)) })
+	harness.Await(t, "the first outcomes to be superseded", func() bool { return both.Counter(wire.CountSuperseded) == uint64(len(again)) })
 	if ids := tap.Violations(); len(ids) > 0 {
 		t.Errorf("stale frames were sent to the broker: %v", ids)
 	}

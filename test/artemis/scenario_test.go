@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -203,7 +204,7 @@ func (p *fixture) externalMessages() {
 	}
 	harness.Await(p, "all messages to be settled", func() bool {
 		q := p.mesh.Queue("foreign", "tasks")
-		return q.Dead == 2 && q.Ready+q.InFlight+q.Delayed == 0 && q.Counters[protocol.CountAcknowledged] == 6
+		return q.Dead == 2 && q.Ready+q.InFlight+q.Delayed == 0 && q.Counters[wire.CountAcknowledged] == 6
 	})
 	mu.Lock()
 	defer mu.Unlock()
@@ -263,7 +264,7 @@ func (p *fixture) externalHeaders() {
 	harness.Await(p, "all others to be settled", func() bool {
 		return p.server.Depth(p, to) == undeliverable && p.mesh.Queue("headers", "tasks").InFlight == 0
 	})
-	if delivered := p.mesh.Queue("headers", "tasks").Counters[protocol.CountDelivered]; delivered != uint64(n)+1 {
+	if delivered := p.mesh.Queue("headers", "tasks").Counters[wire.CountDelivered]; delivered != uint64(n)+1 {
 		p.Errorf("%d deliveries of %d messages", delivered, n+1)
 	}
 	if err := worker.Stop(p.Context()); err != nil {
@@ -352,7 +353,7 @@ func (p *fixture) manyDeadLetters() {
 	if len(listed) != letters {
 		p.Errorf("listed %d dead letters, want %d", len(listed), letters)
 	}
-	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: "/queue/many/tasks"}); err != nil || n != letters {
+	if n, err := p.mesh.Redrive(wire.DLQOpRequest{Queue: "/queue/many/tasks"}); err != nil || n != letters {
 		p.Errorf("redrove %d dead letters (error %v)", n, err)
 	}
 	p.awaitSettled("many", "tasks", 0)

@@ -7,14 +7,14 @@ import (
 
 	"github.com/go-stomp/stomp/v3"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestStall_ReportsExclusiveExternalConsumer(t *testing.T) {
 	t.Parallel()
-	const queue, cause = "/queue/stall/tasks", protocol.StallExternalConsumer
+	const queue, cause = "/queue/stall/tasks", wire.StallExternalConsumer
 	server := shared(t)
 	adapter := "adapter: {name: artemis, config: {url: '" + server.URL() + "'}}\n"
 	m := harness.Start(t, "--log-level", "info", "--config", harness.WriteConfig(t, harness.ShortStallThreshold+adapter))

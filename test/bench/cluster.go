@@ -13,7 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/cluster"
+	"github.com/waybill-mq/waybill/internal/nats/cluster"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -46,10 +47,10 @@ func connectMeshCluster(ctx context.Context, urls string) (broker, error) {
 		return nil, err
 	}
 	inspector := cluster.NewInspector(js)
-	var status protocol.ClusterStatus
+	var status wire.ClusterStatus
 	err = poll(ctx, clusterPollInterval, func() (_ bool, err error) {
 		status, err = inspector.Status(ctx, protocol.Empty{})
-		return status.Health == protocol.HealthOK && cluster.IsBalanced(&status) && areShardsEven(status.Instances), err
+		return status.Health == wire.HealthOK && cluster.IsBalanced(&status) && areShardsEven(status.Instances), err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("waiting for a balanced cluster (problems: %q): %w", status.Problems, err)
@@ -59,7 +60,7 @@ func connectMeshCluster(ctx context.Context, urls string) (broker, error) {
 
 // areShardsEven reports whether each storage service has an instance on every node, and their
 // numbers of shards differ by at most one.
-func areShardsEven(instances []protocol.ClusterInstance) bool {
+func areShardsEven(instances []wire.ClusterInstance) bool {
 	owned := map[string][]int{}
 	for _, i := range instances {
 		owned[i.Service] = append(owned[i.Service], len(i.Shards))

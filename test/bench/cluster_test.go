@@ -5,14 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestSpreadQueues_CoverAllShards(t *testing.T) {
 	queues := make([]int, 16)
 	for queue := range spreadQueues {
-		queues[protocol.ShardOf(scope.ScopedName(meshExecution, route(queue)), len(queues))]++
+		queues[clientwire.ShardOf(scope.ScopedName(meshExecution, route(queue)), len(queues))]++
 	}
 	if slices.Contains(queues, 0) {
 		t.Errorf("got %v queues per shard, want at least one in each", queues)

@@ -8,9 +8,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Rows of the flood scenario that its target compares.
@@ -76,5 +76,5 @@ func flood(ctx context.Context, m *measurement) (_ []float64, err error) {
 
 // shardOf returns the router shard of a route of the benchmark's execution.
 func shardOf(route string) int {
-	return protocol.ShardOf(scope.ScopedName(meshExecution, route), meshShards)
+	return clientwire.ShardOf(scope.ScopedName(meshExecution, route), meshShards)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -188,22 +189,22 @@ func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err 
 var storageServices = []string{"router", "retry", "dlq"}
 
 // stats returns the statistics of every instance of the storage services.
-func (b *meshBroker) stats(ctx context.Context) ([]protocol.Stats, error) {
+func (b *meshBroker) stats(ctx context.Context) ([]wire.Stats, error) {
 	inbox, err := b.admin.SubscribeSync(b.admin.NewInbox())
 	if err != nil {
 		return nil, err
 	}
 	defer inbox.Unsubscribe()
-	if err := b.admin.PublishRequest(protocol.OpStats.Subject, inbox.Subject, []byte("{}")); err != nil {
+	if err := b.admin.PublishRequest(wire.OpStats.Subject, inbox.Subject, []byte("{}")); err != nil {
 		return nil, err
 	}
-	var all []protocol.Stats
+	var all []wire.Stats
 	for nodes := strings.Count(b.url, ",") + 1; len(all) < nodes*len(storageServices); {
 		msg, err := inbox.NextMsgWithContext(ctx)
 		if err != nil {
 			return nil, err
 		}
-		var s protocol.Stats
+		var s wire.Stats
 		if err := json.Unmarshal(msg.Data, &s); err != nil {
 			return nil, err
 		}
@@ -215,11 +216,11 @@ func (b *meshBroker) stats(ctx context.Context) ([]protocol.Stats, error) {
 }
 
 func (b *meshBroker) redrive(ctx context.Context) error {
-	request, err := json.Marshal(protocol.DLQOpRequest{All: true})
+	request, err := json.Marshal(wire.DLQOpRequest{All: true})
 	if err != nil {
 		return err
 	}
-	reply, err := b.admin.RequestWithContext(ctx, protocol.OpDLQRedrive.Subject, request)
+	reply, err := b.admin.RequestWithContext(ctx, wire.OpDLQRedrive.Subject, request)
 	if err != nil {
 		return err
 	}

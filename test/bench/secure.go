@@ -10,9 +10,9 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // logins are the credentials of a measurement's clients. The zero value is for a mesh without
@@ -46,8 +46,8 @@ func secure(o *up.Options) error {
 		return err
 	}
 	l := loginsIn(o.Data)
-	producer, errProducer := newUser(protocol.RoleProducer, l.producer.NKey)
-	worker, errWorker := newUser(protocol.RoleWorker, l.worker.NKey)
+	producer, errProducer := newUser(wire.RoleProducer, l.producer.NKey)
+	worker, errWorker := newUser(wire.RoleWorker, l.worker.NKey)
 	initial.Users = append(initial.Users, producer, worker)
 	data, errEncode := json.Marshal(initial)
 	if err := errors.Join(errProducer, errWorker, errEncode); err != nil {
@@ -57,8 +57,8 @@ func secure(o *up.Options) error {
 }
 
 // newUser returns a restricted user that is named after its role, and writes its key file.
-func newUser(role protocol.Role, keyFile string) (protocol.UserAddRequest, error) {
-	u := protocol.UserAddRequest{Name: string(role), Role: role, Restrictions: protocol.Restrictions{Executions: []string{meshExecution}}}
+func newUser(role wire.Role, keyFile string) (wire.UserAddRequest, error) {
+	u := wire.UserAddRequest{Name: string(role), Role: role, Restrictions: wire.Restrictions{Executions: []string{meshExecution}}}
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		return u, err

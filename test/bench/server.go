@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 )
 
 // server is a system's server: one process, or one per node of a cluster. A nil server has no process.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -43,7 +44,7 @@ func TestDLQ_SlowOrCutLinkIsNotEndOfQueue(t *testing.T) {
 
 			link.Throttle(kilobytesASecond)
 			retryTransient(t, "the redrive", func() error {
-				_, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/bad/link"})
+				_, err := m.Redrive(wire.DLQOpRequest{Queue: "/queue/bad/link"})
 				return err
 			})
 			link.Restore()

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -62,7 +62,7 @@ func TestForcedRetire_CountsMessagesAsDiscarded(t *testing.T) {
 	if out := m.Run("broker", "retire", "rabbit", "--force"); out.Code != 0 {
 		t.Fatalf("retiring: %+v", out)
 	}
-	harness.Await(t, "the message to be counted as discarded", func() bool { return m.Queue("left", "tasks").Counters[protocol.CountDiscarded] == 1 })
+	harness.Await(t, "the message to be counted as discarded", func() bool { return m.Queue("left", "tasks").Counters[wire.CountDiscarded] == 1 })
 	m.Balanced()
 	m.Apply(there)
 	received := make(chan string, 1)

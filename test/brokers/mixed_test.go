@@ -13,9 +13,11 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -129,13 +131,13 @@ func (j *lifecycle) run(k kind, to client.Destination, queue string) {
 	if deadLetter.Reason != protocol.ReasonRejected || deadLetter.Error != errFails.Error() || deadLetter.Attempts != 2 {
 		j.Errorf("unexpected dead letter %+v", deadLetter)
 	}
-	if n, err := j.mesh.Redrive(protocol.DLQOpRequest{Queue: queue, MessageID: r.MessageID}); n != 1 || err != nil {
+	if n, err := j.mesh.Redrive(wire.DLQOpRequest{Queue: queue, MessageID: r.MessageID}); n != 1 || err != nil {
 		j.Fatalf("redrove %d dead letters (error %v)", n, err)
 	}
 	harness.Receive(j, "the redriven message to be handled", j.done)
 	harness.Await(j, "its queue to be empty", func() bool {
 		q := j.mesh.QueueNamed(queue)
-		return q.Ready+q.InFlight+q.Delayed+q.InHandover+q.Dead == 0 && q.Counters[protocol.CountAcknowledged] == 1
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover+q.Dead == 0 && q.Counters[wire.CountAcknowledged] == 1
 	})
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -191,17 +193,17 @@ func testDLQByTopicName(t *testing.T, m *harness.Mesh) {
 	for _, k := range kinds {
 		topic := k.topic() + ".given.up"
 		harness.Await(t, "both observers to dead-letter the message", func() bool {
-			return strings.Count(call(protocol.FunctionDLQMessages, `{"topic":%q}`, topic), `"payload":1`) == 2
+			return strings.Count(call(clientwire.FunctionDLQMessages, `{"topic":%q}`, topic), `"payload":1`) == 2
 		})
 		for _, nothing := range []string{k.topic() + ".nothing", topic + "::observer:nobody"} {
-			if got := call(protocol.FunctionDLQMessages, `{"topic":%q}`, nothing); got != "[]" {
+			if got := call(clientwire.FunctionDLQMessages, `{"topic":%q}`, nothing); got != "[]" {
 				t.Errorf("%s: got dead letters %s, want none", nothing, got)
 			}
-			if got := call(protocol.FunctionRedrive, `{"queue":%q}`, nothing); !strings.Contains(got, `"redriven":0`) {
+			if got := call(clientwire.FunctionRedrive, `{"queue":%q}`, nothing); !strings.Contains(got, `"redriven":0`) {
 				t.Errorf("redriving %s: got %s, want 0 redriven", nothing, got)
 			}
 		}
-		if got := call(protocol.FunctionRedrive, `{"topic":%q}`, topic); !strings.Contains(got, `"redriven":2`) {
+		if got := call(clientwire.FunctionRedrive, `{"topic":%q}`, topic); !strings.Contains(got, `"redriven":2`) {
 			t.Errorf("redriving %s: got %s, want 2 redriven", topic, got)
 		}
 	}
@@ -230,7 +232,7 @@ func testPubSub(t *testing.T, m *harness.Mesh) {
 			t.Errorf("got attempt %d, want 1", attempt)
 		}
 		harness.Await(t, "the failed message to be discarded", func() bool {
-			return m.QueueNamed(redis.topic() + "::observer:" + id).Counters[protocol.CountDiscarded] == 1
+			return m.QueueNamed(redis.topic() + "::observer:" + id).Counters[wire.CountDiscarded] == 1
 		})
 	}
 	if len(runs) > 0 {
@@ -255,7 +257,7 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 		return workers
 	}
 	next := startWorkers()
-	for n := range protocol.MaxRedeliveries {
+	for n := range wire.MaxRedeliveries {
 		workers := next
 		for _, w := range workers {
 			if e := w.Delivery(); poison[e.ID].name == "" || e.Attempt != 1 {
@@ -267,7 +269,7 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 		}
 		for _, k := range kinds {
 			harness.Await(t, "the other message to be handled", func() bool {
-				return m.Queue(k.execution(), spec.Route).Counters[protocol.CountAcknowledged] == uint64(n+1)
+				return m.Queue(k.execution(), spec.Route).Counters[wire.CountAcknowledged] == uint64(n+1)
 			})
 		}
 		next = startWorkers()
@@ -279,7 +281,7 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 		if deadLetter := deadLetter(t, m, scope.ScopedName(k.execution(), spec.Route), id); deadLetter.Reason != protocol.ReasonWorkerLost || deadLetter.Attempts != 1 {
 			t.Errorf("%s: unexpected dead letter %+v", k.broker(), deadLetter)
 		}
-		if n := m.Queue(k.execution(), spec.Route).Counters; n[protocol.CountWorkerLost] != protocol.MaxRedeliveries || n[protocol.CountFailed] != 0 {
+		if n := m.Queue(k.execution(), spec.Route).Counters; n[wire.CountWorkerLost] != wire.MaxRedeliveries || n[wire.CountFailed] != 0 {
 			t.Errorf("%s: unexpected counters %v", k.broker(), n)
 		}
 	}
@@ -331,7 +333,7 @@ func testTraceAcrossBrokers(t *testing.T, m *harness.Mesh, traces *harness.Colle
 		}
 		queue := scope.ScopedName(k.execution(), "trace")
 		deadLetter(t, m, queue, r.MessageID)
-		if n, err := m.Redrive(protocol.DLQOpRequest{Queue: queue, MessageID: r.MessageID}); n != 1 || err != nil {
+		if n, err := m.Redrive(wire.DLQOpRequest{Queue: queue, MessageID: r.MessageID}); n != 1 || err != nil {
 			t.Fatalf("redrove %d dead letters (error %v)", n, err)
 		}
 		checkSpans(t, traces, parent.TraceID().String(), r.MessageID, 3)

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -195,7 +196,7 @@ func (h *moveHistory) fill(m *harness.Mesh) (stopFailing func()) {
 func awaitDueTimes(t *testing.T, m *harness.Mesh) (all []string) {
 	t.Helper()
 	harness.Await(t, "the delayed messages", func() bool {
-		var page protocol.DelayedPage
+		var page wire.DelayedPage
 		if r := m.Run("message", "delayed", "ls", "--json"); r.Code != 0 || json.Unmarshal([]byte(r.Stdout), &page) != nil {
 			return false
 		}
@@ -218,7 +219,7 @@ func describeDeadLetters(m *harness.Mesh) (all []string) {
 	return slices.Compact(all)
 }
 
-func startMove(t *testing.T, m *harness.Mesh, args ...string) (task protocol.Task) {
+func startMove(t *testing.T, m *harness.Mesh, args ...string) (task wire.Task) {
 	t.Helper()
 	r := m.Run(append([]string{"broker", "move", "--json"}, args...)...)
 	if err := json.Unmarshal([]byte(r.Stdout), &task); err != nil || r.Code != 0 {
@@ -261,8 +262,8 @@ func checkMove(t *testing.T, from, to countable) {
 	harness.Await(t, "a dry run that counts every message", func() bool { return startMove(t, m, movedPattern, "--to", to.name, "--dry-run").Total == total })
 	task := startMove(t, m, movedPattern, "--to", to.name, "--rate", "10", "--detach")
 	for _, done := range []int64{15, 45} {
-		task = m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.Done >= done || now.State != protocol.TaskRunning })
-		if done == 15 && task.State != protocol.TaskRunning {
+		task = m.AwaitTask(task.ID, func(now wire.Task) bool { return now.Done >= done || now.State != wire.TaskRunning })
+		if done == 15 && task.State != wire.TaskRunning {
 			t.Fatalf("got %+v before the first kill, want a running task", task)
 		}
 		m.Kill()
@@ -270,8 +271,8 @@ func checkMove(t *testing.T, from, to countable) {
 		t.Logf("killed the mesh after %d messages", task.Done)
 	}
 	m.Run("task", "resume", task.ID, "--rate", "10000") // fails if the task has already ended
-	task = m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State != protocol.TaskRunning })
-	if task.State != protocol.TaskCompleted || to.count == nil && task.Kept != 0 || to.count != nil && task.Kept < movedReady {
+	task = m.AwaitTask(task.ID, func(now wire.Task) bool { return now.State != wire.TaskRunning })
+	if task.State != wire.TaskCompleted || to.count == nil && task.Kept != 0 || to.count != nil && task.Kept < movedReady {
 		t.Fatalf("got %+v, want a completed task that keeps messages in the mesh only for a remote target", task)
 	}
 	if from.count != nil {
@@ -325,7 +326,7 @@ func TestMove_KeepsOrderWithWorkersAndCancel(t *testing.T) {
 	moveAPart := func(to string) (id string) {
 		t.Helper()
 		id = startMove(t, m, "/**", "--to", to, "--rate", "30", "--detach").ID
-		m.AwaitTask(id, func(now protocol.Task) bool { return now.Done >= 10 || now.State != protocol.TaskRunning })
+		m.AwaitTask(id, func(now wire.Task) bool { return now.Done >= 10 || now.State != wire.TaskRunning })
 		return id
 	}
 	registerOfflineObserver(t, m, seen)
@@ -346,7 +347,7 @@ func TestMove_KeepsOrderWithWorkersAndCancel(t *testing.T) {
 	id := moveAPart("rabbit")
 	publishMore("rabbit", 3)
 	m.Run("task", "resume", id, "--rate", "10000")
-	if task := m.AwaitTask(id, func(now protocol.Task) bool { return now.State != protocol.TaskRunning }); task.State != protocol.TaskCompleted {
+	if task := m.AwaitTask(id, func(now wire.Task) bool { return now.State != wire.TaskRunning }); task.State != wire.TaskCompleted {
 		t.Fatalf("got %+v, want a completed task", task)
 	}
 
@@ -377,7 +378,7 @@ func TestMove_KeepsBlockedGroupBehindItsDeadLetter(t *testing.T) {
 	m.Apply(brokers + "routes: [{pattern: /**, broker: rabbit}]\n")
 	task := startMove(t, m, "/**", "--to", "rabbit")
 	harness.Await(t, "the redrive", func() bool {
-		n, _ := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/blocked/r"})
+		n, _ := m.Redrive(wire.DLQOpRequest{Queue: "/queue/blocked/r"})
 		return n == 1
 	})
 	if d := harness.Receive(t, "a delivery", deliveries); string(d.Data) != "first" || task.Kept != successors {

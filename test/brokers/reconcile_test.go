@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -91,7 +91,7 @@ func wantReconcile(t *testing.T, m *harness.Mesh, code int, missing map[string]i
 	r, gotCode := m.Reconcile()
 	got := make(map[string]int64)
 	for _, b := range r.Brokers {
-		if b.Status == protocol.AuditMissing {
+		if b.Status == wire.AuditMissing {
 			got[b.Queue] = b.Missing
 		}
 	}
@@ -155,7 +155,7 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 	wantOutput(t, m.Run("mesh", "reconcile", "--accept-loss"), 0, "accepted 22 missing")
 	harness.Await(t, "the brokers to be retired", func() bool { return len(m.Brokers()) == 1 })
 	m.Balanced()
-	if lost, discarded := m.Counter(protocol.CountWrittenOff), m.Counter(protocol.CountDiscarded); lost != 24 || discarded != 0 {
+	if lost, discarded := m.Counter(wire.CountWrittenOff), m.Counter(wire.CountDiscarded); lost != 24 || discarded != 0 {
 		t.Errorf("got %d written off and %d discarded, want 24 and 0", lost, discarded)
 	}
 }
@@ -169,7 +169,7 @@ func startWithBacklog(t *testing.T, options string) (*harness.Mesh, purgeable) {
 	for range 3 {
 		publish(t, c, client.Queue("run", "tasks"), "x")
 	}
-	harness.Await(t, "the counts to be committed", func() bool { return m.Counter(protocol.CountPublished) == 3 })
+	harness.Await(t, "the counts to be committed", func() bool { return m.Counter(wire.CountPublished) == 3 })
 	return m, b
 }
 
@@ -185,7 +185,7 @@ func TestReconcile_LossAfterCleanStopKeepsClosedExecution(t *testing.T) {
 	if _, err := m.Close("run", true); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "the purge to write off the loss", func() bool { return m.Counter(protocol.CountWrittenOff) == 3 })
+	harness.Await(t, "the purge to write off the loss", func() bool { return m.Counter(wire.CountWrittenOff) == 3 })
 	m.Balanced()
 }
 

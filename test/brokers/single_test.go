@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -98,7 +99,7 @@ func (p *pipeline) checkOutcomes() {
 	if len(reasons) != 2 || reasons[protocol.ReasonFailed] != 3 || reasons[protocol.ReasonRejected] != 1 {
 		p.Errorf("got dead letter attempts by reason %v, want 3 for failed and 1 for rejected", reasons)
 	}
-	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: "/queue/outcomes/tasks"}); n != 2 || err != nil {
+	if n, err := p.mesh.Redrive(wire.DLQOpRequest{Queue: "/queue/outcomes/tasks"}); n != 2 || err != nil {
 		p.Errorf("redrove %d dead letters (error %v)", n, err)
 	}
 	p.awaitSettled("outcomes", "tasks", 0)
@@ -156,7 +157,7 @@ func (p *pipeline) awaitSettled(execution, route string, dead int64) {
 	p.Helper()
 	harness.Await(p, route+" of "+execution+" to be settled", func() bool {
 		q := p.mesh.Queue(execution, route)
-		ended := q.Counters[protocol.CountAcknowledged] + uint64(q.Dead)
-		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 && q.Dead == dead && ended == q.Counters[protocol.CountPublished]
+		ended := q.Counters[wire.CountAcknowledged] + uint64(q.Dead)
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 && q.Dead == dead && ended == q.Counters[wire.CountPublished]
 	})
 }

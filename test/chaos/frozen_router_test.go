@@ -12,8 +12,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -37,7 +38,7 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("first"))
 	}
 	for i := range plain { // the frozen router buffers about half of these
-		if err := nc.PublishRequest(protocol.PublishQueueSubject("probe", routeIn(i%shards)), nats.NewInbox(), []byte("plain")); err != nil {
+		if err := nc.PublishRequest(clientwire.PublishQueueSubject("probe", routeIn(i%shards)), nats.NewInbox(), []byte("plain")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -96,8 +97,8 @@ func TestFrozenInstance_LeavesQueueGroups(t *testing.T) {
 	}
 	defer nc.Close()
 	subjects := map[string]string{
-		"registry-1": protocol.OpWorkers.Subject, "retry-1": protocol.OpDecide.Subject,
-		"dlq-1": protocol.OpDLQList.Subject, "router-1": protocol.PublishQueueSubject("e", "r"),
+		"registry-1": wire.OpWorkers.Subject, "retry-1": wire.OpDecide.Subject,
+		"dlq-1": wire.OpDLQList.Subject, "router-1": clientwire.PublishQueueSubject("e", "r"),
 	}
 	for name := range subjects {
 		m.Instance(name).Pause()

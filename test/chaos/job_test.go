@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -128,7 +129,7 @@ func runOrderRound(t *testing.T, m *harness.Separate, queue string, groups int) 
 	c.awaitDone(groups * c.jobsPerGroup)
 	harness.Await(t, "nothing is left", func() bool {
 		q := m.QueueNamed(scope.JobsQueue(queue))
-		return q.Ready+q.InFlight+q.Delayed+q.InHandover+q.Dead == 0 && q.Counters[protocol.CountAcknowledged] == uint64(groups*c.jobsPerGroup)
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover+q.Dead == 0 && q.Counters[wire.CountAcknowledged] == uint64(groups*c.jobsPerGroup)
 	})
 	return owner
 }
@@ -201,13 +202,13 @@ func TestUnservedJobs_SurviveMeshKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	harness.Await(t, "the other function's job is done", func() bool {
-		return m.QueueNamed(scope.JobsQueue("late")).Counters[protocol.CountAcknowledged] == 1
+		return m.QueueNamed(scope.JobsQueue("late")).Counters[wire.CountAcknowledged] == 1
 	})
 	m.Kill()
 	m.Restart()
 	q := m.QueueNamed(scope.JobsQueue("late"))
-	if q.Ready != n || q.Counters[protocol.CountDelivered] != 1 {
-		t.Errorf("got %d ready and %d delivered jobs, want %d and 1", q.Ready, q.Counters[protocol.CountDelivered], n)
+	if q.Ready != n || q.Counters[wire.CountDelivered] != 1 {
+		t.Errorf("got %d ready and %d delivered jobs, want %d and 1", q.Ready, q.Counters[wire.CountDelivered], n)
 	}
 	harness.Await(t, "all jobs to be reported as unserved", func() bool {
 		q = m.QueueNamed(scope.JobsQueue("late"))
@@ -218,10 +219,10 @@ func TestUnservedJobs_SurviveMeshKill(t *testing.T) {
 	}
 	serve(t, c, "late::run", n)
 	harness.Await(t, "all jobs are done", func() bool {
-		return m.QueueNamed(scope.JobsQueue("late")).Counters[protocol.CountAcknowledged] == n+1
+		return m.QueueNamed(scope.JobsQueue("late")).Counters[wire.CountAcknowledged] == n+1
 	})
 	q = m.QueueNamed(scope.JobsQueue("late"))
-	if q.Counters[protocol.CountFailed]+q.Counters[protocol.CountWorkerLost]+q.Counters[protocol.CountIncomplete] != 0 {
+	if q.Counters[wire.CountFailed]+q.Counters[wire.CountWorkerLost]+q.Counters[wire.CountIncomplete] != 0 {
 		t.Errorf("jobs consumed attempts: %v", q.Counters)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -195,16 +196,16 @@ func (l *load) runOperator(ctx context.Context) {
 		}
 		switch turn % 3 { // queues is not a multiple of 3, so each queue gets each operation
 		case 0:
-			l.redrive(protocol.DLQOpRequest{Queue: queue})
+			l.redrive(wire.DLQOpRequest{Queue: queue})
 		case 1:
-			l.redrive(protocol.DLQOpRequest{MessageID: letters[len(letters)/2].MessageID})
+			l.redrive(wire.DLQOpRequest{MessageID: letters[len(letters)/2].MessageID})
 		case 2:
 			l.discard(letters[0].MessageID)
 		}
 	}
 }
 
-func (l *load) redrive(what protocol.DLQOpRequest) {
+func (l *load) redrive(what wire.DLQOpRequest) {
 	if n, err := l.mesh.TryRedrive(what); err == nil { // the audit infers unconfirmed redrives from the deliveries
 		l.redriven.Add(n)
 	}
@@ -212,7 +213,7 @@ func (l *load) redrive(what protocol.DLQOpRequest) {
 
 func (l *load) discard(id string) {
 	l.audit.Discarding(id)
-	if n, err := l.mesh.TryDiscard(protocol.DLQOpRequest{MessageID: id}); err == nil && n == 1 {
+	if n, err := l.mesh.TryDiscard(wire.DLQOpRequest{MessageID: id}); err == nil && n == 1 {
 		l.audit.Discarded(id)
 		l.discarded.Add(1)
 	}

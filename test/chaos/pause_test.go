@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -78,7 +78,7 @@ func runPauseRound(t *testing.T, m *harness.Separate, execution string, limit ti
 			q := m.Queue(execution, route)
 			return q.Queue != "" && q.Ready+q.InFlight+q.Delayed+q.InHandover == 0
 		})
-		if q := m.Queue(execution, route); q.Counters[protocol.CountAcknowledged] != messages || q.Counters[protocol.CountFailed] != 0 || len(handled) != 0 {
+		if q := m.Queue(execution, route); q.Counters[wire.CountAcknowledged] != messages || q.Counters[wire.CountFailed] != 0 || len(handled) != 0 {
 			t.Errorf("%s: %+v, %d handled again", route, q, len(handled))
 		}
 	}

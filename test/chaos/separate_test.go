@@ -10,10 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -157,7 +159,7 @@ func checkTotals(t *testing.T, m *harness.Separate, v harness.AuditResult) {
 	t.Helper()
 	published := v.Confirmed + v.Unconfirmed
 	for _, q := range m.Queues("probe") {
-		published += int(q.Counters[protocol.CountPublished])
+		published += int(q.Counters[wire.CountPublished])
 	}
 	for range 2 { // once per gateway
 		if n := int(m.Metric("waybill_published_total")); n != published {
@@ -173,7 +175,7 @@ func checkTotals(t *testing.T, m *harness.Separate, v harness.AuditResult) {
 			t.Errorf("%s is listed twice", q.Queue)
 		}
 		seen[q.Queue] = true
-		acknowledged += int(q.Counters[protocol.CountAcknowledged])
+		acknowledged += int(q.Counters[wire.CountAcknowledged])
 	}
 	if acknowledged != v.Acknowledged || len(listed) != queues+shards {
 		t.Errorf("waybill queue ls lists %d queues with %d acknowledged, want %d with %d", len(listed), acknowledged, queues+shards, v.Acknowledged)
@@ -233,14 +235,14 @@ func TestPausedServices_DoNotExpireWorkers(t *testing.T) {
 	registry, router := m.Instance("registry-1"), m.Instance("router-1")
 	registry.Pause()
 	router.Pause()
-	harness.Wait(t, protocol.KeepaliveTimeout+2*time.Second)
+	harness.Wait(t, clientwire.KeepaliveTimeout+2*time.Second)
 	registry.Resume()
 	router.Resume()
 	m.AwaitReady()
 	publishUntilStored(t, c, client.Queue("e", "other"), nil)
 	close(finish)
-	harness.Await(t, "the message is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
-	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[protocol.CountWorkerLost] != 0 || workerExpiredLog.MatchString(registry.Output()) {
+	harness.Await(t, "the message is settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 1 })
+	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[wire.CountWorkerLost] != 0 || workerExpiredLog.MatchString(registry.Output()) {
 		t.Errorf("worker was expired: %+v\n%s", q, registry.Output())
 	}
 }

@@ -12,9 +12,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -82,16 +83,16 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 		t: t, nc: nc, id: nuid.Next(), deliveries: make(chan *nats.Msg, 1000),
 		newest: map[string]string{}, handled: map[string]bool{},
 	}
-	w.respondTo(protocol.VerbProbe, nil)
-	w.respondTo(protocol.VerbInFlight, []byte("{}"))
-	request := protocol.RegisterRequest{WorkerID: w.id, Name: "plain", Revision: 1}
+	w.respondTo(clientwire.VerbProbe, nil)
+	w.respondTo(clientwire.VerbInFlight, []byte("{}"))
+	request := clientwire.RegisterRequest{WorkerID: w.id, Name: "plain", Revision: 1}
 	one := 1
 	for shard := range shards {
-		request.Subscriptions = append(request.Subscriptions, protocol.SubscriptionSpec{
+		request.Subscriptions = append(request.Subscriptions, clientwire.SubscriptionSpec{
 			Ref: strconv.Itoa(shard), Execution: "stale", Route: routeIn(shard), Concurrency: &one,
 		})
 	}
-	r, err := mesh.Request[protocol.RegisterReply](t.Context(), nc, protocol.SubjectRegister, request)
+	r, err := mesh.Request[clientwire.RegisterReply](t.Context(), nc, clientwire.SubjectRegister, request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +107,7 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 
 func (w *plainWorker) respondTo(verb string, with []byte) {
 	w.t.Helper()
-	_, err := w.nc.Subscribe(protocol.WorkerSubject(w.id, verb), func(m *nats.Msg) {
+	_, err := w.nc.Subscribe(clientwire.WorkerSubject(w.id, verb), func(m *nats.Msg) {
 		if err := m.Respond(with); err != nil {
 			w.t.Error(err)
 		}
@@ -118,7 +119,7 @@ func (w *plainWorker) respondTo(verb string, with []byte) {
 
 func (w *plainWorker) keepAlive(every time.Duration) {
 	w.t.Helper()
-	body, err := json.Marshal(protocol.Keepalive{Revision: 1})
+	body, err := json.Marshal(clientwire.Keepalive{Revision: 1})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -128,7 +129,7 @@ func (w *plainWorker) keepAlive(every time.Duration) {
 		tick := time.NewTicker(every)
 		defer tick.Stop()
 		for {
-			if err := w.nc.Publish(protocol.SubjectKeepalive+w.id, body); err != nil {
+			if err := w.nc.Publish(clientwire.SubjectKeepalive+w.id, body); err != nil {
 				w.t.Error(err)
 			}
 			select {
@@ -144,7 +145,7 @@ func (w *plainWorker) keepAlive(every time.Duration) {
 // acknowledge acknowledges a delivery and records its epoch.
 func (w *plainWorker) acknowledge(d *nats.Msg) {
 	w.t.Helper()
-	shard, _, _ := protocol.SplitOutcome(d.Reply)
+	shard, _, _ := clientwire.SplitOutcome(d.Reply)
 	epoch := d.Header.Get(protocol.HeaderEpoch)
 	switch newest := w.newest[shard]; {
 	case len(epoch) > len(newest), len(epoch) == len(newest) && epoch > newest:

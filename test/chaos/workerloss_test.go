@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -29,9 +29,9 @@ func TestResumedWorker_SkipsReassignedDeliveries(t *testing.T) {
 	}
 	m.Spawn(append(args, "--count", "3")...).Exit(harness.Timeout)
 	paused.Resume()
-	harness.Await(t, "the resumed worker's stale outcome", func() bool { return m.Counter(protocol.CountSuperseded) > 0 })
+	harness.Await(t, "the resumed worker's stale outcome", func() bool { return m.Counter(wire.CountSuperseded) > 0 })
 	harness.Publish(t, c, client.Queue("e", "q"), "4", client.MessageGroup("g"))
-	harness.Await(t, "the resumed worker to handle a new message", func() bool { return m.Counter(protocol.CountAcknowledged) == 4 })
+	harness.Await(t, "the resumed worker to handle a new message", func() bool { return m.Counter(wire.CountAcknowledged) == 4 })
 	if got, err := os.ReadFile(log); err != nil || string(got) != "1234" {
 		t.Errorf("handled %q (error %v), want \"1234\"", got, err)
 	}
@@ -54,7 +54,7 @@ func TestPoisonMessage_IsDeadLetteredAlone(t *testing.T) {
 			worker = m.Spawn("work", "e", "q", "--exec", script)
 		}
 		q := m.Queue("e", "q")
-		return uint64(q.Dead)+q.Counters[protocol.CountAcknowledged] == 5
+		return uint64(q.Dead)+q.Counters[wire.CountAcknowledged] == 5
 	})
 	if dead := m.DeadLetters(""); len(dead) != 1 || dead[0].MessageID != poison {
 		t.Errorf("got %d dead letters, want only %s: %+v", len(dead), poison, dead)

@@ -13,12 +13,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -62,7 +64,7 @@ func startBackupLoad(t *testing.T, m *harness.Mesh, circulates func(body string)
 			return nil
 		}, client.MaxRetries(2), client.Backoff(5*time.Millisecond), client.Concurrency(4))
 	}
-	l.every(40*time.Millisecond, func(int) { m.TryRedrive(protocol.DLQOpRequest{Execution: backupExecution}) })
+	l.every(40*time.Millisecond, func(int) { m.TryRedrive(wire.DLQOpRequest{Execution: backupExecution}) })
 	return l
 }
 
@@ -153,10 +155,10 @@ func checkRestored(t *testing.T, m *harness.Mesh, pending []string) {
 func deregisterWorkers(t *testing.T, m *harness.Mesh) {
 	t.Helper()
 	nc := jslogtest.Connect(t, m.URL)
-	workers, err := admin.AllWorkers(meshtest.Context(t), nc, protocol.WorkersRequest{})
+	workers, err := admin.AllWorkers(meshtest.Context(t), nc, wire.WorkersRequest{})
 	for _, w := range workers {
 		if err == nil && len(w.Subscriptions) > 0 {
-			_, err = mesh.Request[protocol.Empty](meshtest.Context(t), nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.ID})
+			_, err = mesh.Request[protocol.Empty](meshtest.Context(t), nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: w.ID})
 		}
 	}
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
-	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
@@ -156,7 +156,7 @@ func TestRestore_RefusesDamagedFileAndUsedDirectory(t *testing.T) {
 func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
 	t.Parallel()
 	source, file := secured.Start(t), filepath.Join(t.TempDir(), "backup")
-	operator := source.AddUser(t, "ops", protocol.RoleOperator, protocol.Restrictions{})
+	operator := source.AddUser(t, "ops", wire.RoleOperator, wire.Restrictions{})
 	config := filepath.Join(source.Dir, setup.ConfigFile)
 	c := startAwaitingRestore(t, harness.NodeOptions{Secured: true, Args: []string{"--config", config}})
 	as := func(u secured.User, url string, want int, args ...string) string {
@@ -245,8 +245,8 @@ func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.
 	runOK(t, m, "queue", "pause", "incident/edited")
 	runOK(t, m, "schedule", "add", "probe", "* * * * * *", "--topic", "probes")
 	importDeadLetters(t, m, "/queue/incident/discarded", 3)
-	task := m.StartTask(protocol.TaskDiscard, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Queue: "/queue/incident/discarded"}, Rate: 0.001})
-	m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.Done == 1 })
+	task := m.StartTask(wire.TaskDiscard, wire.TaskStartRequest{Selector: wire.DLQSelector{Queue: "/queue/incident/discarded"}, Rate: 0.001})
+	m.AwaitTask(task.ID, func(now wire.Task) bool { return now.Done == 1 })
 	return func(restored *harness.Mesh) {
 		t.Helper()
 		if got := restored.DeadLetter(edited); string(got.Payload) != `{"fixed":true}` || string(got.OriginalPayload) != "{}" || got.Edits != 1 {
@@ -255,11 +255,11 @@ func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.
 		wantOutput(t, runOK(t, restored, "queue", "pause", "incident/edited"), "already paused")
 		since := time.Now()
 		harness.Await(t, "the restored schedule publishes", func() bool {
-			var page protocol.SchedulesPage
+			var page wire.SchedulesPage
 			err := json.Unmarshal([]byte(restored.Get("/api/v1/schedules")), &page)
 			return err == nil && len(page.Schedules) == 1 && page.Schedules[0].LastRun.After(since)
 		})
-		if got := restored.AwaitTask(task.ID, func(protocol.Task) bool { return true }); got.State != protocol.TaskPaused {
+		if got := restored.AwaitTask(task.ID, func(wire.Task) bool { return true }); got.State != wire.TaskPaused {
 			t.Errorf("got %+v, want a paused task", got)
 		}
 		wantOutput(t, runOK(t, restored, "task", "show", task.ID), "restored from a backup")

@@ -11,9 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -51,7 +52,7 @@ func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness
 	defer listings.Wait()
 	for name, list := range map[string]func() error{
 		"queues":  func() error { _, err := admin.AllQueues(ctx, nc, ""); return err },
-		"workers": func() error { _, err := mesh.Call(ctx, nc, protocol.OpWorkers, protocol.WorkersRequest{}); return err },
+		"workers": func() error { _, err := mesh.Call(ctx, nc, wire.OpWorkers, wire.WorkersRequest{}); return err },
 	} {
 		listings.Go(func() {
 			if err := list(); err != nil && strings.Contains(err.Error(), "request on wb.") && protocol.CodeOf(err) == protocol.CodeTimeout {

@@ -21,15 +21,16 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 // awaitClusterStatus polls the status through url until it satisfies want, and returns it.
-func awaitClusterStatus(t *testing.T, url, what string, want func(*protocol.ClusterStatus) bool) (s protocol.ClusterStatus) {
+func awaitClusterStatus(t *testing.T, url, what string, want func(*wire.ClusterStatus) bool) (s wire.ClusterStatus) {
 	t.Helper()
 	nc, err := nats.Connect(url, nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true))
 	if err != nil {
@@ -46,23 +47,23 @@ func awaitClusterStatus(t *testing.T, url, what string, want func(*protocol.Clus
 	harness.Await(t, what, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		s, err = mesh.Call(ctx, nc, protocol.OpClusterStatus, protocol.Empty{})
+		s, err = mesh.Call(ctx, nc, wire.OpClusterStatus, protocol.Empty{})
 		reached = err == nil && want(&s)
 		return reached
 	})
 	return s
 }
 
-func isHealthy(s *protocol.ClusterStatus) bool { return s.Health == protocol.HealthOK }
+func isHealthy(s *wire.ClusterStatus) bool { return s.Health == wire.HealthOK }
 
 // isBalanced reports whether the cluster is healthy and no node leads more than 45% of the router's
 // shards.
-func isBalanced(s *protocol.ClusterStatus) bool {
+func isBalanced(s *wire.ClusterStatus) bool {
 	led, total := routerShardsByLeader(s)
-	return isHealthy(s) && !slices.ContainsFunc(s.Nodes, func(n protocol.ClusterNode) bool { return 100*led[n.Name] > 45*total })
+	return isHealthy(s) && !slices.ContainsFunc(s.Nodes, func(n wire.ClusterNode) bool { return 100*led[n.Name] > 45*total })
 }
 
-func routerShardsByLeader(s *protocol.ClusterStatus) (led map[string]int, total int) {
+func routerShardsByLeader(s *wire.ClusterStatus) (led map[string]int, total int) {
 	led = map[string]int{}
 	for i := range s.Stores {
 		if store := &s.Stores[i]; store.Service == "router" {
@@ -223,8 +224,8 @@ func TestClusterStatus_ReportsHungNodeAndLostQuorum(t *testing.T) {
 	n3.Kill()
 	n2.Kill()
 	r := awaitCommand(t, c.Mesh, 9, "no quorum: 1 of 3 nodes are running", "--nats", n1.URL, "cluster", "status", "--json")
-	var s protocol.ClusterStatus
-	if err := json.Unmarshal([]byte(r.Stdout), &s); err != nil || s.Health != protocol.HealthUnavailable || s.MetaLeader != "" || len(s.Nodes) != 3 {
+	var s wire.ClusterStatus
+	if err := json.Unmarshal([]byte(r.Stdout), &s); err != nil || s.Health != wire.HealthUnavailable || s.MetaLeader != "" || len(s.Nodes) != 3 {
 		t.Errorf("got %+v, %v; want three nodes, unavailable and no meta leader", s, err)
 	}
 	harness.Await(t, "the metrics to report n2 as offline", func() bool {
@@ -239,7 +240,7 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 	flow := startStrictFlow(t, c.All[0].URL)
 	c.Add().Start()
 	c.Add().Start()
-	awaitClusterStatus(t, c.URL, "the new nodes to lead router streams", func(s *protocol.ClusterStatus) bool {
+	awaitClusterStatus(t, c.URL, "the new nodes to lead router streams", func(s *wire.ClusterStatus) bool {
 		led, _ := routerShardsByLeader(s)
 		return isHealthy(s) && led["n4"] > 0 && led["n5"] > 0
 	})
@@ -249,7 +250,7 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 	awaitCommand(t, c.Mesh, 3, "still running: stop it with SIGTERM", "cluster", "remove", "n3")
 	c.Node("n3").Stop()
 	awaitCommand(t, c.Mesh, 0, "removed node n3", "cluster", "remove", "n3")
-	awaitClusterStatus(t, c.URL, "four nodes to hold all replicas", func(s *protocol.ClusterStatus) bool { return isHealthy(s) && len(s.Nodes) == 4 })
+	awaitClusterStatus(t, c.URL, "four nodes to hold all replicas", func(s *wire.ClusterStatus) bool { return isHealthy(s) && len(s.Nodes) == 4 })
 	awaitCommand(t, c.Mesh, 0, `cluster.remove +node=n3 +ok`, "mesh", "audit")
 	flow.finish(c.Mesh)
 }

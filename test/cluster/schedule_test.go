@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -23,7 +23,7 @@ type tickLog struct {
 }
 
 func (l *tickLog) handle(_ context.Context, d *client.Delivery) error {
-	at, err := time.Parse(time.RFC3339, d.Header(protocol.HeaderScheduleTick))
+	at, err := time.Parse(time.RFC3339, d.Header(wire.HeaderScheduleTick))
 	if err != nil {
 		return err
 	}

@@ -12,11 +12,11 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -32,11 +32,11 @@ func routeOwnedBy(t *testing.T, node *harness.Node) string {
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	var owned protocol.ShardCoverage
+	var owned wire.ShardCoverage
 	harness.Await(t, node.Name+" owns a router shard", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 		defer cancel()
-		pages, _ := meshtest.Gather[protocol.QueuesPage](ctx, nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Limit: 1}, 0) // a failure is retried
+		pages, _ := meshtest.Gather[wire.QueuesPage](ctx, nc, wire.OpQueues.Subject, wire.QueuesRequest{Limit: 1}, 0) // a failure is retried
 		for _, page := range pages {
 			if page.Instance == node.Name {
 				owned = page.ShardCoverage

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -27,7 +28,7 @@ func TestInMemoryStore_LosesMessagesButKeepsConfig(t *testing.T) {
 	if got := durability(t, nc); got != protocol.DurabilityMemory {
 		t.Errorf("got durability %q after a restart, want memory", got)
 	}
-	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"file_based"}}}`)}); err != nil {
+	if _, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"file_based"}}}`)}); err != nil {
 		t.Fatal(err)
 	}
 	m.Terminate()
@@ -35,7 +36,7 @@ func TestInMemoryStore_LosesMessagesButKeepsConfig(t *testing.T) {
 	if got := durability(t, nc); got != protocol.DurabilityFsync {
 		t.Errorf("got durability %q on disk, want fsync", got)
 	}
-	_, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"in_memory"}}}`)})
+	_, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"in_memory"}}}`)})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
 		t.Errorf("switching to memory with messages on disk: got %v, want CONFLICT", err)
 	}

@@ -11,8 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -44,24 +46,24 @@ func request[A any](t *testing.T, nc *nats.Conn, subject string, body any) (A, e
 	return mesh.Request[A](ctx, nc, subject, body)
 }
 
-func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
+func configOf(t *testing.T, nc *nats.Conn) wire.StoredConfig {
 	t.Helper()
-	stored, err := request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{})
+	stored, err := request[wire.StoredConfig](t, nc, wire.OpConfig.Subject, wire.ConfigRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return stored
 }
 
-func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+func edit(t *testing.T, nc *nats.Conn, e wire.ConfigEdit) (wire.ConfigEditReply, error) {
 	t.Helper()
-	return request[protocol.ConfigEditReply](t, nc, protocol.OpConfigEdit.Subject, e)
+	return request[wire.ConfigEditReply](t, nc, wire.OpConfigEdit.Subject, e)
 }
 
 // durability publishes a message and returns the durability in its receipt.
 func durability(t *testing.T, nc *nats.Conn) string {
 	t.Helper()
-	ack, err := request[protocol.PublishAck](t, nc, protocol.PublishQueueSubject("run", "step"), "x")
+	ack, err := request[protocol.PublishAck](t, nc, clientwire.PublishQueueSubject("run", "step"), "x")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,21 +80,21 @@ func TestConfigFile_AppliesOnlyOnFirstStart(t *testing.T) {
 	if begun.Config.SubscriberRetentionMs != 20000 || begun.Config.QueueConfigs["mail"].QueueConcurrency != 3 {
 		t.Fatalf("unexpected initial configuration %+v", begun)
 	}
-	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":7,"queue_configs":{"mail":{"concurrency":4},"more":{}}}`), Actor: "test"})
+	edited, err := edit(t, nc, wire.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":7,"queue_configs":{"mail":{"concurrency":4},"more":{}}}`), Actor: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.Kill()
 	m.Restart()
-	var now protocol.StoredConfig
+	var now wire.StoredConfig
 	harness.Await(t, "the configuration can be read again", func() bool {
-		now, err = request[protocol.StoredConfig](t, nc, protocol.OpConfig.Subject, protocol.ConfigRequest{})
+		now, err = request[wire.StoredConfig](t, nc, wire.OpConfig.Subject, wire.ConfigRequest{})
 		return err == nil
 	})
 	if now.Revision != edited.Revision || now.Config.SubscriberRetentionMs != 7 || now.Config.QueueConfigs["mail"].QueueConcurrency != 4 || len(now.Config.QueueConfigs) != 3 {
 		t.Errorf("unexpected configuration after a restart: %+v", now)
 	}
-	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, Actor: "test"}); err != nil {
+	if _, err := edit(t, nc, wire.ConfigEdit{Restore: begun.Revision, Actor: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	if now := configOf(t, nc); now.Config.SubscriberRetentionMs != 20000 || len(now.Config.QueueConfigs) != 2 {
@@ -112,7 +114,7 @@ func TestConfigEdit_OneConcurrentEditWins(t *testing.T) {
 	for i := range editors {
 		editing.Go(func() {
 			change, _ := json.Marshal(map[string]any{"subscriber_retention_ms": i + 1})
-			_, errs[i] = edit(t, nc, protocol.ConfigEdit{Change: change, IfRevision: &base})
+			_, errs[i] = edit(t, nc, wire.ConfigEdit{Change: change, IfRevision: &base})
 		})
 	}
 	editing.Wait()

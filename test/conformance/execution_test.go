@@ -12,13 +12,15 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -58,23 +60,23 @@ func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
 	nc := m.connect(t)
 	defer nc.Close()
 	purge := recordPurge(t, nc, "run")
-	if _, err := mesh.Request[protocol.Empty](ctx, nc, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: "run"}); err != nil {
+	if _, err := mesh.Request[protocol.Empty](ctx, nc, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: "run"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := nc.RequestWithContext(ctx, protocol.PublishQueueSubject("run", "parse"), []byte("kept")); err != nil {
+	if _, err := nc.RequestWithContext(ctx, clientwire.PublishQueueSubject("run", "parse"), []byte("kept")); err != nil {
 		t.Fatal(err)
 	}
 	check := func(nc *nats.Conn, when string) {
 		t.Helper()
 		for service, shards := range shardCounts {
 			for i := range shards {
-				subject := protocol.Prefix + service + ".shard." + shardmap.Name(service, i) + "." + protocol.VerbClose
-				if _, err := mesh.Request[protocol.CloseReply](ctx, nc, subject, purge); protocol.CodeOf(err) != protocol.CodeConflict {
+				subject := clientwire.Prefix + service + ".shard." + shardmap.Name(service, i) + "." + wire.VerbClose
+				if _, err := mesh.Request[wire.CloseReply](ctx, nc, subject, purge); protocol.CodeOf(err) != protocol.CodeConflict {
 					t.Errorf("%s, %s: got %v, want CONFLICT", when, subject, err)
 				}
 			}
 		}
-		page, err := mesh.Request[protocol.QueuesPage](ctx, nc, protocol.OpQueues.Subject, protocol.QueuesRequest{Execution: "run"})
+		page, err := mesh.Request[wire.QueuesPage](ctx, nc, wire.OpQueues.Subject, wire.QueuesRequest{Execution: "run"})
 		if err != nil || len(page.Queues) != 1 || page.Queues[0].Ready != 1 {
 			t.Fatalf("%s: got queues %+v and error %v, want one ready message", when, page.Queues, err)
 		}
@@ -91,12 +93,12 @@ func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
 func recordPurge(t *testing.T, nc *nats.Conn, id string) json.RawMessage {
 	t.Helper()
 	ctx := meshtest.Context(t)
-	sub, err := nc.SubscribeSync(protocol.SubjectRouterShard + shardmap.Name("router", 0) + "." + protocol.VerbClose)
+	sub, err := nc.SubscribeSync(wire.SubjectRouterShard + shardmap.Name("router", 0) + "." + wire.VerbClose)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer sub.Unsubscribe()
-	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+	closed, err := mesh.Request[wire.Execution](ctx, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: id, Purge: true})
 	if err != nil || closed.Remaining != 0 {
 		t.Fatalf("purge: got %+v, %v; want no remaining messages", closed, err)
 	}
@@ -183,7 +185,7 @@ func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string
 	if err := w.Stop(ctx); err != nil {
 		return err
 	}
-	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+	closed, err := mesh.Request[wire.Execution](ctx, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: id, Purge: true})
 	if err == nil && closed.Remaining != 0 {
 		err = fmt.Errorf("%s: %d messages are left", id, closed.Remaining)
 	}
@@ -198,13 +200,13 @@ func awaitDeleted(t *testing.T, nc *nats.Conn) {
 	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		closed, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.OpExecutions.Subject, protocol.ExecutionsRequest{})
+		closed, err := mesh.Request[wire.ExecutionsPage](ctx, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		queues := 0
-		for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
-			page, err := mesh.Request[protocol.QueuesPage](ctx, nc, subject, protocol.QueuesRequest{})
+		for _, subject := range []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject} {
+			page, err := mesh.Request[wire.QueuesPage](ctx, nc, subject, wire.QueuesRequest{})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -17,13 +17,14 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
-	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/porttest"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
@@ -104,7 +105,7 @@ func (m *Mesh) Target(brokerName string, capabilities driver.Capabilities) broke
 		Restart: m.restart, SuspendRetry: m.suspendRetry, Disconnect: m.restartNATS,
 	}
 	if m.site != nil {
-		target.AddUser = func(t *testing.T, name string, role protocol.Role, restrictions protocol.Restrictions) natsauth.Options {
+		target.AddUser = func(t *testing.T, name string, role wire.Role, restrictions wire.Restrictions) natsauth.Options {
 			t.Helper()
 			return m.site.AddUser(t, name, role, restrictions).Auth
 		}
@@ -275,7 +276,7 @@ func (m *Mesh) awaitReady(t *testing.T) {
 	nc := m.connectAdmin(t)
 	defer nc.Close()
 	for ready := 0; ready < len(startOrder)*m.opts.Instances; {
-		replies, err := meshtest.Gather[protocol.Ready](ctx, nc, protocol.OpReady.Subject, protocol.Empty{}, 20*time.Millisecond)
+		replies, err := meshtest.Gather[wire.Ready](ctx, nc, wire.OpReady.Subject, protocol.Empty{}, 20*time.Millisecond)
 		if err != nil || ctx.Err() != nil {
 			t.Fatalf("the mesh did not become ready: %v, %+v", err, replies)
 		}
@@ -295,10 +296,10 @@ func (m *Mesh) awaitBalanced(t *testing.T) {
 	ctx := meshtest.Context(t)
 	nc := m.connectAdmin(t)
 	defer nc.Close()
-	allReplied := func(pages []protocol.QueuesPage) bool { return len(pages) == m.opts.Instances }
-	for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
+	allReplied := func(pages []wire.QueuesPage) bool { return len(pages) == m.opts.Instances }
+	for _, subject := range []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject} {
 		meshtest.Eventually(t, "balanced shards on "+subject, func() bool {
-			pages, err := meshtest.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
+			pages, err := meshtest.GatherUntil(ctx, nc, subject, wire.QueuesRequest{}, time.Second, allReplied)
 			open := 0
 			for _, page := range pages {
 				if len(page.Shards) < page.Total/m.opts.Instances {

@@ -13,11 +13,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/progress"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -83,7 +85,7 @@ func serveRound(t *testing.T, nc *nats.Conn, first *nats.Msg, requests <-chan *n
 // routesOnTwoShards returns two routes whose queues in the execution "run" belong to different shards.
 func routesOnTwoShards() []string {
 	for i := 0; ; i++ {
-		if route := fmt.Sprint("b", i); protocol.ShardOf("/queue/run/"+route, 16) != protocol.ShardOf("/queue/run/a", 16) {
+		if route := fmt.Sprint("b", i); clientwire.ShardOf("/queue/run/"+route, 16) != clientwire.ShardOf("/queue/run/a", 16) {
 			return []string{"a", route}
 		}
 	}
@@ -101,7 +103,7 @@ func TestExecutionStatus_NeverFinishesWhileMessageEvadesEveryRound(t *testing.T)
 	m.instances["registry"] = []service{diverted}
 	nc, requests := m.connect(t), make(chan *nats.Msg, 1024)
 	defer nc.Close()
-	_, err = nc.ChanSubscribe(protocol.Prefix+"*.shard.*."+divertedVerb, requests)
+	_, err = nc.ChanSubscribe(clientwire.Prefix+"*.shard.*."+divertedVerb, requests)
 	check(t, errors.Join(err, nc.FlushWithContext(ctx)))
 	c, err := client.Connect(ctx, m.URL(), client.DrainTimeout(0))
 	check(t, err)
@@ -143,8 +145,8 @@ func TestExecutionStatus_NeverFinishesWhileMessageEvadesEveryRound(t *testing.T)
 	}
 	moves := []func(){
 		end(routes[1], nil), end(routes[0], nil),
-		end("", errors.New("retry")), adminOp(protocol.OpDelayedRelease.Subject),
-		end("", client.Reject(errors.New("dead"))), adminOp(protocol.OpDLQRedrive.Subject),
+		end("", errors.New("retry")), adminOp(wire.OpDelayedRelease.Subject),
+		end("", client.Reject(errors.New("dead"))), adminOp(wire.OpDLQRedrive.Subject),
 	}
 
 	_, err = c.Publish(ctx, client.Queue("run", routes[0]), nil)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -98,8 +99,8 @@ func TestHostileMessages_DisplayHarmlessly(t *testing.T) {
 
 func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
 	m := secured.Start(t, func(o *up.Options) { o.Shards = 2 })
-	viewer := m.AddUser(t, "vera", protocol.RoleViewer, protocol.Restrictions{})
-	operator := m.AddUser(t, "otto", protocol.RoleOperator, protocol.Restrictions{})
+	viewer := m.AddUser(t, "vera", wire.RoleViewer, wire.Restrictions{})
+	operator := m.AddUser(t, "otto", wire.RoleOperator, wire.Restrictions{})
 	_, err := harness.Connect(t, m.NATS(), client.Auth(operator.Auth)).Publish(t.Context(), charges, []byte("{}"))
 	must(t, err)
 	browse(t, "login.mjs", m.HTTP(), "VIEWER_TOKEN="+viewer.Token, "OPERATOR_TOKEN="+operator.Token)

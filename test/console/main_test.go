@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -18,7 +18,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

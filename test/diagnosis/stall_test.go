@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -14,7 +15,7 @@ import (
 
 func TestStalledQueue_IsReportedWithCauseUntilItDelivers(t *testing.T) {
 	t.Parallel()
-	const queue, cause = "/queue/shop/orders", protocol.StallGroupBlocked
+	const queue, cause = "/queue/shop/orders", wire.StallGroupBlocked
 	m := harness.Start(t, "--shards", "1", "--config", harness.WriteConfig(t, harness.ShortStallThreshold))
 	c := m.Connect()
 	deliveries, _ := harness.WorkManually(t, c, "shop", "orders", client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
@@ -42,7 +43,7 @@ func TestStalledQueue_IsReportedWithCauseUntilItDelivers(t *testing.T) {
 		})
 	}
 
-	if _, err := m.Discard(protocol.DLQOpRequest{Queue: queue}); err != nil {
+	if _, err := m.Discard(wire.DLQOpRequest{Queue: queue}); err != nil {
 		t.Fatal(err)
 	}
 	harness.Receive(t, "the second message", deliveries).End <- nil

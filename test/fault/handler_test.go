@@ -6,8 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -20,9 +21,9 @@ func TestPausedMesh_DoesNotExpireWorkers(t *testing.T) {
 	work(t, c, "e", "r", h.run, client.Concurrency(1))
 	id := publish(t, c, "e", "r", nil)
 	wantDelivery(t, h.next(t), id, 1, 0)
-	harness.Wait(t, protocol.KeepaliveTimeout) // new workers are exempt from expiry
+	harness.Wait(t, clientwire.KeepaliveTimeout) // new workers are exempt from expiry
 	m.Process().Pause()
-	harness.Wait(t, protocol.KeepaliveTimeout+5*time.Second)
+	harness.Wait(t, clientwire.KeepaliveTimeout+5*time.Second)
 	m.Process().Resume()
 	next := publish(t, c, "e", "r", nil)
 	harness.Wait(t, 3*time.Second) // leaves time for an incorrect expiry
@@ -31,7 +32,7 @@ func TestPausedMesh_DoesNotExpireWorkers(t *testing.T) {
 	wantDelivery(t, h.next(t), next, 1, 0)
 	h.results <- nil
 	q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]
-	if q.Counters[protocol.CountWorkerLost] != 0 || q.Counters[protocol.CountAcknowledged] != 2 || q.Dead != 0 {
+	if q.Counters[wire.CountWorkerLost] != 0 || q.Counters[wire.CountAcknowledged] != 2 || q.Dead != 0 {
 		t.Errorf("%+v", q)
 	}
 	h.wantNone(t)
@@ -56,7 +57,7 @@ func TestShutdown_MeetsDrainTimeout(t *testing.T) {
 	t.Logf("ended after %v", time.Since(began))
 	m.Restart()
 	h.results <- nil
-	if q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]; q.Dead != 0 || q.Counters[protocol.CountAcknowledged] != 1 {
+	if q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]; q.Dead != 0 || q.Counters[wire.CountAcknowledged] != 1 {
 		t.Errorf("%+v", q)
 	}
 	h.wantNone(t)

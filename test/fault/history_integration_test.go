@@ -9,7 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -33,7 +34,7 @@ func TestHistory_ListsEventsInOrder(t *testing.T) {
 	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("e", "r").Dead == 1 })
 	m.AwaitIdle("e", harness.Timeout)
 	hist := onlyQueueHistory(t, m, id)
-	if hist.State != protocol.StateDead || hist.Reason != protocol.ReasonFailed || hist.Traceparent != parent {
+	if hist.State != wire.StateDead || hist.Reason != protocol.ReasonFailed || hist.Traceparent != parent {
 		t.Errorf("unexpected dead letter %+v", hist)
 	}
 	m.Kill()
@@ -41,17 +42,17 @@ func TestHistory_ListsEventsInOrder(t *testing.T) {
 	if out := m.Run("dlq", "redrive", id); out.Code != 0 {
 		t.Fatalf("redrive: %+v", out)
 	}
-	harness.Await(t, "the message to be acknowledged", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
+	harness.Await(t, "the message to be acknowledged", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 1 })
 	hist = onlyQueueHistory(t, m, id)
 	if hist.Publisher != "the-worker" || hist.Worker != "the-worker" || hist.WorkerID == "" {
 		t.Errorf("unexpected publisher %q or acknowledging worker %q (%q)", hist.Publisher, hist.Worker, hist.WorkerID)
 	}
-	if hist.FinalState != protocol.CountAcknowledged || hist.EndedAt.IsZero() || hist.OmittedEvents != 0 || len(hist.Events) != 4 {
+	if hist.FinalState != wire.CountAcknowledged || hist.EndedAt.IsZero() || hist.OmittedEvents != 0 || len(hist.Events) != 4 {
 		t.Fatalf("unexpected final history %+v", hist)
 	}
 	last := hist.PublishedAt
 	for i, e := range hist.Events[:2] {
-		if e.Kind != protocol.EventAttempt || e.Attempt != uint32(i+1) || e.Outcome != protocol.Failed || e.Worker != "the-worker" || e.WorkerID == "" ||
+		if e.Kind != wire.EventAttempt || e.Attempt != uint32(i+1) || e.Outcome != protocol.Failed || e.Worker != "the-worker" || e.WorkerID == "" ||
 			e.Subscription == "" || e.Error != errOnPurpose.Error() || e.At.Before(last) {
 			t.Errorf("unexpected event for attempt %d: %+v", i+1, e)
 		}
@@ -60,10 +61,10 @@ func TestHistory_ListsEventsInOrder(t *testing.T) {
 	if wait := hist.Events[0].Due.Sub(hist.Events[0].At); wait != 50*time.Millisecond {
 		t.Errorf("got a delay of %v, want 50ms", wait)
 	}
-	if e := hist.Events[2]; e.Kind != protocol.EventDeadLettered || e.Reason != protocol.ReasonFailed || e.At.Before(last) {
+	if e := hist.Events[2]; e.Kind != wire.EventDeadLettered || e.Reason != protocol.ReasonFailed || e.At.Before(last) {
 		t.Errorf("got event %+v, want dead_lettered with reason failed", e)
 	}
-	if e := hist.Events[3]; e.Kind != protocol.EventRedriven || e.Actor == "" || e.Generation != 1 || e.At.Before(last) || hist.EndedAt.Before(e.At) {
+	if e := hist.Events[3]; e.Kind != wire.EventRedriven || e.Actor == "" || e.Generation != 1 || e.At.Before(last) || hist.EndedAt.Before(e.At) {
 		t.Errorf("unexpected redrive event %+v", e)
 	}
 	var overHTTP admin.MessageHistory

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -35,8 +35,8 @@ func TestHistory_CoversTopicsAndUnknownIDs(t *testing.T) {
 		t.Fatal(err)
 	}
 	harness.Await(t, "one dead letter and two acknowledgments", func() bool {
-		return m.QueueNamed("orders::observer:bad").Dead == 1 && m.QueueNamed("orders::observer:good").Counters[protocol.CountAcknowledged] == 1 &&
-			m.QueueNamed("orders::observer:satisfied").Counters[protocol.CountAcknowledged] == 1
+		return m.QueueNamed("orders::observer:bad").Dead == 1 && m.QueueNamed("orders::observer:good").Counters[wire.CountAcknowledged] == 1 &&
+			m.QueueNamed("orders::observer:satisfied").Counters[wire.CountAcknowledged] == 1
 	})
 	if left := history(t, m, receipt.MessageID).Filtered; len(left) != 1 || left[0].Queue != "orders::observer:picky" || left[0].Worker != "both" || !strings.Contains(string(left[0].Filters), "$gte") {
 		t.Errorf("unexpected filtered subscriptions %+v", left)

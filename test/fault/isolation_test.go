@@ -15,9 +15,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -51,7 +53,7 @@ func TestExecutions_SimilarIDsAreIsolated(t *testing.T) {
 	}
 	before := n.counts()
 	for i, execution := range similarIDs {
-		redriven, err := m.Redrive(protocol.DLQOpRequest{Queue: scope.ScopedName(execution, "r")})
+		redriven, err := m.Redrive(wire.DLQOpRequest{Queue: scope.ScopedName(execution, "r")})
 		if err != nil || redriven != int64(dead) {
 			t.Errorf("%s: %d redriven, %v", execution, redriven, err)
 		}
@@ -177,7 +179,7 @@ func TestExecutions_InvalidIDsAreRejected(t *testing.T) {
 		}
 	}
 	for _, queue := range []string{"/queue/*/r", "/queue/>/r", "/queue/a/*", "/queue/", "*", ">", "a"} {
-		if n, err := m.Redrive(protocol.DLQOpRequest{Queue: queue}); n != 0 {
+		if n, err := m.Redrive(wire.DLQOpRequest{Queue: queue}); n != 0 {
 			t.Errorf("redrive of %s: %d, %v", queue, n, err)
 		}
 	}
@@ -201,12 +203,12 @@ func checkRawRequestsRejected(t *testing.T, m *harness.Mesh) {
 	}
 	defer nc.Close()
 	for _, name := range []string{"*.r", ">", "a.*", "a.>", "*.*", "a", "a.r.dlq", "a.b/c", strings.Repeat("x", 65) + ".r"} {
-		wantRefusal(t, nc, protocol.SubjectPublishQueue+name, nil)
+		wantRefusal(t, nc, clientwire.SubjectPublishQueue+name, nil)
 	}
 	for _, execution := range invalidIDs {
-		wantRefusal(t, nc, protocol.SubjectRegister, protocol.RegisterRequest{
+		wantRefusal(t, nc, clientwire.SubjectRegister, clientwire.RegisterRequest{
 			WorkerID: "0123456789012345678901", Revision: 1,
-			Subscriptions: []protocol.SubscriptionSpec{{Ref: "1", Execution: execution, Route: "r"}},
+			Subscriptions: []clientwire.SubscriptionSpec{{Ref: "1", Execution: execution, Route: "r"}},
 		})
 	}
 }

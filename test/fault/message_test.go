@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -85,7 +86,7 @@ func keepsContent(t *testing.T, m *harness.Mesh) {
 		if letter := m.DeadLetter(id); !bytes.Equal(letter.Payload, data) || letter.Headers["X-Text"][0] != "ä b" || letter.SizeBytes != len(data) {
 			t.Errorf("%s: dead letter with headers %v and %d bytes (%d)", name, letter.Headers, len(letter.Payload), letter.SizeBytes)
 		}
-		if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
+		if n, err := m.Redrive(wire.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
 			t.Fatalf("%s: redriven %d, %v", name, n, err)
 		}
 		wantContent(t, name+" redriven", harness.Receive(t, "a delivery", received), want)
@@ -113,7 +114,7 @@ func dedupAllowsRedrive(t *testing.T, m *harness.Mesh) {
 	wantDelivery(t, h.next(t), id, 2, 0)
 	h.results <- client.Reject(errOnPurpose)
 	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("dedup", "r").Dead == 1 })
-	if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
 		t.Fatalf("redriven: %d, %v", n, err)
 	}
 	wantDelivery(t, h.next(t), id, 1, 1)
@@ -210,7 +211,7 @@ func redriveAndFailAgain(t *testing.T, m *harness.Mesh) {
 	}
 	dead := func() bool { return m.Queue("again", "r").Dead == messages }
 	harness.Await(t, "all messages to be dead-lettered", dead)
-	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/again/r"}); n != messages || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{Queue: "/queue/again/r"}); n != messages || err != nil {
 		t.Errorf("redriven %d, %v", n, err)
 	}
 	m.AwaitIdle("again", harness.Timeout)
@@ -223,7 +224,7 @@ func redriveAndFailAgain(t *testing.T, m *harness.Mesh) {
 		t.Errorf("not all are dead again: %+v", m.Queue("again", "r"))
 	}
 	counters := m.Queue("again", "r").Counters
-	if counters[protocol.CountRedriven] != messages || counters[protocol.CountDeadLettered] != 2*messages {
+	if counters[wire.CountRedriven] != messages || counters[wire.CountDeadLettered] != 2*messages {
 		t.Errorf("unexpected counters %v", counters)
 	}
 }
@@ -251,9 +252,9 @@ func concurrentDLQOps(t *testing.T, m *harness.Mesh) {
 	harness.Await(t, "all messages to be dead-lettered", func() bool { return m.Queue("operators", "r").Dead == messages })
 	var redriven, discarded atomic.Int64
 	var acting sync.WaitGroup
-	for i, act := range []func(protocol.DLQOpRequest) (int64, error){m.Redrive, m.Discard, m.Redrive} {
+	for i, act := range []func(wire.DLQOpRequest) (int64, error){m.Redrive, m.Discard, m.Redrive} {
 		acting.Go(func() {
-			n, err := act(protocol.DLQOpRequest{Queue: "/queue/operators/r"})
+			n, err := act(wire.DLQOpRequest{Queue: "/queue/operators/r"})
 			if err != nil {
 				t.Error(err)
 			}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -68,7 +69,7 @@ func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 		t.Errorf("releasing the delayed message: %+v", result)
 	}
 	harness.Await(t, "the failed message to be ready again", func() bool { return m.Queue("e", "r").Ready == 4 })
-	if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: dead}); n != 1 || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{MessageID: dead}); n != 1 || err != nil {
 		t.Errorf("redriven: %d, %v", n, err)
 	}
 	harness.Await(t, "the redriven message to be ready again", func() bool { return m.Queue("e", "r").Ready == 5 })
@@ -81,7 +82,7 @@ func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 	}
 	wantDelivery(t, received[retried], retried, 2, 0)
 	wantDelivery(t, received[dead], dead, 1, 1)
-	harness.Await(t, "all messages to be handled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 5 })
+	harness.Await(t, "all messages to be handled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 5 })
 	publish(t, c, "e", "r", nil)
 }
 
@@ -108,7 +109,7 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 		}
 		return full
 	})
-	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/e/r"}); n != 2 || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{Queue: "/queue/e/r"}); n != 2 || err != nil {
 		t.Errorf("redriven: %d, %v", n, err)
 	}
 	for range 2 {

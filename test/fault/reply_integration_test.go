@@ -10,9 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -27,11 +28,11 @@ func TestReadiness_FailsWhileShardCannotCommit(t *testing.T) {
 	for _, service := range services {
 		unblock[service] = blockShards(ctx, t, nc, service)
 	}
-	requireNoError(t, nc.PublishRequest(protocol.PublishQueueSubject("e", "r"), nc.NewInbox(), nil))
+	requireNoError(t, nc.PublishRequest(clientwire.PublishQueueSubject("e", "r"), nc.NewInbox(), nil))
 	for _, service := range services {
 		harness.Await(t, service+" reports a shard that cannot commit", func() bool {
-			all, _ := meshtest.Gather[protocol.Ready](ctx, nc, protocol.OpReady.Subject, nil, 0)
-			return slices.ContainsFunc(all, func(r protocol.Ready) bool {
+			all, _ := meshtest.Gather[wire.Ready](ctx, nc, wire.OpReady.Subject, nil, 0)
+			return slices.ContainsFunc(all, func(r wire.Ready) bool {
 				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.NotReady, " "), "cannot commit")
 			})
 		})

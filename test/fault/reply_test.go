@@ -10,12 +10,14 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nats.go/micro"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -40,7 +42,7 @@ func connectRaw(t *testing.T, m *harness.Mesh) (context.Context, *nats.Conn) {
 // requestSubjects returns a subject for every endpoint of every service and worker.
 func requestSubjects(ctx context.Context, t *testing.T, nc *nats.Conn) []string {
 	t.Helper()
-	subjects := []string{"wb.v1.pub.queue.mine.t", "$SRV.PING", "$SRV.INFO", "$SRV.STATS", protocol.SubjectHandover + "retry-00"}
+	subjects := []string{"wb.v1.pub.queue.mine.t", "$SRV.PING", "$SRV.INFO", "$SRV.STATS", wire.SubjectHandover + "retry-00"}
 	for _, service := range []string{"router", "retry", "dlq", "registry", "gateway"} {
 		info, err := mesh.Request[micro.Info](ctx, nc, "$SRV.INFO.waybill-"+service, nil)
 		requireNoError(t, err)
@@ -48,13 +50,13 @@ func requestSubjects(ctx context.Context, t *testing.T, nc *nats.Conn) []string 
 			subjects = append(subjects, strings.NewReplacer("*", "x", ">", "x.y").Replace(e.Subject))
 		}
 	}
-	page, err := mesh.Request[protocol.WorkersPage](ctx, nc, protocol.OpWorkers.Subject, nil)
+	page, err := mesh.Request[wire.WorkersPage](ctx, nc, wire.OpWorkers.Subject, nil)
 	requireNoError(t, err)
 	for _, w := range page.Workers {
 		subjects = append(subjects, w.Frames, w.Frames+"-unknown",
-			protocol.WorkerSubject(w.ID, protocol.VerbProbe), protocol.WorkerSubject(w.ID, protocol.VerbInFlight))
+			clientwire.WorkerSubject(w.ID, clientwire.VerbProbe), clientwire.WorkerSubject(w.ID, clientwire.VerbInFlight))
 		for _, f := range w.Functions {
-			subjects = append(subjects, f.Deliver, protocol.FunctionSubject(f.Namespace, f.ID))
+			subjects = append(subjects, f.Deliver, clientwire.FunctionSubject(f.Namespace, f.ID))
 		}
 	}
 	return subjects
@@ -67,10 +69,10 @@ func TestReplySubject_ReservedIsNeverUsed(t *testing.T) {
 	c := m.Connect()
 	_, err := c.Handle(ctx, "app", "echo", func(_ context.Context, input []byte) ([]byte, error) { return input, nil })
 	requireNoError(t, err)
-	info, err := mesh.Request[protocol.ShardInfo](ctx, nc, protocol.SubjectShardInfo, nil)
+	info, err := mesh.Request[clientwire.ShardInfo](ctx, nc, clientwire.SubjectShardInfo, nil)
 	requireNoError(t, err)
-	shardSubject := protocol.ShardSubject(protocol.ShardOf(scope.ScopedName("mine", "t"), info.Shards), "wb.v1.pub.queue.mine.t")
-	publishes := frame.AppendPublish(nil, fmt.Sprintf("0-0-%d.a", info.TimeMs+protocol.PublishTTL.Milliseconds()), nil, nil)
+	shardSubject := clientwire.ShardSubject(clientwire.ShardOf(scope.ScopedName("mine", "t"), info.Shards), "wb.v1.pub.queue.mine.t")
+	publishes := frame.AppendPublish(nil, fmt.Sprintf("0-0-%d.a", info.TimeMs+clientwire.PublishTTL.Milliseconds()), nil, nil)
 	replies := make(chan *nats.Msg, 4096)
 	for _, prefix := range []string{"wb.trap.", "$KV.trap."} {
 		_, err = nc.ChanSubscribe(prefix+">", replies)

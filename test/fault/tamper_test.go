@@ -14,13 +14,13 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Field numbers and enum values from internal/ledger/format.proto.
+// Field numbers and enum values from internal/storage/ledger/format.proto.
 const (
 	fieldRecord = 15
 

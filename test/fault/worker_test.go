@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -36,7 +37,7 @@ func TestKilledWorker_ConsumesNoAttempt(t *testing.T) {
 	}
 	h.results <- nil
 	counters := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"].Counters
-	if counters[protocol.CountWorkerLost] != 1 || counters[protocol.CountFailed] != 1 || counters[protocol.CountAcknowledged] != 1 {
+	if counters[wire.CountWorkerLost] != 1 || counters[wire.CountFailed] != 1 || counters[wire.CountAcknowledged] != 1 {
 		t.Errorf("unexpected counters %v", counters)
 	}
 }
@@ -59,7 +60,7 @@ func TestTerminatedWorker_RequeuesUnfinishedMessage(t *testing.T) {
 	wantDelivery(t, h.next(t), id, 1, 0)
 	h.results <- nil
 	counters := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"].Counters
-	if counters[protocol.CountWorkerLost]+counters[protocol.CountFailed] != 0 || counters[protocol.CountAcknowledged] != 1 {
+	if counters[wire.CountWorkerLost]+counters[wire.CountFailed] != 0 || counters[wire.CountAcknowledged] != 1 {
 		t.Errorf("unexpected counters %v", counters)
 	}
 }

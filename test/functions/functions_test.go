@@ -16,8 +16,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -121,9 +123,9 @@ func publish(t testing.TB, c *client.Client, topic string, payloads ...string) (
 }
 
 // stats returns the statistics of a queue or topic.
-func (c caller) stats(name string) (s protocol.TopicStats) {
+func (c caller) stats(name string) (s wire.TopicStats) {
 	c.t.Helper()
-	if err := json.Unmarshal([]byte(c.call(protocol.FunctionTopicStats, fmt.Sprintf(`{"topic":%q}`, name))), &s); err != nil {
+	if err := json.Unmarshal([]byte(c.call(clientwire.FunctionTopicStats, fmt.Sprintf(`{"topic":%q}`, name))), &s); err != nil {
 		c.t.Fatal(err)
 	}
 	return s
@@ -137,9 +139,9 @@ func (c caller) awaitDead(name string, n int64) {
 	})
 }
 
-func (c caller) dead(input string) (all []protocol.DLQMessage) {
+func (c caller) dead(input string) (all []wire.DLQMessage) {
 	c.t.Helper()
-	if err := json.Unmarshal([]byte(c.call(protocol.FunctionDLQMessages, input)), &all); err != nil {
+	if err := json.Unmarshal([]byte(c.call(clientwire.FunctionDLQMessages, input)), &all); err != nil {
 		c.t.Fatal(err)
 	}
 	return all
@@ -170,8 +172,8 @@ func TestFunctions_Builtins(t *testing.T) {
 
 func invalidInput(_ *testing.T, _ *harness.Mesh, c caller) {
 	targets := []string{
-		protocol.FunctionRedrive, protocol.FunctionRedriveMessage, protocol.FunctionDiscardMessage,
-		protocol.FunctionTopicStats, protocol.FunctionDLQMessages, protocol.FunctionPublish,
+		clientwire.FunctionRedrive, clientwire.FunctionRedriveMessage, clientwire.FunctionDiscardMessage,
+		clientwire.FunctionTopicStats, clientwire.FunctionDLQMessages, clientwire.FunctionPublish,
 	}
 	for _, id := range targets {
 		for _, input := range []string{`{}`, ``, `{"queue":"a","topic":"b"}`, `{"queue":"a","topick":"b"}`, `["a"]`, `"a"`, `{"queue":1}`, `{"queue":`, `{} {}`, `{"topic":"a","data":1} x`} {
@@ -181,18 +183,18 @@ func invalidInput(_ *testing.T, _ *harness.Mesh, c caller) {
 		switch {
 		case strings.HasSuffix(id, "_message"):
 			more = `,"message_id":"x"`
-		case id == protocol.FunctionPublish:
+		case id == clientwire.FunctionPublish:
 			more = `,"data":1`
 		}
 		c.wantError("default", id, `{"topic":"a b"`+more+`}`, protocol.CodeInvalidName)
 	}
 	for id, input := range map[string]string{
-		protocol.FunctionRedriveMessage: `{"queue":"a"}`,
-		protocol.FunctionDLQMessages:    `{"queue":"a","limit":-1}`,
-		protocol.FunctionPublish:        `{"topic":"a"}`,
-		protocol.FunctionListTopics:     `{"all":true}`,
-		protocol.FunctionDLQTopics:      `{"include_empty":"yes"}`,
-		protocol.FunctionWorkersList:    `{"name":"a"}`,
+		clientwire.FunctionRedriveMessage: `{"queue":"a"}`,
+		clientwire.FunctionDLQMessages:    `{"queue":"a","limit":-1}`,
+		clientwire.FunctionPublish:        `{"topic":"a"}`,
+		clientwire.FunctionListTopics:     `{"all":true}`,
+		clientwire.FunctionDLQTopics:      `{"include_empty":"yes"}`,
+		clientwire.FunctionWorkersList:    `{"name":"a"}`,
 	} {
 		c.wantError("default", id, input, protocol.CodeInvalidArgs)
 	}
@@ -202,11 +204,11 @@ func invalidInput(_ *testing.T, _ *harness.Mesh, c caller) {
 	} {
 		c.wantError("default", protocol.FunctionEnqueue, input, protocol.CodeInvalidArgs)
 	}
-	c.wantError("default", protocol.FunctionPublish, `{"topic":"a","data":1} x`, protocol.CodeInvalidArgs)
-	for _, id := range []string{protocol.FunctionDefine, protocol.FunctionEnqueue, protocol.FunctionOnMessage} {
+	c.wantError("default", clientwire.FunctionPublish, `{"topic":"a","data":1} x`, protocol.CodeInvalidArgs)
+	for _, id := range []string{clientwire.FunctionDefine, protocol.FunctionEnqueue, protocol.FunctionOnMessage} {
 		c.wantError("default", protocol.FunctionEnqueue, `{"queue":"default","function_id":"`+id+`"}`, protocol.CodeForbidden)
 	}
-	for _, id := range []string{protocol.FunctionOnMessage, protocol.FunctionOnEngineChange, protocol.FeedFunctions, protocol.FeedWorkers} {
+	for _, id := range []string{protocol.FunctionOnMessage, clientwire.FunctionOnEngineChange, clientwire.FeedFunctions, clientwire.FeedWorkers} {
 		c.wantError("default", id, `{}`, protocol.CodeForbidden)
 		c.wantError("ns1", id, `{}`, protocol.CodeForbidden)
 	}
@@ -216,24 +218,24 @@ func unknownNames(_ *testing.T, _ *harness.Mesh, c caller) {
 	for _, key := range []string{"queue", "topic"} {
 		for _, name := range []string{"no.such", "no.such::observer:x", "/queue/none/such", "/topic/no.such", "/jobs/no.such"} {
 			in := func(more string) string { return fmt.Sprintf(`{%q:%q%s}`, key, name, more) }
-			c.wantResult(protocol.FunctionTopicStats, in(""), `{"depth":0,"consumer_count":0,"dlq_depth":0,"config":null,"delivered":0,"failed":0}`)
-			c.wantResult(protocol.FunctionDLQMessages, in(""), `[]`)
-			c.wantResult(protocol.FunctionRedrive, in(""), fmt.Sprintf(`{"queue":%q,"redriven":0}`, name))
+			c.wantResult(clientwire.FunctionTopicStats, in(""), `{"depth":0,"consumer_count":0,"dlq_depth":0,"config":null,"delivered":0,"failed":0}`)
+			c.wantResult(clientwire.FunctionDLQMessages, in(""), `[]`)
+			c.wantResult(clientwire.FunctionRedrive, in(""), fmt.Sprintf(`{"queue":%q,"redriven":0}`, name))
 			for _, id := range []string{"nobody", "01a22903-c22f-72ef-812a-e20f3ee053c3"} {
 				want := fmt.Sprintf(`{"queue":%q,"message_id":%q,"redriven":0}`, name, id)
-				c.wantResult(protocol.FunctionRedriveMessage, in(fmt.Sprintf(`,"message_id":%q`, id)), want)
-				c.wantResult(protocol.FunctionDiscardMessage, in(fmt.Sprintf(`,"message_id":%q`, id)), want)
+				c.wantResult(clientwire.FunctionRedriveMessage, in(fmt.Sprintf(`,"message_id":%q`, id)), want)
+				c.wantResult(clientwire.FunctionDiscardMessage, in(fmt.Sprintf(`,"message_id":%q`, id)), want)
 			}
 		}
 	}
 }
 
 func namespaces(t *testing.T, _ *harness.Mesh, c caller) {
-	reply, err := c.raw("ns1", protocol.FunctionRedrive, `{"queue":"no.such"}`)
+	reply, err := c.raw("ns1", clientwire.FunctionRedrive, `{"queue":"no.such"}`)
 	if err != nil || string(reply.Data) != `{"queue":"no.such","redriven":0}` {
 		t.Errorf("redrive in ns1: %s, %v", reply.Data, err)
 	}
-	for _, id := range protocol.ProviderFunctions() {
+	for _, id := range clientwire.ProviderFunctions() {
 		if _, err := c.raw("ns1", id, `{}`); !errors.Is(err, nats.ErrNoResponders) {
 			t.Errorf("%s in ns1: %v", id, err)
 		}
@@ -257,8 +259,8 @@ func twoSubscribers(t *testing.T, m *harness.Mesh, c caller) {
 	if s := c.stats(topic); s.Consumers != 3 || s.Delivered != 3 || s.Failed != 2 {
 		t.Errorf("%+v", s)
 	}
-	c.wantElement(protocol.FunctionListTopics, `{}`, `{"name":"orders.two","broker_type":"builtin","subscriber_count":3}`)
-	c.wantElement(protocol.FunctionDLQTopics, `{}`, `{"topic":"orders.two","broker_type":"builtin","message_count":2}`)
+	c.wantElement(clientwire.FunctionListTopics, `{}`, `{"name":"orders.two","broker_type":"builtin","subscriber_count":3}`)
+	c.wantElement(clientwire.FunctionDLQTopics, `{}`, `{"topic":"orders.two","broker_type":"builtin","message_count":2}`)
 	letters := c.dead(fmt.Sprintf(`{"queue":%q}`, topic))
 	for _, l := range letters {
 		if l.ID != id || string(l.Payload) != `{"order":7}` || l.Error != errHandler.Error() || l.Retries != 1 || l.Size != 11 || l.FailedAt < 1e12 {
@@ -269,23 +271,23 @@ func twoSubscribers(t *testing.T, m *harness.Mesh, c caller) {
 		t.Fatalf("%d dead letters, want 2", len(letters))
 	}
 
-	c.wantResult(protocol.FunctionRedriveMessage, fmt.Sprintf(`{"queue":"%s::observer:a","message_id":%q}`, topic, id),
+	c.wantResult(clientwire.FunctionRedriveMessage, fmt.Sprintf(`{"queue":"%s::observer:a","message_id":%q}`, topic, id),
 		fmt.Sprintf(`{"queue":"%s::observer:a","message_id":%q,"redriven":1}`, topic, id))
 	awaitDeliveries(t, &failures, 2)
 	c.awaitDead(topic, 2)
-	c.wantResult(protocol.FunctionRedrive, fmt.Sprintf(`{"topic":%q}`, topic), fmt.Sprintf(`{"queue":%q,"redriven":2}`, topic))
+	c.wantResult(clientwire.FunctionRedrive, fmt.Sprintf(`{"topic":%q}`, topic), fmt.Sprintf(`{"queue":%q,"redriven":2}`, topic))
 	awaitDeliveries(t, &failures, 3)
 	c.awaitDead(topic, 2)
-	c.wantResult(protocol.FunctionDiscardMessage, fmt.Sprintf(`{"topic":%q,"message_id":%q}`, topic, id),
+	c.wantResult(clientwire.FunctionDiscardMessage, fmt.Sprintf(`{"topic":%q,"message_id":%q}`, topic, id),
 		fmt.Sprintf(`{"queue":%q,"message_id":%q,"redriven":2}`, topic, id))
 	c.awaitDead(topic, 0)
 	if n := succeeded.Load(); n != 1 {
 		t.Errorf("successful subscriber received the message %d times, want 1", n)
 	}
-	if got := c.call(protocol.FunctionDLQTopics, `{}`); strings.Contains(got, topic) {
+	if got := c.call(clientwire.FunctionDLQTopics, `{}`); strings.Contains(got, topic) {
 		t.Errorf("%s is still listed without dead letters: %s", topic, got)
 	}
-	c.wantElement(protocol.FunctionDLQTopics, `{"include_empty":true}`, `{"topic":"orders.two","broker_type":"builtin","message_count":0}`)
+	c.wantElement(clientwire.FunctionDLQTopics, `{"include_empty":true}`, `{"topic":"orders.two","broker_type":"builtin","message_count":0}`)
 }
 
 // wantElement checks that a function returns an array that contains want.
@@ -364,7 +366,7 @@ func largeDeadLetters(t *testing.T, m *harness.Mesh, c caller) {
 	if whole == 0 || whole == total {
 		t.Errorf("%d of %d have their payload", whole, total)
 	}
-	c.wantResult(protocol.FunctionRedrive, fmt.Sprintf(`{"topic":%q}`, topic), fmt.Sprintf(`{"queue":%q,"redriven":%d}`, topic, total+2))
+	c.wantResult(clientwire.FunctionRedrive, fmt.Sprintf(`{"topic":%q}`, topic), fmt.Sprintf(`{"queue":%q,"redriven":%d}`, topic, total+2))
 	c.awaitDead(topic, total+2)
 	for _, l := range c.dead(fmt.Sprintf(`{"topic":%q,"limit":1000}`, topic)) {
 		switch l.Size {
@@ -386,8 +388,8 @@ func workers(t *testing.T, m *harness.Mesh, c caller) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var list protocol.WorkersList
-	if err := json.Unmarshal([]byte(c.call(protocol.FunctionWorkersList, `{}`)), &list); err != nil {
+	var list wire.WorkersList
+	if err := json.Unmarshal([]byte(c.call(clientwire.FunctionWorkersList, `{}`)), &list); err != nil {
 		t.Fatal(err)
 	}
 	have := map[string][]string{}
@@ -398,20 +400,20 @@ func workers(t *testing.T, m *harness.Mesh, c caller) {
 		}
 	}
 	for name, functions := range map[string][]string{
-		"default queue": protocol.ProjectFunctions(), "texts queue": protocol.ProjectFunctions(),
-		"default queue-engine": protocol.ProviderFunctions(), "texts host/upper": {"text::upper"},
+		"default queue": clientwire.ProjectFunctions(), "texts queue": clientwire.ProjectFunctions(),
+		"default queue-engine": clientwire.ProviderFunctions(), "texts host/upper": {"text::upper"},
 	} {
 		if !slices.Equal(have[name], functions) {
 			t.Errorf("%s has %v, want %v", name, have[name], functions)
 		}
 	}
-	c.wantResult(protocol.FunctionFunctionsInfo, `{"function_id":"text::upper","namespace":"texts"}`,
+	c.wantResult(clientwire.FunctionFunctionsInfo, `{"function_id":"text::upper","namespace":"texts"}`,
 		`{"function_id":"text::upper","namespace":"texts","worker_name":"host/upper","workers":["host/upper"]}`)
-	c.wantResult(protocol.FunctionFunctionsInfo, `{"function_id":"engine::workers::list"}`,
+	c.wantResult(clientwire.FunctionFunctionsInfo, `{"function_id":"engine::workers::list"}`,
 		`{"function_id":"engine::workers::list","namespace":"default","worker_name":"queue-engine","workers":["queue-engine"]}`)
-	c.wantError("default", protocol.FunctionFunctionsInfo, `{"function_id":"text::upper"}`, protocol.CodeFunctionNotFound)
-	c.wantError("default", protocol.FunctionFunctionsInfo, `{"function_id":""}`, protocol.CodeInvalidName)
-	for _, id := range []string{protocol.FunctionRedrive, protocol.FunctionOnMessage} {
+	c.wantError("default", clientwire.FunctionFunctionsInfo, `{"function_id":"text::upper"}`, protocol.CodeFunctionNotFound)
+	c.wantError("default", clientwire.FunctionFunctionsInfo, `{"function_id":""}`, protocol.CodeInvalidName)
+	for _, id := range []string{clientwire.FunctionRedrive, protocol.FunctionOnMessage} {
 		if _, err := w.Handle(t.Context(), "texts", id, func(context.Context, []byte) ([]byte, error) { return nil, nil }); protocol.CodeOf(err) != protocol.CodeForbidden {
 			t.Errorf("serving %s: %v", id, err)
 		}
@@ -419,7 +421,7 @@ func workers(t *testing.T, m *harness.Mesh, c caller) {
 	if err := f.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c.wantError("default", protocol.FunctionFunctionsInfo, `{"function_id":"text::upper","namespace":"texts"}`, protocol.CodeFunctionNotFound)
+	c.wantError("default", clientwire.FunctionFunctionsInfo, `{"function_id":"text::upper","namespace":"texts"}`, protocol.CodeFunctionNotFound)
 }
 
 // Change feeds report changes to the mesh's functions and workers. A worker subscribes to them as
@@ -433,7 +435,7 @@ func feeds(t *testing.T, m *harness.Mesh, c caller) {
 	}
 	subscribed := register(t, c, "feeds0000000000000000w",
 		`{"ref":"f","function_id":"engine::on-functions-changed"},{"ref":"w","function_id":"engine::on-workers-changed","args":{"group":"watchers"}}`)
-	var r protocol.RegisterReply
+	var r clientwire.RegisterReply
 	if err := json.Unmarshal(subscribed, &r); err != nil || len(r.Subscriptions) != 2 {
 		t.Fatalf("%s", subscribed)
 	}
@@ -446,7 +448,7 @@ func feeds(t *testing.T, m *harness.Mesh, c caller) {
 		}
 	}
 	joined := make(chan bool, 1)
-	if _, err := m.Connect().Observe(t.Context(), protocol.TopicWorkersChanged, func(_ context.Context, d *client.Delivery) error {
+	if _, err := m.Connect().Observe(t.Context(), wire.TopicWorkersChanged, func(_ context.Context, d *client.Delivery) error {
 		if string(d.Data) == `{"change":"joined","worker":{"name":"host/fed","namespace":"fed"}}` {
 			joined <- true
 		}
@@ -485,7 +487,7 @@ func register(t *testing.T, c caller, worker, subscriptions string) []byte {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
-	reply, err := c.nc.RequestWithContext(ctx, protocol.SubjectRegister,
+	reply, err := c.nc.RequestWithContext(ctx, clientwire.SubjectRegister,
 		fmt.Appendf(nil, `{"worker_id":%q,"name":"raw","revision":1,"subscriptions":[%s]}`, worker, subscriptions))
 	if err != nil {
 		t.Fatal(err)
@@ -496,7 +498,7 @@ func register(t *testing.T, c caller, worker, subscriptions string) []byte {
 // Observers receive the data passed to the publish function unchanged.
 func publishing(t *testing.T, m *harness.Mesh, c caller) {
 	const topic = "orders.published"
-	c.wantResult(protocol.FunctionPublish, `{"topic":"orders.published","data":"nobody is there"}`, `null`)
+	c.wantResult(clientwire.FunctionPublish, `{"topic":"orders.published","data":"nobody is there"}`, `null`)
 	got := make(chan string, 8)
 	_, err := m.Connect().Observe(t.Context(), topic, func(_ context.Context, d *client.Delivery) error {
 		got <- string(d.Data) + d.Header("baggage")
@@ -507,7 +509,7 @@ func publishing(t *testing.T, m *harness.Mesh, c caller) {
 	}
 	for _, data := range []string{`{"order": 7}`, `null`, `"text"`} {
 		for _, key := range []string{"topic", "queue"} {
-			c.wantResult(protocol.FunctionPublish, fmt.Sprintf(`{%q:%q,"data":%s}`, key, topic, data), `null`)
+			c.wantResult(clientwire.FunctionPublish, fmt.Sprintf(`{%q:%q,"data":%s}`, key, topic, data), `null`)
 			if d := harness.Receive(t, "the message", got); d != data {
 				t.Errorf("published %s, delivered %s", data, d)
 			}
@@ -516,13 +518,13 @@ func publishing(t *testing.T, m *harness.Mesh, c caller) {
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	for range 2 { // the second publish is a duplicate
-		msg := &nats.Msg{Subject: "wb.v1.fn.ns1." + protocol.FunctionPublish, Header: nats.Header{"Nats-Msg-Id": {"once"}, "baggage": {"a=b"}, "Waybill-Timeout-Ms": {"1000"}}}
+		msg := &nats.Msg{Subject: "wb.v1.fn.ns1." + clientwire.FunctionPublish, Header: nats.Header{"Nats-Msg-Id": {"once"}, "baggage": {"a=b"}, "Waybill-Timeout-Ms": {"1000"}}}
 		msg.Data = []byte(`{"topic":"/topic/orders.published","data":1}`)
 		if reply, err := c.nc.RequestMsgWithContext(ctx, msg); err != nil || string(reply.Data) != "null" {
 			t.Errorf("%s, %v", reply.Data, err)
 		}
 	}
-	c.wantResult(protocol.FunctionPublish, `{"topic":"orders.published","data":2}`, `null`)
+	c.wantResult(clientwire.FunctionPublish, `{"topic":"orders.published","data":2}`, `null`)
 	for _, want := range []string{"1a=b", "2"} {
 		if d := harness.Receive(t, "the message", got); d != want {
 			t.Errorf("got delivery %s, want %s", d, want)
@@ -548,11 +550,11 @@ func serveTasks(t *testing.T, c *client.Client, namespace string, do func(d *cli
 func jobs(t *testing.T, m *harness.Mesh, c caller) {
 	define := func(name, config string) string { return fmt.Sprintf(`{"queue":%q,"config":%s}`, name, config) }
 	const config = `{"max_retries":3,"backoff_ms":1}`
-	c.wantResult(protocol.FunctionDefine, define("tasks", config), `{"queue":"tasks","changed":true}`)
-	c.wantResult(protocol.FunctionDefine, define("tasks", config), `{"queue":"tasks","changed":false}`)
-	c.wantError("ns1", protocol.FunctionDefine, define("tasks", `{"max_retrys":3}`), protocol.CodeInvalidArgs)
-	c.wantError("default", protocol.FunctionDefine, `{"queue":" tasks","config":{}}`, protocol.CodeInvalidArgs)
-	c.wantError("default", protocol.FunctionDefine, `{"name":"tasks"}`, protocol.CodeInvalidArgs)
+	c.wantResult(clientwire.FunctionDefine, define("tasks", config), `{"queue":"tasks","changed":true}`)
+	c.wantResult(clientwire.FunctionDefine, define("tasks", config), `{"queue":"tasks","changed":false}`)
+	c.wantError("ns1", clientwire.FunctionDefine, define("tasks", `{"max_retrys":3}`), protocol.CodeInvalidArgs)
+	c.wantError("default", clientwire.FunctionDefine, `{"queue":" tasks","config":{}}`, protocol.CodeInvalidArgs)
+	c.wantError("default", clientwire.FunctionDefine, `{"name":"tasks"}`, protocol.CodeInvalidArgs)
 
 	type job struct{ data, trace, baggage, receipt string }
 	got := make(chan job, 8)
@@ -579,16 +581,16 @@ func jobs(t *testing.T, m *harness.Mesh, c caller) {
 			t.Errorf("%+v", letters)
 		}
 		if turn == 0 {
-			c.wantResult(protocol.FunctionRedrive, `{"queue":"tasks"}`, `{"queue":"tasks","redriven":1}`)
+			c.wantResult(clientwire.FunctionRedrive, `{"queue":"tasks"}`, `{"queue":"tasks","redriven":1}`)
 		}
 	}
 	s := c.stats("tasks")
 	if s.Config == nil || s.Config.MaxRetries != 3 || s.Config.QueueConcurrency != 10 || s.Consumers != 1 || s.Delivered != 7 || s.Failed != 6 {
 		t.Errorf("%+v", s)
 	}
-	c.wantElement(protocol.FunctionListTopics, `{}`, `{"name":"tasks","broker_type":"builtin","subscriber_count":1}`)
-	c.wantElement(protocol.FunctionListTopics, `{}`, `{"name":"default","broker_type":"builtin","subscriber_count":0}`)
-	c.wantElement(protocol.FunctionDLQTopics, `{}`, `{"topic":"tasks","broker_type":"builtin","message_count":1}`)
+	c.wantElement(clientwire.FunctionListTopics, `{}`, `{"name":"tasks","broker_type":"builtin","subscriber_count":1}`)
+	c.wantElement(clientwire.FunctionListTopics, `{}`, `{"name":"default","broker_type":"builtin","subscriber_count":0}`)
+	c.wantElement(clientwire.FunctionDLQTopics, `{}`, `{"topic":"tasks","broker_type":"builtin","message_count":1}`)
 	c.wantError("default", protocol.FunctionEnqueue, `{"queue":"no.such","function_id":"task::do","data":1}`, protocol.CodeNotFound)
 	c.wantError("default", protocol.FunctionEnqueue, `{"queue":"tasks","data":1}`, protocol.CodeInvalidArgs)
 	c.wantError("default", protocol.FunctionEnqueue, `{"queue":"tasks","function_id":"task::do","prio":1}`, protocol.CodeInvalidArgs)
@@ -601,7 +603,7 @@ func ambiguousName(t *testing.T, m *harness.Mesh, c caller) {
 	w := m.Connect()
 	observer(t, w, name, "a", fails)
 	serveTasks(t, w, "mixed", func(*client.Delivery) error { return errHandler })
-	c.wantResult(protocol.FunctionDefine, `{"queue":"mixed","config":{"max_retries":1}}`, `{"queue":"mixed","changed":true}`)
+	c.wantResult(clientwire.FunctionDefine, `{"queue":"mixed","config":{"max_retries":1}}`, `{"queue":"mixed","changed":true}`)
 	publish(t, w, name, `"of the topic"`)
 	c.wantResult(protocol.FunctionEnqueue, `{"queue":"mixed","function_id":"task::do","namespace":"mixed","data":"of the queue","messageReceiptId":"x"}`, `{"messageReceiptId":"x"}`)
 	c.awaitDead(name, 2)
@@ -615,8 +617,8 @@ func ambiguousName(t *testing.T, m *harness.Mesh, c caller) {
 			t.Errorf("offset %d: %+v", offset, letters)
 		}
 	}
-	c.wantResult(protocol.FunctionRedrive, `{"queue":"mixed"}`, `{"queue":"mixed","redriven":2}`)
+	c.wantResult(clientwire.FunctionRedrive, `{"queue":"mixed"}`, `{"queue":"mixed","redriven":2}`)
 	c.awaitDead(name, 2)
-	c.wantResult(protocol.FunctionRedrive, `{"topic":"/jobs/mixed"}`, `{"queue":"/jobs/mixed","redriven":1}`)
+	c.wantResult(clientwire.FunctionRedrive, `{"topic":"/jobs/mixed"}`, `{"queue":"/jobs/mixed","redriven":1}`)
 	c.awaitDead(name, 2)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -24,29 +25,29 @@ func TestFunctions_AnyInstanceResponds(t *testing.T) {
 	serveTasks(t, w, "default", func(d *client.Delivery) error { got <- string(d.Data); return nil })
 	for i := range 8 {
 		queue := fmt.Sprint("tasks-", i)
-		c.wantResult(protocol.FunctionDefine, fmt.Sprintf(`{"queue":%q,"config":{}}`, queue), fmt.Sprintf(`{"queue":%q,"changed":true}`, queue))
+		c.wantResult(clientwire.FunctionDefine, fmt.Sprintf(`{"queue":%q,"config":{}}`, queue), fmt.Sprintf(`{"queue":%q,"changed":true}`, queue))
 		for receipt := range 2 {
 			c.wantResult(protocol.FunctionEnqueue, fmt.Sprintf(`{"queue":%q,"function_id":"task::do","data":%q,"messageReceiptId":"%d"}`, queue, queue, receipt),
 				fmt.Sprintf(`{"messageReceiptId":"%d"}`, receipt))
 			if job := harness.Receive(t, "the job", got); job != fmt.Sprintf("%q", queue) {
 				t.Errorf("%s: unexpected job %s", queue, job)
 			}
-			c.wantResult(protocol.FunctionPublish, fmt.Sprintf(`{"topic":"topic-%d","data":1}`, i), `null`)
+			c.wantResult(clientwire.FunctionPublish, fmt.Sprintf(`{"topic":"topic-%d","data":1}`, i), `null`)
 		}
 	}
 
 	m.Instance("registry-1").End()
-	c.wantElement(protocol.FunctionListTopics, `{}`, `{"name":"tasks-7","broker_type":"builtin","subscriber_count":1}`)
+	c.wantElement(clientwire.FunctionListTopics, `{}`, `{"name":"tasks-7","broker_type":"builtin","subscriber_count":1}`)
 	m.Instance("router-1").End()
 	m.Instance("router-2").End()
-	for _, id := range []string{protocol.FunctionEnqueue, protocol.FunctionPublish} {
+	for _, id := range []string{protocol.FunctionEnqueue, clientwire.FunctionPublish} {
 		if _, err := c.raw("default", id, `{}`); !errors.Is(err, nats.ErrNoResponders) {
 			t.Errorf("%s without a router: %v", id, err)
 		}
 	}
-	c.wantError("default", protocol.FunctionListTopics, `{}`, protocol.CodeUnavailable)
+	c.wantError("default", clientwire.FunctionListTopics, `{}`, protocol.CodeUnavailable)
 	m.Instance("registry-2").End()
-	for _, id := range []string{protocol.FunctionWorkersList, protocol.FunctionRedrive} {
+	for _, id := range []string{clientwire.FunctionWorkersList, clientwire.FunctionRedrive} {
 		if _, err := c.raw("default", id, `{}`); !errors.Is(err, nats.ErrNoResponders) {
 			t.Errorf("%s without a registry: %v", id, err)
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -120,10 +121,10 @@ func TestDefine_KeepsSerialQueuesBlockedAfterCrash(t *testing.T) {
 	isRepaired.Store(true)
 	for name, k := range kinds {
 		harness.Await(t, name+": the restored block", func() bool { q := m.QueueNamed(k.listed); return q.BlockedGroups == 1 && q.Consumers == 1 })
-		if _, err := m.Redrive(protocol.DLQOpRequest{Queue: k.listed}); err != nil {
+		if _, err := m.Redrive(wire.DLQOpRequest{Queue: k.listed}); err != nil {
 			t.Fatal(err)
 		}
-		harness.Await(t, name+": both messages", func() bool { return m.QueueNamed(k.listed).Counters[protocol.CountAcknowledged] == 2 })
+		harness.Await(t, name+": both messages", func() bool { return m.QueueNamed(k.listed).Counters[wire.CountAcknowledged] == 2 })
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -340,7 +341,7 @@ func checkOrder(runs []run) (fault string) {
 }
 
 // compare checks the mesh's counters against the audit's totals.
-func (a *Audit) compare(t testing.TB, v AuditResult, queues map[string]protocol.QueueInfo) {
+func (a *Audit) compare(t testing.TB, v AuditResult, queues map[string]wire.QueueInfo) {
 	t.Helper()
 	count := make(map[string]int)
 	for _, q := range queues {
@@ -350,11 +351,11 @@ func (a *Audit) compare(t testing.TB, v AuditResult, queues map[string]protocol.
 		}
 	}
 	for name, want := range map[string]int{
-		"dead":                     v.Dead,
-		protocol.CountPublished:    v.Confirmed + v.Unconfirmed,
-		protocol.CountAcknowledged: v.Acknowledged,
-		protocol.CountDiscarded:    v.Discarded,
-		protocol.CountRedriven:     v.Redriven,
+		"dead":                 v.Dead,
+		wire.CountPublished:    v.Confirmed + v.Unconfirmed,
+		wire.CountAcknowledged: v.Acknowledged,
+		wire.CountDiscarded:    v.Discarded,
+		wire.CountRedriven:     v.Redriven,
 	} {
 		if count[name] != want {
 			t.Errorf("the mesh counted %d %s, the workers recorded %d (all counts: %v)", count[name], name, want, count)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -51,14 +52,14 @@ func (m *Mesh) CheckConfigRejected(what, text string, code protocol.Code, wantTe
 }
 
 // Brokers returns the mesh's brokers by name.
-func (m *Mesh) Brokers() map[string]protocol.BrokerInfo {
+func (m *Mesh) Brokers() map[string]wire.BrokerInfo {
 	m.t.Helper()
 	listed := m.Run("broker", "ls", "--json")
-	var all []protocol.BrokerInfo
+	var all []wire.BrokerInfo
 	if err := json.Unmarshal([]byte(listed.Stdout), &all); err != nil {
 		m.t.Fatalf("%+v: %v", listed, err)
 	}
-	byName := make(map[string]protocol.BrokerInfo, len(all))
+	byName := make(map[string]wire.BrokerInfo, len(all))
 	for _, b := range all {
 		byName[b.Name] = b
 	}

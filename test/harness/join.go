@@ -1,6 +1,9 @@
 package harness
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // AwaitSecondRouter waits until a router that the test has started shares the shards evenly with the
 // mesh's own. It returns a handle to the mesh whose queries wait for replies from both routers.
@@ -21,7 +24,7 @@ func (m *Mesh) AwaitSecondRouter() *Separate {
 // Counter returns the sum of a counter over all instances of all services.
 func (m *Separate) Counter(counter string) (n uint64) {
 	m.t.Helper()
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.OpStats.Subject, protocol.Empty{}, requestTimeout, m.totalInstances()) {
+	for _, s := range gather[wire.Stats](m.Mesh, wire.OpStats.Subject, protocol.Empty{}, requestTimeout, m.totalInstances()) {
 		n += s.Counters[counter]
 	}
 	return n

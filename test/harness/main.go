@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 )
 
 // Timeout keeps a failing test from hanging. No operation is expected to take this long.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 )
 
 // NodeOptions configures StartNodes. The zero value starts three nodes of `waybill up`.

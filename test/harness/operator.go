@@ -9,8 +9,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -59,26 +60,26 @@ func isUnavailable(err error) bool {
 }
 
 // Queue returns the state of a queue, summed over all services.
-func (m *Mesh) Queue(execution, route string) protocol.QueueInfo {
+func (m *Mesh) Queue(execution, route string) wire.QueueInfo {
 	m.t.Helper()
 	return m.QueueNamed(scope.ScopedName(execution, route))
 }
 
 // QueueNamed is like Queue but takes the queue's full name, such as /queue/<execution>/<route>.
-func (m *Mesh) QueueNamed(name string) protocol.QueueInfo {
+func (m *Mesh) QueueNamed(name string) wire.QueueInfo {
 	m.t.Helper()
-	sum := protocol.QueueInfo{Queue: name, Counters: make(map[string]uint64)}
-	for _, q := range m.queues(protocol.QueuesRequest{Queue: name}) {
+	sum := wire.QueueInfo{Queue: name, Counters: make(map[string]uint64)}
+	for _, q := range m.queues(wire.QueuesRequest{Queue: name}) {
 		add(&sum, q)
 	}
 	return sum
 }
 
 // Queues returns the state of each queue of an execution, or of all queues if execution is empty.
-func (m *Mesh) Queues(execution string) map[string]protocol.QueueInfo {
+func (m *Mesh) Queues(execution string) map[string]wire.QueueInfo {
 	m.t.Helper()
-	sums := make(map[string]protocol.QueueInfo)
-	for _, q := range m.queues(protocol.QueuesRequest{Execution: execution}) {
+	sums := make(map[string]wire.QueueInfo)
+	for _, q := range m.queues(wire.QueuesRequest{Execution: execution}) {
 		sum, known := sums[q.Queue]
 		if !known {
 			sum.Counters = make(map[string]uint64)
@@ -91,20 +92,20 @@ func (m *Mesh) Queues(execution string) map[string]protocol.QueueInfo {
 
 // queues lists the queues of the router, retry and dlq services, in the order in which messages
 // move between them.
-func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
+func (m *Mesh) queues(req wire.QueuesRequest) (all []wire.QueueInfo) {
 	m.t.Helper()
 	for _, of := range []struct {
 		service string
-		op      protocol.Operation[protocol.QueuesRequest, protocol.QueuesPage]
+		op      wire.Operation[wire.QueuesRequest, wire.QueuesPage]
 	}{
-		{"router", protocol.OpQueues}, {"retry", protocol.OpDelayedQueues}, {"dlq", protocol.OpDLQQueues},
+		{"router", wire.OpQueues}, {"retry", wire.OpDelayedQueues}, {"dlq", wire.OpDLQQueues},
 	} {
 		if m.instanceCount != nil {
 			all = append(all, m.queuesOfAll(of.op.Subject, req, m.instanceCount(of.service))...)
 			continue
 		}
 		for more := true; more; {
-			page := requestUntil(m, mesh.Sender(of.op), req, func(p protocol.QueuesPage) bool { return len(p.Shards) == p.Total })
+			page := requestUntil(m, mesh.Sender(of.op), req, func(p wire.QueuesPage) bool { return len(p.Shards) == p.Total })
 			all = append(all, page.Queues...)
 			if more = page.More && len(page.Queues) > 0; more {
 				req.After = page.Queues[len(page.Queues)-1].Queue
@@ -115,7 +116,7 @@ func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
 	return all
 }
 
-func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
+func add(sum *wire.QueueInfo, q wire.QueueInfo) {
 	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
 	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
 	sum.Unserved = append(sum.Unserved, q.Unserved...)
@@ -140,7 +141,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 // those on a remote broker.
 func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 	m.t.Helper()
-	page := mustRequest(m, mesh.Sender(protocol.OpDelayedQueues), protocol.QueuesRequest{Queue: queue})
+	page := mustRequest(m, mesh.Sender(wire.OpDelayedQueues), wire.QueuesRequest{Queue: queue})
 	for _, q := range page.Queues {
 		n += q.Delayed
 	}
@@ -152,9 +153,9 @@ func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 //
 // The result is the mesh's own claim and is no evidence that messages were handled. Tests judge
 // loss, duplicates and order from what their clients recorded; see Audit.
-func (m *Mesh) AwaitIdle(execution string, within time.Duration) map[string]protocol.QueueInfo {
+func (m *Mesh) AwaitIdle(execution string, within time.Duration) map[string]wire.QueueInfo {
 	m.t.Helper()
-	var before, now map[string]protocol.QueueInfo
+	var before, now map[string]wire.QueueInfo
 	if !poll(within, func() bool {
 		before, now = now, m.Queues(execution)
 		return isIdle(now) && maps.EqualFunc(before, now, sameCounters)
@@ -173,7 +174,7 @@ func (m *Mesh) AwaitDead(execution, route string, dead int64) {
 	})
 }
 
-func isIdle(queues map[string]protocol.QueueInfo) bool {
+func isIdle(queues map[string]wire.QueueInfo) bool {
 	for _, q := range queues {
 		if q.Ready+q.InFlight+q.Delayed+q.InHandover != 0 || q.PartialReason != "" {
 			return false
@@ -182,16 +183,16 @@ func isIdle(queues map[string]protocol.QueueInfo) bool {
 	return true
 }
 
-func sameCounters(a, b protocol.QueueInfo) bool { return maps.Equal(a.Counters, b.Counters) }
+func sameCounters(a, b wire.QueueInfo) bool { return maps.Equal(a.Counters, b.Counters) }
 
 // DeadLetters returns the dead letters of a queue, or of all queues if the name is empty, in the
 // mesh's order and without payloads. It waits until all brokers are available.
 func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for {
-		page := requestUntil(m, mesh.Sender(protocol.OpDLQList), protocol.DLQListRequest{
+		page := requestUntil(m, mesh.Sender(wire.OpDLQList), wire.DLQListRequest{
 			Queue: queue, Offset: len(deadLetters), Limit: pageSize,
-		}, func(p protocol.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
+		}, func(p wire.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
 		if page.Total > MaxListedDeadLetters {
 			return m.searchDeadLetters(queue)
 		}
@@ -210,8 +211,8 @@ const MaxListedDeadLetters = 4 * pageSize
 // dead letters as unacknowledged for up to 30 s afterwards.
 func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
-	for q := (protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: queue}, Limit: pageSize}); ; {
-		page := requestUntil(m, admin.SearchDeadLetters, q, func(p protocol.DLQSearchPage) bool { return len(p.UnavailableBrokers) == 0 })
+	for q := (wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: queue}, Limit: pageSize}); ; {
+		page := requestUntil(m, admin.SearchDeadLetters, q, func(p wire.DLQSearchPage) bool { return len(p.UnavailableBrokers) == 0 })
 		deadLetters = append(deadLetters, page.DeadLetters...)
 		if q.After = page.Next; q.After == "" {
 			return deadLetters
@@ -222,38 +223,38 @@ func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLette
 // OldestDeadLetters returns up to limit of a queue's oldest dead letters. It does not retry if the
 // mesh is unavailable.
 func (m *Mesh) OldestDeadLetters(queue string, limit int) ([]protocol.DeadLetter, error) {
-	page, err := requestWithin(m, requestTimeout, mesh.Sender(protocol.OpDLQList), protocol.DLQListRequest{Queue: queue, Limit: limit})
+	page, err := requestWithin(m, requestTimeout, mesh.Sender(wire.OpDLQList), wire.DLQListRequest{Queue: queue, Limit: limit})
 	return page.DeadLetters, err
 }
 
 // DeadLetter returns one dead letter, including its payload.
 func (m *Mesh) DeadLetter(id string) protocol.DeadLetter {
 	m.t.Helper()
-	return mustRequest(m, mesh.Sender(protocol.OpDLQShow), protocol.DLQShowRequest{MessageID: id})
+	return mustRequest(m, mesh.Sender(wire.OpDLQShow), wire.DLQShowRequest{MessageID: id})
 }
 
 // Redrive sends one redrive request and returns the number of redriven dead letters.
-func (m *Mesh) Redrive(what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) Redrive(what wire.DLQOpRequest) (int64, error) {
 	return m.deadLetterOp(Timeout, admin.Redrive, what)
 }
 
 // Discard sends one discard request and returns the number of discarded dead letters.
-func (m *Mesh) Discard(what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) Discard(what wire.DLQOpRequest) (int64, error) {
 	return m.deadLetterOp(Timeout, admin.Discard, what)
 }
 
 // TryRedrive is like Redrive with a short timeout, for a mesh that may be unavailable. After a
 // timeout, the redrive may still have happened.
-func (m *Mesh) TryRedrive(what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) TryRedrive(what wire.DLQOpRequest) (int64, error) {
 	return m.deadLetterOp(requestTimeout, admin.Redrive, what)
 }
 
 // TryDiscard is like Discard with a short timeout. See TryRedrive.
-func (m *Mesh) TryDiscard(what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) TryDiscard(what wire.DLQOpRequest) (int64, error) {
 	return m.deadLetterOp(requestTimeout, admin.Discard, what)
 }
 
-func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), what protocol.DLQOpRequest) (int64, error) {
+func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats.Conn, admin.Selection) (wire.DLQOpReply, error), what wire.DLQOpRequest) (int64, error) {
 	reply, err := requestWithin(m, within, op, admin.Selection{
 		Sources:   []admin.Source{{Queue: what.Queue, Topic: what.Topic, Execution: what.Execution}},
 		MessageID: what.MessageID, All: what.All, Actor: what.Actor,
@@ -262,18 +263,18 @@ func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats
 }
 
 // Close sends one request to close or purge an execution.
-func (m *Mesh) Close(execution string, purge bool) (protocol.Execution, error) {
+func (m *Mesh) Close(execution string, purge bool) (wire.Execution, error) {
 	return m.close(Timeout, execution, purge)
 }
 
 // TryClose is like Close with a short timeout. See TryRedrive.
-func (m *Mesh) TryClose(execution string, purge bool) (protocol.Execution, error) {
+func (m *Mesh) TryClose(execution string, purge bool) (wire.Execution, error) {
 	return m.close(requestTimeout, execution, purge)
 }
 
-func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.Execution, error) {
-	return requestWithin(m, within, mesh.Sender(protocol.OpExecutionClose),
-		protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+func (m *Mesh) close(within time.Duration, execution string, purge bool) (wire.Execution, error) {
+	return requestWithin(m, within, mesh.Sender(wire.OpExecutionClose),
+		wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
 // Counter returns the sum of a counter over all services.
@@ -286,7 +287,7 @@ func (m *Mesh) Counter(counter string) (n uint64) {
 }
 
 // Stats returns the counters and gauges of each service, by service name.
-func (m *Mesh) Stats() map[string]protocol.Stats {
+func (m *Mesh) Stats() map[string]wire.Stats {
 	m.t.Helper()
 	inbox := m.nc.NewRespInbox()
 	replies, err := m.nc.SubscribeSync(inbox)
@@ -294,17 +295,17 @@ func (m *Mesh) Stats() map[string]protocol.Stats {
 		m.t.Fatal(err)
 	}
 	defer func() { _ = replies.Unsubscribe() }()
-	if err := m.nc.PublishRequest(protocol.OpStats.Subject, inbox, []byte("{}")); err != nil {
+	if err := m.nc.PublishRequest(wire.OpStats.Subject, inbox, []byte("{}")); err != nil {
 		m.t.Fatal(err)
 	}
-	stats := make(map[string]protocol.Stats)
+	stats := make(map[string]wire.Stats)
 	for _, service := range []string{"router", "retry", "dlq", "registry"} {
 		for stats[service].Service == "" {
 			msg, err := replies.NextMsg(Timeout)
 			if err != nil {
 				m.t.Fatalf("no stats from %s (got %v): %v", service, stats, err)
 			}
-			var s protocol.Stats
+			var s wire.Stats
 			if err := json.Unmarshal(msg.Data, &s); err != nil {
 				m.t.Fatal(err)
 			}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -31,12 +32,12 @@ func (m *Mesh) NewOutageFixture(broker, execution string, withDelayed bool) *Out
 	l.ready = l.put(c, "ready")
 	l.dead = l.put(c, "dead")
 	w := Work(m.t, c, execution, "dead", func(context.Context, *client.Delivery) error { return client.Reject(errors.New("no luck")) })
-	l.await("dead", func(q protocol.QueueInfo) bool { return q.Dead == 1 })
+	l.await("dead", func(q wire.QueueInfo) bool { return q.Dead == 1 })
 	workers := []*client.Worker{w}
 	if withDelayed {
 		l.delayed = l.put(c, "waiting")
 		workers = append(workers, Work(m.t, c, execution, "waiting", func(context.Context, *client.Delivery) error { return errors.New("no luck") }, client.Backoff(time.Hour)))
-		l.await("waiting", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
+		l.await("waiting", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
 	}
 	for _, w := range workers {
 		if err := w.Stop(m.t.Context()); err != nil {
@@ -51,7 +52,7 @@ func (l *OutageFixture) put(c *client.Client, route string) string {
 	return Publish(l.mesh.t, c, client.Queue(l.execution, route), "x").MessageID
 }
 
-func (l *OutageFixture) await(route string, is func(q protocol.QueueInfo) bool) {
+func (l *OutageFixture) await(route string, is func(q wire.QueueInfo) bool) {
 	l.mesh.t.Helper()
 	Await(l.mesh.t, l.execution+"/"+route+" to hold the fixture's message", func() bool {
 		q := l.mesh.Queue(l.execution, route)
@@ -77,12 +78,12 @@ func (l *OutageFixture) CheckCounted() {
 		})
 	}
 	Await(t, "execution ls to count the messages", func() bool {
-		var all []protocol.ExecutionCounts
+		var all []wire.ExecutionCounts
 		r := m.Run("execution", "ls", "--json")
 		if err := json.Unmarshal([]byte(r.Stdout), &all); err != nil || r.Code != 0 {
 			t.Fatalf("execution ls: %v: %+v", err, r)
 		}
-		i := slices.IndexFunc(all, func(e protocol.ExecutionCounts) bool { return e.Execution == l.execution })
+		i := slices.IndexFunc(all, func(e wire.ExecutionCounts) bool { return e.Execution == l.execution })
 		return i >= 0 && float64(all[i].Ready) == want["messages_ready"] && float64(all[i].Dead) == want["messages_dead"] && float64(all[i].Delayed) == want["messages_delayed"]
 	})
 }
@@ -165,13 +166,13 @@ func (l *OutageFixture) checkUnavailable(reason string) {
 func (l *OutageFixture) CheckRecovered() {
 	t, m := l.mesh.t, l.mesh
 	t.Helper()
-	l.await("ready", func(q protocol.QueueInfo) bool { return q.Ready == 1 })
-	l.await("dead", func(q protocol.QueueInfo) bool { return q.Dead == 1 })
+	l.await("ready", func(q wire.QueueInfo) bool { return q.Ready == 1 })
+	l.await("dead", func(q wire.QueueInfo) bool { return q.Dead == 1 })
 	if l.delayed != "" {
-		l.await("waiting", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
+		l.await("waiting", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
 	}
 	Await(t, "the dead letter to be redriven", func() bool {
-		n, err := m.Redrive(protocol.DLQOpRequest{Queue: scope.ScopedName(l.execution, "dead")})
+		n, err := m.Redrive(wire.DLQOpRequest{Queue: scope.ScopedName(l.execution, "dead")})
 		return err == nil && n == 1
 	})
 }

@@ -1,6 +1,6 @@
 package harness
 
-import "github.com/waybill-mq/waybill/internal/porttest"
+import "github.com/waybill-mq/waybill/internal/testkit/porttest"
 
 // nodeNetwork holds the proxies of one node.
 //

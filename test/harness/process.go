@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/proctest"
+	"github.com/waybill-mq/waybill/internal/testkit/proctest"
 )
 
 // Process is a child process. Its output is logged if the test fails. A panic or data race in the

@@ -3,7 +3,7 @@ package harness
 import (
 	"encoding/json"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 )
 
 // Reconcile runs `waybill mesh reconcile` and returns its report and exit code.

@@ -11,9 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -180,7 +181,7 @@ func (m *Separate) NextGateway() {
 }
 
 // ListQueues returns the output of `waybill queue ls`.
-func (m *Separate) ListQueues() (queues []protocol.QueueInfo) {
+func (m *Separate) ListQueues() (queues []wire.QueueInfo) {
 	m.t.Helper()
 	reply := m.Run("queue", "ls", "--json")
 	if err := json.Unmarshal([]byte(reply.Stdout), &queues); err != nil || reply.Code != 0 {
@@ -195,7 +196,7 @@ func (m *Separate) WorkerLists(requests int) map[string]int {
 	m.t.Helper()
 	lists := make(map[string]int)
 	for range requests {
-		page := mustRequest(m.Mesh, mesh.Sender(protocol.OpWorkers), protocol.WorkersRequest{})
+		page := mustRequest(m.Mesh, mesh.Sender(wire.OpWorkers), wire.WorkersRequest{})
 		text, err := json.Marshal(page)
 		if err != nil {
 			m.t.Fatal(err)
@@ -240,7 +241,7 @@ func (m *Separate) AwaitReady() {
 
 // notReadyReason describes why the mesh is not ready, or returns "" if it is.
 func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
-	replies := gather[protocol.Ready](m.Mesh, protocol.OpReady.Subject, protocol.Empty{}, idleTimeout, m.totalInstances())
+	replies := gather[wire.Ready](m.Mesh, wire.OpReady.Subject, protocol.Empty{}, idleTimeout, m.totalInstances())
 	ready := make(map[string]bool)
 	for _, a := range replies {
 		if reasons := strings.Join(slices.Concat(a.NotReady, a.Warnings), ", "); !a.Ready || strings.Contains(reasons, BrokerOutage) {
@@ -260,7 +261,7 @@ func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
 // "" if there is none.
 func (m *Separate) imbalance(idleTimeout time.Duration) string {
 	held := make(map[string][]float64)
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.OpStats.Subject, protocol.Empty{}, idleTimeout, m.totalInstances()) {
+	for _, s := range gather[wire.Stats](m.Mesh, wire.OpStats.Subject, protocol.Empty{}, idleTimeout, m.totalInstances()) {
 		held[s.Service] = append(held[s.Service], s.Gauges["shards"])
 	}
 	for service, total := range map[string]float64{"router": 16, "retry": 4, "dlq": 4} {
@@ -293,17 +294,17 @@ func gather[A any](m *Mesh, subject string, req any, idleTimeout time.Duration, 
 
 // queuesOfAll lists the queues of all instances of a service, page by page. It deduplicates
 // overlapping pages from the same instance.
-func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances int) (all []protocol.QueueInfo) {
+func (m *Mesh) queuesOfAll(subject string, req wire.QueuesRequest, instances int) (all []wire.QueueInfo) {
 	m.t.Helper()
 	type key struct{ instance, queue string }
-	found := make(map[key]protocol.QueueInfo)
+	found := make(map[key]wire.QueueInfo)
 	for more := true; more; {
 		more = false
 		after := ""
-		var pages []protocol.QueuesPage
+		var pages []wire.QueuesPage
 		Await(m.t, subject+" covers all shards", func() bool {
-			pages = gather[protocol.QueuesPage](m, subject, req, requestTimeout, instances)
-			missing, _ := protocol.MissingShards(pages)
+			pages = gather[wire.QueuesPage](m, subject, req, requestTimeout, instances)
+			missing, _ := wire.MissingShards(pages)
 			return missing == 0
 		})
 		for _, page := range pages {
@@ -322,7 +323,7 @@ func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances
 // OwnerOf returns the name of the router that owns an existing queue.
 func (m *Separate) OwnerOf(queue string) string {
 	m.t.Helper()
-	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: queue}, Timeout, m.running("router")) {
+	for _, page := range gather[wire.QueuesPage](m.Mesh, wire.OpQueues.Subject, wire.QueuesRequest{Queue: queue}, Timeout, m.running("router")) {
 		if len(page.Queues) > 0 {
 			return page.Instance
 		}

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
 
 // Soak returns the duration of soak tests from WAYBILL_SOAK, or 0 in an ordinary run.

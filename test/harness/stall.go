@@ -11,10 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -61,7 +61,7 @@ func StartStallMeter(t testing.TB, url string, timeout time.Duration) *StallMete
 	routes := make(map[int]string)
 	for i := 0; len(routes) < meterShards; i++ {
 		route := "r" + strconv.Itoa(i)
-		routes[protocol.ShardOf(scope.ScopedName("stall", route), meterShards)] = route
+		routes[clientwire.ShardOf(scope.ScopedName("stall", route), meterShards)] = route
 	}
 	var producers sync.WaitGroup
 	t.Cleanup(producers.Wait)

@@ -8,14 +8,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // StartTask starts a task and fails the test if that is not possible.
-func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task {
+func (m *Mesh) StartTask(kind string, q wire.TaskStartRequest) wire.Task {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
 	defer cancel()
@@ -27,9 +27,9 @@ func (m *Mesh) StartTask(kind string, q protocol.TaskStartRequest) protocol.Task
 }
 
 // AwaitTask waits until a task satisfies the predicate, and returns it.
-func (m *Mesh) AwaitTask(id string, is func(protocol.Task) bool) protocol.Task {
+func (m *Mesh) AwaitTask(id string, is func(wire.Task) bool) wire.Task {
 	m.t.Helper()
-	return requestUntil(m, mesh.Sender(protocol.OpTaskShow), protocol.TaskRequest{ID: id}, is)
+	return requestUntil(m, mesh.Sender(wire.OpTaskShow), wire.TaskRequest{ID: id}, is)
 }
 
 // CheckRedriveAcrossKills dead-letters n messages in a new execution, and redrives them with a task
@@ -72,18 +72,18 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 		m.AwaitDead(execution, strconv.Itoa(route), int64((n+routes-1-route)/routes))
 	}
 
-	task := m.StartTask(protocol.TaskRedrive, protocol.TaskStartRequest{Selector: protocol.DLQSelector{Execution: execution}, Rate: float64(n) / seconds})
+	task := m.StartTask(wire.TaskRedrive, wire.TaskStartRequest{Selector: wire.DLQSelector{Execution: execution}, Rate: float64(n) / seconds})
 	random := Random(t)
 	for kill := range kills {
-		task = m.AwaitTask(task.ID, func(now protocol.Task) bool {
-			return now.State != protocol.TaskRunning || now.Done > task.Done+int64(n/(2*kills))
+		task = m.AwaitTask(task.ID, func(now wire.Task) bool {
+			return now.State != wire.TaskRunning || now.Done > task.Done+int64(n/(2*kills))
 		})
 		Wait(t, time.Duration(random.Int64N(int64(50*time.Millisecond)))) // the poll ends just after a batch
 		t.Logf("kill %d: the task is %s after %d messages", kill+1, task.State, task.Done)
 		m.killAndRestart("dlq")
 	}
-	task = m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State != protocol.TaskRunning })
-	if task.State != protocol.TaskCompleted || task.Total != int64(n) || task.Done+task.Unconfirmed != task.Total {
+	task = m.AwaitTask(task.ID, func(now wire.Task) bool { return now.State != wire.TaskRunning })
+	if task.State != wire.TaskCompleted || task.Total != int64(n) || task.Done+task.Unconfirmed != task.Total {
 		t.Fatalf("got %+v, want a completed task that accounts for %d messages", task, n)
 	}
 	for route := range routes {

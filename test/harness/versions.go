@@ -14,6 +14,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness/sdkclient"
@@ -161,7 +162,7 @@ func (m *Mesh) requireVersions(want map[string]string) {
 	m.t.Helper()
 	got := make(map[string]string)
 	Await(m.t, "every instance reports its version", func() bool {
-		for _, r := range gather[protocol.Ready](m, protocol.OpReady.Subject, protocol.Empty{}, requestTimeout, len(want)) {
+		for _, r := range gather[wire.Ready](m, wire.OpReady.Subject, protocol.Empty{}, requestTimeout, len(want)) {
 			got[r.Service+" "+r.Instance] = strings.TrimPrefix(r.Version, "0.0.0+") // the prefix of a version such as dev
 		}
 		return len(got) >= len(want)

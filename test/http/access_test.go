@@ -12,11 +12,13 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/test/conformance"
 )
@@ -54,9 +56,9 @@ func startSecured(t *testing.T) *securedGateway {
 	t.Cleanup(func() { mustSucceed(t, g.sdk.Close(meshtest.Context(t))) })
 	for _, name := range []string{"producer", "worker", "viewer", "operator", "admin", "service", "producer-a", "worker-a"} {
 		role, restricted := strings.CutSuffix(name, "-a")
-		q := protocol.UserAddRequest{Name: name, Role: protocol.Role(role), Credential: g.newCredential(name)}
+		q := wire.UserAddRequest{Name: name, Role: wire.Role(role), Credential: g.newCredential(name)}
 		if restricted {
-			q.Restrictions = protocol.Restrictions{Executions: []string{"A"}, Topics: []string{"a", "*.a"}, Queues: []string{"a"}, Namespaces: []string{"a"}}
+			q.Restrictions = wire.Restrictions{Executions: []string{"A"}, Topics: []string{"a", "*.a"}, Queues: []string{"a"}, Namespaces: []string{"a"}}
 		}
 		_, err := g.users.Add(t.Context(), q)
 		mustSucceed(t, err)
@@ -72,9 +74,9 @@ func mustSucceed(t *testing.T, err error) {
 }
 
 // newCredential generates a token that later requests can select by name.
-func (g *securedGateway) newCredential(name string) protocol.Credential {
+func (g *securedGateway) newCredential(name string) wire.Credential {
 	g.tokens[name] = users.NewToken()
-	return protocol.Credential{TokenHash: users.HashToken(g.tokens[name])}
+	return wire.Credential{TokenHash: users.HashToken(g.tokens[name])}
 }
 
 // as sends a request such as "GET /metrics" with the named token, or with none if there is no such
@@ -209,13 +211,13 @@ func TestAccess_EveryRoleAgainstEveryOperation(t *testing.T) {
 func TestAccess_EveryRoleAgainstEveryBuiltinFunction(t *testing.T) {
 	g := startSecured(t)
 	levels := map[string]string{
-		protocol.FunctionEnqueue: "unrestricted producer", protocol.FunctionPublish: "unrestricted producer", protocol.FunctionDefine: "worker",
-		protocol.FunctionListTopics: "viewer", protocol.FunctionTopicStats: "viewer", protocol.FunctionDLQTopics: "viewer",
-		protocol.FunctionDLQMessages: "viewer", protocol.FunctionFunctionsInfo: "viewer", protocol.FunctionWorkersList: "viewer",
-		protocol.FunctionRedrive: "operator", protocol.FunctionRedriveMessage: "operator", protocol.FunctionDiscardMessage: "operator",
-		protocol.FunctionOnMessage: "private", protocol.FunctionOnEngineChange: "private", protocol.FeedFunctions: "private", protocol.FeedWorkers: "private",
+		protocol.FunctionEnqueue: "unrestricted producer", clientwire.FunctionPublish: "unrestricted producer", clientwire.FunctionDefine: "worker",
+		clientwire.FunctionListTopics: "viewer", clientwire.FunctionTopicStats: "viewer", clientwire.FunctionDLQTopics: "viewer",
+		clientwire.FunctionDLQMessages: "viewer", clientwire.FunctionFunctionsInfo: "viewer", clientwire.FunctionWorkersList: "viewer",
+		clientwire.FunctionRedrive: "operator", clientwire.FunctionRedriveMessage: "operator", clientwire.FunctionDiscardMessage: "operator",
+		protocol.FunctionOnMessage: "private", clientwire.FunctionOnEngineChange: "private", clientwire.FeedFunctions: "private", clientwire.FeedWorkers: "private",
 	}
-	for _, f := range protocol.ReservedFunctions() {
+	for _, f := range clientwire.ReservedFunctions() {
 		level, ok := levels[f.ID]
 		if !ok {
 			t.Errorf("function %s has no expected level of access", f.ID)
@@ -248,11 +250,11 @@ func TestRestrictions_ApplyToEveryName(t *testing.T) {
 		{"/job-queues/b/jobs?function=f&namespace=a", "", http.StatusForbidden},
 		{"/job-queues/a/jobs?function=f", "", http.StatusForbidden},
 		{"/job-queues/a/jobs?function=f&namespace=b&namespace=a", "", http.StatusForbidden},
-		{"/job-queues/a/jobs?function=" + protocol.FunctionRedrive + "&namespace=a", "", http.StatusForbidden},
+		{"/job-queues/a/jobs?function=" + clientwire.FunctionRedrive + "&namespace=a", "", http.StatusForbidden},
 		{"/functions/a/f", "", http.StatusOK},
 		{"/functions/b/f", "", http.StatusForbidden},
-		{"/functions/a/" + protocol.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK},
-		{"/functions/a/" + protocol.FunctionDefine, `{"queue": "a", "QUEUE": "b", "config": {}}`, http.StatusForbidden},
+		{"/functions/a/" + clientwire.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK},
+		{"/functions/a/" + clientwire.FunctionDefine, `{"queue": "a", "QUEUE": "b", "config": {}}`, http.StatusForbidden},
 		{"/messages", `{"messages": [{"execution": "A", "route": "r"}, {"execution": "B", "route": "r"}]}`, http.StatusForbidden},
 		{"/messages", `{"messages": [{"execution": "A", "route": "r"}, {"topic": "/topic/b"}]}`, http.StatusForbidden},
 	} {
@@ -270,9 +272,9 @@ func TestTokens_FailWithDistinctErrors(t *testing.T) {
 	g.expect("viewer", request, "", http.StatusOK, "", "Host", "waybill:8000")
 	g.newCredential("unknown")
 	mustSucceed(t, g.users.Remove(t.Context(), "viewer"))
-	_, err := g.users.Rotate(t.Context(), protocol.UserRotateRequest{Name: "admin", Credential: g.newCredential("new admin")})
+	_, err := g.users.Rotate(t.Context(), wire.UserRotateRequest{Name: "admin", Credential: g.newCredential("new admin")})
 	mustSucceed(t, err)
-	_, err = g.users.Rotate(t.Context(), protocol.UserRotateRequest{Name: "operator", Credential: g.newCredential("new operator"), GraceMs: 1})
+	_, err = g.users.Rotate(t.Context(), wire.UserRotateRequest{Name: "operator", Credential: g.newCredential("new operator"), GraceMs: 1})
 	mustSucceed(t, err)
 	meshtest.Eventually(t, "the grace period ends", func() bool { return g.as("operator", request, "").status != http.StatusOK })
 	for name, cause := range map[string]string{"anonymous": "no bearer token", "unknown": "not known", "viewer": "revoked", "admin": "revoked", "operator": "expired"} {
@@ -292,12 +294,12 @@ func TestTokens_FailWithDistinctErrors(t *testing.T) {
 
 func TestUser_IsRecordedAsPublisher(t *testing.T) {
 	g := startSecured(t)
-	forged := []string{protocol.HeaderUser, "admin"}
+	forged := []string{wire.HeaderUser, "admin"}
 	g.expect("worker", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	const publish = "POST " + api + "/queues/A/r/messages"
-	g.expect("producer", publish, "x", http.StatusBadRequest, "RESERVED_HEADER", "Waybill-Header-"+protocol.HeaderUser, "admin")
+	g.expect("producer", publish, "x", http.StatusBadRequest, "RESERVED_HEADER", "Waybill-Header-"+wire.HeaderUser, "admin")
 	ack := read[protocol.PublishAck](t, g.as("producer", publish, "x", forged...), http.StatusOK)
-	job := read[protocol.EnqueueReply](t, g.as("producer", "POST "+api+"/functions/default/"+protocol.FunctionEnqueue, `{"queue": "a", "function_id": "f"}`, forged...), http.StatusOK)
+	job := read[wire.EnqueueReply](t, g.as("producer", "POST "+api+"/functions/default/"+protocol.FunctionEnqueue, `{"queue": "a", "function_id": "f"}`, forged...), http.StatusOK)
 	for _, id := range []string{ack.MessageID, job.ReceiptID} {
 		g.expect("viewer", "GET "+api+"/messages/"+id, "", http.StatusOK, `"publisher":"producer"`)
 	}
@@ -305,14 +307,14 @@ func TestUser_IsRecordedAsPublisher(t *testing.T) {
 
 func TestUser_IsRecordedInAuditLog(t *testing.T) {
 	g := startSecured(t)
-	forged := []string{protocol.HeaderUser, "admin"}
-	g.expect("worker", "POST "+api+"/functions/default/"+protocol.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
+	forged := []string{wire.HeaderUser, "admin"}
+	g.expect("worker", "POST "+api+"/functions/default/"+clientwire.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
 	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/", "secret": "`+testSecret+`"}`, http.StatusCreated, "", forged...)
 	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forged...)
 	for action, want := range map[string]string{"queue.define": "worker", "webhook.set": "operator", "dlq.redrive": "operator"} {
-		var entries []protocol.AuditLogEntry
+		var entries []wire.AuditLogEntry
 		meshtest.Eventually(t, "the audit log records "+action, func() bool {
-			entries = read[protocol.AuditLogPage](t, g.as("operator", "GET "+api+"/audit?action="+action, ""), http.StatusOK).Entries
+			entries = read[wire.AuditLogPage](t, g.as("operator", "GET "+api+"/audit?action="+action, ""), http.StatusOK).Entries
 			return len(entries) > 0
 		})
 		if len(entries) != 1 || entries[0].Actor != want {

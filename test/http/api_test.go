@@ -13,7 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -66,16 +67,16 @@ func TestPublish_DeduplicatesAndSchedules(t *testing.T) {
 	due := time.Now().Add(time.Hour).Truncate(time.Second).UTC()
 	later := publish("Waybill-Deliver-At", due.Format(time.RFC3339))
 	delayed := publish("Waybill-Delay-Ms", "7200000")
-	var page protocol.DelayedPage
+	var page wire.DelayedPage
 	harness.Await(t, "both messages to be delayed", func() bool {
-		page = read[protocol.DelayedPage](t, call(t, m.HTTP, "GET", api+"/delayed?queue=e/r", ""), http.StatusOK)
+		page = read[wire.DelayedPage](t, call(t, m.HTTP, "GET", api+"/delayed?queue=e/r", ""), http.StatusOK)
 		return len(page.Messages) == 2
 	})
 	publish("Waybill-Ttl-Ms", "1")
 	publish("Waybill-Expires-At", "1000")
 	read[struct{}](t, call(t, m.HTTP, "POST", api+"/messages", `{"messages":[{"execution":"e","route":"r","ttl_ms":1}]}`, "Content-Type", "application/json"), http.StatusOK)
-	harness.Await(t, "three messages to expire", func() bool { return m.Queue("e", "r").Counters[protocol.CountExpiredUnstarted] == 3 })
-	if got := page.Messages[0]; got.MessageID != later.MessageID || !got.Due.Equal(due) || got.Reason != protocol.DelayScheduled {
+	harness.Await(t, "three messages to expire", func() bool { return m.Queue("e", "r").Counters[wire.CountExpiredUnstarted] == 3 })
+	if got := page.Messages[0]; got.MessageID != later.MessageID || !got.Due.Equal(due) || got.Reason != wire.DelayScheduled {
 		t.Errorf("first due: %+v, want %s at %v", got, later.MessageID, due)
 	}
 	received := deliveries(t, m, "e", "r")
@@ -84,7 +85,7 @@ func TestPublish_DeduplicatesAndSchedules(t *testing.T) {
 	}
 	act := func(verb string, document map[string]any) int64 {
 		t.Helper()
-		return read[protocol.DelayedOpReply](t, send(t, m.HTTP, "POST", api+"/delayed/"+verb, document), http.StatusOK).Count
+		return read[wire.DelayedOpReply](t, send(t, m.HTTP, "POST", api+"/delayed/"+verb, document), http.StatusOK).Count
 	}
 	if n := act("release", map[string]any{"message_id": delayed.MessageID}); n != 1 {
 		t.Errorf("%d released", n)
@@ -160,9 +161,9 @@ func createDeadLetters(t *testing.T, m *harness.Mesh, execution, route string, n
 	return ids, func() { close(healed) }
 }
 
-func listDeadLetters(t *testing.T, m *harness.Mesh, query string) protocol.DLQPage {
+func listDeadLetters(t *testing.T, m *harness.Mesh, query string) wire.DLQPage {
 	t.Helper()
-	return read[protocol.DLQPage](t, call(t, m.HTTP, "GET", api+"/dead-letters"+query, ""), http.StatusOK)
+	return read[wire.DLQPage](t, call(t, m.HTTP, "GET", api+"/dead-letters"+query, ""), http.StatusOK)
 }
 
 func TestDeadLetters_ListRedriveAndDiscard(t *testing.T) {
@@ -178,7 +179,7 @@ func TestDeadLetters_ListRedriveAndDiscard(t *testing.T) {
 	if string(letter.Payload) != "0" || letter.Error != "no" {
 		t.Errorf("shown: %+v", letter)
 	}
-	causes := read[protocol.DLQCausesReply](t, call(t, m.HTTP, "GET", api+"/dead-letters/causes?execution=e", ""), http.StatusOK)
+	causes := read[wire.DLQCausesReply](t, call(t, m.HTTP, "GET", api+"/dead-letters/causes?execution=e", ""), http.StatusOK)
 	if len(causes.Causes) != 1 || causes.Causes[0].ID != letter.Cause || causes.Causes[0].Count != 5 {
 		t.Errorf("got the causes %+v, want %s with 5 dead letters", causes, letter.Cause)
 	}
@@ -204,21 +205,21 @@ func TestDeadLetters_ListRedriveAndDiscard(t *testing.T) {
 	if n := listDeadLetters(t, m, "").Total; n != 6 {
 		t.Errorf("got %d dead letters after the rejected requests, want 6", n)
 	}
-	if n := read[protocol.DLQOpReply](t, act("discard", map[string]any{"message_id": ids[0]}), http.StatusOK).Count; n != 1 {
+	if n := read[wire.DLQOpReply](t, act("discard", map[string]any{"message_id": ids[0]}), http.StatusOK).Count; n != 1 {
 		t.Errorf("%d discarded", n)
 	}
 	heal()
-	if n := read[protocol.DLQOpReply](t, act("redrive", map[string]any{"queue": "/queue/e/r"}), http.StatusOK).Count; n != 4 {
+	if n := read[wire.DLQOpReply](t, act("redrive", map[string]any{"queue": "/queue/e/r"}), http.StatusOK).Count; n != 4 {
 		t.Errorf("%d redriven", n)
 	}
 	harness.Await(t, "the redriven messages to be handled", func() bool {
 		q := m.Queue("e", "r")
-		return q.Counters[protocol.CountAcknowledged] == 4 && q.Dead == 0
+		return q.Counters[wire.CountAcknowledged] == 4 && q.Dead == 0
 	})
 	if page := listDeadLetters(t, m, ""); page.Total != 1 || page.DeadLetters[0].Queue != "/queue/other/r" {
 		t.Errorf("left: %+v", page)
 	}
-	if n := read[protocol.DLQOpReply](t, act("discard", map[string]any{"all": true}), http.StatusOK).Count; n != 1 {
+	if n := read[wire.DLQOpReply](t, act("discard", map[string]any{"all": true}), http.StatusOK).Count; n != 1 {
 		t.Errorf("%d discarded", n)
 	}
 }
@@ -280,16 +281,16 @@ func TestExecution_CloseReopenAndPurge(t *testing.T) {
 	m := harness.Start(t)
 	publish := func() response { return call(t, m.HTTP, "POST", api+"/queues/e/r/messages", "x") }
 	read[protocol.PublishAck](t, publish(), http.StatusOK)
-	if e := read[protocol.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK); e.State != protocol.ExecutionClosed || e.Remaining != 1 {
+	if e := read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK); e.State != wire.ExecutionClosed || e.Remaining != 1 {
 		t.Errorf("closed: %+v", e)
 	}
 	wantProblem(t, publish(), http.StatusGone, protocol.CodeExecutionClosed)
-	read[protocol.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/reopen", ""), http.StatusOK)
+	read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/reopen", ""), http.StatusOK)
 	read[protocol.PublishAck](t, publish(), http.StatusOK)
-	read[protocol.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/purge", ""), http.StatusOK)
+	read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/purge", ""), http.StatusOK)
 	harness.Await(t, "nothing is left", func() bool {
 		page := read[admin.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions", ""), http.StatusOK)
-		return len(page.Executions) == 1 && page.Executions[0].State == protocol.ExecutionDeleted
+		return len(page.Executions) == 1 && page.Executions[0].State == wire.ExecutionDeleted
 	})
 	wantProblem(t, call(t, m.HTTP, "POST", api+"/executions/none/reopen", ""), http.StatusNotFound, protocol.CodeNotFound)
 	wantProblem(t, call(t, m.HTTP, "POST", api+"/executions/a.b/close", ""), http.StatusBadRequest, protocol.CodeInvalidName)
@@ -299,15 +300,15 @@ func TestStatus_ListsWorkersStatsAndReadiness(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	deliveries(t, m, "e", "r")
-	subscriptions := read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions?execution=e", ""), http.StatusOK)
-	workers := read[protocol.WorkersPage](t, call(t, m.HTTP, "GET", api+"/workers", ""), http.StatusOK)
+	subscriptions := read[wire.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions?execution=e", ""), http.StatusOK)
+	workers := read[wire.WorkersPage](t, call(t, m.HTTP, "GET", api+"/workers", ""), http.StatusOK)
 	if len(subscriptions.Subscriptions) != 1 || subscriptions.Subscriptions[0].Route != "r" || len(workers.Workers) != 1 {
 		t.Errorf("%+v of %+v", subscriptions, workers)
 	}
-	stats := read[struct{ Services []protocol.Stats }](t, call(t, m.HTTP, "GET", api+"/stats", ""), http.StatusOK)
+	stats := read[struct{ Services []wire.Stats }](t, call(t, m.HTTP, "GET", api+"/stats", ""), http.StatusOK)
 	ready := read[struct {
 		Ready    bool
-		Services []protocol.Ready
+		Services []wire.Ready
 	}](t, call(t, m.HTTP, "GET", api+"/ready", ""), http.StatusOK)
 	if len(stats.Services) != 5 || !ready.Ready || len(ready.Services) != 5 {
 		t.Errorf("stats %+v, ready %+v", stats, ready)
@@ -329,8 +330,8 @@ func TestFunction_Call(t *testing.T) {
 	if a := call(t, m.HTTP, "POST", api+"/functions/default/shout", "hey"); a.status != http.StatusOK || string(a.body) != "\x00HEY" {
 		t.Errorf("called: %d %q", a.status, a.body)
 	}
-	page := read[protocol.FunctionsPage](t, call(t, m.HTTP, "GET", api+"/functions?namespace=default", ""), http.StatusOK)
-	if !slices.ContainsFunc(page.Functions, func(f protocol.FunctionInfo) bool { return f.ID == "shout" }) {
+	page := read[wire.FunctionsPage](t, call(t, m.HTTP, "GET", api+"/functions?namespace=default", ""), http.StatusOK)
+	if !slices.ContainsFunc(page.Functions, func(f wire.FunctionInfo) bool { return f.ID == "shout" }) {
 		t.Errorf("listed: %+v", page)
 	}
 	wantProblem(t, call(t, m.HTTP, "POST", api+"/functions/default/shout", ""), http.StatusBadGateway, protocol.CodeFunctionFailed)
@@ -460,7 +461,7 @@ func TestDeadLetters_SelectByExecution(t *testing.T) {
 		}
 	}
 	discarded := send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"execution": "prod"})
-	if got := read[protocol.DLQOpReply](t, discarded, http.StatusOK).Count; got != 2 {
+	if got := read[wire.DLQOpReply](t, discarded, http.StatusOK).Count; got != 2 {
 		t.Errorf("discarded %d dead letters, want 2", got)
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -14,7 +15,7 @@ import (
 func TestDeadLetters_ImportAndEdit(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	const n = protocol.MaxDLQImport + 1 // two batches
+	const n = wire.MaxDLQImport + 1 // two batches
 	id := func(i int) string { return fmt.Sprintf("01900000-0000-7000-8000-%012d", i) }
 	var lines strings.Builder
 	for i := range n {

@@ -6,7 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -23,7 +24,7 @@ func TestJobQueues_DefineEnqueueAndDelete(t *testing.T) {
 		}
 	}
 	wantProblem(t, send(t, m.HTTP, "PUT", tasks, document{"max_retrys": 1}), http.StatusBadRequest, protocol.CodeInvalidArgs)
-	listed := read[protocol.DefinitionsPage](t, call(t, m.HTTP, "GET", api+"/job-queues", ""), http.StatusOK)
+	listed := read[wire.DefinitionsPage](t, call(t, m.HTTP, "GET", api+"/job-queues", ""), http.StatusOK)
 	var names []string
 	for _, q := range listed.Queues {
 		names = append(names, q.Queue)
@@ -56,11 +57,11 @@ func TestJobQueues_DefineEnqueueAndDelete(t *testing.T) {
 		t.Errorf("%s, want %s", have, want)
 	}
 	harness.Await(t, "the job to be acknowledged", func() bool {
-		return read[admin.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?queue=tasks", ""), http.StatusOK).Queues[0].Counters[protocol.CountAcknowledged] == 1
+		return read[admin.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?queue=tasks", ""), http.StatusOK).Queues[0].Counters[wire.CountAcknowledged] == 1
 	})
 
 	read[protocol.PublishAck](t, call(t, m.HTTP, "POST", tasks+"/jobs?function=no::body", ``), http.StatusOK)
-	removed := read[protocol.QueueRemoveReply](t, call(t, m.HTTP, "DELETE", tasks+"?purge=true", ""), http.StatusOK)
+	removed := read[wire.QueueRemoveReply](t, call(t, m.HTTP, "DELETE", tasks+"?purge=true", ""), http.StatusOK)
 	if !removed.Removed || removed.Discarded != 1 {
 		t.Errorf("%+v", removed)
 	}

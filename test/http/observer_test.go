@@ -6,8 +6,8 @@ import (
 	"net/url"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -25,14 +25,14 @@ func TestObservers_ListShowAndDelete(t *testing.T) {
 	}
 	const queue = "orders.created::observer:billing"
 	one := "/api/v1/observers/" + url.PathEscape(queue)
-	list := read[protocol.ObserversPage](t, call(t, m.HTTP, http.MethodGet, "/api/v1/observers?topic=orders.created", ""), http.StatusOK)
-	if len(list.Observers) != 1 || list.Observers[0].Queue != queue || list.Observers[0].Ready != 1 || list.Observers[0].State != protocol.ObserverActive {
+	list := read[wire.ObserversPage](t, call(t, m.HTTP, http.MethodGet, "/api/v1/observers?topic=orders.created", ""), http.StatusOK)
+	if len(list.Observers) != 1 || list.Observers[0].Queue != queue || list.Observers[0].Ready != 1 || list.Observers[0].State != wire.ObserverActive {
 		t.Errorf("listed: %+v", list)
 	}
-	if orphans := read[protocol.ObserversPage](t, call(t, m.HTTP, http.MethodGet, "/api/v1/observers?orphans=true", ""), http.StatusOK); len(orphans.Observers) != 0 {
+	if orphans := read[wire.ObserversPage](t, call(t, m.HTTP, http.MethodGet, "/api/v1/observers?orphans=true", ""), http.StatusOK); len(orphans.Observers) != 0 {
 		t.Errorf("orphans: %+v", orphans)
 	}
-	if shown := read[protocol.ObserverInfo](t, call(t, m.HTTP, http.MethodGet, one, ""), http.StatusOK); shown.ObserverID != "billing" || len(shown.Members) != 1 || shown.Owner == nil {
+	if shown := read[wire.ObserverInfo](t, call(t, m.HTTP, http.MethodGet, one, ""), http.StatusOK); shown.ObserverID != "billing" || len(shown.Members) != 1 || shown.Owner == nil {
 		t.Errorf("shown: %+v", shown)
 	}
 	if a := call(t, m.HTTP, http.MethodDelete, one, ""); a.status != http.StatusConflict {
@@ -41,7 +41,7 @@ func TestObservers_ListShowAndDelete(t *testing.T) {
 	if err := w.Dispose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if removed := read[protocol.ObserverRemoveReply](t, call(t, m.HTTP, http.MethodDelete, one, ""), http.StatusOK); removed.Discarded != 1 || removed.Queue != queue {
+	if removed := read[wire.ObserverRemoveReply](t, call(t, m.HTTP, http.MethodDelete, one, ""), http.StatusOK); removed.Discarded != 1 || removed.Queue != queue {
 		t.Errorf("removed: %+v", removed)
 	}
 	for path, status := range map[string]int{one: http.StatusNotFound, "/api/v1/observers/e1-r": http.StatusBadRequest} {

@@ -10,7 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -25,7 +26,7 @@ func TestQueueControls_WorkAcrossKill(t *testing.T) {
 	binary := "\xff\x00<script>"
 	id := harness.Publish(t, c, client.Queue("e", "r"), binary).MessageID
 	harness.Publish(t, c, client.Queue("e", "r"), "second")
-	if got := read[protocol.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/pause", queue), http.StatusOK); got.Changed != 1 {
+	if got := read[wire.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/pause", queue), http.StatusOK); got.Changed != 1 {
 		t.Errorf("got %+v, want 1 changed queue", got)
 	}
 
@@ -35,7 +36,7 @@ func TestQueueControls_WorkAcrossKill(t *testing.T) {
 		t.Errorf("got %+v, want one queue that HTTP has paused", got)
 	}
 	harness.Await(t, "the metric", func() bool { return m.Metric("waybill_queues_paused") == 1 })
-	page := read[protocol.PeekPage](t, call(t, m.HTTP, http.MethodGet, api+"/queues/peek?queue=e/r&limit=1", ""), http.StatusOK)
+	page := read[wire.PeekPage](t, call(t, m.HTTP, http.MethodGet, api+"/queues/peek?queue=e/r&limit=1", ""), http.StatusOK)
 	if len(page.Messages) != 1 || !bytes.Equal(page.Messages[0].Payload, []byte(binary)) || !page.More || !page.Paused {
 		t.Errorf("got %+v, want the first message and more in a paused queue", page)
 	}
@@ -47,13 +48,13 @@ func TestQueueControls_WorkAcrossKill(t *testing.T) {
 		causes <- context.Cause(ctx)
 		return ctx.Err()
 	}, client.Concurrency(1))
-	read[protocol.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/resume", queue), http.StatusOK)
+	read[wire.QueuePauseReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/resume", queue), http.StatusOK)
 	harness.Receive(t, "the first delivery", started)
-	if got := read[protocol.QueuePurgeReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/purge", queue), http.StatusOK); got.Ready != 1 {
+	if got := read[wire.QueuePurgeReply](t, send(t, m.HTTP, http.MethodPost, api+"/queues/purge", queue), http.StatusOK); got.Ready != 1 {
 		t.Errorf("got %+v, want 1 purged message", got)
 	}
 	cancel := api + "/messages/" + id + "/cancel"
-	if got := read[protocol.CancelReply](t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusOK); got.Running != 1 {
+	if got := read[wire.CancelReply](t, call(t, m.HTTP, http.MethodPost, cancel, ""), http.StatusOK); got.Running != 1 {
 		t.Errorf("got %+v, want 1 running message", got)
 	}
 	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCancelled) {
@@ -80,7 +81,7 @@ func checkCancelAbortsWebhookCall(t *testing.T, m *harness.Mesh) {
 		t.Fatalf("got %+v, want 1 running message", got)
 	}
 	harness.Receive(t, "the call to be canceled", running.Context().Done())
-	if got := m.AwaitIdle("e", harness.Timeout)["/queue/e/hook"]; got.Counters[protocol.CountDiscarded] != 1 || got.Counters[protocol.CountFailed] != 0 {
+	if got := m.AwaitIdle("e", harness.Timeout)["/queue/e/hook"]; got.Counters[wire.CountDiscarded] != 1 || got.Counters[wire.CountFailed] != 0 {
 		t.Errorf("got %+v, want 1 discarded message and no failure", got)
 	}
 }

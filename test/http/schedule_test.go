@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -16,16 +17,16 @@ func TestSchedules_AddListAndRemove(t *testing.T) {
 	wantProblem(t, send(t, m.HTTP, "POST", path, spec), http.StatusNotFound, protocol.CodeNotFound)
 	spec["queue"], spec["function"] = "e/r", ""
 	for _, want := range []bool{true, false} {
-		if got := read[protocol.ScheduleAddReply](t, send(t, m.HTTP, "POST", path, spec), http.StatusOK); got.Changed != want {
+		if got := read[wire.ScheduleAddReply](t, send(t, m.HTTP, "POST", path, spec), http.StatusOK); got.Changed != want {
 			t.Errorf("got %+v, want changed: %t", got, want)
 		}
 	}
 	spec["cron"] = "* * * * * *"
 	wantProblem(t, send(t, m.HTTP, "POST", path, spec), http.StatusConflict, protocol.CodeConflict)
-	read[protocol.ScheduleAddReply](t, send(t, m.HTTP, "POST", path+"?replace=true", spec), http.StatusOK)
-	read[protocol.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK)
+	read[wire.ScheduleAddReply](t, send(t, m.HTTP, "POST", path+"?replace=true", spec), http.StatusOK)
+	read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK)
 	harness.Await(t, "the schedule fails, because its execution is closed", func() bool {
-		all := read[protocol.SchedulesPage](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK).Schedules
+		all := read[wire.SchedulesPage](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK).Schedules
 		return len(all) == 1 && all[0].Failing && string(all[0].Payload) == "{}"
 	})
 	harness.Await(t, "the failure is in the metrics", func() bool {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -21,39 +22,39 @@ func TestTasks_PauseOnFailuresAndSurviveRestart(t *testing.T) {
 	wantProblem(t, start(map[string]any{"kind": "discard", "selector": map[string]any{"filter": map[string]any{}}}), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	wantProblem(t, start(map[string]any{"kind": "redrive", "selector": map[string]any{"queue": "e/typo"}}), http.StatusNotFound, protocol.CodeNotFound)
 	wantProblem(t, call(t, m.HTTP, "GET", api+"/tasks/unknown", ""), http.StatusNotFound, protocol.CodeNotFound)
-	if got := read[protocol.Task](t, start(map[string]any{"kind": "redrive", "selector": selector, "dry_run": true}), http.StatusOK); got.Total != 13 || got.ID != "" {
+	if got := read[wire.Task](t, start(map[string]any{"kind": "redrive", "selector": selector, "dry_run": true}), http.StatusOK); got.Total != 13 || got.ID != "" {
 		t.Errorf("dry run: got %+v, want a total of 13 and no id", got)
 	}
 
 	// At this rate, the task redrives one message when it starts and one for each change of the rate.
-	task := read[protocol.Task](t, start(map[string]any{"kind": "redrive", "selector": selector, "rate": 0.001}), http.StatusOK)
+	task := read[wire.Task](t, start(map[string]any{"kind": "redrive", "selector": selector, "rate": 0.001}), http.StatusOK)
 	path := api + "/tasks/" + task.ID
 	for done := int64(1); ; done++ {
-		m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.Done == done })
+		m.AwaitTask(task.ID, func(now wire.Task) bool { return now.Done == done })
 		if done == 10 {
 			break
 		}
-		read[protocol.Task](t, send(t, m.HTTP, "POST", path+"/resume", map[string]any{"rate": 0.001 + float64(done)/1e6}), http.StatusOK)
+		read[wire.Task](t, send(t, m.HTTP, "POST", path+"/resume", map[string]any{"rate": 0.001 + float64(done)/1e6}), http.StatusOK)
 	}
-	m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State == protocol.TaskPaused })
+	m.AwaitTask(task.ID, func(now wire.Task) bool { return now.State == wire.TaskPaused })
 	m.Terminate()
 	m.Exit(harness.Timeout)
 	m.Restart()
-	task = read[protocol.Task](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK)
-	if task.State != protocol.TaskPaused || task.Done != 10 || task.FailedAgain != 10 || !strings.Contains(task.Reason, "task resume "+task.ID) {
+	task = read[wire.Task](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK)
+	if task.State != wire.TaskPaused || task.Done != 10 || task.FailedAgain != 10 || !strings.Contains(task.Reason, "task resume "+task.ID) {
 		t.Fatalf("got %+v, want a pause after 10 failures, with the remedy", task)
 	}
 
 	heal()
-	read[protocol.Task](t, call(t, m.HTTP, "POST", path+"/resume", ""), http.StatusOK)
-	if got := read[protocol.Task](t, call(t, m.HTTP, "POST", path+"/pause", ""), http.StatusOK); got.State != protocol.TaskPaused {
+	read[wire.Task](t, call(t, m.HTTP, "POST", path+"/resume", ""), http.StatusOK)
+	if got := read[wire.Task](t, call(t, m.HTTP, "POST", path+"/pause", ""), http.StatusOK); got.State != wire.TaskPaused {
 		t.Errorf("got %+v, want a paused task", got)
 	}
-	read[protocol.Task](t, send(t, m.HTTP, "POST", path+"/resume", map[string]any{"rate": 1000}), http.StatusOK)
-	m.AwaitTask(task.ID, func(now protocol.Task) bool { return now.State == protocol.TaskCompleted })
+	read[wire.Task](t, send(t, m.HTTP, "POST", path+"/resume", map[string]any{"rate": 1000}), http.StatusOK)
+	m.AwaitTask(task.ID, func(now wire.Task) bool { return now.State == wire.TaskCompleted })
 	m.AwaitDead("e", "r", 10) // those that failed again are not redriven a second time
 	wantProblem(t, call(t, m.HTTP, "POST", path+"/cancel", ""), http.StatusConflict, protocol.CodeConflict)
-	if got := read[protocol.TasksPage](t, call(t, m.HTTP, "GET", api+"/tasks", ""), http.StatusOK).Tasks; len(got) != 1 || got[0].Done != 13 {
+	if got := read[wire.TasksPage](t, call(t, m.HTTP, "GET", api+"/tasks", ""), http.StatusOK).Tasks; len(got) != 1 || got[0].Done != 13 {
 		t.Errorf("got tasks %+v, want one that redrove 13 messages", got)
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -35,7 +36,7 @@ func TestWebhook_GatewaysShareWorkAndFailOver(t *testing.T) {
 	})
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "concurrency": 1})
 	harness.Await(t, "both gateways to subscribe", func() bool {
-		return len(read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 2
+		return len(read[wire.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 2
 	})
 	for i := range 2 {
 		publish(t, m, "r", strconv.Itoa(i))
@@ -45,7 +46,7 @@ func TestWebhook_GatewaysShareWorkAndFailOver(t *testing.T) {
 	}
 	mesh.Instance("gateway-2").Kill()
 	close(held)
-	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 2 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 2 })
 }
 
 // Only one gateway at a time holds the durable subscriber id of a topic webhook. Another gateway
@@ -68,14 +69,14 @@ func TestWebhook_ObserverIDFailsOver(t *testing.T) {
 		}
 	}
 	harness.Await(t, "the first gateway observes", func() bool {
-		return len(read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 1
+		return len(read[wire.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 1
 	})
 	called()
 	mesh.Add("gateway", "gateway-2")
 	mesh.AwaitReady()
 	mesh.Instance("gateway-1").Kill()
 	called()
-	harness.Await(t, "all messages to be settled", func() bool { return m.QueueNamed("orders::observer:o").Counters[protocol.CountAcknowledged] == 2 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.QueueNamed("orders::observer:o").Counters[wire.CountAcknowledged] == 2 })
 }
 
 func TestWebhook_ShutdownRequeuesInFlightCall(t *testing.T) {
@@ -104,7 +105,7 @@ func TestWebhook_ShutdownRequeuesInFlightCall(t *testing.T) {
 	}
 	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("e", "r")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Counters[protocol.CountFailed] == 0 && q.Dead == 0
+		return q.Counters[wire.CountAcknowledged] == 1 && q.Counters[wire.CountFailed] == 0 && q.Dead == 0
 	})
 }
 
@@ -146,7 +147,7 @@ func TestWebhook_EndlessResponseDoesNotBlock(t *testing.T) {
 	publish(t, m, "r", "done")
 	publish(t, m, "r", "failed")
 	harness.Await(t, "one acknowledgment and one dead letter", func() bool {
-		return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 && listDeadLetters(t, m, "").Total == 1
+		return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 1 && listDeadLetters(t, m, "").Total == 1
 	})
 	if letter := listDeadLetters(t, m, "").DeadLetters[0]; letter.Reason != protocol.ReasonFailed || len(letter.Error) > 1024 {
 		t.Errorf("the error has %d bytes: %+v", len(letter.Error), letter)
@@ -220,7 +221,7 @@ func TestWebhook_HonorsRetryAfter(t *testing.T) {
 			t.Errorf("%s was called again at %v, before %v", c.payload, c.at, after)
 		}
 	}
-	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 3 })
 }
 
 func TestWebhook_ReusesConnections(t *testing.T) {
@@ -247,9 +248,9 @@ func TestWebhook_UpdateAndDelete(t *testing.T) {
 	publish(t, m, "r", "1")
 	harness.Receive(t, "a call to the first target", one.calls)
 
-	shown := read[protocol.Webhook](t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusOK)
+	shown := read[wire.Webhook](t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusOK)
 	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/w?revision=999999", document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
-	moved := read[protocol.Webhook](t, send(t, m.HTTP, "PUT", fmt.Sprintf("%s/webhooks/w?revision=%d", api, shown.Revision), document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusOK)
+	moved := read[wire.Webhook](t, send(t, m.HTTP, "PUT", fmt.Sprintf("%s/webhooks/w?revision=%d", api, shown.Revision), document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusOK)
 	if moved.Revision <= shown.Revision || !moved.CreatedAt.Equal(shown.CreatedAt) {
 		t.Errorf("replaced: %+v after %+v", moved, shown)
 	}
@@ -269,9 +270,9 @@ func TestWebhook_UpdateAndDelete(t *testing.T) {
 	verify(t, secret, awaitCall(two, "r"))
 
 	// Changing the queue replaces the subscription.
-	read[protocol.Webhook](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": two.URL, "execution": "e", "route": "other"}), http.StatusOK)
+	read[wire.Webhook](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": two.URL, "execution": "e", "route": "other"}), http.StatusOK)
 	harness.Await(t, "the webhook to subscribe only to the new route", func() bool {
-		page := read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK)
+		page := read[wire.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK)
 		return len(page.Subscriptions) == 1 && page.Subscriptions[0].Route == "other"
 	})
 	verify(t, secret, awaitCall(two, "other"))
@@ -280,11 +281,11 @@ func TestWebhook_UpdateAndDelete(t *testing.T) {
 		t.Fatalf("removed: %d %s", a.status, a.body)
 	}
 	harness.Await(t, "the subscription to be removed", func() bool {
-		return len(read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 0
+		return len(read[wire.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 0
 	})
 	wantProblem(t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
 	wantProblem(t, call(t, m.HTTP, "DELETE", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
-	if page := read[protocol.WebhooksPage](t, call(t, m.HTTP, "GET", api+"/webhooks", ""), http.StatusOK); len(page.Webhooks) != 0 {
+	if page := read[wire.WebhooksPage](t, call(t, m.HTTP, "GET", api+"/webhooks", ""), http.StatusOK); len(page.Webhooks) != 0 {
 		t.Errorf("listed: %+v", page)
 	}
 }
@@ -314,7 +315,7 @@ func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 		}
 	}
 	write(first + "\n")
-	w := read[protocol.Webhook](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
+	w := read[wire.Webhook](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
 	if w.SecretRef != "{file:bills}" {
 		t.Errorf("defined: %+v", w)
 	}
@@ -370,7 +371,7 @@ func TestWebhook_ReceivesTopicMessageOnce(t *testing.T) {
 		}
 	}
 	for _, queue := range queues {
-		harness.Await(t, queue+" is settled", func() bool { return m.QueueNamed(queue).Counters[protocol.CountAcknowledged] == 1 })
+		harness.Await(t, queue+" is settled", func() bool { return m.QueueNamed(queue).Counters[wire.CountAcknowledged] == 1 })
 	}
 }
 

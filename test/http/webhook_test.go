@@ -12,6 +12,7 @@ import (
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -59,7 +60,7 @@ func addWebhook(t *testing.T, m *harness.Mesh, spec document) string {
 		secret, spec["secret"] = testSecret, testSecret
 	}
 	a := send(t, m.HTTP, "POST", api+"/webhooks", spec)
-	if w := read[protocol.Webhook](t, a, http.StatusCreated); w.Revision == 0 || strings.Contains(string(a.body), "whsec_") {
+	if w := read[wire.Webhook](t, a, http.StatusCreated); w.Revision == 0 || strings.Contains(string(a.body), "whsec_") {
 		t.Fatalf("got %s, want a revision and no secret", a.body)
 	}
 	return secret
@@ -69,7 +70,7 @@ func addWebhook(t *testing.T, m *harness.Mesh, spec document) string {
 func rotateWebhook(t *testing.T, m *harness.Mesh, secret string) string {
 	t.Helper()
 	a := send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{"secret": secret})
-	read[protocol.Webhook](t, a, http.StatusOK)
+	read[wire.Webhook](t, a, http.StatusOK)
 	return string(a.body)
 }
 
@@ -112,7 +113,7 @@ func TestWebhook_ReceivesSignedMessage(t *testing.T) {
 		t.Errorf("the trace is %q", got)
 	}
 	verify(t, secret, c)
-	harness.Await(t, "the message to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
+	harness.Await(t, "the message to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 1 })
 }
 
 func TestWebhook_StatusDeterminesOutcome(t *testing.T) {
@@ -153,9 +154,9 @@ func TestWebhook_StatusDeterminesOutcome(t *testing.T) {
 		if letter.MessageID != id || letter.Reason != want.reason || !out {
 			t.Errorf("%s: %+v", payload, letter)
 		}
-		read[protocol.DLQOpReply](t, send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"message_id": id}), http.StatusOK)
+		read[wire.DLQOpReply](t, send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"message_id": id}), http.StatusOK)
 	}
-	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 3 })
 	for result, want := range map[string]float64{"acknowledged": 3, "rejected": 4, "failed": 12} {
 		if n := m.Metric(`waybill_webhook_calls_total{result="` + result + `",webhook="w"}`); n != want {
 			t.Errorf("%v calls are counted as %s, want %v", n, result, want)

@@ -33,7 +33,7 @@ soak-sim:
 	@$(MAKE) sim-search SEARCH=25m
 
 soak-builtin:
-	$(SOAKTEST) ./internal/ledger ./test/fault
+	$(SOAKTEST) ./internal/storage/ledger ./test/fault
 
 soak-chaos:
 	$(SOAKTEST) ./test/chaos -skip RabbitMQ
@@ -93,7 +93,7 @@ $(SOAK_KILLS_PULSAR):
 
 soak-race:
 	$(SUITETEST) ./test/conformance -run TestBuiltin_TwoInstances
-	$(SUITETEST) ./internal/ledger -run '^TestSimulation$$'
+	$(SUITETEST) ./internal/storage/ledger -run '^TestSimulation$$'
 	$(SUITETEST) ./test/bench -run TestClusterSystems
 
 soak-race-chaos:

@@ -20,7 +20,7 @@ NAMED_PACKAGES := ./services/router/broker/brokertest/live $(addprefix ./test/,a
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
 # The tests of these packages start hundreds of programs, so test-race leaves them to soak-race-programs.
-PROGRAM_PACKAGES := ./cmd/waybill/cli ./test/bench ./test/diagnosis ./test/examples ./test/fault
+PROGRAM_PACKAGES := ./cmd/waybill/internal/cli ./test/bench ./test/diagnosis ./test/examples ./test/fault
 
 SUITETEST = $(SEED_ENV) WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 $(RACE)
 

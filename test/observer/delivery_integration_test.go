@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -47,10 +48,10 @@ func TestObserver_ActivationTimeoutFailsAttempt(t *testing.T) {
 	close(release)
 	running.Wait()
 	harness.Await(t, "the late outcomes to be counted", func() bool {
-		return m.Stats()["router"].Counters[protocol.CountSuperseded] >= 3
+		return m.Stats()["router"].Counters[wire.CountSuperseded] >= 3
 	})
 	q := awaitBalanced(t, m, queueOf("slow"))
-	if q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 || q.Counters[protocol.CountAcknowledged] != 0 {
+	if q.Dead != 1 || q.Counters[wire.CountFailed] != 3 || q.Counters[wire.CountAcknowledged] != 0 {
 		t.Errorf("unexpected queue state after the late outcomes: %+v", q)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -56,7 +56,7 @@ func TestObserver_RetriesIndependently(t *testing.T) {
 			t.Errorf("attempt %d came %v after the previous one, want at least %v", i+2, gap, minGap)
 		}
 	}
-	if q := awaitBalanced(t, m, queueOf("failing")); q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 {
+	if q := awaitBalanced(t, m, queueOf("failing")); q.Dead != 1 || q.Counters[wire.CountFailed] != 3 {
 		t.Errorf("%+v", q)
 	}
 }
@@ -81,7 +81,7 @@ func TestConsumerGroup_SpansNamespaces(t *testing.T) {
 	d.await(len(payloads))
 	q := awaitBalanced(t, m, topic+"::@billing")
 	d.wantOnce(payloads...)
-	info := m.AwaitObserver(q.Queue, protocol.ObserverActive)
+	info := m.AwaitObserver(q.Queue, wire.ObserverActive)
 	if len(info.Members) != 2 || info.Group != "billing" || info.Owner != nil {
 		t.Errorf("%+v", info)
 	}
@@ -133,9 +133,9 @@ func TestObserver_DisposeStopsDeliveries(t *testing.T) {
 		d.await(20)
 		dispose(t, w)
 		before := d.total()
-		published := m.QueueNamed(queueOf("a")).Counters[protocol.CountPublished]
+		published := m.QueueNamed(queueOf("a")).Counters[wire.CountPublished]
 		harness.Await(t, "more messages to be published", func() bool {
-			return m.QueueNamed(queueOf("a")).Counters[protocol.CountPublished] > published+20
+			return m.QueueNamed(queueOf("a")).Counters[wire.CountPublished] > published+20
 		})
 		if after := d.total(); after != before {
 			t.Fatalf("got %d deliveries after Dispose, want 0", after-before)
@@ -163,7 +163,7 @@ func TestObserver_WaitsForUnservedFunction(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, payload := range []string{"first", "second"} {
-		m.AwaitObserver(queueOf("a"), protocol.ObserverNotActive)
+		m.AwaitObserver(queueOf("a"), wire.ObserverNotActive)
 		publish(t, c, 1, payload)
 		harness.Await(t, "the message to be ready and not in flight", func() bool {
 			q := m.QueueNamed(queueOf("a"))
@@ -178,7 +178,7 @@ func TestObserver_WaitsForUnservedFunction(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if q := m.QueueNamed(queueOf("a")); q.Counters[protocol.CountFailed]+q.Counters[protocol.CountIncomplete] != 0 || q.Counters[protocol.CountAcknowledged] != 2 {
+	if q := m.QueueNamed(queueOf("a")); q.Counters[wire.CountFailed]+q.Counters[wire.CountIncomplete] != 0 || q.Counters[wire.CountAcknowledged] != 2 {
 		t.Errorf("%v", q.Counters)
 	}
 }

@@ -11,8 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -60,7 +62,7 @@ func TestObserverID_ReclaimedAfterKill(t *testing.T) {
 			t.Errorf("%s was delivered %d times", id, times)
 		}
 	}
-	if q.Counters[protocol.CountAcknowledged] != 6 || q.Counters[protocol.CountFailed] != 0 {
+	if q.Counters[wire.CountAcknowledged] != 6 || q.Counters[wire.CountFailed] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }
@@ -79,7 +81,7 @@ func TestObserverID_DoesNotExpireDuringOutage(t *testing.T) {
 	gone := harness.StartWorker(t, harness.WorkerSpec{URL: m.URL, Topic: topic, ID: "b", Name: "gone"})
 	gone.Terminate()
 	gone.Exit(harness.Timeout)
-	m.AwaitObserver(queueOf("b"), protocol.ObserverRetained)
+	m.AwaitObserver(queueOf("b"), wire.ObserverRetained)
 	publish(t, there, 2, "before")
 	d.await(1)
 	m.Kill()
@@ -118,7 +120,7 @@ func newRawWorker(t *testing.T, m *harness.Mesh, id string) *rawWorker {
 	}
 	t.Cleanup(nc.Close)
 	r := &rawWorker{t: t, nc: nc, id: id, name: "raw-" + id, got: make(chan *nats.Msg, 64)}
-	r.serve(protocol.WorkerSubject(id, protocol.VerbProbe), func(msg *nats.Msg) { _ = msg.Respond(nil) })
+	r.serve(clientwire.WorkerSubject(id, clientwire.VerbProbe), func(msg *nats.Msg) { _ = msg.Respond(nil) })
 	return r
 }
 
@@ -130,18 +132,18 @@ func (r *rawWorker) serve(subject string, h nats.MsgHandler) {
 }
 
 // register declares the subscriptions and subscribes to their deliveries.
-func (r *rawWorker) register(specs ...protocol.SubscriptionSpec) {
+func (r *rawWorker) register(specs ...clientwire.SubscriptionSpec) {
 	r.t.Helper()
 	r.n++
-	body, err := json.Marshal(protocol.RegisterRequest{WorkerID: r.id, Name: r.name, Revision: r.n, Subscriptions: specs})
+	body, err := json.Marshal(clientwire.RegisterRequest{WorkerID: r.id, Name: r.name, Revision: r.n, Subscriptions: specs})
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	reply, err := r.nc.Request(protocol.SubjectRegister, body, harness.Timeout)
+	reply, err := r.nc.Request(clientwire.SubjectRegister, body, harness.Timeout)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	var registered protocol.RegisterReply
+	var registered clientwire.RegisterReply
 	if e := protocol.ParseErrorBody(reply.Data); e != nil {
 		r.t.Fatal(e)
 	}
@@ -160,7 +162,7 @@ func TestObserverID_PreviousOwnerCanSettleInFlight(t *testing.T) {
 	m := harness.Start(t)
 	c := m.Connect()
 	old := newRawWorker(t, m, "w1")
-	old.register(protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: []byte(`{"topic":"` + topic + `"}`), ObserverID: "a"})
+	old.register(clientwire.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: []byte(`{"topic":"` + topic + `"}`), ObserverID: "a"})
 	publish(t, c, 1, "one", "two")
 	held := []*nats.Msg{harness.Receive(t, "a delivery", old.got), harness.Receive(t, "a delivery", old.got)}
 	old.register() // drops the subscription
@@ -175,7 +177,7 @@ func TestObserverID_PreviousOwnerCanSettleInFlight(t *testing.T) {
 	}
 	q := awaitBalanced(t, m, queueOf("a"))
 	d.wantOnce("three")
-	if q.Counters[protocol.CountAcknowledged] != 3 || q.Counters[protocol.CountDelivered] != 3 || q.Counters[protocol.CountWorkerLost] != 0 {
+	if q.Counters[wire.CountAcknowledged] != 3 || q.Counters[wire.CountDelivered] != 3 || q.Counters[wire.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -32,7 +33,7 @@ func TestRetention_KeepsMessagesUntilExpiry(t *testing.T) {
 	publish(t, c, 1, "kept")
 	m.Set(settings(30000, retention))
 	dispose(t, w)
-	info := m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan)
+	info := m.AwaitObserver(queueOf("a"), wire.ObserverOrphan)
 	if age := time.Since(info.DetachedAt); age < retention*time.Millisecond || info.Ready != 1 || info.Owner == nil {
 		t.Errorf("unexpected orphan after %v: %+v", age, info)
 	}
@@ -58,11 +59,11 @@ func TestRetention_SurvivesRestart(t *testing.T) {
 	m.Restart()
 	p := m.Connect()
 	publish(t, p, 1, "x")
-	m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan)
+	m.AwaitObserver(queueOf("a"), wire.ObserverOrphan)
 	publish(t, p, 0, "y")
 	m.Kill()
 	m.Restart()
-	if info := m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan); info.Ready != 1 || info.Receiving {
+	if info := m.AwaitObserver(queueOf("a"), wire.ObserverOrphan); info.Ready != 1 || info.Receiving {
 		t.Errorf("after another restart: %+v", info)
 	}
 }
@@ -74,7 +75,7 @@ func TestRetention_ZeroUnbindsImmediately(t *testing.T) {
 	c := m.Connect()
 	dispose(t, observe(t, c, newRecorder(t).handle, client.ObserverID("a")))
 	publish(t, c, 0, "x")
-	m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan)
+	m.AwaitObserver(queueOf("a"), wire.ObserverOrphan)
 }
 
 // A group keeps receiving messages for the retention period after its last member leaves. New
@@ -93,7 +94,7 @@ func TestConsumerGroup_RetainsMessagesWhileEmpty(t *testing.T) {
 	publish(t, clients[2], 1, more...)
 	d.await(40)
 	dispose(t, b)
-	m.AwaitObserver(group, protocol.ObserverRetained)
+	m.AwaitObserver(group, wire.ObserverRetained)
 	none := numbered("none", 20)
 	publish(t, clients[2], 1, none...)
 	observe(t, clients[0], d.handle, client.ConsumerGroup("g"))
@@ -101,7 +102,7 @@ func TestConsumerGroup_RetainsMessagesWhileEmpty(t *testing.T) {
 	d.await(60)
 	q := awaitBalanced(t, m, group)
 	d.wantOnce(append(append(sent, more...), none...)...)
-	if q.Counters[protocol.CountAcknowledged] != 60 || q.Counters[protocol.CountWorkerLost] != 0 {
+	if q.Counters[wire.CountAcknowledged] != 60 || q.Counters[wire.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }
@@ -126,7 +127,7 @@ func TestObserver_RemoveDeletesQueue(t *testing.T) {
 	}
 	dispose(t, w)
 	dispose(t, once)
-	for queue, want := range map[string]protocol.ObserverRemoveReply{
+	for queue, want := range map[string]wire.ObserverRemoveReply{
 		queueOf("a"): {Discarded: 1}, topic + "::@g": {DeadLetters: 1},
 	} {
 		want.Queue = queue

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -124,16 +124,16 @@ func dispose(t *testing.T, w *client.Worker) {
 
 // awaitBalanced waits until a queue has no unsettled messages and checks that its incoming and
 // outgoing counters match.
-func awaitBalanced(t *testing.T, m *harness.Mesh, queue string) protocol.QueueInfo {
+func awaitBalanced(t *testing.T, m *harness.Mesh, queue string) wire.QueueInfo {
 	t.Helper()
-	var q protocol.QueueInfo
+	var q wire.QueueInfo
 	harness.Await(t, queue+" to be settled", func() bool {
 		q = m.QueueNamed(queue)
 		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0
 	})
 	c := q.Counters
-	in := c[protocol.CountPublished] + c[protocol.CountRedriven]
-	out := c[protocol.CountAcknowledged] + c[protocol.CountDeadLettered] + c[protocol.CountFiltered]
+	in := c[wire.CountPublished] + c[wire.CountRedriven]
+	out := c[wire.CountAcknowledged] + c[wire.CountDeadLettered] + c[wire.CountFiltered]
 	if in != out {
 		t.Errorf("%s: %d in, %d out: %v", queue, in, out, c)
 	}

@@ -7,7 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -30,7 +31,7 @@ func TestBackoff_AppliesToEveryQueueKind(t *testing.T) {
 		d.must("subscribe", object{"ref": "observer", "kind": "observe", "topic": l.name, "options": with(options, object{"consumer_group": "g"})})
 		want := protocol.QueueOptions{BackoffType: protocol.BackoffLinear, BackoffMaxMs: 2000, BackoffJitter: protocol.JitterEqual}
 		for _, name := range []string{scope.ScopedName(l.name, "jobs"), scope.JobsQueue(l.name), l.name + "::@g"} {
-			got, err := mesh.Query[protocol.QueueOptions](t.Context(), nc, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: name})
+			got, err := mesh.Query[protocol.QueueOptions](t.Context(), nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: name})
 			if err != nil || got.Merge(want) != got {
 				t.Errorf("%s: got %+v, %v, want %+v", name, got, err, want)
 			}

@@ -21,7 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-const exampleDir = "../examples/orders/"
+const exampleDir = "../../examples/orders/"
 
 // example holds the README and the compiled workers of the example in exampleDir.
 type example struct {

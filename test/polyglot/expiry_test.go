@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -24,7 +25,7 @@ func TestPublish_ExpiresMessages(t *testing.T) {
 		}
 		harness.Await(t, "two of four messages to expire without a worker", func() bool {
 			q := m.Queue(l.name, "jobs")
-			return q.Ready == 2 && q.Counters[protocol.CountExpiredUnstarted] == 2
+			return q.Ready == 2 && q.Counters[wire.CountExpiredUnstarted] == 2
 		})
 		for _, invalid := range []object{{"ttl_ms": -1}, {"ttl_ms": 1, "expires_at_ms": 1000}, {"delay_ms": 5000, "expires_at_ms": 1000}} {
 			d.mustFail(protocol.CodeInvalidArgs, "publish", with(message, invalid))

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -74,7 +75,7 @@ func checkCalls(t *testing.T, d *driver, function object) {
 	}
 	d.mustFail(protocol.CodeTimeout, "call", with(call(instruction{Do: "hold", Name: "slow"}.String()), object{"timeout_ms": 200}))
 	d.release("slow")
-	if e := d.must("call", object{"namespace": "default", "function": protocol.FunctionListTopics, "input": "{}"}); !strings.HasPrefix(e.Output, "[") {
+	if e := d.must("call", object{"namespace": "default", "function": clientwire.FunctionListTopics, "input": "{}"}); !strings.HasPrefix(e.Output, "[") {
 		t.Errorf("built-in function: got %s, want a list", e)
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // goDriverEnv makes the test binary run as the driver of the Go SDK.

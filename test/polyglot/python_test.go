@@ -14,8 +14,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 	"github.com/waybill-mq/waybill/test/toolcache"
@@ -102,11 +104,11 @@ func TestPython_BlockedHandlerKeepsDelivery(t *testing.T) {
 			}
 			defer nc.Close()
 			keepalives := make(chan *nats.Msg, 64)
-			if _, err := nc.ChanSubscribe(protocol.SubjectKeepalive+">", keepalives); err != nil {
+			if _, err := nc.ChanSubscribe(clientwire.SubjectKeepalive+">", keepalives); err != nil {
 				t.Fatal(err)
 			}
 			for seen := 0; seen < 2; {
-				var keepalive protocol.Keepalive
+				var keepalive clientwire.Keepalive
 				decode(t, harness.Receive(t, "a keepalive", keepalives).Data, &keepalive)
 				seen += min(keepalive.InFlight, 1)
 			}
@@ -124,10 +126,10 @@ func TestPython_BlockedHandlerKeepsDelivery(t *testing.T) {
 func TestPython_RevokedKeyEndsClient(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
-	user := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
+	user := m.AddUser(t, "alice", wire.RoleWorker, wire.Restrictions{})
 	d := (&language{"python", pythonDriver}).start(t, m.NATS(), object{"nkey": user.Auth.NKey, "ca": user.Auth.CA})
 	d.work("E1", "jobs", nil)
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: user.Name})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: user.Name})
 	d.AwaitOutput(regexp.MustCompile("not reconnecting"))
 	if e := d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("E1", "jobs"), "data": "x"}); !strings.Contains(e.Error, "revoked") {
 		t.Errorf("got the error %q, want one that reports the revoked key", e.Error)

@@ -5,6 +5,7 @@ package polyglot_test
 import (
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -16,7 +17,7 @@ func TestRateLimit_IsSetRemovedAndValidated(t *testing.T) {
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		m := m.For(t)
 		d := l.start(t, m.URL, nil)
-		awaitLimits := func(queue string, want protocol.RateLimits) {
+		awaitLimits := func(queue string, want wire.RateLimits) {
 			t.Helper()
 			harness.Await(t, "the rate limits of "+queue, func() bool { return m.QueueNamed(queue).RateLimits == want })
 		}
@@ -35,10 +36,10 @@ func TestRateLimit_IsSetRemovedAndValidated(t *testing.T) {
 			},
 		} {
 			set()
-			awaitLimits(queue, protocol.RateLimits{RateLimit: "1000000/24h", GroupRateLimit: "5/1s"})
+			awaitLimits(queue, wire.RateLimits{RateLimit: "1000000/24h", GroupRateLimit: "5/1s"})
 		}
 		d.must("define", object{"queue": l.name, "options": object{"rate_limit": "none"}})
-		awaitLimits(scope.JobsQueue(l.name), protocol.RateLimits{GroupRateLimit: "5/1s"})
+		awaitLimits(scope.JobsQueue(l.name), wire.RateLimits{GroupRateLimit: "5/1s"})
 
 		for _, limit := range []string{"", "100", "0/1s", "1000001/1s", "1/500ms", "1/25h", "1/1s\n"} {
 			d.mustFail(protocol.CodeInvalidArgs, "subscribe", with(work, object{"ref": "invalid", "options": object{"rate_limit": limit}}))

@@ -6,6 +6,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -16,7 +17,7 @@ func TestWorker_ActsAsRestrictedUser(t *testing.T) {
 	m := secured.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		own := []string{l.name}
-		user := m.AddUser(t, l.name, protocol.RoleWorker, protocol.Restrictions{Executions: own, Topics: own, Queues: own, Namespaces: own})
+		user := m.AddUser(t, l.name, wire.RoleWorker, wire.Restrictions{Executions: own, Topics: own, Queues: own, Namespaces: own})
 		c, err := client.Connect(t.Context(), m.NATS(), client.Auth(m.Admin.Auth))
 		if err != nil {
 			t.Fatal(err)

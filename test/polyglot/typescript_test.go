@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -39,13 +40,13 @@ func TestTypeScript_PassesUnitTests(t *testing.T) {
 func TestTypeScript_StopsWhenCredentialsAreRevoked(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
-	user := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
+	user := m.AddUser(t, "alice", wire.RoleWorker, wire.Restrictions{})
 	l := language{"typescript", typescriptDriver}
 	d := l.start(t, m.NATS(), object{"nkey": user.Auth.NKey, "ca": user.Auth.CA})
 	d.work("E1", "jobs", nil)
 	d.must("publish", object{"to": queue("E1", "jobs"), "data": instruction{Do: "hold", Name: "held"}.String()})
 	d.awaitStart("held", 1)
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: user.Name})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: user.Name})
 	d.awaitHandler("cancelled", "held", 1)
 	d.AwaitOutput(regexp.MustCompile("the credentials are no longer valid"))
 	if e := d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("E1", "jobs"), "data": "x"}); !strings.Contains(e.Error, "revoked") {

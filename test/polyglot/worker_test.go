@@ -11,8 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -210,8 +212,8 @@ func TestCancellation_StopsHandler(t *testing.T) {
 		receipt := publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "hold", Name: "unwanted"})
 		publish(t, c, client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "next"})
 		d.awaitStart("unwanted", 1)
-		var reply protocol.CancelReply
-		request(t, m, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: receipt.MessageID}, &reply)
+		var reply wire.CancelReply
+		request(t, m, wire.OpCancel.Subject, wire.CancelRequest{MessageID: receipt.MessageID}, &reply)
 		if reply.Running != 1 {
 			t.Errorf("cancel: got %+v, want one running message", reply)
 		}
@@ -236,11 +238,11 @@ func startPlainWorker(t *testing.T, nc *nats.Conn, handle nats.MsgHandler) {
 		t.Fatal(err)
 	}
 	registration := `{"worker_id": "plain", "name": "plain", "revision": 1, "subscriptions": [{"ref": "a", "execution": "plain", "route": "jobs"}]}`
-	msg, err := nc.RequestWithContext(ctx, protocol.SubjectRegister, []byte(registration))
+	msg, err := nc.RequestWithContext(ctx, clientwire.SubjectRegister, []byte(registration))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var reply protocol.RegisterReply
+	var reply clientwire.RegisterReply
 	decode(t, msg.Data, &reply)
 	if _, err := nc.Subscribe(reply.Subscriptions[0].Deliver, handle); err != nil {
 		t.Fatal(err)
@@ -250,8 +252,8 @@ func startPlainWorker(t *testing.T, nc *nats.Conn, handle nats.MsgHandler) {
 	go func() {
 		defer close(stopped)
 		for t.Context().Err() == nil {
-			_ = nc.PublishRequest(protocol.SubjectKeepalive+"plain", nc.NewInbox(), []byte(`{"revision": 1}`)) // fails once the test has closed nc
-			harness.Wait(t, protocol.LoadInterval)
+			_ = nc.PublishRequest(clientwire.SubjectKeepalive+"plain", nc.NewInbox(), []byte(`{"revision": 1}`)) // fails once the test has closed nc
+			harness.Wait(t, wire.LoadInterval)
 		}
 	}()
 }
@@ -285,7 +287,7 @@ func decode(t *testing.T, data []byte, reply any) {
 func subscriptions(t *testing.T, m *harness.Mesh) string {
 	t.Helper()
 	var page json.RawMessage
-	request(t, m, protocol.OpSubscription.Subject, object{}, &page)
+	request(t, m, wire.OpSubscription.Subject, object{}, &page)
 	return string(page)
 }
 

@@ -21,7 +21,9 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -41,11 +43,11 @@ var internalSubjects = map[string]bool{
 // wireTypes lists the messages that clients exchange with the mesh. Each has a schema of the same
 // name.
 var wireTypes = []any{
-	protocol.RevalidateRequest{}, protocol.RevalidateReply{}, protocol.CancelSignal{}, protocol.ExecutionStatus{},
-	protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, protocol.CompletedDelivery{}, protocol.FunctionSpec{},
-	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.PublishAck{}, protocol.RefusedSubscription{},
-	protocol.ShardInfo{}, protocol.RegisterReply{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},
-	protocol.DeclaredFunction{}, protocol.ServedFunction{}, protocol.EnqueueRequest{}, protocol.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, protocol.QueueDefinition{},
+	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{}, clientwire.CancelSignal{}, protocol.ExecutionStatus{},
+	clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, clientwire.CompletedDelivery{}, clientwire.FunctionSpec{},
+	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, protocol.PublishAck{}, clientwire.RefusedSubscription{},
+	clientwire.ShardInfo{}, clientwire.RegisterReply{}, clientwire.RegisteredSubscription{}, clientwire.SubscriptionSpec{},
+	clientwire.DeclaredFunction{}, clientwire.ServedFunction{}, wire.EnqueueRequest{}, wire.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, wire.QueueDefinition{},
 }
 
 func read(t *testing.T, path string) string {
@@ -241,7 +243,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			if name == "QueueDefinition" {
 				want = slices.DeleteFunc(want, func(field string) bool { return field == "retention" })
 				for i, field := range want {
-					want[i] = cmp.Or(protocol.ConfigNames[field], field)
+					want[i] = cmp.Or(wire.ConfigNames[field], field)
 				}
 				slices.Sort(want)
 			}

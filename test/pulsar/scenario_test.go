@@ -14,6 +14,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -272,7 +273,7 @@ func TestMigration_KeepsBacklogAndDeadLetters(t *testing.T) {
 	if letters := p.mesh.DeadLetters(queue); len(letters) != 1 {
 		t.Errorf("got dead letters %+v for the migrated queue, want 1", letters)
 	}
-	if n, err := p.mesh.Discard(protocol.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
+	if n, err := p.mesh.Discard(wire.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
 		t.Errorf("discarded %d dead letters (error %v), want 1", n, err)
 	}
 	harness.Await(t, "the observer's Pulsar subscription to be deleted", func() bool { return p.backlog("topic:left", "observer:late") == -1 })
@@ -299,10 +300,10 @@ func (p *fixture) manyDeadLetters() {
 			p.Fatalf("got %d dead letters that differ from the published ones: %q", len(seen), seen)
 		}
 	}
-	if n, err := p.mesh.Discard(protocol.DLQOpRequest{MessageID: ids[letters/2]}); n != 1 || err != nil {
+	if n, err := p.mesh.Discard(wire.DLQOpRequest{MessageID: ids[letters/2]}); n != 1 || err != nil {
 		p.Errorf("discarding one: %d, %v", n, err)
 	}
-	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: "/queue/many/tasks"}); n != letters-1 || err != nil {
+	if n, err := p.mesh.Redrive(wire.DLQOpRequest{Queue: "/queue/many/tasks"}); n != letters-1 || err != nil {
 		p.Errorf("redriving the others: %d, %v", n, err)
 	}
 	for _, want := range slices.Delete(ids, letters/2, letters/2+1) {

@@ -7,15 +7,15 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestStall_ReportsExclusiveExternalConsumer(t *testing.T) {
 	t.Parallel()
-	const queue, cause = "/queue/stall/tasks", protocol.StallExternalConsumer
+	const queue, cause = "/queue/stall/tasks", wire.StallExternalConsumer
 	server := live.SharedPulsar(t)
 	namespace := server.Namespace(t)
 	adapter := "adapter: " + brokerConfig(server.URL(), server, namespace, loadDelayMs, "native") + "\n"

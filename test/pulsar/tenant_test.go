@@ -10,8 +10,8 @@ import (
 
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -38,7 +38,7 @@ func TestTenant_ContainsAllTopics(t *testing.T) {
 	if !slices.Contains(topics, at) || !slices.Contains(topics, at+"-dlq") {
 		t.Errorf("got topics %v, want the queue and its DLQ", topics)
 	}
-	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/t/tasks"}); n != 1 || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{Queue: "/queue/t/tasks"}); n != 1 || err != nil {
 		t.Errorf("redrove %d dead letters (error %v)", n, err)
 	}
 	harness.Receive(t, "the redriven message", taken).End <- nil

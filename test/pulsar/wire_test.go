@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -78,14 +79,14 @@ func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2))
 	p.publish(client.Queue("reissued", "tasks"), "x")
 	first := harness.Receive(p, "the message", deliveries)
-	before := p.mesh.Counter(protocol.CountSuperseded)
+	before := p.mesh.Counter(wire.CountSuperseded)
 	tap.forceRedelivery(p.T, p.topic(topic))
 	second := harness.Receive(p, "the message again", deliveries)
 	if second.ID != first.ID || second.Attempt != 1 {
 		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
 	}
 	first.End <- nil
-	harness.Await(p, "the first outcome to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) > before })
+	harness.Await(p, "the first outcome to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) > before })
 	if n := p.backlog(topic, "waybill"); n != 1 {
 		p.Errorf("superseded outcome settled the message: backlog %d, want 1", n)
 	}
@@ -96,7 +97,7 @@ func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	}
 	third.End <- nil
 	p.awaitSettled("reissued", "tasks", 0)
-	if n := p.mesh.Queue("reissued", "tasks").Counters; n[protocol.CountAcknowledged] != 1 || n[protocol.CountRetried] != 1 {
+	if n := p.mesh.Queue("reissued", "tasks").Counters; n[wire.CountAcknowledged] != 1 || n[wire.CountRetried] != 1 {
 		p.Errorf("unexpected counters %v", n)
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog(topic, "waybill") == 0 })
@@ -121,26 +122,26 @@ func (p *fixture) connectionCut(tap *wiretap) {
 			running = append(running, d)
 		}
 		connections = max(connections, tap.ConnCount())
-		before := p.mesh.Counter(protocol.CountSuperseded)
+		before := p.mesh.Counter(wire.CountSuperseded)
 		tap.Cut()
 		harness.Await(p, "the mesh to drop its in-flight deliveries", func() bool { return p.mesh.Queue("cut", "tasks").InFlight == 0 })
 		for _, d := range running {
 			d.End <- nil
 		}
-		harness.Await(p, "the outcomes to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) >= before+inFlight })
+		harness.Await(p, "the outcomes to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) >= before+inFlight })
 		tap.Restore()
 	}
 	harness.AwaitWithin(p, 2*harness.Timeout, "all messages to be handled", func() bool {
 		for len(deliveries) > 0 {
 			(<-deliveries).End <- nil
 		}
-		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inFlight
+		return p.mesh.Queue("cut", "tasks").Counters[wire.CountAcknowledged] == inFlight
 	})
 	p.awaitSettled("cut", "tasks", 0)
 	if again := tap.ConnCount(); again > 2*connections {
 		p.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)
 	}
-	if lost := p.mesh.Counter(protocol.CountLost); lost != 0 {
+	if lost := p.mesh.Counter(wire.CountLost); lost != 0 {
 		p.Errorf("got %d lost outcomes, want 0", lost)
 	}
 }

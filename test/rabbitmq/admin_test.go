@@ -17,8 +17,10 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -46,7 +48,7 @@ func (p *fixture) orphans() {
 		}
 	}
 	for _, queue := range queues {
-		p.mesh.AwaitObserver(queue, protocol.ObserverOrphan)
+		p.mesh.AwaitObserver(queue, wire.ObserverOrphan)
 	}
 	if _, err := p.client.Publish(p.Context(), client.Topic("orphaned"), []byte("late")); err != nil {
 		p.Fatal(err)
@@ -54,7 +56,7 @@ func (p *fixture) orphans() {
 	p.awaitDepth("iii.orphaned.observer:kept.queue", 1)
 	p.put("iii.orphaned.observer:kept.dlq", amqp.Publishing{Body: []byte("dead")})
 	for i, queue := range queues {
-		o := p.mesh.AwaitObserver(queue, protocol.ObserverOrphan)
+		o := p.mesh.AwaitObserver(queue, wire.ObserverOrphan)
 		if o.Ready != 1 || o.DetachedAt.IsZero() || !o.Receiving {
 			p.Errorf("%s is listed as %+v", queue, o)
 		}
@@ -131,23 +133,23 @@ func (p *fixture) topicStats() {
 	for _, id := range []string{"one", "two"} {
 		p.awaitDepth("iii.counted.observer:"+id+".dlq", 1)
 	}
-	var stats protocol.TopicStats
-	p.call(protocol.FunctionTopicStats, `{"topic":"counted"}`, &stats)
+	var stats wire.TopicStats
+	p.call(clientwire.FunctionTopicStats, `{"topic":"counted"}`, &stats)
 	if stats.Depth != 0 || stats.Consumers != 2 || stats.Dead != 2 {
 		p.Errorf("unexpected topic statistics %+v", stats)
 	}
-	var letters []protocol.DLQMessage
-	p.call(protocol.FunctionDLQMessages, `{"topic":"counted"}`, &letters)
+	var letters []wire.DLQMessage
+	p.call(clientwire.FunctionDLQMessages, `{"topic":"counted"}`, &letters)
 	if len(letters) != 2 {
 		p.Errorf("%d dead letters are listed", len(letters))
 	}
-	var dead []protocol.DLQTopic
-	p.call(protocol.FunctionDLQTopics, `{}`, &dead)
-	if !slices.Contains(dead, protocol.DLQTopic{Topic: "counted", BrokerType: "rabbitmq", Messages: 2}) {
+	var dead []wire.DLQTopic
+	p.call(clientwire.FunctionDLQTopics, `{}`, &dead)
+	if !slices.Contains(dead, wire.DLQTopic{Topic: "counted", BrokerType: "rabbitmq", Messages: 2}) {
 		p.Errorf("the topics with dead letters are %+v", dead)
 	}
-	var redriven protocol.RedriveReply
-	p.call(protocol.FunctionRedrive, `{"topic":"counted"}`, &redriven)
+	var redriven wire.RedriveReply
+	p.call(clientwire.FunctionRedrive, `{"topic":"counted"}`, &redriven)
 	if redriven.Redriven != 2 {
 		p.Errorf("redrove %d dead letters, want 2", redriven.Redriven)
 	}

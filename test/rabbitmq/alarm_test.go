@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -34,7 +35,7 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	if out := p.server.Control(t, "eval", "rabbit_disk_monitor:set_disk_free_limit(1 bsl 60), rabbit_alarm:get_alarms()."); !strings.Contains(out, "disk") {
 		t.Fatalf("got alarms %s, want a disk alarm", out)
 	}
-	deadLetters := protocol.DLQOpRequest{Queue: "/queue/alarm/failing"}
+	deadLetters := wire.DLQOpRequest{Queue: "/queue/alarm/failing"}
 	_, redriveErr := p.mesh.Redrive(deadLetters)
 	for what, err := range map[string]error{"redrive": redriveErr, "publish": harness.TryPublish(t, p.client, client.Queue("alarm", "ready"), "x")} {
 		if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "low on disk") {
@@ -60,7 +61,7 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	p.awaitDepth("queue:alarm:failing.retry.3600000", 0)
 	harness.Receive(t, "a delivery to a new worker", p.work("alarm", "ready")).End <- nil
 	p.mesh.AwaitDead("alarm", "ready", 0)
-	if got := p.mesh.Run("queue", "purge", "closed/r", "--yes"); got.Code != 0 || p.mesh.Queue("closed", "r").Counters[protocol.CountDiscarded] != 1 {
+	if got := p.mesh.Run("queue", "purge", "closed/r", "--yes"); got.Code != 0 || p.mesh.Queue("closed", "r").Counters[wire.CountDiscarded] != 1 {
 		t.Errorf("queue purge: got %+v, want 1 discarded message", got)
 	}
 	if _, err := p.mesh.Close("closed", true); err != nil {

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -57,10 +57,10 @@ func TestMeshDelay_KillBeforeAckDeliversOnce(t *testing.T) {
 	}
 	harness.Await(t, "the message to be acknowledged", func() bool {
 		q := m.Queue("mesh", "r")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
+		return q.Counters[wire.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
 	q := m.Queue("mesh", "r")
-	for name, want := range map[string]uint64{protocol.CountPublished: 1, protocol.CountDelivered: 2, protocol.CountFailed: 1, protocol.CountRetried: 1} {
+	for name, want := range map[string]uint64{wire.CountPublished: 1, wire.CountDelivered: 2, wire.CountFailed: 1, wire.CountRetried: 1} {
 		if q.Counters[name] != want {
 			t.Errorf("%s: %d, want %d", name, q.Counters[name], want)
 		}

@@ -10,6 +10,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -44,7 +45,7 @@ func (p *fixture) identicalDeadLetters() {
 		p.put("queue:twins:r.dlq", amqp.Publishing{Body: []byte("tick")})
 	}
 	p.awaitDepth("queue:twins:r.dlq", 3)
-	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: "/queue/twins/r"}); n != 3 || err != nil {
+	if n, err := p.mesh.Redrive(wire.DLQOpRequest{Queue: "/queue/twins/r"}); n != 3 || err != nil {
 		p.Fatalf("%d redriven (%v)", n, err)
 	}
 	for range 3 {

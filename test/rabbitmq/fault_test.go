@@ -13,7 +13,8 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -140,7 +141,7 @@ func (p *fixture) duplicateDeadLetters() {
 	}
 	p.awaitDepth(dead, 1)
 	p.duplicate(dead)
-	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
+	if n, err := p.mesh.Redrive(wire.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
 		p.Errorf("%d redriven (%v)", n, err)
 	}
 	again := harness.Receive(p, "the redriven message", deliveries)
@@ -148,7 +149,7 @@ func (p *fixture) duplicateDeadLetters() {
 	p.awaitDepth("queue:twice:r", 0)
 	p.awaitDepth(dead, 1)
 	p.duplicate(dead)
-	if n, err := p.mesh.Discard(protocol.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
+	if n, err := p.mesh.Discard(wire.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
 		p.Errorf("%d discarded (%v)", n, err)
 	}
 	p.awaitDepth(dead, 0)
@@ -313,12 +314,12 @@ func TestConsumerTimeout_RedeliversWithoutConsumingAttempt(t *testing.T) {
 	close(end)
 	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("long", "r")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
+		return q.Counters[wire.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
-	if m.Counter(protocol.CountSuperseded) == 0 {
+	if m.Counter(wire.CountSuperseded) == 0 {
 		t.Error("first outcome was not superseded although its consumer was replaced")
 	}
-	if n := m.Queue("long", "quick").Counters[protocol.CountAcknowledged]; n != 2 {
+	if n := m.Queue("long", "quick").Counters[wire.CountAcknowledged]; n != 2 {
 		t.Errorf("%d messages of the other queue were handled, want 2", n)
 	}
 	if out := m.Process().Output(); !strings.Contains(out, "consumer_timeout") || !strings.Contains(out, "queue=queue:long:r") {

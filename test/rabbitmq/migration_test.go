@@ -13,8 +13,8 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -79,7 +79,7 @@ routes:
 		}
 	}
 	// The first broker still holds two messages of a route without workers.
-	if left := m.Brokers()["rabbitmq"]; left.Ready != 2 || left.State != protocol.BrokerDraining || !left.Replaced {
+	if left := m.Brokers()["rabbitmq"]; left.Ready != 2 || left.State != wire.BrokerDraining || !left.Replaced {
 		t.Errorf("unexpected state of the previous adapter: %+v", left)
 	}
 	kept := m.Run("broker", "retire", "rabbitmq")

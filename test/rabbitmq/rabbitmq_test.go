@@ -19,6 +19,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -180,7 +181,7 @@ func TestExternalMessages_IgnoreForgedHeaders(t *testing.T) {
 	}
 	harness.Await(t, "all messages to be settled", func() bool {
 		q := m.Queue("e1", "tasks")
-		return q.Dead == 3 && q.Ready+q.InFlight+q.Delayed == 0 && q.Counters[protocol.CountAcknowledged] == 4
+		return q.Dead == 3 && q.Ready+q.InFlight+q.Delayed == 0 && q.Counters[wire.CountAcknowledged] == 4
 	})
 	mu.Lock()
 	defer mu.Unlock()
@@ -313,9 +314,9 @@ func TestConnectionCut_RedeliversInFlightMessage(t *testing.T) {
 	close(release)
 	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("e1", "tasks")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
+		return q.Counters[wire.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
-	if m.Counter(protocol.CountSuperseded) == 0 {
+	if m.Counter(wire.CountSuperseded) == 0 {
 		t.Error("first outcome was not superseded")
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -27,7 +27,7 @@ func TestStalledQueue_ReportsRefusedConnectionAndExternalConsumer(t *testing.T) 
 
 // stallByConnectionLimit refuses the connection that the router opens for its first consumer.
 func (p *fixture) stallByConnectionLimit() {
-	const queue, cause = "/queue/stall/limit", protocol.StallConsumerRefused
+	const queue, cause = "/queue/stall/limit", wire.StallConsumerRefused
 	p.publish("stall", "limit", "x")
 	p.mesh.Process().AwaitOutput(regexp.MustCompile(`msg=connected.*connection=inspect`))
 	p.mesh.Process().AwaitOutput(regexp.MustCompile(`(?s)(msg=connected[^\n]*connection=probe.*){4}`))
@@ -45,7 +45,7 @@ func (p *fixture) stallByConnectionLimit() {
 
 // stallByActiveConsumer lets another client become the single active consumer of a FIFO queue.
 func (p *fixture) stallByActiveConsumer() {
-	const queue, cause = "/queue/stall/fifo", protocol.StallExternalConsumer
+	const queue, cause = "/queue/stall/fifo", wire.StallExternalConsumer
 	deliveries, worker := harness.WorkManually(p, p.client, "stall", "fifo", client.FIFO())
 	harness.Await(p, "the queue to be FIFO", func() bool { return p.mesh.Queue("stall", "fifo").Consumers == 1 })
 	p.publish("stall", "fifo", "declares the queue", client.MessageGroup("g"))

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -32,7 +32,7 @@ func TestConsumerTimeout_DoesNotRepeatRunningHandler(t *testing.T) {
 		}
 	}
 	p.mesh.AwaitDead("aging", "r", 0)
-	if c := p.mesh.Queue("aging", "r").Counters; c[protocol.CountAcknowledged] != 2 || c[protocol.CountSuperseded] != 0 {
+	if c := p.mesh.Queue("aging", "r").Counters; c[wire.CountAcknowledged] != 2 || c[wire.CountSuperseded] != 0 {
 		t.Errorf("got counters %v, want 2 acknowledged and none superseded", c)
 	}
 }
@@ -73,7 +73,7 @@ func TestSoakConsumerTimeout_ShortJobsRunOnce(t *testing.T) {
 	}, client.Concurrency(2))
 	harness.Await(t, "every job to be acknowledged", func() bool {
 		q := p.mesh.Queue("short", "r")
-		return q.Counters[protocol.CountAcknowledged] >= jobs && q.Ready+q.InFlight == 0
+		return q.Counters[wire.CountAcknowledged] >= jobs && q.Ready+q.InFlight == 0
 	})
 	if got := runs.Load(); got != jobs {
 		t.Errorf("got %d runs, want %d", got, jobs)

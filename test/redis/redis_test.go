@@ -16,8 +16,10 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -139,17 +141,17 @@ func (p *fixture) commandLine() {
 func (p *fixture) unsupportedOperations() {
 	const none = "RedisAdapter does not support DLQ operations (pub/sub only)"
 	for _, call := range [][2]string{
-		{protocol.FunctionRedrive, `{"queue":"orders"}`},
-		{protocol.FunctionRedriveMessage, `{"topic":"orders","message_id":"0190a1b2-0000-7000-8000-000000000000"}`},
-		{protocol.FunctionRedriveMessage, `{"topic":"orders","message_id":"none-of-these"}`},
-		{protocol.FunctionDiscardMessage, `{"queue":"orders","message_id":"0190a1b2-0000-7000-8000-000000000000"}`},
-		{protocol.FunctionDLQMessages, `{"topic":"orders"}`},
+		{clientwire.FunctionRedrive, `{"queue":"orders"}`},
+		{clientwire.FunctionRedriveMessage, `{"topic":"orders","message_id":"0190a1b2-0000-7000-8000-000000000000"}`},
+		{clientwire.FunctionRedriveMessage, `{"topic":"orders","message_id":"none-of-these"}`},
+		{clientwire.FunctionDiscardMessage, `{"queue":"orders","message_id":"0190a1b2-0000-7000-8000-000000000000"}`},
+		{clientwire.FunctionDLQMessages, `{"topic":"orders"}`},
 	} {
 		if out := p.mesh.Run("call", call[0], call[1]); out.Code == 0 || !strings.Contains(out.Stderr, none) {
 			p.Errorf("%s: code %d, %s%s", call, out.Code, out.Stdout, out.Stderr)
 		}
 	}
-	if out := p.mesh.Run("call", protocol.FunctionTopicStats, `{"topic":"orders"}`); out.Code != 0 || !strings.Contains(out.Stdout, `"dlq_unsupported":"`+none) {
+	if out := p.mesh.Run("call", clientwire.FunctionTopicStats, `{"topic":"orders"}`); out.Code != 0 || !strings.Contains(out.Stdout, `"dlq_unsupported":"`+none) {
 		p.Errorf("topic statistics: code %d, %s%s", out.Code, out.Stdout, out.Stderr)
 	}
 	for _, args := range [][]string{{"pub", "queue", "e1", "tasks", "x"}, {"queue", "define", "mail"}} {
@@ -182,20 +184,20 @@ func (p *fixture) slowObserver() {
 		p.Fatal(err)
 	}
 	const queue = "flood::observer:slow"
-	var q protocol.QueueInfo
+	var q wire.QueueInfo
 	harness.Await(p, "all messages to arrive", func() bool {
 		q = p.mesh.QueueNamed(queue)
-		return q.Counters[protocol.CountPublished] == more+1
+		return q.Counters[wire.CountPublished] == more+1
 	})
-	if dropped := q.Counters[protocol.CountDropped]; dropped == 0 || dropped > more+1-bufferSize {
+	if dropped := q.Counters[wire.CountDropped]; dropped == 0 || dropped > more+1-bufferSize {
 		p.Errorf("%d were dropped, want %d", dropped, more+1-bufferSize)
 	}
 	close(end)
 	harness.Await(p, "the rest to be handled", func() bool {
 		q = p.mesh.QueueNamed(queue)
-		return q.Counters[protocol.CountAcknowledged]+q.Counters[protocol.CountDiscarded] == more+1 && q.Ready+q.InFlight == 0
+		return q.Counters[wire.CountAcknowledged]+q.Counters[wire.CountDiscarded] == more+1 && q.Ready+q.InFlight == 0
 	})
-	if q.Counters[protocol.CountDiscarded] < q.Counters[protocol.CountDropped] {
+	if q.Counters[wire.CountDiscarded] < q.Counters[wire.CountDropped] {
 		p.Errorf("dropped messages are not counted as discarded: %v", q.Counters)
 	}
 	if out := p.mesh.Process().Output(); !strings.Contains(out, "dropped") {
@@ -238,7 +240,7 @@ func (p *fixture) brokerKilled() {
 
 // shutdownLogsDrops checks that all dropped messages have been logged when the mesh exits.
 func (p *fixture) shutdownLogsDrops() {
-	dropped := p.mesh.QueueNamed("flood::observer:slow").Counters[protocol.CountDropped]
+	dropped := p.mesh.QueueNamed("flood::observer:slow").Counters[wire.CountDropped]
 	p.mesh.Terminate()
 	if code := p.mesh.Process().Exit(harness.Timeout); code != 0 {
 		p.Errorf("unexpected exit code %d", code)
@@ -283,12 +285,12 @@ func TestMigration_KeepsOfflineObserverBacklog(t *testing.T) {
 	if r := harness.Publish(t, c, client.Topic("moves"), "y"); r.Broker != "live" || r.Listeners != 1 {
 		t.Errorf("unexpected receipt %+v", r)
 	}
-	if o, listed := m.Observer("moves::observer:gone"); !listed || o.State != protocol.ObserverOrphan || m.QueueNamed("moves::observer:gone").Ready != 1 {
+	if o, listed := m.Observer("moves::observer:gone"); !listed || o.State != wire.ObserverOrphan || m.QueueNamed("moves::observer:gone").Ready != 1 {
 		t.Errorf("unexpected offline observer %+v (listed: %v)", o, listed)
 	}
 	m.Apply(brokers)
 	observe("gone")
-	harness.Await(t, "the retained message to be handled", func() bool { return m.QueueNamed("moves::observer:gone").Counters[protocol.CountAcknowledged] == 1 })
+	harness.Await(t, "the retained message to be handled", func() bool { return m.QueueNamed("moves::observer:gone").Counters[wire.CountAcknowledged] == 1 })
 }
 
 // Startup must fail with a specific error if Redis is unreachable or a named queue would be placed

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -34,7 +34,7 @@ func TestBacklog_UsesLittleMemory(t *testing.T) {
 		}
 		b.await(n, 5*time.Minute)
 	})
-	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == uint64(n) })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == uint64(n) })
 	b.wantOnce(all)
 	peak := m.Process().Memory().Peak
 	logResultf(t, "%d messages of %d B: %d MiB with the backlog, %d MiB peak; published in %v, handled in %v",

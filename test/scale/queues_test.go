@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -87,7 +87,7 @@ func TestManyQueues_UseLittleMemoryAndRestartQuickly(t *testing.T) {
 		e.work(t, m, b, e.isWorked)
 		b.await(e.active*e.worked, harness.Timeout)
 	})
-	awaitCount(t, m, protocol.CountAcknowledged, e.active*e.worked)
+	awaitCount(t, m, wire.CountAcknowledged, e.active*e.worked)
 	memory := m.Process().Memory()
 
 	exiting := timed(func() {

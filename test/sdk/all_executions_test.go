@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/typed"
@@ -12,7 +13,7 @@ import (
 func (m *securedMesh) workAllServesPermittedExecutions(t *testing.T) {
 	const first, last typed.Route[string] = "all.first", "all.second"
 	ctx, restricted := testContext(t), m.client(t, m.alice)
-	unrestricted := m.client(t, m.AddUser(t, "stages", protocol.RoleWorker, protocol.Restrictions{}))
+	unrestricted := m.client(t, m.AddUser(t, "stages", wire.RoleWorker, wire.Restrictions{}))
 	received := make(chan string, 4)
 	record := func(who string) typed.Handler[string] {
 		return func(_ context.Context, d *client.Delivery, payload string) error {
@@ -29,7 +30,7 @@ func (m *securedMesh) workAllServesPermittedExecutions(t *testing.T) {
 
 	_, err := last.WorkAll(ctx, restricted, record("alice"), client.FIFO())
 	wantForbidden(t, err, "alice", "queue options")
-	_, err = last.WorkAll(ctx, m.client(t, m.AddUser(t, "topical", protocol.RoleWorker, protocol.Restrictions{Topics: []string{"t"}})), record("topical"))
+	_, err = last.WorkAll(ctx, m.client(t, m.AddUser(t, "topical", wire.RoleWorker, wire.Restrictions{Topics: []string{"t"}})), record("topical"))
 	wantForbidden(t, err, "topical", "execution")
 
 	_, err = last.Publish(ctx, unrestricted, "theirs", "hidden")

@@ -10,9 +10,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -103,7 +105,7 @@ func TestSecuredMesh(t *testing.T) {
 	t.Parallel()
 	m := &securedMesh{Mesh: secured.Start(t)}
 	mine := []string{"mine"}
-	m.alice = m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{
+	m.alice = m.AddUser(t, "alice", wire.RoleWorker, wire.Restrictions{
 		Executions: mine, Topics: mine, Namespaces: mine, Queues: []string{protocol.DefaultQueue},
 	})
 	for name, test := range map[string]func(*testing.T){
@@ -165,7 +167,7 @@ func (m *securedMesh) deniedOperationsAreForbidden(t *testing.T) {
 }
 
 func (m *securedMesh) roleLimitsOperations(t *testing.T) {
-	ctx, c := testContext(t), m.client(t, m.AddUser(t, "vera", protocol.RoleViewer, protocol.Restrictions{}))
+	ctx, c := testContext(t), m.client(t, m.AddUser(t, "vera", wire.RoleViewer, wire.Restrictions{}))
 	_, err := c.Publish(ctx, client.Queue("mine", "r"), nil)
 	wantForbidden(t, err, "user vera", "/queue/mine/r")
 	_, err = c.Define(ctx, "mail")
@@ -174,7 +176,7 @@ func (m *securedMesh) roleLimitsOperations(t *testing.T) {
 	wantForbidden(t, err, "user vera", "/queue/mine/r")
 	_, err = c.Call(ctx, "mine", "f", nil)
 	wantForbidden(t, err, "user vera", "call function f")
-	_, err = c.Call(ctx, protocol.DefaultNamespace, protocol.FunctionListTopics, []byte("{}"))
+	_, err = c.Call(ctx, protocol.DefaultNamespace, clientwire.FunctionListTopics, []byte("{}"))
 	wantNoError(t, err)
 }
 
@@ -279,7 +281,7 @@ func (m *securedMesh) workerDropsCallsWithForeignReply(t *testing.T) {
 		wantNoError(t, err)
 		const valid = "_CALL.alice.token"
 		for _, reply := range []string{"_REPLY.alice._INBOX.a.b", "wb.v1.outcome.router-00.t", "$SRV.PING", "_INBOX.a.b", "_INBOX_admin.a.b", valid} {
-			wantNoError(t, attacker.PublishMsg(&nats.Msg{Subject: protocol.FunctionSubject("mine", id), Reply: reply, Data: []byte(reply)}))
+			wantNoError(t, attacker.PublishMsg(&nats.Msg{Subject: clientwire.FunctionSubject("mine", id), Reply: reply, Data: []byte(reply)}))
 		}
 		if got := receive(t, received); got != valid {
 			t.Errorf("the %s worker handled a call with the reply subject %s, want only %s", id, got, valid)
@@ -289,10 +291,10 @@ func (m *securedMesh) workerDropsCallsWithForeignReply(t *testing.T) {
 
 func (m *securedMesh) revocationStopsClient(t *testing.T) {
 	log := newLogRecorder()
-	ctx, c := testContext(t), m.client(t, m.AddUser(t, "gone", protocol.RoleWorker, protocol.Restrictions{}), client.Logger(slog.New(log)))
+	ctx, c := testContext(t), m.client(t, m.AddUser(t, "gone", wire.RoleWorker, wire.Restrictions{}), client.Logger(slog.New(log)))
 	w, err := c.Work(ctx, "gone", "r", sendTo(nil))
 	wantNoError(t, err)
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: "gone"})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: "gone"})
 	receive(t, c.Done())
 	_, publishErr := c.Publish(ctx, client.Queue("gone", "r"), nil)
 	_, callErr := c.Call(ctx, "gone", "f", nil)
@@ -308,11 +310,11 @@ func (m *securedMesh) revocationStopsClient(t *testing.T) {
 }
 
 func (m *securedMesh) rotationStopsClientDespiteNewFile(t *testing.T) {
-	old := m.AddUser(t, "rotated", protocol.RoleProducer, protocol.Restrictions{})
+	old := m.AddUser(t, "rotated", wire.RoleProducer, wire.Restrictions{})
 	c := m.client(t, old)
 	next, credential := m.NewCredential(t, old.Name)
 	wantNoError(t, os.Rename(next.Auth.NKey, old.Auth.NKey))
-	m.AsAdmin(t, protocol.OpUserRotate.Subject, protocol.UserRotateRequest{Name: old.Name, Credential: credential})
+	m.AsAdmin(t, wire.OpUserRotate.Subject, wire.UserRotateRequest{Name: old.Name, Credential: credential})
 	receive(t, c.Done())
 	wantForbidden(t, c.Err(), "revoked")
 }

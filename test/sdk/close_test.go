@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestClientClose_OmitsReportedPublishErrors(t *testing.T) {
@@ -51,7 +52,7 @@ func TestClientClose_DoesNotRegisterAfterDeregistering(t *testing.T) {
 	closed := make(chan error, 1)
 	go func() { closed <- c.Close(t.Context()) }()
 	last := receive(t, s.deregistrations).Revision
-	s.respond(receive(t, s.keepalives), protocol.KeepaliveReply{Known: false})
+	s.respond(receive(t, s.keepalives), clientwire.KeepaliveReply{Known: false})
 	if err := receive(t, closed); err != nil { // Close stops waiting for the reply after 2 s
 		t.Fatal(err)
 	}

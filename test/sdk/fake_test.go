@@ -17,7 +17,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // testTimeout makes a broken test fail instead of hanging.
@@ -37,10 +38,10 @@ type fakeMesh struct {
 	nc     *nats.Conn
 
 	mu              sync.Mutex
-	validate        func(h protocol.RegisterRequest) *protocol.Error // returns the error for a registration, or nil
-	takenIDs        []string                                         // Registration rejects these durable subscriber IDs as conflicts.
-	registrations   chan protocol.RegisterRequest
-	deregistrations chan protocol.DeregisterRequest
+	validate        func(h clientwire.RegisterRequest) *protocol.Error // returns the error for a registration, or nil
+	takenIDs        []string                                           // Registration rejects these durable subscriber IDs as conflicts.
+	registrations   chan clientwire.RegisterRequest
+	deregistrations chan clientwire.DeregisterRequest
 	keepalives      chan *nats.Msg
 	publish         func(m *nats.Msg)
 
@@ -53,7 +54,7 @@ type fakeMesh struct {
 func startFakeMesh(t testing.TB) *fakeMesh {
 	t.Helper()
 	s := &fakeMesh{
-		t: t, registrations: make(chan protocol.RegisterRequest, 1024), deregistrations: make(chan protocol.DeregisterRequest, 64),
+		t: t, registrations: make(chan clientwire.RegisterRequest, 1024), deregistrations: make(chan clientwire.DeregisterRequest, 64),
 		keepalives: make(chan *nats.Msg, 1024),
 	}
 	s.publish = func(m *nats.Msg) {
@@ -80,18 +81,18 @@ func (s *fakeMesh) listen() {
 	}
 	s.server, s.nc = srv, nc
 	s.t.Cleanup(func() { nc.Close(); srv.Shutdown(); srv.WaitForShutdown() })
-	s.on(protocol.SubjectRegister, s.register)
-	s.on(protocol.SubjectRevalidate+"*", s.revalidate)
-	s.on(protocol.SubjectDeregister, func(m *nats.Msg) {
-		var b protocol.DeregisterRequest
+	s.on(clientwire.SubjectRegister, s.register)
+	s.on(clientwire.SubjectRevalidate+"*", s.revalidate)
+	s.on(clientwire.SubjectDeregister, func(m *nats.Msg) {
+		var b clientwire.DeregisterRequest
 		s.decode(m, &b)
 		s.deregistrations <- b
 		s.deregistering.Wait()
 		s.respond(m, protocol.Empty{})
 	})
-	s.on(protocol.SubjectKeepalive+"*", func(m *nats.Msg) { s.keepalives <- m })
-	s.on(protocol.SubjectShardInfo, func(m *nats.Msg) { s.respond(m, protocol.ShardInfo{Shards: 1, TimeMs: fakeRouterTimeMs}) })
-	s.on(protocol.ShardSubject(0, protocol.SubjectPublishQueue)+">", func(m *nats.Msg) { s.publishHandler()(m) })
+	s.on(clientwire.SubjectKeepalive+"*", func(m *nats.Msg) { s.keepalives <- m })
+	s.on(clientwire.SubjectShardInfo, func(m *nats.Msg) { s.respond(m, clientwire.ShardInfo{Shards: 1, TimeMs: fakeRouterTimeMs}) })
+	s.on(clientwire.ShardSubject(0, clientwire.SubjectPublishQueue)+">", func(m *nats.Msg) { s.publishHandler()(m) })
 	s.flush()
 }
 
@@ -152,7 +153,7 @@ func (s *fakeMesh) respond(m *nats.Msg, v any) {
 }
 
 func (s *fakeMesh) register(m *nats.Msg) {
-	var h protocol.RegisterRequest
+	var h clientwire.RegisterRequest
 	s.decode(m, &h)
 	s.mu.Lock()
 	validate := s.validate
@@ -163,16 +164,16 @@ func (s *fakeMesh) register(m *nats.Msg) {
 			return
 		}
 	}
-	reply := protocol.RegisterReply{User: "local", KeepaliveMs: 200, Deliver: frameSubject(h.WorkerID, "*")}
+	reply := clientwire.RegisterReply{User: "local", KeepaliveMs: 200, Deliver: frameSubject(h.WorkerID, "*")}
 	for _, spec := range h.Subscriptions {
 		if slices.Contains(s.currentTakenIDs(), spec.ObserverID) {
-			reply.Refused = append(reply.Refused, protocol.RefusedSubscription{
+			reply.Refused = append(reply.Refused, clientwire.RefusedSubscription{
 				Ref: spec.Ref, Error: *protocol.Errorf(protocol.CodeObserverIDConflict, "another has %s", spec.ObserverID),
 			})
 			continue
 		}
 		s.workers.Store(h.WorkerID+spec.Ref, h.WorkerID)
-		reply.Subscriptions = append(reply.Subscriptions, protocol.RegisteredSubscription{
+		reply.Subscriptions = append(reply.Subscriptions, clientwire.RegisteredSubscription{
 			Ref: spec.Ref, ID: h.WorkerID + spec.Ref, Name: spec.Route, Queue: "/queue/" + spec.Execution + "/" + spec.Route,
 			Deliver: frameSubject(h.WorkerID, h.WorkerID+spec.Ref),
 		})
@@ -203,7 +204,7 @@ func (s *fakeMesh) currentTakenIDs() []string {
 }
 
 // setValidator sets the function that rejects registrations. A nil function accepts all.
-func (s *fakeMesh) setValidator(f func(h protocol.RegisterRequest) *protocol.Error) {
+func (s *fakeMesh) setValidator(f func(h clientwire.RegisterRequest) *protocol.Error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.validate = f
@@ -214,7 +215,7 @@ func (s *fakeMesh) delayRegistration(done *sync.WaitGroup) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	validate := s.validate
-	s.validate = func(h protocol.RegisterRequest) *protocol.Error {
+	s.validate = func(h clientwire.RegisterRequest) *protocol.Error {
 		done.Wait()
 		if validate == nil {
 			return nil
@@ -241,8 +242,8 @@ func (s *fakeMesh) disconnect() {
 func (s *fakeMesh) outcomes(shard string) chan *nats.Msg {
 	s.t.Helper()
 	outcomes := make(chan *nats.Msg, 4096)
-	s.on(protocol.SubjectOutcome+shard+".*", func(m *nats.Msg) {
-		prefix, isFrame := strings.CutSuffix(m.Subject, "."+protocol.OutcomeFrame)
+	s.on(clientwire.SubjectOutcome+shard+".*", func(m *nats.Msg) {
+		prefix, isFrame := strings.CutSuffix(m.Subject, "."+clientwire.OutcomeFrame)
 		if !isFrame {
 			outcomes <- m
 			return
@@ -265,7 +266,7 @@ func (s *fakeMesh) outcomes(shard string) chan *nats.Msg {
 func (s *fakeMesh) outcomeMessages(shard string) chan *nats.Msg {
 	s.t.Helper()
 	outcomes := make(chan *nats.Msg, 4096)
-	if _, err := s.nc.ChanSubscribe(protocol.SubjectOutcome+shard+".*", outcomes); err != nil {
+	if _, err := s.nc.ChanSubscribe(clientwire.SubjectOutcome+shard+".*", outcomes); err != nil {
 		s.t.Fatal(err)
 	}
 	s.flush()
@@ -383,7 +384,7 @@ func outcome(m *nats.Msg) protocol.Outcome {
 
 func wantOutcome(t *testing.T, m *nats.Msg, token string, want protocol.Outcome) {
 	t.Helper()
-	_, got, _ := protocol.SplitOutcome(m.Subject)
+	_, got, _ := clientwire.SplitOutcome(m.Subject)
 	if got != token || outcome(m) != want {
 		t.Fatalf("outcome of %s is %s (%s), want %s of %s", got, outcome(m), m.Data, want, token)
 	}

@@ -8,15 +8,17 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // frameSubject returns a delivery subject for a worker that accepts frames, which are NATS messages
 // that carry a batch of deliveries or of their outcomes (handler results).
 func frameSubject(worker, last string) string {
-	return protocol.DeliverSubject("local", worker+"."+last)
+	return wire.DeliverSubject("local", worker+"."+last)
 }
 
 // deliverFrame sends deliveries of one shard (a partition of the queues) in a single frame. The
@@ -35,7 +37,7 @@ func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 			Generation: d.generation, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: d.priority, Group: d.group, Headers: headers, Body: []byte(d.data),
 		})
 	}
-	m := &nats.Msg{Subject: frameSubject(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].shard + ".whole", Data: b}
+	m := &nats.Msg{Subject: frameSubject(worker, wire.DeliverFrames), Reply: clientwire.SubjectOutcome + all[0].shard + ".whole", Data: b}
 	if err := s.nc.PublishMsg(m); err != nil {
 		s.t.Fatal(err)
 	}
@@ -48,7 +50,7 @@ func framedOutcomes(t *testing.T, outcomes <-chan *nats.Msg, n int) map[string]f
 	got := map[string]frame.Outcome{}
 	for len(got) < n {
 		m := receive(t, outcomes)
-		if _, token, _ := protocol.SplitOutcome(m.Subject); token != protocol.OutcomeFrame {
+		if _, token, _ := clientwire.SplitOutcome(m.Subject); token != clientwire.OutcomeFrame {
 			t.Fatalf("got an outcome on %s, want a frame", m.Subject)
 		}
 		for o, err := range frame.Outcomes(m.Data) {
@@ -114,7 +116,7 @@ func TestDelivery_UnknownSubscriptionRepliesNoResponders(t *testing.T) {
 	worker := receive(t, s.registrations).WorkerID
 	s.deliverFrame(worker, "another", delivery{shard: "shard", token: "a"})
 	m := receive(t, outcomes)
-	if _, token, _ := protocol.SplitOutcome(m.Subject); token != "a" || m.Header.Get(protocol.HeaderStatus) != protocol.StatusNoResponders {
+	if _, token, _ := clientwire.SplitOutcome(m.Subject); token != "a" || m.Header.Get(protocol.HeaderStatus) != protocol.StatusNoResponders {
 		t.Errorf("%s %v", m.Subject, m.Header)
 	}
 }

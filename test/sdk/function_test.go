@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestCall_ReturnsResultOrError(t *testing.T) {
@@ -68,7 +69,7 @@ func TestCall_ReturnsResultOrError(t *testing.T) {
 
 func TestCall_MapsServiceErrorToFunctionFailed(t *testing.T) {
 	s := startFakeMesh(t)
-	s.on(protocol.FunctionSubject("default", "f"), func(m *nats.Msg) {
+	s.on(clientwire.FunctionSubject("default", "f"), func(m *nats.Msg) {
 		reply := nats.NewMsg(m.Reply)
 		reply.Header.Set(protocol.HeaderServiceError, "no disk")
 		m.RespondMsg(reply)

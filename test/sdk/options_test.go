@@ -5,9 +5,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
@@ -33,7 +35,7 @@ func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
 		return nil
 	})
 	data := frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &frame.Delivery{Subscription: w.ID(), Token: []byte("a"), Attempt: 1, FIFO: true})
-	if err := s.nc.PublishRequest(frameSubject(receive(t, s.registrations).WorkerID, protocol.DeliverFrames), protocol.SubjectOutcome+"shard.whole", data); err != nil {
+	if err := s.nc.PublishRequest(frameSubject(receive(t, s.registrations).WorkerID, wire.DeliverFrames), clientwire.SubjectOutcome+"shard.whole", data); err != nil {
 		t.Fatal(err)
 	}
 	receive(t, started)

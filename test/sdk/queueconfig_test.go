@@ -6,12 +6,13 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestObserve_RegistersQueueOptions(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect()
-	declare := func(n int, opts ...client.WorkOption) protocol.SubscriptionSpec {
+	declare := func(n int, opts ...client.WorkOption) clientwire.SubscriptionSpec {
 		t.Helper()
 		if _, err := c.Observe(t.Context(), "news", done, opts...); err != nil {
 			t.Fatal(err)

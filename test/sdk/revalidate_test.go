@@ -9,13 +9,14 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // revalidate replies to a client's request to check whether its deliveries are still valid. A token
 // identifies one delivery, and every token that is not in s.revoked is valid.
 func (s *fakeMesh) revalidate(m *nats.Msg) {
-	var request protocol.RevalidateRequest
-	var reply protocol.RevalidateReply
+	var request clientwire.RevalidateRequest
+	var reply clientwire.RevalidateReply
 	s.decode(m, &request)
 	for _, token := range request.Tokens {
 		if _, revoked := s.revoked.Load(token); revoked {
@@ -60,7 +61,7 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 	want := map[string]protocol.Outcome{"running": protocol.Revoked, "stale": protocol.Revoked, "valid": protocol.Acknowledged}
 	for len(want) > 0 {
 		m := receive(t, outcomes)
-		if _, name, _ := protocol.SplitOutcome(m.Subject); want[name] != "" {
+		if _, name, _ := clientwire.SplitOutcome(m.Subject); want[name] != "" {
 			wantOutcome(t, m, name, want[name])
 			delete(want, name)
 		}

@@ -9,13 +9,14 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func done(context.Context, *client.Delivery) error { return nil }
 
 // awaitSubscription waits for a registration with n subscriptions and returns the last
 // subscription.
-func (s *fakeMesh) awaitSubscription(n int) protocol.SubscriptionSpec {
+func (s *fakeMesh) awaitSubscription(n int) clientwire.SubscriptionSpec {
 	s.t.Helper()
 	for {
 		h := receive(s.t, s.registrations)

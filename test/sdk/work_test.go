@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
@@ -248,7 +249,7 @@ func TestDelivery_StaleEpochIsIgnored(t *testing.T) {
 	s.deliver(w, delivery{shard: "shard", token: "d", epoch: 8})
 	got := map[string]bool{}
 	for range 3 {
-		_, token, _ := protocol.SplitOutcome(receive(t, outcomes).Subject)
+		_, token, _ := clientwire.SplitOutcome(receive(t, outcomes).Subject)
 		got[token] = true
 	}
 	if !got["a"] || !got["c"] || !got["d"] {
@@ -269,15 +270,15 @@ func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 		}
 		return errors.New("no disk")
 	})
-	h := receiveUntil(t, s.registrations, func(protocol.RegisterRequest) bool { return true })
+	h := receiveUntil(t, s.registrations, func(clientwire.RegisterRequest) bool { return true })
 	s.deliver(w, delivery{shard: "shard", token: "ended"})
 	receive(t, outcomes)
 	s.deliver(w, delivery{shard: "shard", token: "runs", data: "long"})
 	s.deliver(w, delivery{shard: "other", token: "elsewhere", data: "long"})
 	receive(t, begun)
 	receive(t, begun)
-	q, _ := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 3})
-	reply, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbInFlight), q, testTimeout)
+	q, _ := json.Marshal(clientwire.InFlightRequest{Shard: "shard", Epoch: 3})
+	reply, err := s.nc.Request(clientwire.WorkerSubject(h.WorkerID, clientwire.VerbInFlight), q, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -289,7 +290,7 @@ func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 	// epoch 3. The epoch increases with each new owner, so the worker now ignores deliveries with a
 	// lower epoch.
 	s.deliver(w, delivery{shard: "shard", token: "old", epoch: 2})
-	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, testTimeout); err != nil {
+	if _, err := s.nc.Request(clientwire.WorkerSubject(h.WorkerID, clientwire.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)
 	}
 	close(release)
@@ -303,8 +304,8 @@ func TestKeepalive_UnknownWorkerRegistersAgain(t *testing.T) {
 	s.work(s.connect(client.Name("me")), func(context.Context, *client.Delivery) error { return nil }, client.Name("mine"), client.MaxRetries(5), client.Backoff(time.Minute), client.Timeout(time.Hour))
 	first := receive(t, s.registrations)
 	keepalive := receive(t, s.keepalives)
-	s.respond(keepalive, protocol.KeepaliveReply{Known: true})
-	s.respond(receive(t, s.keepalives), protocol.KeepaliveReply{Known: false})
+	s.respond(keepalive, clientwire.KeepaliveReply{Known: true})
+	s.respond(receive(t, s.keepalives), clientwire.KeepaliveReply{Known: false})
 	second := receive(t, s.registrations)
 	if second.WorkerID != first.WorkerID || len(first.WorkerID) != 22 || second.Revision <= first.Revision || second.Name != "me" {
 		t.Fatalf("first %+v, second %+v", first, second)
@@ -321,7 +322,7 @@ func TestRegister_RejectionKeepsOtherSubscriptions(t *testing.T) {
 	handler := func(context.Context, *client.Delivery) error { return nil }
 	s.work(c, handler)
 	receive(t, s.registrations)
-	s.setValidator(func(protocol.RegisterRequest) *protocol.Error {
+	s.setValidator(func(clientwire.RegisterRequest) *protocol.Error {
 		return protocol.Errorf(protocol.CodeConflict, "no more")
 	})
 	_, err := c.Work(t.Context(), "run", "other", handler)
@@ -400,7 +401,7 @@ func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
 	probe(t, s)
 	stopped := make(chan error, 1)
 	go func() { stopped <- w.Stop(context.Background()) }()
-	draining := receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool { return h.Subscriptions[0].Draining })
+	draining := receiveUntil(t, s.registrations, func(h clientwire.RegisterRequest) bool { return h.Subscriptions[0].Draining })
 	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
 	s.deliver(w, delivery{shard: "shard", token: "c"}) // This simulates a delivery sent before the router learned that the worker is draining.
 	wantOutcome(t, receive(t, outcomes), "c", protocol.Cancelled)
@@ -442,9 +443,9 @@ func TestDelivery_RequeuedRunsOnRedelivery(t *testing.T) {
 	wantOutcome(t, receive(t, outcomes), "t", protocol.Acknowledged)
 	s.deliver(w, delivery{shard: "shard", token: "t"})
 	wantOutcome(t, receive(t, outcomes), "t", protocol.Acknowledged)
-	h := receiveUntil(t, s.registrations, func(protocol.RegisterRequest) bool { return true })
-	q, _ := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 1})
-	reply, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbInFlight), q, testTimeout)
+	h := receiveUntil(t, s.registrations, func(clientwire.RegisterRequest) bool { return true })
+	q, _ := json.Marshal(clientwire.InFlightRequest{Shard: "shard", Epoch: 1})
+	reply, err := s.nc.Request(clientwire.WorkerSubject(h.WorkerID, clientwire.VerbInFlight), q, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -457,8 +458,8 @@ func TestDelivery_RequeuedRunsOnRedelivery(t *testing.T) {
 func probe(t *testing.T, s *fakeMesh) {
 	t.Helper()
 	keepalive := receive(t, s.keepalives)
-	id := strings.TrimPrefix(keepalive.Subject, protocol.SubjectKeepalive)
-	if _, err := s.nc.Request(protocol.WorkerSubject(id, protocol.VerbProbe), nil, testTimeout); err != nil {
+	id := strings.TrimPrefix(keepalive.Subject, clientwire.SubjectKeepalive)
+	if _, err := s.nc.Request(clientwire.WorkerSubject(id, clientwire.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -494,7 +495,7 @@ func TestDrainTimeout_CancelsAndRequeuesHandlers(t *testing.T) {
 	got := map[string]protocol.Outcome{}
 	for range 4 {
 		m := receive(t, outcomes)
-		_, token, _ := protocol.SplitOutcome(m.Subject)
+		_, token, _ := clientwire.SplitOutcome(m.Subject)
 		got[token] = outcome(m)
 	}
 	want := map[string]protocol.Outcome{"heeds": protocol.Cancelled, "finishes": protocol.Acknowledged, "fails": protocol.Failed, "ignores": protocol.Cancelled}
@@ -523,7 +524,7 @@ func TestOutcomes_ResentAfterReconnect(t *testing.T) {
 	s.cut()
 	close(release)
 	wantOutcome(t, receive(t, outcomes), "t", protocol.Rejected)
-	h := receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool { return h.Revision > 1 })
+	h := receiveUntil(t, s.registrations, func(h clientwire.RegisterRequest) bool { return h.Revision > 1 })
 	if len(h.Subscriptions) != 1 {
 		t.Fatalf("declared %+v", h)
 	}
@@ -571,7 +572,7 @@ func TestRegister_BatchesConcurrentRoutes(t *testing.T) {
 	}
 	// The fake records a registration after its reply, so the last one may arrive after Work has returned.
 	count := 0
-	receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool {
+	receiveUntil(t, s.registrations, func(h clientwire.RegisterRequest) bool {
 		count++
 		return len(h.Subscriptions) == n
 	})
@@ -582,7 +583,7 @@ func TestRegister_BatchesConcurrentRoutes(t *testing.T) {
 
 func TestRegister_RejectedRouteFailsAlone(t *testing.T) {
 	s := startFakeMesh(t)
-	s.setValidator(func(h protocol.RegisterRequest) *protocol.Error {
+	s.setValidator(func(h clientwire.RegisterRequest) *protocol.Error {
 		for _, spec := range h.Subscriptions {
 			if spec.Route == "r7" {
 				return protocol.Errorf(protocol.CodeConflict, "not this one")

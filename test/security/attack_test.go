@@ -15,10 +15,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -111,9 +111,9 @@ func hpubLine(subjects, header, body string) string {
 // would turn a keepalive into a request to any of the registry's endpoints.
 func TestCarriageReturn_CannotRedirectToAnotherEndpoint(t *testing.T) {
 	m := secured.Start(t)
-	mallory := m.AddUser(t, "mallory", protocol.RoleWorker, only("mine"))
+	mallory := m.AddUser(t, "mallory", wire.RoleWorker, only("mine"))
 	_, credential := m.NewCredential(t, "intruder")
-	body, err := json.Marshal(protocol.UserAddRequest{Name: "intruder", Role: protocol.RoleAdmin, Credential: credential})
+	body, err := json.Marshal(wire.UserAddRequest{Name: "intruder", Role: wire.RoleAdmin, Credential: credential})
 	check(t, err)
 	s := dialSocket(t, m)
 	s.send(t, s.login(t, mallory, ""))
@@ -121,8 +121,8 @@ func TestCarriageReturn_CannotRedirectToAnotherEndpoint(t *testing.T) {
 		s.send(t, pubLine(fmt.Sprintf("wb.v1.user.mallory.keepalive.%s\r%d", strings.Repeat("w", 64), id), string(body)))
 	}
 	// This request arrives after the forged one, and fails if that has created the user.
-	_, err = mesh.Request[protocol.User](meshtest.Context(t), m.Connect(t, m.Service), protocol.OpUserAdd.Subject,
-		protocol.UserAddRequest{Name: "intruder", Role: protocol.RoleViewer})
+	_, err = mesh.Request[wire.User](meshtest.Context(t), m.Connect(t, m.Service), wire.OpUserAdd.Subject,
+		wire.UserAddRequest{Name: "intruder", Role: wire.RoleViewer})
 	if err != nil {
 		t.Fatalf("got %v, want that the worker has not created an admin", err)
 	}
@@ -132,8 +132,8 @@ func TestCarriageReturn_CannotRedirectToAnotherEndpoint(t *testing.T) {
 // the receiver has survived all of them.
 func TestMalformedMessages_DoNotBreakTheReceiver(t *testing.T) {
 	m := secured.Start(t)
-	mallory := m.AddUser(t, "mallory", protocol.RoleWorker, only("mine"))
-	_, err := connectSDK(t, m, m.AddUser(t, "bob", protocol.RoleWorker, only("mine"))).Handle(meshtest.Context(t), "mine", "f",
+	mallory := m.AddUser(t, "mallory", wire.RoleWorker, only("mine"))
+	_, err := connectSDK(t, m, m.AddUser(t, "bob", wire.RoleWorker, only("mine"))).Handle(meshtest.Context(t), "mine", "f",
 		func(context.Context, []byte) ([]byte, error) { return nil, nil })
 	check(t, err)
 	s := dialSocket(t, m)
@@ -163,7 +163,7 @@ func TestMalformedMessages_DoNotBreakTheReceiver(t *testing.T) {
 
 func TestLogin_RefusedConnectionCannotPublish(t *testing.T) {
 	m := secured.Start(t)
-	mallory := m.AddUser(t, "mallory", protocol.RoleProducer, only("mine"))
+	mallory := m.AddUser(t, "mallory", wire.RoleProducer, only("mine"))
 	unknown, _ := m.NewCredential(t, "unknown")
 	service := connect(t, m, m.Service)
 	received := service.tap(t, "secret")
@@ -193,7 +193,7 @@ func TestLogin_RefusedConnectionCannotPublish(t *testing.T) {
 // Revocation tracks one key per connection, so a second login must end what the first one permitted.
 func TestLogin_SecondLoginEndsSubscriptions(t *testing.T) {
 	m := secured.Start(t)
-	alice, bob := m.AddUser(t, "alice", protocol.RoleWorker, only("a")), m.AddUser(t, "bob", protocol.RoleWorker, only("b"))
+	alice, bob := m.AddUser(t, "alice", wire.RoleWorker, only("a")), m.AddUser(t, "bob", wire.RoleWorker, only("b"))
 	s := dialSocket(t, m)
 	s.send(t, s.login(t, alice, "")+"SUB _INBOX_alice.x 1\r\nSUB wb.v1.fn.a.f fn 2\r\n")
 	s.send(t, s.login(t, bob, ""))
@@ -204,7 +204,7 @@ func TestLogin_SecondLoginEndsSubscriptions(t *testing.T) {
 	if input, _ := s.exchange(t, pubLine("wb.v1.fn.a.f", "")); strings.Contains(input, "MSG") || !strings.Contains(input, "Permissions Violation") {
 		t.Errorf("got %q, want a permissions violation and no message", input)
 	}
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: bob.Name})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: bob.Name})
 	if input, found := s.readUntil(t, "MSG"); found {
 		t.Errorf("got %q, want the connection closed", input)
 	}

@@ -10,10 +10,10 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -71,7 +71,7 @@ func (f *flow) awaitAllHandled(t *testing.T) {
 func TestRestart_SecuredMeshLosesNothing(t *testing.T) {
 	m := secured.Start(t, func(o *up.Options) { o.Listen = porttest.Address(t) })
 	var f flow
-	_, stop := f.start(t, m, m.AddUser(t, "alice", protocol.RoleWorker, only("a")))
+	_, stop := f.start(t, m, m.AddUser(t, "alice", wire.RoleWorker, only("a")))
 	f.awaitProgress(t)
 	o, err := setup.Read(m.Dir)
 	check(t, err)
@@ -88,9 +88,9 @@ func TestRestart_SecuredMeshLosesNothing(t *testing.T) {
 func TestRotation_UnderLoadLosesNothing(t *testing.T) {
 	m := secured.Start(t)
 	var f flow
-	old, _ := f.start(t, m, m.AddUser(t, "alice", protocol.RoleWorker, only("a")))
+	old, _ := f.start(t, m, m.AddUser(t, "alice", wire.RoleWorker, only("a")))
 	rotated, credential := m.NewCredential(t, "alice")
-	m.AsAdmin(t, protocol.OpUserRotate.Subject, protocol.UserRotateRequest{Name: "alice", Credential: credential, GraceMs: 300})
+	m.AsAdmin(t, wire.OpUserRotate.Subject, wire.UserRotateRequest{Name: "alice", Credential: credential, GraceMs: 300})
 	_, stop := f.start(t, m, rotated)
 	receive(t, old.Done())
 	f.awaitProgress(t)

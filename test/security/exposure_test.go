@@ -8,9 +8,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -18,8 +20,8 @@ func TestUserRemoval_EndsWorkersAndConnections(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
 	admin := connect(t, m, m.Admin)
-	gone, kept := m.AddUser(t, "gone", protocol.RoleWorker, only("a")), m.AddUser(t, "kept", protocol.RoleWorker, only("a"))
-	queue := protocol.SubscriptionSpec{Execution: "a", Route: "tasks"}
+	gone, kept := m.AddUser(t, "gone", wire.RoleWorker, only("a")), m.AddUser(t, "kept", wire.RoleWorker, only("a"))
+	queue := clientwire.SubscriptionSpec{Execution: "a", Route: "tasks"}
 	removed, idle := startWorker(t, connect(t, m, gone), "w", queue), connect(t, m, gone)
 	held := removed.hold(t)
 	successor := startWorker(t, connect(t, m, kept), "w", queue)
@@ -27,7 +29,7 @@ func TestUserRemoval_EndsWorkersAndConnections(t *testing.T) {
 		t.Fatalf("before the removal: got workers %q, want %q", got, want)
 	}
 
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: gone.Name})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: gone.Name})
 	if got, want := workerIDs(t, admin), []string{"kept/w"}; !slices.Equal(got, want) {
 		t.Errorf("after the removal: got workers %q, want %q", got, want)
 	}
@@ -44,8 +46,8 @@ func TestViewer_SeesNoTokens(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
 	live := liveSubjects(t, connect(t, m, m.Service))
-	owner, viewer := m.AddUser(t, "owner", protocol.RoleWorker, only("a")), m.AddUser(t, "vera", protocol.RoleViewer, protocol.Restrictions{})
-	w := startWorker(t, connect(t, m, owner), "w", protocol.SubscriptionSpec{Execution: "a", Route: "tasks"})
+	owner, viewer := m.AddUser(t, "owner", wire.RoleWorker, only("a")), m.AddUser(t, "vera", wire.RoleViewer, wire.Restrictions{})
+	w := startWorker(t, connect(t, m, owner), "w", clientwire.SubscriptionSpec{Execution: "a", Route: "tasks"})
 	d := w.hold(t)
 	id := d.Header.Get(protocol.HeaderMessageID)
 	replies := viewerReplies(t, connect(t, m, viewer), live, id)
@@ -71,7 +73,7 @@ func TestViewer_SeesNoTokens(t *testing.T) {
 // replies by the endpoint's pattern.
 func viewerReplies(t *testing.T, viewer conn, live []string, id string) map[string]string {
 	t.Helper()
-	history := request[protocol.HistoryReply](t, viewer, protocol.HistorySubject("router"), protocol.HistoryRequest{MessageID: id})
+	history := request[wire.HistoryReply](t, viewer, wire.HistorySubject("router"), wire.HistoryRequest{MessageID: id})
 	if len(history.Histories) != 1 {
 		t.Fatalf("got the histories %+v, want one", history.Histories)
 	}
@@ -121,7 +123,7 @@ func TestWebhooks_PrivateTargetsAreDeniedByDefault(t *testing.T) {
 		"[fd00::1]": protocol.CodeForbidden, "[::ffff:10.0.0.1]": protocol.CodeForbidden, "169.254.169.254": protocol.CodeForbidden,
 	} {
 		body := fmt.Sprintf(`{"name": "w", "url": "http://%s/", "execution": "a", "route": "unused", "secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}`, host)
-		if got := admin.errorCode(t, protocol.OpWebhookSet.Subject, nil, body); got != want {
+		if got := admin.errorCode(t, wire.OpWebhookSet.Subject, nil, body); got != want {
 			t.Errorf("webhook to %s: got code %q, want %q", host, got, want)
 		}
 	}

@@ -15,10 +15,12 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -35,7 +37,7 @@ func TestIsolation_RestrictedUserCannotReachAnotherExecution(t *testing.T) {
 	m := &tenants{Mesh: secured.Start(t)}
 	a, b := only("a"), only("b")
 	a.Topics, b.Topics = []string{"a", "shared"}, []string{"b", "shared"}
-	m.alice, m.bob = m.AddUser(t, "alice", protocol.RoleWorker, a), m.AddUser(t, "bob", protocol.RoleWorker, b)
+	m.alice, m.bob = m.AddUser(t, "alice", wire.RoleWorker, a), m.AddUser(t, "bob", wire.RoleWorker, b)
 	traffic := &traffic{handled: map[string]int{}}
 	traffic.connect(t, m)
 	for name, attack := range map[string]func(*testing.T){
@@ -165,7 +167,7 @@ func errorOf[T any](_ T, err error) error { return err }
 func (m *tenants) attackWithPublishSubjects(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
 	prefixes := []string{"wb.v1.pub."}
-	for shard := range request[protocol.ShardInfo](t, alice, protocol.SubjectShardInfo, protocol.Empty{}).Shards {
+	for shard := range request[clientwire.ShardInfo](t, alice, clientwire.SubjectShardInfo, protocol.Empty{}).Shards {
 		prefixes = append(prefixes, fmt.Sprintf("wb.v1.shard.%d.", shard), fmt.Sprintf("wb.v1.router.shard.router-%02d.pub.", shard))
 	}
 	for _, prefix := range prefixes {
@@ -183,7 +185,7 @@ func (m *tenants) attackWithPublishSubjects(t *testing.T) {
 		"tasks": "", "/b/tasks": protocol.CodeInvalidName, "x/queue/b/tasks": protocol.CodeInvalidName,
 		"x::observer:bob:x": protocol.CodeInvalidName, "*": protocol.CodeInvalidName, ">": protocol.CodeInvalidName,
 	} {
-		if got := alice.errorCode(t, protocol.PublishQueueSubject("a", route), nil, "intruder"); got != want {
+		if got := alice.errorCode(t, clientwire.PublishQueueSubject("a", route), nil, "intruder"); got != want {
 			t.Errorf("publish to route %q: got code %q, want %q", route, got, want)
 		}
 	}
@@ -192,14 +194,14 @@ func (m *tenants) attackWithPublishSubjects(t *testing.T) {
 func (m *tenants) attackWithBuiltinFunctions(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
 	const body = `{"queue": "b", "topic": "b", "namespace": "b", "function_id": "f", "data": "intruder"}`
-	for _, f := range protocol.ReservedFunctions() {
+	for _, f := range clientwire.ReservedFunctions() {
 		for _, namespace := range []string{"a", "b", protocol.DefaultNamespace} {
 			if f.Namespace != "*" && f.Namespace != namespace {
 				continue // an ordinary function id in this namespace
 			}
-			plain := protocol.FunctionSubject(namespace, f.ID)
+			plain := clientwire.FunctionSubject(namespace, f.ID)
 			for _, subject := range []string{plain, inForm("alice", plain), inForm("bob", plain)} {
-				want := f.ID == protocol.FunctionDefine && subject == inForm("alice", plain)
+				want := f.ID == clientwire.FunctionDefine && subject == inForm("alice", plain)
 				if got := alice.mayPublish(t, &nats.Msg{Subject: subject, Reply: alice.NewInbox(), Data: []byte(body)}); got != want {
 					t.Errorf("call of %s: got permitted %t, want %t", subject, got, want)
 				}
@@ -207,15 +209,15 @@ func (m *tenants) attackWithBuiltinFunctions(t *testing.T) {
 		}
 	}
 	for name, want := range ownAndForeign {
-		for _, subject := range []string{protocol.SubjectDefine, protocol.FunctionSubject("a", protocol.FunctionDefine)} {
+		for _, subject := range []string{clientwire.SubjectDefine, clientwire.FunctionSubject("a", clientwire.FunctionDefine)} {
 			if got := alice.errorCode(t, subject, nil, fmt.Sprintf(`{"queue": %q, "config": {}}`, name)); got != want {
 				t.Errorf("%s for queue %s: got code %q, want %q", subject, name, got, want)
 			}
 		}
 	}
 	// A job for a built-in function would run with the mesh's permissions.
-	for function, want := range map[string]protocol.Code{"f": "", protocol.FunctionPublish: protocol.CodeForbidden, protocol.FunctionRedrive: protocol.CodeForbidden} {
-		if got := alice.errorCode(t, protocol.PublishJobSubject("a", "a"), nats.Header{protocol.HeaderFunction: {function}}, body); got != want {
+	for function, want := range map[string]protocol.Code{"f": "", clientwire.FunctionPublish: protocol.CodeForbidden, clientwire.FunctionRedrive: protocol.CodeForbidden} {
+		if got := alice.errorCode(t, clientwire.PublishJobSubject("a", "a"), nats.Header{protocol.HeaderFunction: {function}}, body); got != want {
 			t.Errorf("job for %s: got code %q, want %q", function, got, want)
 		}
 	}
@@ -226,9 +228,9 @@ func (m *tenants) attackWithRegistrations(t *testing.T) {
 	register := func(id, fields string) protocol.Code {
 		t.Helper()
 		// The header must not make the registry apply bob's restrictions.
-		code := alice.errorCode(t, protocol.SubjectRegister, nats.Header{protocol.HeaderUser: {"bob"}},
+		code := alice.errorCode(t, clientwire.SubjectRegister, nats.Header{wire.HeaderUser: {"bob"}},
 			fmt.Sprintf(`{"worker_id": %q, "name": "n", "revision": 1, %s}`, id, fields))
-		request[protocol.Empty](t, alice, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: id, Revision: 1})
+		request[protocol.Empty](t, alice, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: id, Revision: 1})
 		return code
 	}
 	for i, fields := range []string{
@@ -248,7 +250,7 @@ func (m *tenants) attackWithRegistrations(t *testing.T) {
 		}
 	}
 	// The change feeds would list bob's workers and functions.
-	for i, feed := range []string{protocol.FeedWorkers, protocol.FeedFunctions} {
+	for i, feed := range []string{clientwire.FeedWorkers, clientwire.FeedFunctions} {
 		if got := register("feed"+strconv.Itoa(i), fmt.Sprintf(`"subscriptions": [{"ref": "r", "function_id": %q}]`, feed)); got != protocol.CodeForbidden {
 			t.Errorf("subscription to %s: got code %q, want FORBIDDEN", feed, got)
 		}
@@ -259,14 +261,14 @@ func (m *tenants) attackWithHeaders(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
 	for name, want := range map[string]protocol.Code{
 		"Application":                         "",
-		protocol.HeaderUser:                   protocol.CodeReservedHeader,
+		wire.HeaderUser:                       protocol.CodeReservedHeader,
 		"Waybill-Namespace":                   protocol.CodeReservedHeader,
 		"Waybill-Message-Id":                  protocol.CodeReservedHeader,
 		"Nats-Rollup":                         protocol.CodeReservedHeader,
 		"Nats-Expected-Stream":                protocol.CodeReservedHeader,
 		"Nats-Expected-Last-Subject-Sequence": protocol.CodeReservedHeader,
 	} {
-		if got := alice.errorCode(t, protocol.PublishQueueSubject("a", "headers"), nats.Header{name: {"bob"}}, "x"); got != want {
+		if got := alice.errorCode(t, clientwire.PublishQueueSubject("a", "headers"), nats.Header{name: {"bob"}}, "x"); got != want {
 			t.Errorf("publish with header %s: got code %q, want %q", name, got, want)
 		}
 	}
@@ -275,7 +277,7 @@ func (m *tenants) attackWithHeaders(t *testing.T) {
 	const control = "_CALL.alice.trace"
 	seen := connect(t, m.Mesh, m.Service).tap(t, append(slices.Clone(forgedTargets), control)...)
 	for _, target := range append(slices.Clone(forgedTargets), control) {
-		for _, subject := range []string{alice.own(protocol.SubjectShardInfo), "denied"} {
+		for _, subject := range []string{alice.own(clientwire.SubjectShardInfo), "denied"} {
 			check(t, alice.PublishMsg(&nats.Msg{Subject: subject, Header: nats.Header{server.MsgTraceDest: {target}}}))
 		}
 	}
@@ -316,8 +318,8 @@ func (m *tenants) attackWithReplySubjects(t *testing.T) {
 		}
 	}
 	for _, subject := range []string{
-		protocol.SubjectShardInfo, "wb.v1.pub.queue.a.replies", "wb.v1.pub.topic.a", "wb.v1.pub.job.a.a", "wb.v1.shard.0.queue.a.replies",
-		protocol.SubjectRegister, protocol.SubjectDeregister, protocol.SubjectDefine, protocol.FunctionSubject("a", protocol.FunctionDefine),
+		clientwire.SubjectShardInfo, "wb.v1.pub.queue.a.replies", "wb.v1.pub.topic.a", "wb.v1.pub.job.a.a", "wb.v1.shard.0.queue.a.replies",
+		clientwire.SubjectRegister, clientwire.SubjectDeregister, clientwire.SubjectDefine, clientwire.FunctionSubject("a", clientwire.FunctionDefine),
 		"wb.v1.keepalive.unknown", "wb.v1.revalidate.router-00",
 	} {
 		send(alice.own(subject))
@@ -343,7 +345,7 @@ func (m *tenants) attackWithReplySubjects(t *testing.T) {
 			t.Errorf("reply to %s: got permitted %t, want %t", reply, got, last)
 		}
 	}
-	check(t, service.PublishRequest(protocol.SubjectShardInfo, control, nil))
+	check(t, service.PublishRequest(clientwire.SubjectShardInfo, control, nil))
 	if got := receive(t, seen); got.Subject != control {
 		t.Errorf("alice caused the message %q on %s, want none", got.Data, got.Subject)
 	}
@@ -352,7 +354,7 @@ func (m *tenants) attackWithReplySubjects(t *testing.T) {
 // A client that can subscribe to another worker's deliveries can read and acknowledge them.
 func (m *tenants) attackByEavesdropping(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
-	bob := startWorker(t, connect(t, m.Mesh, m.bob), "overheard", protocol.SubscriptionSpec{Execution: "b", Route: "overheard"})
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "overheard", clientwire.SubscriptionSpec{Execution: "b", Route: "overheard"})
 	overheard := make(chan *nats.Msg, 4096)
 	for _, subject := range []string{
 		bob.subscription.Deliver, "wb.v1.deliver.bob.>", "wb.v1.deliver.local.>", "wb.v1.deliver.*.>", "wb.v1.deliver.>",
@@ -377,8 +379,8 @@ func (m *tenants) attackByEavesdropping(t *testing.T) {
 }
 
 func (m *tenants) attackWithForgedOutcomes(t *testing.T) {
-	alice := startWorker(t, connect(t, m.Mesh, m.alice), "forger", protocol.SubscriptionSpec{Execution: "a", Route: "forged"})
-	bob := startWorker(t, connect(t, m.Mesh, m.bob), "forged", protocol.SubscriptionSpec{Execution: "b", Route: "outcomes"})
+	alice := startWorker(t, connect(t, m.Mesh, m.alice), "forger", clientwire.SubscriptionSpec{Execution: "a", Route: "forged"})
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "forged", clientwire.SubscriptionSpec{Execution: "b", Route: "outcomes"})
 	own, target, leaked := alice.hold(t), bob.hold(t), bob.hold(t)
 	token, err := base64.RawURLEncoding.DecodeString(target.token)
 	check(t, err)
@@ -398,10 +400,10 @@ func (m *tenants) attackWithForgedOutcomes(t *testing.T) {
 	}
 	for _, token := range forged {
 		for _, outcome := range []string{"acknowledged", "rejected", "cancelled"} {
-			subject := protocol.SubjectOutcome + target.shard + "." + base64.RawURLEncoding.EncodeToString(token)
+			subject := clientwire.SubjectOutcome + target.shard + "." + base64.RawURLEncoding.EncodeToString(token)
 			check(t, alice.PublishMsg(&nats.Msg{Subject: subject, Header: nats.Header{protocol.HeaderOutcome: {outcome}}}))
 		}
-		check(t, alice.Publish(protocol.SubjectOutcome+target.shard+"."+protocol.OutcomeFrame, token))
+		check(t, alice.Publish(clientwire.SubjectOutcome+target.shard+"."+clientwire.OutcomeFrame, token))
 	}
 	// A real token does work for alice. The shard handles it after the forged ones.
 	bob.acknowledge(t, alice.conn, leaked)
@@ -412,7 +414,7 @@ func (m *tenants) attackWithForgedOutcomes(t *testing.T) {
 
 // Even with a real token, revalidation neither confirms nor moves another user's delivery.
 func (m *tenants) attackWithRevalidation(t *testing.T) {
-	bob := startWorker(t, connect(t, m.Mesh, m.bob), "revalidated", protocol.SubscriptionSpec{Execution: "b", Route: "revalidated"})
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "revalidated", clientwire.SubscriptionSpec{Execution: "b", Route: "revalidated"})
 	d := bob.hold(t)
 	alice := connect(t, m.Mesh, m.alice)
 	if reply, err := revalidate(t, alice, "revalidated", d); err != nil || len(reply.Valid) != 0 {
@@ -421,7 +423,7 @@ func (m *tenants) attackWithRevalidation(t *testing.T) {
 	if _, err := revalidate(t, alice, "bob/revalidated", d); protocol.CodeOf(err) != protocol.CodeInvalidName {
 		t.Errorf("with bob's qualified worker id: got %v, want INVALID_NAME", err)
 	}
-	if startWorker(t, alice, "revalidated", protocol.SubscriptionSpec{Execution: "a", Route: "revalidated"}).owns(t, d) {
+	if startWorker(t, alice, "revalidated", clientwire.SubscriptionSpec{Execution: "a", Route: "revalidated"}).owns(t, d) {
 		t.Error("bob's delivery is valid for alice's worker with the same id")
 	}
 	bob.wantOwns(t, d)
@@ -430,15 +432,15 @@ func (m *tenants) attackWithRevalidation(t *testing.T) {
 
 // The registry replies to a keepalive only if it does not know the worker and revision.
 func (m *tenants) attackWithKeepalives(t *testing.T) {
-	bob := startWorker(t, connect(t, m.Mesh, m.bob), "alive", protocol.SubscriptionSpec{Execution: "b", Route: "alive"})
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "alive", clientwire.SubscriptionSpec{Execution: "b", Route: "alive"})
 	// Alice's keepalive does not match bob's worker. Of bob's, only the last goes unmatched.
 	for c, ids := range map[conn][]string{connect(t, m.Mesh, m.alice): {"alive"}, bob.conn: {"alive", "unknown"}} {
-		inbox := protocol.InboxPrefix + c.user + ".keepalive."
+		inbox := clientwire.InboxPrefix + c.user + ".keepalive."
 		replies := c.tap(t, inbox+"*")
 		for _, id := range ids {
 			check(t, c.PublishMsg(&nats.Msg{
-				Subject: c.own(protocol.SubjectKeepalive + id), Reply: inbox + id,
-				Header: nats.Header{protocol.HeaderUser: {"bob"}}, Data: []byte(`{"revision": 1}`),
+				Subject: c.own(clientwire.SubjectKeepalive + id), Reply: inbox + id,
+				Header: nats.Header{wire.HeaderUser: {"bob"}}, Data: []byte(`{"revision": 1}`),
 			}))
 		}
 		if got, want := receive(t, replies).Subject, inbox+ids[len(ids)-1]; got != want {
@@ -451,12 +453,12 @@ func (m *tenants) attackWithKeepalives(t *testing.T) {
 func (m *tenants) attackWithWorkerID(t *testing.T) {
 	const forged = `{"worker_id": %q, "name": "host/program", "revision": 4611686018427387904}` // 2^62
 	alice, admin := connect(t, m.Mesh, m.alice), connect(t, m.Mesh, m.Admin)
-	bob := startWorker(t, connect(t, m.Mesh, m.bob), "victim", protocol.SubscriptionSpec{Execution: "b", Route: "victim"})
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "victim", clientwire.SubscriptionSpec{Execution: "b", Route: "victim"})
 	d := bob.hold(t)
-	for _, subject := range []string{protocol.SubjectRegister, protocol.SubjectDeregister} {
+	for _, subject := range []string{clientwire.SubjectRegister, clientwire.SubjectDeregister} {
 		for id, want := range map[string]protocol.Code{"victim": "", "bob/victim": protocol.CodeInvalidName, "../bob/victim": protocol.CodeInvalidName} {
 			body := fmt.Sprintf(forged, id)
-			if got := alice.errorCode(t, subject, nats.Header{protocol.HeaderUser: {"bob"}}, body); got != want {
+			if got := alice.errorCode(t, subject, nats.Header{wire.HeaderUser: {"bob"}}, body); got != want {
 				t.Errorf("%s as %s: got code %q, want %q", subject, id, got, want)
 			}
 			for _, form := range []string{subject, inForm("bob", subject)} {
@@ -466,7 +468,7 @@ func (m *tenants) attackWithWorkerID(t *testing.T) {
 			}
 		}
 	}
-	if alice.mayPublish(t, &nats.Msg{Subject: alice.own(protocol.OpWorkers.Subject), Reply: alice.NewInbox()}) {
+	if alice.mayPublish(t, &nats.Msg{Subject: alice.own(wire.OpWorkers.Subject), Reply: alice.NewInbox()}) {
 		t.Error("alice may list workers")
 	}
 	if ids := workerIDs(t, admin); !slices.Contains(ids, "bob/victim") {
@@ -475,9 +477,9 @@ func (m *tenants) attackWithWorkerID(t *testing.T) {
 	bob.wantOwns(t, d)
 	bob.acknowledge(t, bob.conn, d)
 	bob.registration.Revision++
-	request[protocol.RegisterReply](t, bob.conn, protocol.SubjectRegister, bob.registration)
+	request[clientwire.RegisterReply](t, bob.conn, clientwire.SubjectRegister, bob.registration)
 	// The attack did work on alice's own worker with that id.
-	if got := alice.errorCode(t, protocol.SubjectRegister, nil, `{"worker_id": "victim", "name": "n", "revision": 2}`); got != protocol.CodeConflict {
+	if got := alice.errorCode(t, clientwire.SubjectRegister, nil, `{"worker_id": "victim", "name": "n", "revision": 2}`); got != protocol.CodeConflict {
 		t.Errorf("alice's registration: got code %q, want CONFLICT", got)
 	}
 }
@@ -486,7 +488,7 @@ func (m *tenants) attackWithWorkerID(t *testing.T) {
 func (m *tenants) attackWithObserverID(t *testing.T) {
 	observe := func(t *testing.T, u secured.User, worker, id string) *rawWorker {
 		t.Helper()
-		return startWorker(t, connect(t, m.Mesh, u), worker, protocol.SubscriptionSpec{Kind: protocol.KindObserve, Topic: "shared", ObserverID: id})
+		return startWorker(t, connect(t, m.Mesh, u), worker, clientwire.SubscriptionSpec{Kind: protocol.KindObserve, Topic: "shared", ObserverID: id})
 	}
 	wantNext := func(w *rawWorker, want string) {
 		t.Helper()
@@ -498,11 +500,11 @@ func (m *tenants) attackWithObserverID(t *testing.T) {
 	}
 	t.Run("BobLeaves", func(t *testing.T) { observe(t, m.bob, "first", "billing") })
 	publisher := connect(t, m.Mesh, m.bob)
-	request[protocol.PublishAck](t, publisher, protocol.PublishTopicSubject("shared"), "backlog")
+	request[protocol.PublishAck](t, publisher, clientwire.PublishTopicSubject("shared"), "backlog")
 	thieves := []*rawWorker{observe(t, m.alice, "first", "billing"), observe(t, m.alice, "second", "bob:billing")}
 	bob := observe(t, m.bob, "second", "billing")
 	wantNext(bob, "backlog")
-	request[protocol.PublishAck](t, publisher, protocol.PublishTopicSubject("shared"), "new")
+	request[protocol.PublishAck](t, publisher, clientwire.PublishTopicSubject("shared"), "new")
 	for _, w := range append(thieves, bob) {
 		wantNext(w, "new")
 	}
@@ -517,7 +519,7 @@ func (m *tenants) attackWithFunctionWildcards(t *testing.T) {
 		"wb.v1.fn.a.>": true, "wb.v1.fn.a.*": true,
 		"wb.v1.fn.b.>": false, "wb.v1.fn.*.>": false, "wb.v1.fn.*.echo": false, "wb.v1.fn.>": false, "wb.v1.user.*.fn.a.>": false,
 	} {
-		for _, group := range []string{"", protocol.FunctionGroup, mesh.QueueGroup} {
+		for _, group := range []string{"", clientwire.FunctionGroup, mesh.QueueGroup} {
 			if got := alice.permits(t, func() error { return errorOf(alice.ChanQueueSubscribe(subject, group, taken)) }); got != want {
 				t.Errorf("subscribe to %s in group %q: got permitted %t, want %t", subject, group, got, want)
 			}
@@ -527,8 +529,8 @@ func (m *tenants) attackWithFunctionWildcards(t *testing.T) {
 	check(t, errorOf(bob.Handle(ctx, "b", "echo", func(_ context.Context, input []byte) ([]byte, error) { return input, nil })))
 	for range 20 { // NATS picks a member of a queue group at random
 		check(t, errorOf(bob.Call(ctx, "b", "echo", []byte("{}"))))
-		for _, id := range []string{protocol.FunctionPublish, protocol.FunctionDefine} {
-			service.errorCode(t, protocol.FunctionSubject("a", id), nil, "{}") // fails unless a service replies
+		for _, id := range []string{clientwire.FunctionPublish, clientwire.FunctionDefine} {
+			service.errorCode(t, clientwire.FunctionSubject("a", id), nil, "{}") // fails unless a service replies
 		}
 	}
 	const control = "wb.v1.fn.a.control"

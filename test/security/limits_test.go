@@ -11,31 +11,33 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natslogin"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/natslogin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
 // tenant adds a worker that may use only the names that equal its own, and the named queues below it.
-func tenant(t *testing.T, m *secured.Mesh, name string, limits protocol.Limits) secured.User {
+func tenant(t *testing.T, m *secured.Mesh, name string, limits wire.Limits) secured.User {
 	t.Helper()
 	u, credential := m.NewCredential(t, name)
 	r := only(name)
 	r.Queues = []string{name + ".>"}
-	m.AsAdmin(t, protocol.OpUserAdd.Subject, protocol.UserAddRequest{Name: name, Role: protocol.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
+	m.AsAdmin(t, wire.OpUserAdd.Subject, wire.UserAddRequest{Name: name, Role: wire.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
 	return u
 }
 
-func setLimit(t *testing.T, m *secured.Mesh, user string, limit protocol.Limit, value int) {
+func setLimit(t *testing.T, m *secured.Mesh, user string, limit wire.Limit, value int) {
 	t.Helper()
-	m.AsAdmin(t, protocol.OpUserLimits.Subject, protocol.UserLimitsRequest{Name: user, Limits: protocol.Limits{limit: value}})
+	m.AsAdmin(t, wire.OpUserLimits.Subject, wire.UserLimitsRequest{Name: user, Limits: wire.Limits{limit: value}})
 }
 
 // wantLimit fails the test unless err names the limit and the command that raises it.
-func wantLimit(t *testing.T, err error, user string, limit protocol.Limit) {
+func wantLimit(t *testing.T, err error, user string, limit wire.Limit) {
 	t.Helper()
 	remedy := fmt.Sprintf("waybill user limits %s %s=N", user, limit)
 	if protocol.CodeOf(err) != protocol.CodeLimitExceeded || !strings.Contains(err.Error(), remedy) {
@@ -43,19 +45,19 @@ func wantLimit(t *testing.T, err error, user string, limit protocol.Limit) {
 	}
 }
 
-func register(t *testing.T, c conn, q protocol.RegisterRequest) error {
+func register(t *testing.T, c conn, q clientwire.RegisterRequest) error {
 	t.Helper()
 	q.Name, q.Revision = q.WorkerID, 1
-	_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), c.Conn, protocol.SubjectRegister, q)
+	_, err := mesh.Request[clientwire.RegisterReply](meshtest.Context(t), c.Conn, clientwire.SubjectRegister, q)
 	return err
 }
 
 // observers returns n observers of a topic, whose ids start with prefix.
-func observers(topic, prefix string, n int) []protocol.SubscriptionSpec {
-	all := make([]protocol.SubscriptionSpec, n)
+func observers(topic, prefix string, n int) []clientwire.SubscriptionSpec {
+	all := make([]clientwire.SubscriptionSpec, n)
 	for i := range all {
 		id := fmt.Sprint(prefix, i)
-		all[i] = protocol.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{TimeoutMs: protocol.MaxObserverTimeoutMs}}
+		all[i] = clientwire.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{TimeoutMs: protocol.MaxObserverTimeoutMs}}
 	}
 	return all
 }
@@ -64,37 +66,37 @@ func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) { //nolint:tparal
 	t.Parallel()
 	m := secured.Start(t)
 	// Each function uses one more unit of its limit in the name of c's user.
-	for limit, use := range map[protocol.Limit]func(t *testing.T, c conn, id string) error{
-		protocol.LimitWorkers: func(t *testing.T, c conn, id string) error {
+	for limit, use := range map[wire.Limit]func(t *testing.T, c conn, id string) error{
+		wire.LimitWorkers: func(t *testing.T, c conn, id string) error {
 			t.Helper()
-			return register(t, c, protocol.RegisterRequest{WorkerID: id})
+			return register(t, c, clientwire.RegisterRequest{WorkerID: id})
 		},
-		protocol.LimitSubscriptions: func(t *testing.T, c conn, id string) error {
+		wire.LimitSubscriptions: func(t *testing.T, c conn, id string) error {
 			t.Helper()
-			return register(t, c, protocol.RegisterRequest{WorkerID: id, Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Execution: c.user, Route: id}}})
+			return register(t, c, clientwire.RegisterRequest{WorkerID: id, Subscriptions: []clientwire.SubscriptionSpec{{Ref: "r", Execution: c.user, Route: id}}})
 		},
-		protocol.LimitFunctions: func(t *testing.T, c conn, id string) error {
+		wire.LimitFunctions: func(t *testing.T, c conn, id string) error {
 			t.Helper()
-			return register(t, c, protocol.RegisterRequest{WorkerID: id, Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: c.user, ID: id}}}})
+			return register(t, c, clientwire.RegisterRequest{WorkerID: id, Functions: []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: c.user, ID: id}}}})
 		},
-		protocol.LimitObservers: func(t *testing.T, c conn, id string) error { // the queue outlives its worker
+		wire.LimitObservers: func(t *testing.T, c conn, id string) error { // the queue outlives its worker
 			t.Helper()
 			worker := fmt.Sprint(id, "-", c.Stats().OutMsgs)
-			err := register(t, c, protocol.RegisterRequest{WorkerID: worker, Subscriptions: []protocol.SubscriptionSpec{
+			err := register(t, c, clientwire.RegisterRequest{WorkerID: worker, Subscriptions: []clientwire.SubscriptionSpec{
 				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, QueueOptions: protocol.QueueOptions{Retention: protocol.RetentionForever}},
 			}})
-			request[protocol.Empty](t, c, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: worker})
+			request[protocol.Empty](t, c, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: worker})
 			return err
 		},
-		protocol.LimitQueues: func(t *testing.T, c conn, id string) error {
+		wire.LimitQueues: func(t *testing.T, c conn, id string) error {
 			t.Helper()
-			_, err := mesh.Request[protocol.DefineReply](meshtest.Context(t), c.Conn, protocol.SubjectDefine, protocol.DefineRequest{Queue: c.user + "." + id})
+			_, err := mesh.Request[protocol.DefineReply](meshtest.Context(t), c.Conn, clientwire.SubjectDefine, protocol.DefineRequest{Queue: c.user + "." + id})
 			return err
 		},
 	} {
 		t.Run(string(limit), func(t *testing.T) {
-			a := connect(t, m, tenant(t, m, "a-"+string(limit), protocol.Limits{limit: 2}))
-			b := connect(t, m, tenant(t, m, "b-"+string(limit), protocol.Limits{limit: 1}))
+			a := connect(t, m, tenant(t, m, "a-"+string(limit), wire.Limits{limit: 2}))
+			b := connect(t, m, tenant(t, m, "b-"+string(limit), wire.Limits{limit: 1}))
 			check(t, errors.Join(use(t, a, "one"), use(t, a, "two")))
 			wantLimit(t, use(t, a, "three"), a.user, limit)
 			check(t, use(t, b, "one"))
@@ -109,12 +111,12 @@ func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) { //nolint:tparal
 func TestLimits_HoldForConcurrentRegistrations(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
-	a := connect(t, m, tenant(t, m, "a", protocol.Limits{protocol.LimitWorkers: 3}))
+	a := connect(t, m, tenant(t, m, "a", wire.Limits{wire.LimitWorkers: 3}))
 	var accepted atomic.Int64
 	var requests sync.WaitGroup
 	for i := range 40 {
 		requests.Go(func() {
-			if register(t, a, protocol.RegisterRequest{WorkerID: fmt.Sprint("w", i)}) == nil {
+			if register(t, a, clientwire.RegisterRequest{WorkerID: fmt.Sprint("w", i)}) == nil {
 				accepted.Add(1)
 			}
 		})
@@ -128,14 +130,14 @@ func TestLimits_HoldForConcurrentRegistrations(t *testing.T) {
 func TestLimits_Connections(t *testing.T) { //nolint:tparallel // the subtests share one mesh
 	t.Parallel()
 	m := secured.Start(t)
-	a, b := tenant(t, m, "a", protocol.Limits{protocol.LimitConnections: 1}), tenant(t, m, "b", nil)
+	a, b := tenant(t, m, "a", wire.Limits{wire.LimitConnections: 1}), tenant(t, m, "b", nil)
 	first := connect(t, m, a)
 	_, err := client.Connect(meshtest.Context(t), m.NATS(), client.Auth(a.Auth))
-	wantLimit(t, err, "a", protocol.LimitConnections)
+	wantLimit(t, err, "a", wire.LimitConnections)
 	connect(t, m, b)
 
 	t.Run("HTTPCalls", func(t *testing.T) {
-		calls, web := first.tap(t, protocol.FunctionSubject("a", "f")), m.HTTPClient(t)
+		calls, web := first.tap(t, clientwire.FunctionSubject("a", "f")), m.HTTPClient(t)
 		call := func() int {
 			q, err := http.NewRequestWithContext(meshtest.Context(t), http.MethodPost, m.HTTP()+"/api/v1/functions/a/f", http.NoBody)
 			if err != nil {
@@ -185,8 +187,8 @@ func TestLimits_NATSSubscriptions(t *testing.T) {
 // inFlight returns the number of unfinished deliveries to a topic's subscribers.
 func inFlight(t *testing.T, viewer conn, topic string) (n int64) {
 	t.Helper()
-	for q := (protocol.QueuesRequest{Topic: topic}); ; {
-		page := request[protocol.QueuesPage](t, viewer, protocol.OpQueues.Subject, q)
+	for q := (wire.QueuesRequest{Topic: topic}); ; {
+		page := request[wire.QueuesPage](t, viewer, wire.OpQueues.Subject, q)
 		for i := range page.Queues {
 			n += page.Queues[i].InFlight
 			q.After = page.Queues[i].Queue
@@ -200,13 +202,13 @@ func inFlight(t *testing.T, viewer conn, topic string) (n int64) {
 func TestLimits_DeliveriesWaitAtInFlightLimit(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
-	a := connect(t, m, tenant(t, m, "a", protocol.Limits{protocol.LimitInFlightMiB: 1}))
+	a := connect(t, m, tenant(t, m, "a", wire.Limits{wire.LimitInFlightMiB: 1}))
 	const subscribers, window = 6, 2
-	w := startWorker(t, a, "w", protocol.SubscriptionSpec{Execution: "a", Route: "idle"})
-	deliveries := a.tap(t, protocol.DeliverSubject("a", ">"))
+	w := startWorker(t, a, "w", clientwire.SubscriptionSpec{Execution: "a", Route: "idle"})
+	deliveries := a.tap(t, wire.DeliverSubject("a", ">"))
 	w.registration.Subscriptions = observers("a", "o", subscribers)
-	request[protocol.RegisterReply](t, a, protocol.SubjectRegister, w.registration)
-	request[protocol.PublishAck](t, a, protocol.PublishTopicSubject("a"), strings.Repeat("x", 600<<10))
+	request[clientwire.RegisterReply](t, a, clientwire.SubjectRegister, w.registration)
+	request[protocol.PublishAck](t, a, clientwire.PublishTopicSubject("a"), strings.Repeat("x", 600<<10))
 
 	admin := connect(t, m, m.Admin)
 	for range subscribers / window {

@@ -9,8 +9,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -112,8 +113,8 @@ func connectSDK(t *testing.T, m *secured.Mesh, u secured.User) *client.Client {
 }
 
 // only returns restrictions that permit the given executions, topics, named queues and namespaces.
-func only(names ...string) protocol.Restrictions {
-	return protocol.Restrictions{Executions: names, Topics: names, Queues: names, Namespaces: names}
+func only(names ...string) wire.Restrictions {
+	return wire.Restrictions{Executions: names, Topics: names, Queues: names, Namespaces: names}
 }
 
 func receive[T any](t *testing.T, values <-chan T) T {

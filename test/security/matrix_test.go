@@ -10,9 +10,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -48,9 +49,9 @@ func userNamed(t *testing.T, m *secured.Mesh, name string) secured.User {
 	case restricted:
 		r := only("a")
 		r.Topics = []string{"a.a"}
-		return m.AddUser(t, name, protocol.Role(role), r)
+		return m.AddUser(t, name, wire.Role(role), r)
 	default:
-		return m.AddUser(t, name, protocol.Role(role), protocol.Restrictions{})
+		return m.AddUser(t, name, wire.Role(role), wire.Restrictions{})
 	}
 }
 
@@ -162,7 +163,7 @@ func checkGrants(t *testing.T, c conn, grants []grant) {
 	}
 	for _, subject := range closedWildcards {
 		subject = strings.ReplaceAll(subject, "ME.", c.user+".")
-		for _, group := range []string{"", protocol.FunctionGroup} {
+		for _, group := range []string{"", clientwire.FunctionGroup} {
 			if got, want := c.maySubscribe(t, subject, group), internal.has(c.user); got != want {
 				t.Errorf("subscribe to %s in group %q: got permitted %t, want %t", subject, group, got, want)
 			}

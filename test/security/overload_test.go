@@ -12,10 +12,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -42,9 +44,9 @@ func (f *freezer) Read(p []byte) (int, error) {
 // routeOnShardOf returns a route of the execution whose queue is on the same router shard as the topic.
 func routeOnShardOf(t *testing.T, c conn, execution, topic string) string {
 	t.Helper()
-	shards := request[protocol.ShardInfo](t, c, protocol.SubjectShardInfo, protocol.Empty{}).Shards
+	shards := request[clientwire.ShardInfo](t, c, clientwire.SubjectShardInfo, protocol.Empty{}).Shards
 	for i := 0; ; i++ {
-		if route := fmt.Sprint("r", i); protocol.ShardOf(scope.ScopedName(execution, route), shards) == protocol.ShardOf(topic, shards) {
+		if route := fmt.Sprint("r", i); clientwire.ShardOf(scope.ScopedName(execution, route), shards) == clientwire.ShardOf(topic, shards) {
 			return route
 		}
 	}
@@ -55,20 +57,20 @@ func TestOverload_FanOutToFrozenWorkerLeavesOthersWorking(t *testing.T) {
 	m := secured.Start(t)
 	attacker := tenant(t, m, "a", nil)
 	a, b, admin := connect(t, m, attacker), connect(t, m, tenant(t, m, "b", nil)), connect(t, m, m.Admin)
-	victim := startWorker(t, b, "w", protocol.SubscriptionSpec{Execution: "b", Route: routeOnShardOf(t, b, "b", "a")})
+	victim := startWorker(t, b, "w", clientwire.SubscriptionSpec{Execution: "b", Route: routeOnShardOf(t, b, "b", "a")})
 
-	wantLimit(t, register(t, a, protocol.RegisterRequest{WorkerID: "all", Subscriptions: observers("a", "o", 3*limit)}), "a", protocol.LimitObservers)
+	wantLimit(t, register(t, a, clientwire.RegisterRequest{WorkerID: "all", Subscriptions: observers("a", "o", 3*limit)}), "a", wire.LimitObservers)
 	for first := 0; first < limit; first += 100 {
-		w := startWorker(t, a, fmt.Sprint("w", first), protocol.SubscriptionSpec{Execution: "a", Route: "idle"})
+		w := startWorker(t, a, fmt.Sprint("w", first), clientwire.SubscriptionSpec{Execution: "a", Route: "idle"})
 		w.registration.Subscriptions = observers("a", fmt.Sprint(first, "-"), 100)
-		request[protocol.RegisterReply](t, a, protocol.SubjectRegister, w.registration)
+		request[clientwire.RegisterReply](t, a, clientwire.SubjectRegister, w.registration)
 	}
 	socket := &freezer{thawed: t.Context().Done()}
 	deaf := conn{m.Connect(t, attacker, nats.NoReconnect(), nats.SetCustomDialer(socket)), "a"}
-	deaf.tap(t, protocol.DeliverSubject("a", ">"))
+	deaf.tap(t, wire.DeliverSubject("a", ">"))
 	socket.frozen.Store(true)
 
-	request[protocol.PublishAck](t, a, protocol.PublishTopicSubject("a"), strings.Repeat("x", size))
+	request[protocol.PublishAck](t, a, clientwire.PublishTopicSubject("a"), strings.Repeat("x", size))
 	for range 20 {
 		victim.acknowledge(t, b, victim.hold(t))
 		if got := inFlight(t, admin, "a"); got > window {
@@ -87,13 +89,13 @@ func TestOverload_ManyQueuesLeaveQuotaForOthers(t *testing.T) {
 	const enough = 4096 // queues of 1 KiB fill the budget of 4 MiB
 	var refusal error
 	for i := range enough {
-		_, err := mesh.Request[protocol.PublishAck](meshtest.Context(t), a.Conn, protocol.PublishQueueSubject("a", fmt.Sprint("r", i)), "x")
+		_, err := mesh.Request[protocol.PublishAck](meshtest.Context(t), a.Conn, clientwire.PublishQueueSubject("a", fmt.Sprint("r", i)), "x")
 		if refusal = err; protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
 			check(t, err)
 		}
 	}
 	for range 20 {
-		request[protocol.PublishAck](t, b, protocol.PublishQueueSubject("b", "r"), "x")
+		request[protocol.PublishAck](t, b, clientwire.PublishQueueSubject("b", "r"), "x")
 	}
 	if protocol.CodeOf(refusal) != protocol.CodeQuotaExceeded || !strings.Contains(refusal.Error(), "messages of user a") {
 		t.Errorf("got %v, want QUOTA_EXCEEDED with the backlog of user a", refusal)

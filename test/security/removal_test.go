@@ -5,9 +5,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -16,14 +18,14 @@ import (
 func TestUserRemoval_RefusesLateAdministrativeChanges(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)
-	m.AddUser(t, "eve", protocol.RoleAdmin, protocol.Restrictions{})
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: "eve"})
-	late := m.Connect(t, m.Service, nats.CustomInboxPrefix(protocol.InboxPrefix+"eve"))
+	m.AddUser(t, "eve", wire.RoleAdmin, wire.Restrictions{})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: "eve"})
+	late := m.Connect(t, m.Service, nats.CustomInboxPrefix(clientwire.InboxPrefix+"eve"))
 	_, credential := m.NewCredential(t, "backdoor")
 	for subject, q := range map[string]any{
-		protocol.OpUserAdd.Subject:    protocol.UserAddRequest{Name: "backdoor", Role: protocol.RoleAdmin, Credential: credential},
-		protocol.SubjectBackupBegin:   protocol.Empty{},
-		protocol.OpWebhookSet.Subject: protocol.Empty{},
+		wire.OpUserAdd.Subject:    wire.UserAddRequest{Name: "backdoor", Role: wire.RoleAdmin, Credential: credential},
+		wire.SubjectBackupBegin:   protocol.Empty{},
+		wire.OpWebhookSet.Subject: protocol.Empty{},
 	} {
 		if _, err := mesh.Request[protocol.Empty](meshtest.Context(t), late, subject, q); protocol.CodeOf(err) != protocol.CodeForbidden {
 			t.Errorf("%s: got %v, want FORBIDDEN", subject, err)

@@ -9,17 +9,19 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // rawWorker is a worker without the SDK, so that a test can see and hold its deliveries.
 type rawWorker struct {
 	conn
 
-	registration protocol.RegisterRequest
-	subscription protocol.RegisteredSubscription
+	registration clientwire.RegisterRequest
+	subscription clientwire.RegisteredSubscription
 	deliveries   <-chan *nats.Msg
 
 	mu   sync.Mutex
@@ -35,13 +37,13 @@ type delivery struct {
 
 // startWorker registers a worker with one subscription and keeps it registered until the test ends.
 // Every such worker has the same name.
-func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec) *rawWorker {
+func startWorker(t *testing.T, c conn, id string, spec clientwire.SubscriptionSpec) *rawWorker {
 	t.Helper()
 	spec.Ref = "only"
-	w := &rawWorker{conn: c, registration: protocol.RegisterRequest{WorkerID: id, Name: "host/program", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}}
-	_, err := c.Subscribe(c.own(protocol.SubjectWorker+id+".*"), w.report)
+	w := &rawWorker{conn: c, registration: clientwire.RegisterRequest{WorkerID: id, Name: "host/program", Revision: 1, Subscriptions: []clientwire.SubscriptionSpec{spec}}}
+	_, err := c.Subscribe(c.own(clientwire.SubjectWorker+id+".*"), w.report)
 	check(t, err)
-	reply := request[protocol.RegisterReply](t, c, protocol.SubjectRegister, w.registration)
+	reply := request[clientwire.RegisterReply](t, c, clientwire.SubjectRegister, w.registration)
 	if len(reply.Subscriptions) != 1 {
 		t.Fatalf("registration of %s/%s: got %+v, want one subscription", c.user, id, reply)
 	}
@@ -50,7 +52,7 @@ func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec
 	var keepalives sync.WaitGroup
 	keepalives.Go(func() {
 		for tick := time.Tick(time.Second); ; {
-			_ = c.Publish(c.own(protocol.SubjectKeepalive+id), []byte(`{"revision": 1}`)) // fails once the user is removed
+			_ = c.Publish(c.own(clientwire.SubjectKeepalive+id), []byte(`{"revision": 1}`)) // fails once the user is removed
 			select {
 			case <-tick:
 			case <-t.Context().Done():
@@ -61,7 +63,7 @@ func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec
 	t.Cleanup(func() {
 		keepalives.Wait()
 		if !c.IsClosed() {
-			request[protocol.Empty](t, c, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: id, Revision: w.registration.Revision})
+			request[protocol.Empty](t, c, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: id, Revision: w.registration.Revision})
 		}
 	})
 	return w
@@ -71,7 +73,7 @@ func startWorker(t *testing.T, c conn, id string, spec protocol.SubscriptionSpec
 func (w *rawWorker) report(m *nats.Msg) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if body, err := json.Marshal(protocol.InFlightReport{Running: w.held}); err == nil {
+	if body, err := json.Marshal(clientwire.InFlightReport{Running: w.held}); err == nil {
 		_ = m.Respond(body) // the router repeats its request
 	}
 }
@@ -85,7 +87,7 @@ func (w *rawWorker) next(t *testing.T) delivery {
 // keep holds a delivery.
 func (w *rawWorker) keep(m *nats.Msg) delivery {
 	d := delivery{Msg: m}
-	d.shard, d.token, _ = protocol.SplitOutcome(d.Reply)
+	d.shard, d.token, _ = clientwire.SplitOutcome(d.Reply)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.held = append(w.held, d.token)
@@ -96,14 +98,14 @@ func (w *rawWorker) keep(m *nats.Msg) delivery {
 func (w *rawWorker) hold(t *testing.T) delivery {
 	t.Helper()
 	spec := &w.registration.Subscriptions[0]
-	request[protocol.PublishAck](t, w.conn, protocol.PublishQueueSubject(spec.Execution, spec.Route), "held")
+	request[protocol.PublishAck](t, w.conn, clientwire.PublishQueueSubject(spec.Execution, spec.Route), "held")
 	return w.next(t)
 }
 
 // owns reports whether the router considers d to be assigned to the worker.
 func (w *rawWorker) owns(t *testing.T, d delivery) bool {
 	t.Helper()
-	var reply protocol.RevalidateReply
+	var reply clientwire.RevalidateReply
 	meshtest.Eventually(t, "the router decides on the delivery", func() bool {
 		var err error
 		reply, err = revalidate(t, w.conn, w.registration.WorkerID, d)
@@ -127,16 +129,16 @@ func (w *rawWorker) acknowledge(t *testing.T, c conn, d delivery) {
 	meshtest.Eventually(t, "the delivery is settled", func() bool { return !w.owns(t, d) })
 }
 
-func revalidate(t *testing.T, c conn, worker string, d delivery) (protocol.RevalidateReply, error) {
+func revalidate(t *testing.T, c conn, worker string, d delivery) (clientwire.RevalidateReply, error) {
 	t.Helper()
-	q := protocol.RevalidateRequest{WorkerID: worker, Tokens: []string{d.token}}
-	return mesh.Request[protocol.RevalidateReply](meshtest.Context(t), c.Conn, protocol.SubjectRevalidate+d.shard, q)
+	q := clientwire.RevalidateRequest{WorkerID: worker, Tokens: []string{d.token}}
+	return mesh.Request[clientwire.RevalidateReply](meshtest.Context(t), c.Conn, clientwire.SubjectRevalidate+d.shard, q)
 }
 
 // workerIDs returns the qualified ids of the registered workers.
 func workerIDs(t *testing.T, viewer conn) []string {
 	t.Helper()
-	page := request[protocol.WorkersPage](t, viewer, protocol.OpWorkers.Subject, protocol.WorkersRequest{})
+	page := request[wire.WorkersPage](t, viewer, wire.OpWorkers.Subject, wire.WorkersRequest{})
 	ids := make([]string, len(page.Workers))
 	for i := range page.Workers {
 		ids[i] = page.Workers[i].ID

@@ -27,7 +27,7 @@ var (
 // readSlots is a process-wide semaphore. Each bubble needs its own, because fake time stops while a
 // goroutine waits on a channel from outside the bubble.
 //
-//go:linkname readSlots github.com/waybill-mq/waybill/internal/jslog.readSlots
+//go:linkname readSlots github.com/waybill-mq/waybill/internal/storage/jslog.readSlots
 var readSlots chan struct{}
 
 // startWatchdog prints all goroutines and ends the process unless the timer is stopped within ten minutes. These

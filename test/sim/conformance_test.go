@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"

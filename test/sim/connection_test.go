@@ -7,9 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -34,8 +35,8 @@ func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
 		first.heal()
 		result <- nil
 		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
-		harness.Await(f, "a superseded outcome", func() bool { return f.counter(protocol.CountSuperseded) > 0 })
-		if n := f.counter(protocol.CountLost); n != 0 {
+		harness.Await(f, "a superseded outcome", func() bool { return f.counter(wire.CountSuperseded) > 0 })
+		if n := f.counter(wire.CountLost); n != 0 {
 			f.Errorf("got %d lost outcomes, want 0", n)
 		}
 	})
@@ -58,8 +59,8 @@ func TestStalledConnection_WorkerExpires(t *testing.T) {
 		first.stall(both, forever)
 		stalled := time.Now()
 		f.work().next(id, 1) <- nil
-		if took := time.Since(stalled); (took - protocol.KeepaliveTimeout).Abs() > 5*time.Second {
-			f.Errorf("got a redelivery after %v, want about %v", took, protocol.KeepaliveTimeout)
+		if took := time.Since(stalled); (took - clientwire.KeepaliveTimeout).Abs() > 5*time.Second {
+			f.Errorf("got a redelivery after %v, want about %v", took, clientwire.KeepaliveTimeout)
 		}
 		late <- nil
 		first.heal()
@@ -86,7 +87,7 @@ func TestLostDelivery_IsRedelivered(t *testing.T) {
 		k := f.work()
 		k.stall(inbound, forever)
 		id := f.publish()
-		f.awaitQueue("the delivery", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+		f.awaitQueue("the delivery", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
 		k.cut(0)
 		k.heal()
 		k.next(id, 1) <- nil
@@ -118,8 +119,8 @@ func TestPublish_RetryAfterCutIsDeduplicated(t *testing.T) {
 				f.Fatalf("publish %d: got %v and then %+v, want an error and then a duplicate", i, unconfirmed[i].Err, repeated[i].Receipt)
 			}
 		}
-		f.awaitQueue("one copy of each message", func(q protocol.QueueInfo) bool {
-			return q.Ready == n && q.Counters[protocol.CountDeduplicated] == n
+		f.awaitQueue("one copy of each message", func(q wire.QueueInfo) bool {
+			return q.Ready == n && q.Counters[wire.CountDeduplicated] == n
 		})
 	})
 }

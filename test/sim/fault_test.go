@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
@@ -54,7 +54,7 @@ var (
 func (l *workload) recordFault(victim *host, d time.Duration) {
 	switch kind, _, _ := strings.Cut(victim.name, "-"); kind {
 	case "worker":
-		l.record(model.WorkerFault, victim.name, time.Now(), d+protocol.KeepaliveTimeout)
+		l.record(model.WorkerFault, victim.name, time.Now(), d+clientwire.KeepaliveTimeout)
 	case "router", "nats":
 		l.record(model.MeshFault, "", time.Now(), d+aftermath)
 	}

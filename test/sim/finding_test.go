@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
 

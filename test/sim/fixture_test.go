@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -39,14 +39,14 @@ func (w *world) crashAndRestart() {
 	w.start()
 }
 
-func (f *fixture) awaitQueue(what string, ok func(protocol.QueueInfo) bool) (q protocol.QueueInfo) {
+func (f *fixture) awaitQueue(what string, ok func(wire.QueueInfo) bool) (q wire.QueueInfo) {
 	f.Helper()
 	f.await(what, func() error {
 		queues, err := f.queues()
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(queues, func(q protocol.QueueInfo) bool { return q.Queue == fixtureQueue && ok(q) })
+		i := slices.IndexFunc(queues, func(q wire.QueueInfo) bool { return q.Queue == fixtureQueue && ok(q) })
 		if i < 0 {
 			return fmt.Errorf("got %+v", queues)
 		}
@@ -62,11 +62,11 @@ type totals struct{ acknowledged, failed, workerLost, dead uint64 }
 // wantTotals waits until the queue has drained and checks its counters.
 func (f *fixture) wantTotals(want totals) {
 	f.Helper()
-	isIdle := func(q protocol.QueueInfo) bool { return !isBusy(q) }
+	isIdle := func(q wire.QueueInfo) bool { return !isBusy(q) }
 	f.awaitQueue("the queue to drain", isIdle)
 	time.Sleep(time.Second) // the services are counted at different times, so one listing can miss a handover
 	q := f.awaitQueue("the queue to stay empty", isIdle)
-	got := totals{q.Counters[protocol.CountAcknowledged], q.Counters[protocol.CountFailed], q.Counters[protocol.CountWorkerLost], uint64(q.Dead)}
+	got := totals{q.Counters[wire.CountAcknowledged], q.Counters[wire.CountFailed], q.Counters[wire.CountWorkerLost], uint64(q.Dead)}
 	if got != want {
 		f.Errorf("got %+v, want %+v", got, want)
 	}

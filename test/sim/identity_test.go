@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -61,7 +61,7 @@ func TestPurge_KeepsMessageThatRunsAcrossRestart(t *testing.T) {
 		f.publish()
 		k.cut(10 * time.Second)
 		f.crashAndRestart()
-		if reply, err := admin.PurgeQueues(f.Context(), f.admin, protocol.QueuePurgeRequest{Queue: fixtureQueue}); reply.Ready != 1 {
+		if reply, err := admin.PurgeQueues(f.Context(), f.admin, wire.QueuePurgeRequest{Queue: fixtureQueue}); reply.Ready != 1 {
 			f.Errorf("purged %d messages (error %v), want only the ready one", reply.Ready, err)
 		}
 		successor := f.publish()

@@ -13,8 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/dlq"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -154,7 +154,7 @@ func (i *instance) newService(p *process) (service, error) {
 	}
 }
 
-func (p *process) newBroker(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
+func (p *process) newBroker(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 	d, err := memory.Adapter(p.link).New(driver.Config{ID: b.ID, Name: b.Name, Options: b.Adapter.Config, Logger: log})
 	if err != nil {
 		return nil, err

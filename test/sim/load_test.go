@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 	"github.com/waybill-mq/waybill/test/sim/model"
@@ -132,7 +132,7 @@ func TestExecutionClose_SurvivesMeshKill(t *testing.T) {
 		}
 		l.await("the deletion of the executions", func() error {
 			queues, err := l.queues()
-			if i := slices.IndexFunc(queues, func(q protocol.QueueInfo) bool { return strings.HasPrefix(q.Execution, "run-") }); i >= 0 {
+			if i := slices.IndexFunc(queues, func(q wire.QueueInfo) bool { return strings.HasPrefix(q.Execution, "run-") }); i >= 0 {
 				return fmt.Errorf("got %+v", queues[i])
 			}
 			return err
@@ -223,7 +223,7 @@ func TestMigration_SurvivesLostConfigurationReplies(t *testing.T) {
 		cuts := 0
 		start := func() { l.pending.Go(func() { l.migrate(builtinBroker) }) }
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end); start = func() {} {
-			h := l.net.awaitWrite([]string{"PUB " + protocol.OpConfig.Subject + " "}, 0, time.Second, start)
+			h := l.net.awaitWrite([]string{"PUB " + wire.OpConfig.Subject + " "}, 0, time.Second, start)
 			if h != nil && strings.HasPrefix(h.name, "router") {
 				h.cut(0)
 				cuts++

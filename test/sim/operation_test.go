@@ -8,10 +8,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
 
@@ -31,20 +32,20 @@ const (
 )
 
 var operations = []operation{
-	{"publish", []string{protocol.Prefix + "pub.", protocol.SubjectShard, commitTraffic}, (*workload).startBurst},
-	{"deliver", []string{protocol.SubjectDeliver, protocol.SubjectOutcome}, (*workload).startBurst},
-	{"retry", []string{protocol.OpDecide.Subject, protocol.SubjectHandover}, (*workload).startBurst},
-	{"redeploy", []string{protocol.SubjectRegister, protocol.SubjectDeregister, protocol.SubjectWorkerChanged}, (*workload).startRedeploy},
-	{"redrive", []string{protocol.OpDLQRedrive.Subject, protocol.SubjectHandover, commitTraffic}, (*workload).startRedrive},
-	{"discard", []string{protocol.OpDLQDiscard.Subject, protocol.SubjectDLQShard, commitTraffic}, (*workload).startDiscard},
-	{"release", []string{protocol.OpDelayedRelease.Subject, protocol.SubjectRetryShard, protocol.SubjectHandover}, (*workload).startRelease},
-	{"purge", []string{protocol.OpQueuePurge.Subject, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPurge},
-	{"cancel", []string{protocol.OpCancel.Subject, protocol.SubjectRouterShard}, (*workload).startCancel},
-	{"pause", []string{protocol.OpQueuePause.Subject, protocol.SubjectRouterShard, commitTraffic}, (*workload).startPause},
-	{"migrate", []string{protocol.OpConfigEdit.Subject, protocol.OpPrepare.Subject, protocol.SubjectConfigChanged}, (*workload).startMigration},
-	{"wait", []string{protocol.SubjectExecutionStatus, protocol.SubjectHandover}, (*workload).startWait},
+	{"publish", []string{clientwire.Prefix + "pub.", clientwire.SubjectShard, commitTraffic}, (*workload).startBurst},
+	{"deliver", []string{clientwire.SubjectDeliver, clientwire.SubjectOutcome}, (*workload).startBurst},
+	{"retry", []string{wire.OpDecide.Subject, wire.SubjectHandover}, (*workload).startBurst},
+	{"redeploy", []string{clientwire.SubjectRegister, clientwire.SubjectDeregister, wire.SubjectWorkerChanged}, (*workload).startRedeploy},
+	{"redrive", []string{wire.OpDLQRedrive.Subject, wire.SubjectHandover, commitTraffic}, (*workload).startRedrive},
+	{"discard", []string{wire.OpDLQDiscard.Subject, wire.SubjectDLQShard, commitTraffic}, (*workload).startDiscard},
+	{"release", []string{wire.OpDelayedRelease.Subject, wire.SubjectRetryShard, wire.SubjectHandover}, (*workload).startRelease},
+	{"purge", []string{wire.OpQueuePurge.Subject, wire.SubjectRouterShard, commitTraffic}, (*workload).startPurge},
+	{"cancel", []string{wire.OpCancel.Subject, wire.SubjectRouterShard}, (*workload).startCancel},
+	{"pause", []string{wire.OpQueuePause.Subject, wire.SubjectRouterShard, commitTraffic}, (*workload).startPause},
+	{"migrate", []string{wire.OpConfigEdit.Subject, wire.OpPrepare.Subject, wire.SubjectConfigChanged}, (*workload).startMigration},
+	{"wait", []string{clientwire.SubjectExecutionStatus, wire.SubjectHandover}, (*workload).startWait},
 	{"close", []string{executionTraffic}, (*workload).startClose},
-	{"reopen", []string{protocol.OpExecutionReopen.Subject, reopenTraffic}, (*workload).startReopen},
+	{"reopen", []string{wire.OpExecutionReopen.Subject, reopenTraffic}, (*workload).startReopen},
 }
 
 func (l *workload) startBurst() {
@@ -82,7 +83,7 @@ func (l *workload) startRelease() {
 }
 
 func (l *workload) startPurge() {
-	q := protocol.QueuePurgeRequest{Queue: scratchQueue.queues[0], Delayed: pick(l.random, true, false)}
+	q := wire.QueuePurgeRequest{Queue: scratchQueue.queues[0], Delayed: pick(l.random, true, false)}
 	l.pending.Go(func() { request(l, model.Purge, q.Queue, admin.PurgeQueues, q) })
 }
 
@@ -91,7 +92,7 @@ func (l *workload) startCancel() {
 	s, after := script{Duration: 300 * time.Millisecond, Failures: 1}, upTo(l.random, time.Second)
 	l.pending.Go(func() {
 		if id := l.publish(standardQueue, s); id != "" && sleep(l.Context(), after) {
-			request(l, model.Cancel, id, mesh.Sender(protocol.OpCancel), protocol.CancelRequest{MessageID: id})
+			request(l, model.Cancel, id, mesh.Sender(wire.OpCancel), wire.CancelRequest{MessageID: id})
 		}
 	})
 }
@@ -99,14 +100,14 @@ func (l *workload) startCancel() {
 func (l *workload) startPause() {
 	queue, length := l.randomQueue(), upTo(l.random, 15*time.Second)
 	l.pending.Go(func() {
-		request(l, model.Pause, queue, admin.PauseQueues, protocol.QueuePauseRequest{Queue: queue})
+		request(l, model.Pause, queue, admin.PauseQueues, wire.QueuePauseRequest{Queue: queue})
 		time.Sleep(length)
 		l.resume(queue)
 	})
 }
 
 func (l *workload) resume(queue string) error {
-	return request(l, model.Resume, queue, admin.ResumeQueues, protocol.QueuePauseRequest{Queue: queue})
+	return request(l, model.Resume, queue, admin.ResumeQueues, wire.QueuePauseRequest{Queue: queue})
 }
 
 // startMigration routes all queues to one of the world's brokers.
@@ -120,7 +121,7 @@ func (l *workload) startMigration() {
 
 func (l *workload) migrate(to backend) error {
 	change, _ := json.Marshal(map[string]any{"routes": to.routes()})
-	return request(l, model.Migrate, string(to), mesh.Sender(protocol.OpConfigEdit), protocol.ConfigEdit{Change: change})
+	return request(l, model.Migrate, string(to), mesh.Sender(wire.OpConfigEdit), wire.ConfigEdit{Change: change})
 }
 
 // startExecution publishes to a new execution now and for the next few seconds.
@@ -182,9 +183,9 @@ func (l *workload) closeExecution(execution string, purge bool) error {
 	if purge {
 		kind = model.PurgeExecution
 	}
-	return request(l, kind, execution, mesh.Sender(protocol.OpExecutionClose), protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	return request(l, kind, execution, mesh.Sender(wire.OpExecutionClose), wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
 func (l *workload) reopenExecution(execution string) error {
-	return request(l, model.Reopen, execution, mesh.Sender(protocol.OpExecutionReopen), protocol.ExecutionReopenRequest{Execution: execution})
+	return request(l, model.Reopen, execution, mesh.Sender(wire.OpExecutionReopen), wire.ExecutionReopenRequest{Execution: execution})
 }

@@ -9,7 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -39,7 +40,7 @@ func TestLongHandler_SurvivesMeshRestart(t *testing.T) {
 
 func TestLongHandler_SurvivesRouterRestarts(t *testing.T) {
 	checkLongHandler(t, func(f *fixture) {
-		for n := range protocol.MaxRedeliveries + 5 {
+		for n := range wire.MaxRedeliveries + 5 {
 			f.each("router", pick(f.random, (*instance).crash, (*instance).stop))
 			f.each("router", (*instance).start)
 			if n%5 == 0 {
@@ -104,14 +105,14 @@ func TestHandover_SurvivesCrashOfSender(t *testing.T) {
 				// These two messages keep the queue in the listings of both services.
 				k.next(f.publish(), 1) <- client.Reject(errScripted)
 				k.next(f.publish(), 1) <- client.RetryAfter(errScripted, time.Hour)
-				hasOnlyThose := func(q protocol.QueueInfo) bool {
+				hasOnlyThose := func(q wire.QueueInfo) bool {
 					return q.Ready+q.InFlight == 0 && q.InHandover == 0 && q.Delayed == 1 && q.Dead == 1
 				}
 				f.awaitQueue("the first two messages", hasOnlyThose)
 				var crash sync.WaitGroup
 				defer crash.Wait()
 				crash.Go(func() {
-					h := f.net.awaitWrite([]string{"PUB " + protocol.SubjectHandover}, n, time.Minute, func() {})
+					h := f.net.awaitWrite([]string{"PUB " + wire.SubjectHandover}, n, time.Minute, func() {})
 					if h == nil || !strings.HasPrefix(h.name, sender) {
 						f.Errorf("got a handover from %+v, want one from %s", h, sender)
 					}
@@ -121,7 +122,7 @@ func TestHandover_SurvivesCrashOfSender(t *testing.T) {
 				id := f.publish()
 				k.next(id, 1) <- errScripted
 				k.next(id, 2) <- client.Reject(errScripted)
-				f.awaitQueue("the dead letter", func(q protocol.QueueInfo) bool { return q.Dead == 2 && q.InHandover == 0 })
+				f.awaitQueue("the dead letter", func(q wire.QueueInfo) bool { return q.Dead == 2 && q.InHandover == 0 })
 				ctx, cancel := context.WithTimeout(f.Context(), time.Second)
 				defer cancel()
 				admin.Redrive(ctx, f.admin, admin.Selection{MessageID: id}) // the crash can lose the reply
@@ -151,7 +152,7 @@ func TestFIFOBackoff_ReleaseSurvivesCrash(t *testing.T) {
 	withQueue(t, func(f *fixture) {
 		first, second, k := f.publish(), f.publish(), f.work(client.FIFO(), client.Backoff(time.Hour))
 		k.next(first, 1) <- errScripted
-		f.awaitQueue("the backoff", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountRetried] == 1 })
+		f.awaitQueue("the backoff", func(q wire.QueueInfo) bool { return q.Counters[wire.CountRetried] == 1 })
 		f.must(k.client.Close(f.Context()))
 		f.crashAndRestart()
 		page, err := admin.DelayedMessages(f.Context(), f.admin, nil, 10)

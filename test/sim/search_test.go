@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
 
 var searchTime = flag.Duration("search", 0, "real time for which TestSearch tries consecutive seeds; the default is one seed")

@@ -14,9 +14,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -294,7 +295,7 @@ func (l *workload) checkDrained() error {
 	return nil
 }
 
-func isBusy(q protocol.QueueInfo) bool {
+func isBusy(q wire.QueueInfo) bool {
 	return q.Ready != 0 || q.InFlight != 0 || q.Delayed != 0 || q.InHandover != 0 || q.PartialReason != ""
 }
 
@@ -329,9 +330,9 @@ func (l *workload) update(queue string, payload []byte, change func(*model.Messa
 
 // checkAgreement returns an error unless the shards refuse publishes exactly if the execution is listed as closed.
 func (l *workload) checkAgreement(execution string) error {
-	page, err := mesh.Call(meshtest.Context(l), l.admin, protocol.OpExecutions, protocol.ExecutionsRequest{Limit: 500})
+	page, err := mesh.Call(meshtest.Context(l), l.admin, wire.OpExecutions, wire.ExecutionsRequest{Limit: 500})
 	l.must(err)
-	closed := slices.ContainsFunc(page.Executions, func(e protocol.Execution) bool { return e.Execution == execution })
+	closed := slices.ContainsFunc(page.Executions, func(e wire.Execution) bool { return e.Execution == execution })
 	for i := range 3 * routerShards {
 		_, err := l.producer.Publish(l.Context(), client.Queue(execution, fmt.Sprint("probe-", i)), nil)
 		if refused := protocol.CodeOf(err) == protocol.CodeExecutionClosed; refused != closed {

@@ -19,13 +19,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 )
 
@@ -222,7 +222,7 @@ func poll(check func() error) error {
 }
 
 // queues returns all queues, or an error if their counts are incomplete.
-func (w *world) queues() ([]protocol.QueueInfo, error) {
+func (w *world) queues() ([]wire.QueueInfo, error) {
 	page, err := admin.AllQueues(meshtest.Context(w), w.admin, "")
 	if err != nil {
 		return nil, err

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -22,8 +22,8 @@ const nextFeature = "next-feature"
 
 // nextLevel turns the working tree into a well-behaved successor with one more format level.
 var nextLevel = []harness.Edit{
-	{File: "internal/format/level.go", Pattern: `Newest Level = \d+`, With: "${0} + 1"},
-	{File: "internal/format/level.go", Pattern: `var features = \[\]Requirement\{`, With: `${0}{Feature: "` + nextFeature + `", Level: Newest, Summary: "a test"},`},
+	{File: "internal/wire/format/level.go", Pattern: `Newest Level = \d+`, With: "${0} + 1"},
+	{File: "internal/wire/format/level.go", Pattern: `var features = \[\]Requirement\{`, With: `${0}{Feature: "` + nextFeature + `", Level: Newest, Summary: "a test"},`},
 }
 
 func TestSoakNextLevel_RollsBackUntilFinalized(t *testing.T) {
@@ -38,7 +38,7 @@ func TestSoakNextLevel_RollsBackUntilFinalized(t *testing.T) {
 		nodes.Roll(next, func() {
 			workload.Exercise()
 			status := awaitLevel(t, nodes, level)
-			if !slices.ContainsFunc(status.Pending, func(f protocol.UpgradeFeature) bool { return f.Name == nextFeature && f.Level == level+1 }) {
+			if !slices.ContainsFunc(status.Pending, func(f wire.UpgradeFeature) bool { return f.Name == nextFeature && f.Level == level+1 }) {
 				t.Fatalf("got status %+v, want %s pending at level %d", status, nextFeature, level+1)
 			}
 			if last := nodes.All[len(nodes.All)-1]; last.Build == old {
@@ -81,15 +81,15 @@ func TestSoakNextLevel_RollsBackUntilFinalized(t *testing.T) {
 }
 
 // awaitLevel waits until the mesh and all of its instances report the format level.
-func awaitLevel(t *testing.T, nodes *harness.Nodes, level int) (status protocol.UpgradeStatus) {
+func awaitLevel(t *testing.T, nodes *harness.Nodes, level int) (status wire.UpgradeStatus) {
 	t.Helper()
 	harness.Await(t, fmt.Sprintf("all instances are at level %d", level), func() bool {
-		status = protocol.UpgradeStatus{}
+		status = wire.UpgradeStatus{}
 		must(t, json.Unmarshal([]byte(run(t, harness.Current, nodes.URL, "mesh", "upgrade", "status", "--json")), &status))
 		if status.Level != level {
 			t.Fatalf("got status %+v, want level %d", status, level)
 		}
-		return !slices.ContainsFunc(status.Instances, func(i protocol.UpgradeInstance) bool { return i.Level != level })
+		return !slices.ContainsFunc(status.Instances, func(i wire.UpgradeInstance) bool { return i.Level != level })
 	})
 	return status
 }

@@ -17,7 +17,7 @@ func TestFixtures_AreAppendOnly(t *testing.T) {
 	exported, err := baseline.Export(t.Context())
 	must(t, err)
 	released := os.DirFS(exported)
-	for _, dir := range []string{"pkg/protocol/testdata/wire", "internal/ledger/testdata/v1"} {
+	for _, dir := range []string{"pkg/protocol/testdata/wire", "internal/storage/ledger/testdata/v1"} {
 		must(t, fs.WalkDir(released, dir, func(name string, entry fs.DirEntry, err error) error {
 			if err != nil || entry.IsDir() {
 				return err

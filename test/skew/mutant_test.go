@@ -39,8 +39,8 @@ var mutants = map[string]mutant{
 	// Each new owner of a shard writes the record, whatever the mesh's format level.
 	"early-record-kind": {
 		edits: []harness.Edit{
-			{File: "internal/ledger/recovery.go", Pattern: `records := \[\]record\{\{kind: kindEpoch.*\n`, With: "${0}records = append(records, record{kind: 99})\n"},
-			{File: "internal/ledger/ledger.go", Pattern: `var kinds = .*\n`, With: "${0}99: {known: true},\n"},
+			{File: "internal/storage/ledger/recovery.go", Pattern: `records := \[\]record\{\{kind: kindEpoch.*\n`, With: "${0}records = append(records, record{kind: 99})\n"},
+			{File: "internal/storage/ledger/ledger.go", Pattern: `var kinds = .*\n`, With: "${0}99: {known: true},\n"},
 		},
 		scenarios: []string{servicesScenario, clusterScenario},
 		symptom:   `unknown record kind 99`,

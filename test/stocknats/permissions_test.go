@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"github.com/waybill-mq/waybill/internal/certs/certstest"
+	"github.com/waybill-mq/waybill/internal/security/certs/certstest"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/test/harness"
 )

@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nkeys"
 
-	"github.com/waybill-mq/waybill/internal/certs/certstest"
+	"github.com/waybill-mq/waybill/internal/security/certs/certstest"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/test/harness"
 )

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -82,11 +83,11 @@ func TestLogs_NeverContainPayload(t *testing.T) {
 		harness.Await(t, "three dead letters", func() bool { return len(m.DeadLetters("")) == 3 })
 	}
 	round()
-	if n, err := m.Redrive(protocol.DLQOpRequest{All: true}); n != 3 || err != nil {
+	if n, err := m.Redrive(wire.DLQOpRequest{All: true}); n != 3 || err != nil {
 		t.Fatal(n, err)
 	}
 	harness.Await(t, "three dead letters after the redrive", func() bool { return len(m.DeadLetters("")) == 3 })
-	if n, err := m.Discard(protocol.DLQOpRequest{All: true}); n != 3 || err != nil {
+	if n, err := m.Discard(wire.DLQOpRequest{All: true}); n != 3 || err != nil {
 		t.Fatal(n, err)
 	}
 	logs := m.Process().Output()

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -38,7 +39,7 @@ func startRawClient(t *testing.T, m *harness.Mesh, execution string) *rawClient 
 		}
 	}
 	p.register(t)
-	alive, stop := time.NewTicker(protocol.KeepaliveInterval), make(chan struct{})
+	alive, stop := time.NewTicker(clientwire.KeepaliveInterval), make(chan struct{})
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -94,7 +95,7 @@ func (p *rawClient) register(t *testing.T) {
 
 func (p *rawClient) publish(t *testing.T, headers nats.Header) {
 	t.Helper()
-	msg := &nats.Msg{Subject: protocol.PublishQueueSubject(p.execution, "step"), Header: headers, Data: []byte("hello")}
+	msg := &nats.Msg{Subject: clientwire.PublishQueueSubject(p.execution, "step"), Header: headers, Data: []byte("hello")}
 	resp, err := p.nc.RequestMsg(msg, harness.Timeout)
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -30,7 +31,7 @@ type Options struct {
 	// Halfway, if not nil, is called once, by the handler that is about to parse the middle file.
 	Halfway func()
 	// Queues returns all queues of an execution. It is called again after UNAVAILABLE or TIMEOUT.
-	Queues func(execution string) ([]protocol.QueueInfo, error)
+	Queues func(execution string) ([]wire.QueueInfo, error)
 }
 
 // Run is a running demo. Its workers run until Close is called.

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // The pipeline's routes.
@@ -130,9 +130,9 @@ func (p *pipeline) stored() (files, functions int, err error) {
 }
 
 // add adds one queue's counters.
-func (t *Totals) add(q *protocol.QueueInfo) {
-	t.Published += q.Counters[protocol.CountPublished]
-	t.Acknowledged += q.Counters[protocol.CountAcknowledged]
-	t.Retried += q.Counters[protocol.CountRetried]
-	t.DeadLettered += q.Counters[protocol.CountDeadLettered]
+func (t *Totals) add(q *wire.QueueInfo) {
+	t.Published += q.Counters[wire.CountPublished]
+	t.Acknowledged += q.Counters[wire.CountAcknowledged]
+	t.Retried += q.Counters[wire.CountRetried]
+	t.DeadLettered += q.Counters[wire.CountDeadLettered]
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/certs"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -106,8 +107,8 @@ func Init(dir string, o Options) error {
 	}
 	node, errNode := certs.IssueNode(ca)
 	admin, adminFiles, errAdmin := newAdmin()
-	service, serviceKey, errService := NewUser(ServiceUser, protocol.RoleService)
-	initial, errUsers := encodeUsers(&users.File{Users: []protocol.UserAddRequest{admin, service}})
+	service, serviceKey, errService := NewUser(ServiceUser, wire.RoleService)
+	initial, errUsers := encodeUsers(&users.File{Users: []wire.UserAddRequest{admin, service}})
 	if err := cmp.Or(errNode, errAdmin, errService, errUsers); err != nil {
 		return err
 	}
@@ -167,7 +168,7 @@ func ResetAdmin(dir string) error {
 	if err != nil {
 		return err
 	}
-	initial.Users = append(slices.DeleteFunc(initial.Users, func(u protocol.UserAddRequest) bool { return u.Name == AdminUser }), admin)
+	initial.Users = append(slices.DeleteFunc(initial.Users, func(u wire.UserAddRequest) bool { return u.Name == AdminUser }), admin)
 	data, err := encodeUsers(initial)
 	if err != nil {
 		return err
@@ -283,20 +284,20 @@ func union(lists ...[]string) []string {
 
 // NewUser generates a NATS key for a user. It returns the request that adds the user, and the contents
 // of the user's key file.
-func NewUser(name string, role protocol.Role) (user protocol.UserAddRequest, keyFile []byte, err error) {
+func NewUser(name string, role wire.Role) (user wire.UserAddRequest, keyFile []byte, err error) {
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		return user, nil, err
 	}
 	key, errKey := pair.PublicKey()
 	seed, errSeed := pair.Seed()
-	user = protocol.UserAddRequest{Name: name, Role: role, Credential: protocol.Credential{Key: key}}
+	user = wire.UserAddRequest{Name: name, Role: role, Credential: wire.Credential{Key: key}}
 	return user, natsauth.FormatKey(name, seed), cmp.Or(errKey, errSeed)
 }
 
 // newAdmin returns the user admin with new credentials, and the files with their secrets.
-func newAdmin() (protocol.UserAddRequest, []file, error) {
-	admin, key, err := NewUser(AdminUser, protocol.RoleAdmin)
+func newAdmin() (wire.UserAddRequest, []file, error) {
+	admin, key, err := NewUser(AdminUser, wire.RoleAdmin)
 	token := users.NewToken()
 	admin.Credential.TokenHash = users.HashToken(token)
 	return admin, []file{{AdminKeyFile, key, private}, {AdminTokenFile, []byte(token + "\n"), private}}, err

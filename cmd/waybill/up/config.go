@@ -9,10 +9,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
@@ -88,7 +89,7 @@ func keys(o *Options, dir string) []config.Key {
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
 		path("broker_secrets", "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", &o.BrokerSecrets),
 		{
-			Name: "metrics_routes", Kind: config.Number, Default: int64(gateway.DefaultMetricsRoutes), Min: 1, Max: protocol.MaxStatsRoutes,
+			Name: "metrics_routes", Kind: config.Number, Default: int64(gateway.DefaultMetricsRoutes), Min: 1, Max: wire.MaxStatsRoutes,
 			Doc: "Number of routes that get their own series in /metrics. The others are summed.",
 			Set: typedSetter(func(value int64) error { o.MetricsRoutes = int(value); return nil }),
 		},

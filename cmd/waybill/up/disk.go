@@ -1,8 +1,8 @@
 package up
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
 // slack returns how many bytes of obsolete records an in-memory stream may hold, beyond twice its

@@ -15,10 +15,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 	"github.com/waybill-mq/waybill/services/gateway"
@@ -77,7 +78,7 @@ func TestMesh_StopsAtNewerLevelAndThenChangesNoFile(t *testing.T) {
 	m := mustStart(t, up.Options{Shards: 1})
 	js := raiseLevel(t, m.NATS())
 	// The request makes every instance read the level now, instead of within 10 s.
-	_, err := mesh.Request[protocol.UpgradeStatus](meshtest.Context(t), js.Conn(), protocol.OpUpgradeStatus.Subject, protocol.Empty{})
+	_, err := mesh.Request[wire.UpgradeStatus](meshtest.Context(t), js.Conn(), wire.OpUpgradeStatus.Subject, protocol.Empty{})
 	requireNil(t, err)
 	meshtest.Eventually(t, "the level in the data directory", func() bool {
 		text, _ := os.ReadFile(filepath.Join(m.Data(), "format-level"))

@@ -17,15 +17,16 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/backup"
-	"github.com/waybill-mq/waybill/internal/bind"
-	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/security/bind"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/backup"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 	"github.com/waybill-mq/waybill/services/gateway"
@@ -161,7 +162,7 @@ func (m *Mesh) await(ctx context.Context, step func() error) error {
 // configure reads the stored settings that the remaining services need at startup.
 func (m *Mesh) configure(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
-		stored, err := mesh.Call(ctx, nc, protocol.OpConfig, protocol.ConfigRequest{})
+		stored, err := mesh.Call(ctx, nc, wire.OpConfig, wire.ConfigRequest{})
 		m.inMemory = config.BuiltinOf(stored.Config.Adapter).InMemory()
 		m.hasRemote = stored.Config.Adapter.Name != protocol.BrokerBuiltin || len(stored.Config.Brokers) > 0
 		return err
@@ -169,7 +170,7 @@ func (m *Mesh) configure(ctx context.Context) error {
 }
 
 // verifyPlacement checks that the router will be able to connect to the brokers of p.
-func (m *Mesh) verifyPlacement(ctx context.Context, p protocol.Placement) error {
+func (m *Mesh) verifyPlacement(ctx context.Context, p wire.Placement) error {
 	return router.VerifyPlacement(ctx, p, m.o.BrokerSecrets)
 }
 
@@ -197,11 +198,11 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		for nextLog := time.Now().Add(readyLogInterval); ; {
 			// notReadyReason reports the missing services.
-			replies, _, err := mesh.Gather(ctx, nc, protocol.OpReady.Subject, protocol.Empty{}, mesh.AtLeast[protocol.Ready](math.MaxInt, readyPollInterval))
+			replies, _, err := mesh.Gather(ctx, nc, wire.OpReady.Subject, protocol.Empty{}, mesh.AtLeast[wire.Ready](math.MaxInt, readyPollInterval))
 			if err != nil {
 				return err
 			}
-			reason := notReadyReason(slices.DeleteFunc(replies, func(r protocol.Ready) bool { return r.Instance != m.nats.Name() }))
+			reason := notReadyReason(slices.DeleteFunc(replies, func(r wire.Ready) bool { return r.Instance != m.nats.Name() }))
 			if reason == "" {
 				return nil
 			}
@@ -217,7 +218,7 @@ func (m *Mesh) awaitReady(ctx context.Context) error {
 }
 
 // notReadyReason describes why the mesh is not ready. It returns "" if all services are ready.
-func notReadyReason(replies []protocol.Ready) string {
+func notReadyReason(replies []wire.Ready) string {
 	ready := 0
 	reason := "not all services have responded"
 	for _, a := range replies {

@@ -5,9 +5,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/certs"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/security/users"
 )
 
 // StartNATS starts only the NATS server of a mesh whose services run in other processes. It uses

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

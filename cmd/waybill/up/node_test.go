@@ -8,8 +8,8 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

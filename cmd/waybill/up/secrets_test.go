@@ -14,10 +14,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // planted is part of every secret in this file.
@@ -83,26 +85,26 @@ func (s secretScan) get(url string) string {
 
 func (s secretScan) plant(webhookSecret string) {
 	s.t.Helper()
-	s.expect(protocol.OpConfigEdit.Subject, protocol.ConfigEdit{Change: json.RawMessage(plantedBrokers)}, "u:xxxxx@")
-	s.expect(protocol.OpConfigEdit.Subject, protocol.ConfigEdit{
+	s.expect(wire.OpConfigEdit.Subject, wire.ConfigEdit{Change: json.RawMessage(plantedBrokers)}, "u:xxxxx@")
+	s.expect(wire.OpConfigEdit.Subject, wire.ConfigEdit{
 		Change: json.RawMessage(`{"adapter": {"name": "redis", "config": {"redis_url": "redis://:{file:absent}@127.0.0.3:1"}}}`),
 	}, "cannot resolve {file:absent}")
-	spec := protocol.WebhookSpec{URL: "http://127.0.0.1:1/S3cretS3cretS3cretS3cret?key=S3cret", Topic: "t"}
-	s.expect(protocol.OpWebhookSet.Subject, protocol.WebhookSetRequest{Name: "w", WebhookSpec: spec, Secret: "{file:secret}"}, `"secret_ref":"{file:secret}"`)
-	s.expect(protocol.OpWebhookRotate.Subject, protocol.WebhookRotateRequest{Name: "w", Secret: webhookSecret}, "key=xxxxx")
-	s.expect(protocol.OpWebhookShow.Subject, protocol.WebhookRequest{Name: "w"}, "key=xxxxx")
+	spec := wire.WebhookSpec{URL: "http://127.0.0.1:1/S3cretS3cretS3cretS3cret?key=S3cret", Topic: "t"}
+	s.expect(wire.OpWebhookSet.Subject, wire.WebhookSetRequest{Name: "w", WebhookSpec: spec, Secret: "{file:secret}"}, `"secret_ref":"{file:secret}"`)
+	s.expect(wire.OpWebhookRotate.Subject, wire.WebhookRotateRequest{Name: "w", Secret: webhookSecret}, "key=xxxxx")
+	s.expect(wire.OpWebhookShow.Subject, wire.WebhookRequest{Name: "w"}, "key=xxxxx")
 }
 
 // readEverything sends a request to each subject and HTTP path that returns information.
 func (s secretScan) readEverything(m *up.Mesh) {
 	s.t.Helper()
 	for _, rule := range access.Rules() {
-		if rule.Role == protocol.RoleViewer || rule.Subject == protocol.OpAuditLog.Subject || rule.Subject == protocol.OpUsers.Subject {
+		if rule.Role == wire.RoleViewer || rule.Subject == wire.OpAuditLog.Subject || rule.Subject == wire.OpUsers.Subject {
 			s.request(strings.ReplaceAll(rule.Subject, "*", "0"), protocol.Empty{})
 		}
 	}
-	s.expect(protocol.OpBrokers.Subject, protocol.BrokersRequest{Count: true}, "127.0.0.2:1")
-	s.expect(protocol.OpConfigHistory.Subject, protocol.Empty{}, "token:xxxxx@")
+	s.expect(wire.OpBrokers.Subject, wire.BrokersRequest{Count: true}, "127.0.0.2:1")
+	s.expect(wire.OpConfigHistory.Subject, protocol.Empty{}, "token:xxxxx@")
 	var api struct {
 		Paths map[string]map[string]any `json:"paths"`
 	}
@@ -134,17 +136,17 @@ func TestSecrets_AppearInNoReplyOrLog(t *testing.T) {
 		t.Cleanup(nc.Close)
 		return nc
 	}
-	scan.user = connect(nats.CustomInboxPrefix(protocol.InboxPrefix + "alice"))
+	scan.user = connect(nats.CustomInboxPrefix(clientwire.InboxPrefix + "alice"))
 	scan.plant(webhookSecret)
 	scan.readEverything(m)
 
 	// Applying the masked configuration changes nothing, and routers still read the secrets.
-	shown, err := mesh.Call(t.Context(), scan.user, protocol.OpConfig, protocol.ConfigRequest{})
+	shown, err := mesh.Call(t.Context(), scan.user, wire.OpConfig, wire.ConfigRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	scan.expect(protocol.OpConfigEdit.Subject, protocol.ConfigEdit{Change: shown.Set, Replace: true}, fmt.Sprintf(`"revision":%d,`, shown.Revision))
-	stored, err := mesh.Call(t.Context(), connect(), protocol.OpConfig, protocol.ConfigRequest{})
+	scan.expect(wire.OpConfigEdit.Subject, wire.ConfigEdit{Change: shown.Set, Replace: true}, fmt.Sprintf(`"revision":%d,`, shown.Revision))
+	stored, err := mesh.Call(t.Context(), connect(), wire.OpConfig, wire.ConfigRequest{})
 	if got, want := strings.Count(string(stored.Set), planted), strings.Count(plantedBrokers, planted); err != nil || got != want {
 		t.Errorf("a router got %d secrets and %v, want %d", got, err, want)
 	}

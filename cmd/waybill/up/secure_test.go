@@ -17,10 +17,11 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/certs"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/security/certs"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -153,7 +154,7 @@ func TestMesh_SecuresExistingDataDirectory(t *testing.T) {
 	nc, err := mesh.Connect(t.Context(), offline.InProcess())
 	must(t, err)
 	defer nc.Close()
-	if _, err := mesh.Call(meshtest.Context(t), nc, protocol.OpConfig, protocol.ConfigRequest{}); err != nil || offline.NATS() != "" {
+	if _, err := mesh.Call(meshtest.Context(t), nc, wire.OpConfig, wire.ConfigRequest{}); err != nil || offline.NATS() != "" {
 		t.Errorf("stopped mesh: got %v and the URL %q, want the configuration and no listener", err, offline.NATS())
 	}
 }
@@ -234,7 +235,7 @@ func TestResetAdmin_IsRecordedInAuditLog(t *testing.T) {
 	nc, err := mesh.Connect(t.Context(), m.InProcess())
 	must(t, err)
 	defer nc.Close()
-	page, err := admin.AuditLogEntries(meshtest.Context(t), nc, protocol.AuditLogRequest{Action: "user"})
+	page, err := admin.AuditLogEntries(meshtest.Context(t), nc, wire.AuditLogRequest{Action: "user"})
 	must(t, err)
 	if e := page.Entries; len(e) != 1 || e[0].Action != "user.rotate" || e[0].Target != "user=admin" || e[0].SelfReported != "users file" {
 		t.Errorf("got %+v, want one user.rotate of admin by the users file", e)

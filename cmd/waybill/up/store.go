@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/filestore"
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -1,4 +1,4 @@
-// Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/tracing. Trace context always
+// Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/x/tracing. Trace context always
 // travels in the W3C headers, because the mesh reads them, whichever propagator the application has installed.
 
 import { AsyncLocalStorage } from "node:async_hooks";

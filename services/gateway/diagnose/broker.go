@@ -5,7 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -13,18 +14,18 @@ import (
 const brokersTimeout = 5 * time.Second
 
 // remoteBrokers returns the brokers other than builtin.
-func remoteBrokers(ctx context.Context, o Options) []protocol.BrokerInfo {
+func remoteBrokers(ctx context.Context, o Options) []wire.BrokerInfo {
 	ctx, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
 	all, err := admin.Brokers(ctx, o.NC, false)
 	if err != nil {
 		o.Logger.Warn("failed to list brokers", "error", err)
 	}
-	return slices.DeleteFunc(all, func(b protocol.BrokerInfo) bool { return b.Address == "" })
+	return slices.DeleteFunc(all, func(b wire.BrokerInfo) bool { return b.Address == "" })
 }
 
-func isActiveAndUnavailable(b protocol.BrokerInfo) bool {
-	return b.State == protocol.BrokerActive && b.UnavailableReason != ""
+func isActiveAndUnavailable(b wire.BrokerInfo) bool {
+	return b.State == wire.BrokerActive && b.UnavailableReason != ""
 }
 
 // failUnavailableBrokers marks as failed every report line that has a queue on an active but

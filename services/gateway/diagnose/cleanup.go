@@ -8,8 +8,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -29,10 +30,10 @@ const (
 // executionsToRemove returns the probes' temporary executions. It omits a probe that failed with
 // UNAVAILABLE, because a cleanup request to its shard would fail too, unless the routers have just
 // listed the probe's remote broker. A router accepts the cleanup during an outage of the broker.
-func executionsToRemove(probes []*probe, remote []protocol.BrokerInfo) map[string]bool {
+func executionsToRemove(probes []*probe, remote []wire.BrokerInfo) map[string]bool {
 	executions := map[string]bool{}
 	for _, p := range probes {
-		listed := slices.ContainsFunc(remote, func(b protocol.BrokerInfo) bool { return b.Name == p.target.name })
+		listed := slices.ContainsFunc(remote, func(b wire.BrokerInfo) bool { return b.Name == p.target.name })
 		if p.execution != "" && (p.err == nil || p.err.Code != protocol.CodeUnavailable || listed) {
 			executions[p.execution] = true
 		}
@@ -64,18 +65,18 @@ func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 // reused.
 func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
-		closed, err := mesh.Call(ctx, nc, protocol.OpExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+		closed, err := mesh.Call(ctx, nc, wire.OpExecutionClose, wire.ExecutionCloseRequest{Execution: id, Purge: true})
 		if err != nil {
 			return err
 		}
-		if closed.State == protocol.ExecutionDeleted {
+		if closed.State == wire.ExecutionDeleted {
 			break
 		}
 		if !mesh.Sleep(ctx, purgeRetryInterval) {
 			return ctx.Err()
 		}
 	}
-	_, err := mesh.Call(ctx, nc, protocol.OpExecutionReopen, protocol.ExecutionReopenRequest{Execution: id})
+	_, err := mesh.Call(ctx, nc, wire.OpExecutionReopen, wire.ExecutionReopenRequest{Execution: id})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
@@ -89,8 +90,8 @@ func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
 			ids[id] = true
 		}
 	}
-	q := protocol.ExecutionsRequest{After: scope.DiagnosisPrefix}
-	if page, err := mesh.Call(ctx, nc, protocol.OpExecutions, q); err == nil {
+	q := wire.ExecutionsRequest{After: scope.DiagnosisPrefix}
+	if page, err := mesh.Call(ctx, nc, wire.OpExecutions, q); err == nil {
 		for i := range page.Executions {
 			addIfAbandoned(page.Executions[i].Execution)
 		}

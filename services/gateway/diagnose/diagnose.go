@@ -13,8 +13,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -50,7 +51,7 @@ type Report struct {
 	Lines []Line `json:"lines" nullable:"false"`
 	// Brokers lists the remote brokers. An unavailable broker that receives no new messages does
 	// not fail the report.
-	Brokers []protocol.BrokerInfo `json:"brokers,omitempty"`
+	Brokers []wire.BrokerInfo `json:"brokers,omitempty"`
 	// PausedQueues lists the queues that deliver nothing because an operator has paused them. Probes use
 	// their own queues, so these do not fail the report.
 	PausedQueues []string `json:"paused_queues,omitempty"`

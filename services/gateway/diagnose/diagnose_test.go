@@ -13,8 +13,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -26,27 +27,27 @@ const testShards = 4
 
 // fakeMesh returns a connection to a mesh that has the given configuration and subscriptions but
 // no routers.
-func fakeMesh(t *testing.T, document string, subscriptions ...protocol.Subscription) *nats.Conn {
+func fakeMesh(t *testing.T, document string, subscriptions ...wire.Subscription) *nats.Conn {
 	t.Helper()
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
-	meshtest.Reply(t, nc, protocol.OpStorage.Subject, protocol.Storage{Shards: map[string]int{"router": testShards}})
-	meshtest.Reply(t, nc, protocol.OpConfig.Subject, protocol.StoredConfig{Set: json.RawMessage(document), Placement: protocol.Placement{Adapter: protocol.BrokerBuiltin}})
-	var page protocol.SubscriptionsPage
+	meshtest.Reply(t, nc, wire.OpStorage.Subject, wire.Storage{Shards: map[string]int{"router": testShards}})
+	meshtest.Reply(t, nc, wire.OpConfig.Subject, wire.StoredConfig{Set: json.RawMessage(document), Placement: wire.Placement{Adapter: protocol.BrokerBuiltin}})
+	var page wire.SubscriptionsPage
 	for _, s := range subscriptions {
-		page.Subscriptions = append(page.Subscriptions, protocol.SubscriptionInfo{Subscription: s})
+		page.Subscriptions = append(page.Subscriptions, wire.SubscriptionInfo{Subscription: s})
 	}
-	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, page)
+	meshtest.Reply(t, nc, wire.OpSubscription.Subject, page)
 	return nc
 }
 
 func TestRun_ReportsEverySubjectWhenProbesFail(t *testing.T) {
 	nc := fakeMesh(t, `{"queue_configs": {"mail": {}}}`,
-		protocol.Subscription{Queue: "orders::@g", Topic: "orders"},
-		protocol.Subscription{Queue: "/queue/a/parse", Route: "parse"},
-		protocol.Subscription{Queue: "/queue/a/parse", Route: "parse"},
-		protocol.Subscription{Queue: "/queue/b/parse", Route: "parse"},
-		protocol.Subscription{Queue: scope.ScopedName(NewExecution(), "probe"), Route: "probe"},
+		wire.Subscription{Queue: "orders::@g", Topic: "orders"},
+		wire.Subscription{Queue: "/queue/a/parse", Route: "parse"},
+		wire.Subscription{Queue: "/queue/a/parse", Route: "parse"},
+		wire.Subscription{Queue: "/queue/b/parse", Route: "parse"},
+		wire.Subscription{Queue: scope.ScopedName(NewExecution(), "probe"), Route: "probe"},
 	)
 	report, err := Run(t.Context(), Options{NC: nc, Connect: func(context.Context) (*client.Client, error) {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "down")
@@ -101,20 +102,20 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	nc := fakeMesh(t, `{}`)
 	old := time.Now().Add(-2 * abandonedAge)
 	closed, stored, own := newName(old)+"-0", newName(old)+"-1", NewExecution()
-	meshtest.Reply(t, nc, protocol.OpExecutions.Subject, protocol.ExecutionsPage{Executions: []protocol.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
-	meshtest.Reply(t, nc, protocol.OpRouterExecutions.Subject, protocol.ExecutionCountsPage{Executions: []protocol.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
+	meshtest.Reply(t, nc, wire.OpExecutions.Subject, wire.ExecutionsPage{Executions: []wire.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
+	meshtest.Reply(t, nc, wire.OpRouterExecutions.Subject, wire.ExecutionCountsPage{Executions: []wire.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
 	var mu sync.Mutex
 	purges := map[string]int{}
-	meshtest.Respond(t, nc, protocol.OpExecutionClose.Subject, func(q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+	meshtest.Respond(t, nc, wire.OpExecutionClose.Subject, func(q wire.ExecutionCloseRequest) (wire.Execution, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		purges[q.Execution]++
 		if purges[q.Execution] == 1 || !q.Purge { // messages remain
-			return protocol.Execution{}, nil
+			return wire.Execution{}, nil
 		}
-		return protocol.Execution{State: protocol.ExecutionDeleted}, nil
+		return wire.Execution{State: wire.ExecutionDeleted}, nil
 	})
-	reopened := meshtest.Record[protocol.ExecutionReopenRequest](t, nc, protocol.OpExecutionReopen.Subject, protocol.Empty{})
+	reopened := meshtest.Record[wire.ExecutionReopenRequest](t, nc, wire.OpExecutionReopen.Subject, protocol.Empty{})
 
 	down, brokerDown := protocol.Errorf(protocol.CodeUnavailable, "down"), NewExecution()
 	probes := []*probe{
@@ -124,7 +125,7 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 		{execution: brokerDown, target: brokerRef{name: "rabbit"}, err: down},
 	}
 	r := &run{o: Options{NC: nc, Logger: slog.Default()}}
-	r.cleanup(t.Context(), executionsToRemove(probes, []protocol.BrokerInfo{{Name: "rabbit"}}))
+	r.cleanup(t.Context(), executionsToRemove(probes, []wire.BrokerInfo{{Name: "rabbit"}}))
 	mu.Lock()
 	defer mu.Unlock()
 	if want := map[string]int{closed: 2, stored: 2, own: 2, brokerDown: 2}; !maps.Equal(purges, want) || len(reopened) != len(want) {
@@ -138,9 +139,9 @@ func TestReport_FailsLinesOnUnavailableActiveBrokers(t *testing.T) {
 			{Route: "a", OK: true, Queues: 1, Shards: []string{"s"}, On: []string{"new"}},
 			{Topic: "t", OK: true, Queues: 2, Shards: []string{"s"}, On: []string{"old"}, PublishMs: 1, ConsumeMs: 2.5},
 		},
-		Brokers: []protocol.BrokerInfo{
-			{Name: "new", Kind: "redis", Address: "x", State: protocol.BrokerActive, UnavailableReason: "no\nreply"},
-			{Name: "old", Kind: "redis", Address: "y", State: protocol.BrokerDraining, UnavailableReason: "refused"},
+		Brokers: []wire.BrokerInfo{
+			{Name: "new", Kind: "redis", Address: "x", State: wire.BrokerActive, UnavailableReason: "no\nreply"},
+			{Name: "old", Kind: "redis", Address: "y", State: wire.BrokerDraining, UnavailableReason: "refused"},
 		},
 	}
 	r.failUnavailableBrokers()

@@ -13,10 +13,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -55,7 +56,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if !nc.IsConnected() {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable, so no messages can be delivered: check that it is running")
 	}
-	storage, err := mesh.Call(ctx, nc, protocol.OpStorage, protocol.StorageRequest{})
+	storage, err := mesh.Call(ctx, nc, wire.OpStorage, wire.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +64,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if found.total == 0 {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router service has never been started on this NATS server")
 	}
-	stored, err := mesh.Call(ctx, nc, protocol.OpConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Call(ctx, nc, wire.OpConfig, wire.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +75,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if err := found.addNamedQueues(stored.Set); err != nil {
 		return nil, err
 	}
-	subscriptions, err := admin.AllSubscriptions(ctx, nc, protocol.SubscriptionsRequest{Effective: true})
+	subscriptions, err := admin.AllSubscriptions(ctx, nc, wire.SubscriptionsRequest{Effective: true})
 	if err != nil {
 		return nil, err
 	}
@@ -86,13 +87,13 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 
 type finder struct {
 	total     int
-	placement protocol.Placement
+	placement wire.Placement
 	routing   *config.Routing
 	seen      map[string]bool // by queue name
 	subjects  map[[3]string]*subject
 }
 
-func (f *finder) add(sub *protocol.SubscriptionInfo) {
+func (f *finder) add(sub *wire.SubscriptionInfo) {
 	if f.seen[sub.Queue] || scope.IsDiagnostic(sub.Queue) {
 		return
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -37,7 +37,7 @@ func (r *Report) Text() string {
 	return b.String()
 }
 
-func brokerText(b *protocol.BrokerInfo) string {
+func brokerText(b *wire.BrokerInfo) string {
 	label := fmt.Sprintf("broker %s  %s at %s  %s", b.Name, b.Kind, b.Address, b.State)
 	switch {
 	case b.UnavailableReason == "":

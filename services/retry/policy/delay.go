@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -43,13 +44,13 @@ func baseDelay(backoffMs int64) time.Duration {
 
 // maxDelay returns the default cap.
 func maxDelay(backoffMs int64) time.Duration {
-	return max(baseDelay(backoffMs), protocol.MaxBackoffCap)
+	return max(baseDelay(backoffMs), wire.MaxBackoffCap)
 }
 
 // delayOf returns the item's backoff, or the delay that its worker requested if that is longer.
 // A BackoffMaxMs below the default cap limits only the backoff, because a requested delay is often a
 // downstream service's rate limit.
-func delayOf(attempt uint32, item protocol.DecideItem) time.Duration {
+func delayOf(attempt uint32, item wire.DecideItem) time.Duration {
 	backoff, limit := Delay(attempt, item.BackoffMs, item.BackoffType), maxDelay(item.BackoffMs)
 	if item.BackoffMaxMs > 0 {
 		custom := milliseconds(item.BackoffMaxMs)
@@ -61,12 +62,12 @@ func delayOf(attempt uint32, item protocol.DecideItem) time.Duration {
 
 // jitter shortens d by the given number of steps. An unknown mode leaves d unchanged.
 func jitter(d time.Duration, mode protocol.Jitter, step uint8) time.Duration {
-	steps := int64(step % protocol.JitterSteps)
+	steps := int64(step % wire.JitterSteps)
 	switch mode {
 	case protocol.JitterFull:
-		return d - time.Duration(int64(d)/protocol.JitterSteps*steps)
+		return d - time.Duration(int64(d)/wire.JitterSteps*steps)
 	case protocol.JitterEqual:
-		return d - time.Duration(int64(d)/(2*protocol.JitterSteps)*steps)
+		return d - time.Duration(int64(d)/(2*wire.JitterSteps)*steps)
 	default:
 		return d
 	}

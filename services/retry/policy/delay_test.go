@@ -5,30 +5,31 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/retry/policy"
 )
 
-func delayMs(t *testing.T, item protocol.DecideItem) int64 {
+func delayMs(t *testing.T, item wire.DecideItem) int64 {
 	t.Helper()
 	item.Outcome, item.MaxRetries = protocol.Failed, 100
-	return time.Duration(policy.Decide(item, actionSet(t, protocol.ActionReturn, protocol.ActionRetryAt)).Due).Milliseconds()
+	return time.Duration(policy.Decide(item, actionSet(t, wire.ActionReturn, wire.ActionRetryAt)).Due).Milliseconds()
 }
 
 func TestDecide_CapsBackoff(t *testing.T) {
 	t.Parallel()
 	const hour = 3_600_000
 	for name, c := range map[string]struct {
-		item protocol.DecideItem
+		item wire.DecideItem
 		want int64
 	}{
-		"below the cap":   {protocol.DecideItem{Attempt: 2, BackoffMs: 100, BackoffMaxMs: 250}, 200},
-		"exponential":     {protocol.DecideItem{Attempt: 3, BackoffMs: 100, BackoffMaxMs: 250}, 250},
-		"linear":          {protocol.DecideItem{Attempt: 3, BackoffMs: 100, BackoffMaxMs: 250, BackoffType: protocol.BackoffLinear}, 250},
-		"fixed":           {protocol.DecideItem{BackoffMaxMs: 250, BackoffType: protocol.BackoffFixed}, 250},
-		"above one hour":  {protocol.DecideItem{Attempt: 90, BackoffMaxMs: 5 * hour}, 5 * hour},
-		"requested delay": {protocol.DecideItem{BackoffMaxMs: 250, RetryAfterMs: 9 * hour}, hour},
-		"long request":    {protocol.DecideItem{BackoffMaxMs: 5 * hour, RetryAfterMs: 9 * hour}, 5 * hour},
+		"below the cap":   {wire.DecideItem{Attempt: 2, BackoffMs: 100, BackoffMaxMs: 250}, 200},
+		"exponential":     {wire.DecideItem{Attempt: 3, BackoffMs: 100, BackoffMaxMs: 250}, 250},
+		"linear":          {wire.DecideItem{Attempt: 3, BackoffMs: 100, BackoffMaxMs: 250, BackoffType: protocol.BackoffLinear}, 250},
+		"fixed":           {wire.DecideItem{BackoffMaxMs: 250, BackoffType: protocol.BackoffFixed}, 250},
+		"above one hour":  {wire.DecideItem{Attempt: 90, BackoffMaxMs: 5 * hour}, 5 * hour},
+		"requested delay": {wire.DecideItem{BackoffMaxMs: 250, RetryAfterMs: 9 * hour}, hour},
+		"long request":    {wire.DecideItem{BackoffMaxMs: 5 * hour, RetryAfterMs: 9 * hour}, 5 * hour},
 	} {
 		if got := delayMs(t, c.item); got != c.want {
 			t.Errorf("%s: got %d ms, want %d", name, got, c.want)
@@ -45,7 +46,7 @@ func TestDecide_JittersInSteps(t *testing.T) {
 	} {
 		got := make([]int64, 256)
 		for step := range got {
-			got[step] = delayMs(t, protocol.DecideItem{Attempt: 5, BackoffMaxMs: 1600, BackoffJitter: mode, JitterStep: uint8(step), RetryAfterMs: 300})
+			got[step] = delayMs(t, wire.DecideItem{Attempt: 5, BackoffMaxMs: 1600, BackoffJitter: mode, JitterStep: uint8(step), RetryAfterMs: 300})
 		}
 		slices.Sort(got)
 		if got = slices.Compact(got); !slices.Equal(got, want) {

@@ -8,16 +8,17 @@ import (
 	"math"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Decide returns the action for one delivery. If the caller does not support that action, Decide
 // substitutes the closest supported one. A zero or negative MaxRetries or BackoffMs selects the
 // default.
-func Decide(item protocol.DecideItem, supported ActionSet) protocol.Decision {
+func Decide(item wire.DecideItem, supported ActionSet) wire.Decision {
 	decision := decide(item)
 	action := supported.closest(decision.Action)
-	if action != decision.Action && decision.Action == protocol.ActionDeadLetter {
+	if action != decision.Action && decision.Action == wire.ActionDeadLetter {
 		// The caller cannot dead-letter the message. Redelivering it after a long pause neither
 		// loses the message nor causes a busy loop.
 		decision.Reason = ""
@@ -27,16 +28,16 @@ func Decide(item protocol.DecideItem, supported ActionSet) protocol.Decision {
 	return decision
 }
 
-func decide(item protocol.DecideItem) protocol.Decision {
-	decision := protocol.Decision{
-		Action:     protocol.ActionReturn,
+func decide(item wire.DecideItem) wire.Decision {
+	decision := wire.Decision{
+		Action:     wire.ActionReturn,
 		Attempt:    max(item.Attempt, 1),
 		WorkerLost: item.WorkerLost,
 		Incomplete: item.Incomplete,
 	}
 	switch item.Outcome {
 	case protocol.Acknowledged:
-		decision.Action = protocol.ActionSettle
+		decision.Action = wire.ActionSettle
 		return decision
 	case protocol.Failed:
 		return consumeAttempt(decision, item, protocol.ReasonFailed)
@@ -57,7 +58,7 @@ func decide(item protocol.DecideItem) protocol.Decision {
 // consumeAttempt counts a failed delivery against the retry limit. It schedules a retry, or
 // dead-letters the message if no attempt is left. Only failures increment the attempt number, so it
 // equals the number of failures.
-func consumeAttempt(d protocol.Decision, item protocol.DecideItem, reason protocol.Reason) protocol.Decision {
+func consumeAttempt(d wire.Decision, item wire.DecideItem, reason protocol.Reason) wire.Decision {
 	budget := item.MaxRetries
 	if budget < 1 {
 		budget = protocol.DefaultMaxRetries
@@ -65,34 +66,34 @@ func consumeAttempt(d protocol.Decision, item protocol.DecideItem, reason protoc
 	if int64(d.Attempt) >= int64(budget) || d.Attempt == math.MaxUint32 {
 		return deadLetter(d, reason)
 	}
-	d.Action = protocol.ActionRetryAt
+	d.Action = wire.ActionRetryAt
 	if item.FIFO {
-		d.Action = protocol.ActionHold
+		d.Action = wire.ActionHold
 	}
 	d.Due = addSaturating(item.At, delayOf(d.Attempt, item))
 	d.Attempt++
 	return d
 }
 
-func workerLost(d protocol.Decision) protocol.Decision {
+func workerLost(d wire.Decision) wire.Decision {
 	d.WorkerLost = increment(d.WorkerLost)
-	if d.WorkerLost >= protocol.MaxRedeliveries {
+	if d.WorkerLost >= wire.MaxRedeliveries {
 		return deadLetter(d, protocol.ReasonWorkerLost)
 	}
 	return d
 }
 
-func incomplete(d protocol.Decision, at int64) protocol.Decision {
+func incomplete(d wire.Decision, at int64) wire.Decision {
 	d.Incomplete = increment(d.Incomplete)
-	if d.Incomplete >= protocol.MaxRedeliveries {
+	if d.Incomplete >= wire.MaxRedeliveries {
 		return deadLetter(d, protocol.ReasonIncomplete)
 	}
 	d.Due = addSaturating(at, Pause(d.Incomplete))
 	return d
 }
 
-func deadLetter(d protocol.Decision, reason protocol.Reason) protocol.Decision {
-	d.Action = protocol.ActionDeadLetter
+func deadLetter(d wire.Decision, reason protocol.Reason) wire.Decision {
+	d.Action = wire.ActionDeadLetter
 	d.Reason = reason
 	return d
 }

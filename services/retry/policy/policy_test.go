@@ -7,16 +7,17 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/retry/policy"
 )
 
-var allActions = []protocol.RetryAction{
-	protocol.ActionSettle, protocol.ActionRetryAt, protocol.ActionHold,
-	protocol.ActionDeadLetter, protocol.ActionReturn,
+var allActions = []wire.RetryAction{
+	wire.ActionSettle, wire.ActionRetryAt, wire.ActionHold,
+	wire.ActionDeadLetter, wire.ActionReturn,
 }
 
-func actionSet(t interface{ Fatal(...any) }, actions ...protocol.RetryAction) policy.ActionSet {
+func actionSet(t interface{ Fatal(...any) }, actions ...wire.RetryAction) policy.ActionSet {
 	set, err := policy.ParseActions(actions)
 	if err != nil {
 		t.Fatal(err)
@@ -29,49 +30,49 @@ const at = int64(1_700_000_000_000_000_000)
 func after(d time.Duration) int64 { return at + int64(d) }
 
 func TestDecide_Outcomes(t *testing.T) {
-	item := func(outcome protocol.Outcome, attempt, workerLost, incomplete uint32) protocol.DecideItem {
-		return protocol.DecideItem{
+	item := func(outcome protocol.Outcome, attempt, workerLost, incomplete uint32) wire.DecideItem {
+		return wire.DecideItem{
 			Outcome: outcome, At: at, Attempt: attempt, WorkerLost: workerLost, Incomplete: incomplete,
 			MaxRetries: 3, BackoffMs: 100,
 		}
 	}
 	tests := []struct {
 		name string
-		item protocol.DecideItem
-		want protocol.Decision
+		item wire.DecideItem
+		want wire.Decision
 	}{
 		{"acknowledged settles", item(protocol.Acknowledged, 2, 1, 1),
-			protocol.Decision{Action: protocol.ActionSettle, Attempt: 2, WorkerLost: 1, Incomplete: 1}},
+			wire.Decision{Action: wire.ActionSettle, Attempt: 2, WorkerLost: 1, Incomplete: 1}},
 		{"first failure retries after the base backoff", item(protocol.Failed, 1, 0, 0),
-			protocol.Decision{Action: protocol.ActionRetryAt, Attempt: 2, Due: after(100 * time.Millisecond)}},
+			wire.Decision{Action: wire.ActionRetryAt, Attempt: 2, Due: after(100 * time.Millisecond)}},
 		{"second failure doubles the backoff and keeps other counts", item(protocol.Failed, 2, 4, 5),
-			protocol.Decision{Action: protocol.ActionRetryAt, Attempt: 3, Due: after(200 * time.Millisecond), WorkerLost: 4, Incomplete: 5}},
+			wire.Decision{Action: wire.ActionRetryAt, Attempt: 3, Due: after(200 * time.Millisecond), WorkerLost: 4, Incomplete: 5}},
 		{"third failure dead-letters", item(protocol.Failed, 3, 0, 0),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 3, Reason: protocol.ReasonFailed}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 3, Reason: protocol.ReasonFailed}},
 		{"attempt beyond the limit dead-letters", item(protocol.Failed, 9, 0, 0),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 9, Reason: protocol.ReasonFailed}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 9, Reason: protocol.ReasonFailed}},
 		{"timeout consumes an attempt", item(protocol.Timeout, 2, 0, 0),
-			protocol.Decision{Action: protocol.ActionRetryAt, Attempt: 3, Due: after(200 * time.Millisecond)}},
+			wire.Decision{Action: wire.ActionRetryAt, Attempt: 3, Due: after(200 * time.Millisecond)}},
 		{"final timeout dead-letters with reason timeout", item(protocol.Timeout, 3, 0, 0),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 3, Reason: protocol.ReasonTimeout}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 3, Reason: protocol.ReasonTimeout}},
 		{"rejection dead-letters immediately", item(protocol.Rejected, 1, 0, 0),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 1, Reason: protocol.ReasonRejected}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 1, Reason: protocol.ReasonRejected}},
 		{"cancellation requeues without consuming an attempt", item(protocol.Cancelled, 2, 3, 4),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 2, WorkerLost: 3, Incomplete: 4}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 2, WorkerLost: 3, Incomplete: 4}},
 		{"lost worker requeues and is counted", item(protocol.WorkerLost, 2, 3, 4),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 2, WorkerLost: 4, Incomplete: 4}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 2, WorkerLost: 4, Incomplete: 4}},
 		{"20th lost worker dead-letters", item(protocol.WorkerLost, 1, 19, 0),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 1, WorkerLost: 20, Reason: protocol.ReasonWorkerLost}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 1, WorkerLost: 20, Reason: protocol.ReasonWorkerLost}},
 		{"pending is incomplete", item(protocol.Pending, 1, 0, 0),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 1, Incomplete: 1, Due: after(100 * time.Millisecond)}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 1, Incomplete: 1, Due: after(100 * time.Millisecond)}},
 		{"delivered is incomplete and the pause doubles", item(protocol.Delivered, 1, 0, 1),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 1, Incomplete: 2, Due: after(200 * time.Millisecond)}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 1, Incomplete: 2, Due: after(200 * time.Millisecond)}},
 		{"expired is incomplete and the pause is capped", item(protocol.Expired, 1, 0, 15),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 1, Incomplete: 16, Due: after(30 * time.Second)}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 1, Incomplete: 16, Due: after(30 * time.Second)}},
 		{"unknown outcome is incomplete", item("transcended", 1, 0, 2),
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 1, Incomplete: 3, Due: after(400 * time.Millisecond)}},
+			wire.Decision{Action: wire.ActionReturn, Attempt: 1, Incomplete: 3, Due: after(400 * time.Millisecond)}},
 		{"20th incomplete outcome dead-letters", item(protocol.Pending, 1, 0, 19),
-			protocol.Decision{Action: protocol.ActionDeadLetter, Attempt: 1, Incomplete: 20, Reason: protocol.ReasonIncomplete}},
+			wire.Decision{Action: wire.ActionDeadLetter, Attempt: 1, Incomplete: 20, Reason: protocol.ReasonIncomplete}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -84,38 +85,38 @@ func TestDecide_Outcomes(t *testing.T) {
 
 func TestDecide_AppliesDefaults(t *testing.T) {
 	for _, unset := range []int{0, -1, math.MinInt} {
-		item := protocol.DecideItem{Outcome: protocol.Failed, At: at, MaxRetries: unset, BackoffMs: int64(unset)}
-		want := protocol.Decision{Action: protocol.ActionRetryAt, Attempt: 2, Due: after(time.Second)}
+		item := wire.DecideItem{Outcome: protocol.Failed, At: at, MaxRetries: unset, BackoffMs: int64(unset)}
+		want := wire.Decision{Action: wire.ActionRetryAt, Attempt: 2, Due: after(time.Second)}
 		if got := policy.Decide(item, actionSet(t, allActions...)); got != want {
 			t.Errorf("with %d: got %+v, want %+v", unset, got, want)
 		}
 		item.Attempt = protocol.DefaultMaxRetries
-		if got := policy.Decide(item, actionSet(t, allActions...)); got.Action != protocol.ActionDeadLetter {
+		if got := policy.Decide(item, actionSet(t, allActions...)); got.Action != wire.ActionDeadLetter {
 			t.Errorf("with %d: attempt 3 got %+v, want a dead letter", unset, got)
 		}
 	}
 }
 
 func TestDecide_FallsBackToSupportedAction(t *testing.T) {
-	failed := protocol.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 2, BackoffMs: 100}
-	exhausted := protocol.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 2, MaxRetries: 2, BackoffMs: 100}
-	done := protocol.DecideItem{Outcome: protocol.Acknowledged, At: at, Attempt: 1}
+	failed := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 2, BackoffMs: 100}
+	exhausted := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 2, MaxRetries: 2, BackoffMs: 100}
+	done := wire.DecideItem{Outcome: protocol.Acknowledged, At: at, Attempt: 1}
 	tests := []struct {
 		name string
-		can  []protocol.RetryAction
-		item protocol.DecideItem
-		want protocol.Decision
+		can  []wire.RetryAction
+		item wire.DecideItem
+		want wire.Decision
 	}{
-		{"retry_at falls back to hold", []protocol.RetryAction{"hold", "return"}, failed,
-			protocol.Decision{Action: protocol.ActionHold, Attempt: 2, Due: after(100 * time.Millisecond)}},
-		{"retry_at falls back to a delayed return", []protocol.RetryAction{"return"}, failed,
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
-		{"dead_letter falls back to a slow retry", []protocol.RetryAction{"retry_at", "return"}, exhausted,
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 2, Due: after(30 * time.Second)}},
-		{"settle falls back to return", []protocol.RetryAction{"return", "hold"}, done,
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 1}},
-		{"unknown action is ignored", []protocol.RetryAction{"return", "teleport"}, failed,
-			protocol.Decision{Action: protocol.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
+		{"retry_at falls back to hold", []wire.RetryAction{"hold", "return"}, failed,
+			wire.Decision{Action: wire.ActionHold, Attempt: 2, Due: after(100 * time.Millisecond)}},
+		{"retry_at falls back to a delayed return", []wire.RetryAction{"return"}, failed,
+			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
+		{"dead_letter falls back to a slow retry", []wire.RetryAction{"retry_at", "return"}, exhausted,
+			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(30 * time.Second)}},
+		{"settle falls back to return", []wire.RetryAction{"return", "hold"}, done,
+			wire.Decision{Action: wire.ActionReturn, Attempt: 1}},
+		{"unknown action is ignored", []wire.RetryAction{"return", "teleport"}, failed,
+			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -124,7 +125,7 @@ func TestDecide_FallsBackToSupportedAction(t *testing.T) {
 			}
 		})
 	}
-	if _, err := policy.ParseActions([]protocol.RetryAction{"settle", "retry_at"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+	if _, err := policy.ParseActions([]wire.RetryAction{"settle", "retry_at"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("a set without return: got %v, want INVALID_ARGS", err)
 	}
 }
@@ -142,9 +143,9 @@ func TestDecide_HonorsRetryAfter(t *testing.T) {
 		{"does not overflow", math.MaxInt64, 100, time.Hour},
 		{"none", math.MinInt64, 100, 100 * time.Millisecond},
 	} {
-		for fifo, action := range map[bool]protocol.RetryAction{false: protocol.ActionRetryAt, true: protocol.ActionHold} {
-			item := protocol.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 3, BackoffMs: test.backoff, RetryAfterMs: test.afterMs, FIFO: fifo}
-			want := protocol.Decision{Action: action, Attempt: 2, Due: after(test.want)}
+		for fifo, action := range map[bool]wire.RetryAction{false: wire.ActionRetryAt, true: wire.ActionHold} {
+			item := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 3, BackoffMs: test.backoff, RetryAfterMs: test.afterMs, FIFO: fifo}
+			want := wire.Decision{Action: action, Attempt: 2, Due: after(test.want)}
 			if got := policy.Decide(item, actionSet(t, allActions...)); got != want {
 				t.Errorf("%s: got %+v, want %+v", test.name, got, want)
 			}
@@ -152,13 +153,13 @@ func TestDecide_HonorsRetryAfter(t *testing.T) {
 	}
 }
 
-func anyItem() *rapid.Generator[protocol.DecideItem] {
+func anyItem() *rapid.Generator[wire.DecideItem] {
 	outcome := rapid.SampledFrom([]protocol.Outcome{
 		protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Pending,
 		protocol.Delivered, protocol.Expired, protocol.Timeout, protocol.WorkerLost, "", "other",
 	})
-	return rapid.Custom(func(t *rapid.T) protocol.DecideItem {
-		return protocol.DecideItem{
+	return rapid.Custom(func(t *rapid.T) wire.DecideItem {
+		return wire.DecideItem{
 			Outcome:    outcome.Draw(t, "outcome"),
 			At:         rapid.Int64Min(0).Draw(t, "at"),
 			Attempt:    rapid.Uint32().Draw(t, "attempt"),
@@ -176,13 +177,13 @@ func TestDecide_Invariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		item := anyItem().Draw(t, "item")
 		supported := rapid.SliceOfDistinct(rapid.SampledFrom(allActions[:4]), rapid.ID).Draw(t, "can")
-		set := actionSet(t, append(supported, protocol.ActionReturn)...)
+		set := actionSet(t, append(supported, wire.ActionReturn)...)
 		got := policy.Decide(item, set)
 		if again := policy.Decide(item, set); got != again {
 			t.Fatalf("decision is not deterministic: %+v, then %+v", got, again)
 		}
 		known := false
-		for _, v := range append(supported, protocol.ActionReturn) {
+		for _, v := range append(supported, wire.ActionReturn) {
 			known = known || v == got.Action
 		}
 		if !known {
@@ -195,7 +196,7 @@ func TestDecide_Invariants(t *testing.T) {
 			got.WorkerLost < item.WorkerLost || got.Incomplete < item.Incomplete {
 			t.Fatalf("a count decreased or skipped a value: got %+v for %+v", got, item)
 		}
-		if (got.Reason != "") != (got.Action == protocol.ActionDeadLetter) {
+		if (got.Reason != "") != (got.Action == wire.ActionDeadLetter) {
 			t.Fatalf("got reason %q with action %q", got.Reason, got.Action)
 		}
 	})
@@ -206,7 +207,7 @@ func TestDelay_Invariants(t *testing.T) {
 		backoff := rapid.Int64Min(1).Draw(t, "backoff_ms")
 		attempt := rapid.Uint32Range(1, math.MaxUint32-1).Draw(t, "attempt")
 		base := policy.Delay(1, backoff, "")
-		limit := max(base, protocol.MaxBackoffCap)
+		limit := max(base, wire.MaxBackoffCap)
 		this, next := policy.Delay(attempt, backoff, ""), policy.Delay(attempt+1, backoff, "")
 		switch {
 		case this < base, this > limit:
@@ -225,7 +226,7 @@ func TestDelay_Invariants(t *testing.T) {
 func TestDecide_EventuallyDeadLetters(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		budget := rapid.IntRange(1, 40).Draw(t, "max_retries")
-		item := protocol.DecideItem{At: at, Attempt: 1, MaxRetries: budget, BackoffMs: 1}
+		item := wire.DecideItem{At: at, Attempt: 1, MaxRetries: budget, BackoffMs: 1}
 		outcomes := rapid.SliceOfN(rapid.SampledFrom([]protocol.Outcome{
 			protocol.Failed, protocol.Timeout, protocol.WorkerLost, protocol.Pending,
 		}), 100, 100).Draw(t, "outcomes")
@@ -233,13 +234,13 @@ func TestDecide_EventuallyDeadLetters(t *testing.T) {
 		for n, outcome := range outcomes {
 			item.Outcome = outcome
 			got := policy.Decide(item, set)
-			if got.Action == protocol.ActionDeadLetter {
+			if got.Action == wire.ActionDeadLetter {
 				if (got.Reason == protocol.ReasonFailed || got.Reason == protocol.ReasonTimeout) && got.Attempt != uint32(budget) {
 					t.Fatalf("dead-lettered after %d failed deliveries, want %d", got.Attempt, budget)
 				}
 				return
 			}
-			if n >= budget+2*protocol.MaxRedeliveries {
+			if n >= budget+2*wire.MaxRedeliveries {
 				t.Fatalf("not dead-lettered after %d deliveries: %+v", n+1, got)
 			}
 			item.Attempt, item.WorkerLost, item.Incomplete = got.Attempt, got.WorkerLost, got.Incomplete
@@ -256,7 +257,7 @@ func TestDelay_BackoffTypes(t *testing.T) {
 		protocol.BackoffFixed:       {1, 1, 1, 1},
 	} {
 		for i, n := range want {
-			item := protocol.DecideItem{Outcome: protocol.Failed, At: at, Attempt: uint32(i + 1), MaxRetries: 9, BackoffMs: 50, BackoffType: kind}
+			item := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: uint32(i + 1), MaxRetries: 9, BackoffMs: 50, BackoffType: kind}
 			if got := policy.Decide(item, actionSet(t, allActions...)); got.Due != at+int64(n)*int64(50*time.Millisecond) {
 				t.Errorf("%s backoff, failure %d: %v", kind, i+1, time.Duration(got.Due-at))
 			}

@@ -19,8 +19,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )

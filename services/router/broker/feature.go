@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -58,7 +59,7 @@ func CheckSupport(b driver.Info, required ...Feature) error {
 
 // RequiredFeatures returns the features that a subscription needs. The default retry limit does not
 // require FeatureRetries: a broker without retries delivers each message once.
-func RequiredFeatures(sub *protocol.Subscription) []Feature {
+func RequiredFeatures(sub *wire.Subscription) []Feature {
 	var required []Feature
 	if scope.SubscribedTopic(sub.Queue) == "" {
 		required = append(required, FeatureQueue)
@@ -87,14 +88,14 @@ func RequiredFeatures(sub *protocol.Subscription) []Feature {
 // hasCustomBackoff reports whether sub sets a backoff that a broker with one fixed delay cannot provide.
 // The queue_config of an observer accepts any backoff type, so that option only causes a warning; see
 // IgnoresBackoffType.
-func hasCustomBackoff(sub *protocol.Subscription) bool {
+func hasCustomBackoff(sub *wire.Subscription) bool {
 	grows := sub.BackoffType != "" && sub.BackoffType != protocol.BackoffFixed && scope.SubscribedTopic(sub.Queue) == ""
 	jitters := sub.BackoffJitter != "" && sub.BackoffJitter != protocol.JitterNone
 	return grows || jitters || sub.BackoffMaxMs != 0 || sub.BackoffMs != 0 && sub.BackoffMs != protocol.DefaultBackoffMs
 }
 
 // IgnoresBackoffType reports whether sub is an observer whose backoff type a broker accepts but cannot apply.
-func IgnoresBackoffType(c driver.Capabilities, sub *protocol.Subscription) bool {
+func IgnoresBackoffType(c driver.Capabilities, sub *wire.Subscription) bool {
 	applies := c.Delay.IsArbitrary() || c.Delay == driver.DelayFixed && sub.BackoffType == protocol.BackoffFixed
 	return !applies && sub.BackoffType != "" && sub.MaxRetries != 1 && scope.SubscribedTopic(sub.Queue) != ""
 }

@@ -18,9 +18,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -74,7 +75,7 @@ func startIncident(b *testing.B, size int) *incident {
 				}))
 		}
 		check(b, publisher.Flush(b.Context()))
-		harness.Await(b, "the dead letters", func() bool { return in.count(b, protocol.DLQSelector{}) == int64(i) })
+		harness.Await(b, "the dead letters", func() bool { return in.count(b, wire.DLQSelector{}) == int64(i) })
 	}
 	check(b, c.Close(b.Context()))
 	return in
@@ -94,8 +95,8 @@ func check(b *testing.B, err error) {
 	}
 }
 
-func (in *incident) count(b *testing.B, selector protocol.DLQSelector) int64 {
-	reply, err := admin.DeadLetterCauses(b.Context(), in.admin, protocol.DLQCausesRequest{Selector: selector})
+func (in *incident) count(b *testing.B, selector wire.DLQSelector) int64 {
+	reply, err := admin.DeadLetterCauses(b.Context(), in.admin, wire.DLQCausesRequest{Selector: selector})
 	check(b, err)
 	return reply.Total
 }
@@ -104,10 +105,10 @@ func (in *incident) count(b *testing.B, selector protocol.DLQSelector) int64 {
 // must come last.
 func BenchmarkIncident(b *testing.B) {
 	small, large := startIncident(b, baseline), startIncident(b, *deadLetters)
-	causes := func(b *testing.B, in *incident) { in.count(b, protocol.DLQSelector{}) }
+	causes := func(b *testing.B, in *incident) { in.count(b, wire.DLQSelector{}) }
 	firstPage := func(b *testing.B, in *incident) {
 		cause := triage.CauseOf(protocol.ReasonRejected, fmt.Sprintf(errorFormats[1], "1"))
-		page, err := admin.SearchDeadLetters(b.Context(), in.admin, protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Cause: cause.String()}})
+		page, err := admin.SearchDeadLetters(b.Context(), in.admin, wire.DLQSearchRequest{Selector: wire.DLQSelector{Cause: cause.String()}})
 		if err != nil || len(page.DeadLetters) != triage.DefaultPage {
 			b.Fatalf("got %d dead letters and %v, want a full page", len(page.DeadLetters), err)
 		}
@@ -116,14 +117,14 @@ func BenchmarkIncident(b *testing.B) {
 	b.Run("first-page", func(b *testing.B) { compare(b, small, large, firstPage) })
 	b.Run("payload-search", func(b *testing.B) {
 		large.stream(b, func() {
-			if n := large.count(b, protocol.DLQSelector{Search: fmt.Sprintf(`"order":%d,`, large.size-1)}); n != 1 {
+			if n := large.count(b, wire.DLQSelector{Search: fmt.Sprintf(`"order":%d,`, large.size-1)}); n != 1 {
 				b.Fatalf("found %d dead letters, want 1", n)
 			}
 		})
 	})
 	b.Run("export", func(b *testing.B) {
 		large.stream(b, func() {
-			if n, err := admin.ExportDeadLetters(b.Context(), large.admin, protocol.DLQSelector{}, io.Discard); err != nil || n != int64(large.size) {
+			if n, err := admin.ExportDeadLetters(b.Context(), large.admin, wire.DLQSelector{}, io.Discard); err != nil || n != int64(large.size) {
 				b.Fatalf("exported %d dead letters with the error %v, want %d", n, err, large.size)
 			}
 		})

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -53,7 +53,7 @@ func (in *incident) measureRedrives(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			idle := p.p99(b, func() { harness.Wait(b, redriveDuration/2) })
 			busy := p.p99(b, func() {
-				t := in.For(b).StartTask(protocol.TaskRedrive, protocol.TaskStartRequest{All: true, Limit: int64(limit), Rate: float64(rate)})
+				t := in.For(b).StartTask(wire.TaskRedrive, wire.TaskStartRequest{All: true, Limit: int64(limit), Rate: float64(rate)})
 				harness.Await(b, "the redriven messages", func() bool {
 					mu.Lock()
 					defer mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"

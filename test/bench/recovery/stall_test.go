@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

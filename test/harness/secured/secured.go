@@ -16,11 +16,12 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Mesh is a running mesh that was set up as by waybill init.
@@ -86,7 +87,7 @@ func (s *Site) user(name, keyFile, token string) User {
 
 // NewCredential generates secrets for the named user without sending anything to the mesh. The
 // credential is their public part, for a request that adds the user or rotates its credentials.
-func (s *Site) NewCredential(t testing.TB, name string) (User, protocol.Credential) {
+func (s *Site) NewCredential(t testing.TB, name string) (User, wire.Credential) {
 	t.Helper()
 	pair, err := nkeys.CreateUser()
 	must(t, err)
@@ -96,19 +97,19 @@ func (s *Site) NewCredential(t testing.TB, name string) (User, protocol.Credenti
 	must(t, err)
 	u := s.user(name, filepath.Join(t.TempDir(), name+".nk"), users.NewToken())
 	must(t, os.WriteFile(u.Auth.NKey, natsauth.FormatKey(name, seed), 0o600))
-	return u, protocol.Credential{Key: key, TokenHash: users.HashToken(u.Token)}
+	return u, wire.Credential{Key: key, TokenHash: users.HashToken(u.Token)}
 }
 
 // AddUser creates a user. The zero Restrictions permit all names.
-func (s *Site) AddUser(t testing.TB, name string, role protocol.Role, restrictions protocol.Restrictions) User {
+func (s *Site) AddUser(t testing.TB, name string, role wire.Role, restrictions wire.Restrictions) User {
 	t.Helper()
 	u, credential := s.NewCredential(t, name)
-	s.AsAdmin(t, protocol.OpUserAdd.Subject, protocol.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
+	s.AsAdmin(t, wire.OpUserAdd.Subject, wire.UserAddRequest{Name: name, Role: role, Restrictions: restrictions, Credential: credential})
 	return u
 }
 
 // AsAdmin sends a request as Admin and discards the reply. The subject is in its plain form, such as
-// protocol.OpUserRemove.Subject.
+// wire.OpUserRemove.Subject.
 func (s *Site) AsAdmin(t testing.TB, subject string, request any) {
 	t.Helper()
 	nc := s.Connect(t, s.Admin)
@@ -126,7 +127,7 @@ func (s *Site) Connect(t testing.TB, u User, options ...nats.Option) *nats.Conn 
 	must(t, err)
 	all = append(all, nats.Timeout(meshtest.Timeout))
 	if u.Name != setup.ServiceUser {
-		all = append(all, nats.CustomInboxPrefix(protocol.InboxPrefix+u.Name))
+		all = append(all, nats.CustomInboxPrefix(clientwire.InboxPrefix+u.Name))
 	}
 	nc, err := nats.Connect(s.url(), append(all, options...)...)
 	must(t, err)

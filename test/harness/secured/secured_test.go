@@ -5,15 +5,15 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
 func TestMesh_DisconnectsRemovedUser(t *testing.T) {
 	m := secured.Start(t)
-	alice := m.AddUser(t, "alice", protocol.RoleWorker, protocol.Restrictions{})
+	alice := m.AddUser(t, "alice", wire.RoleWorker, wire.Restrictions{})
 	nc := m.Connect(t, alice, nats.NoReconnect())
-	m.AsAdmin(t, protocol.OpUserRemove.Subject, protocol.UserRemoveRequest{Name: alice.Name})
+	m.AsAdmin(t, wire.OpUserRemove.Subject, wire.UserRemoveRequest{Name: alice.Name})
 	meshtest.Eventually(t, "the connection of the removed user is closed", nc.IsClosed)
 }

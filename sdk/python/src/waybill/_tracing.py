@@ -1,4 +1,4 @@
-"""OpenTelemetry propagation and spans. Names and attributes are those of the Go package pkg/tracing."""
+"""OpenTelemetry propagation and spans. Names and attributes are those of the Go package pkg/x/tracing."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/waybill-mq/waybill/internal/daemon"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
 

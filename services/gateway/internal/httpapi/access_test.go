@@ -13,8 +13,9 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -66,7 +67,7 @@ func TestRegistration_RequiresRole(t *testing.T) {
 
 func TestToken_RefusedWithoutAuthentication(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Reply(t, a.nc, protocol.OpWorkers.Subject, protocol.WorkersPage{})
+	meshtest.Reply(t, a.nc, wire.OpWorkers.Subject, wire.WorkersPage{})
 	a.expect("GET /workers", "", http.StatusBadRequest, "does not authenticate", "Authorization", "Bearer "+users.NewToken())
 	a.expect("GET /workers", "", http.StatusOK, "", "Authorization", "Bearer for-a-proxy")
 }
@@ -90,7 +91,7 @@ func TestRefusals_PrecedeBodyAndFailClosed(t *testing.T) {
 		t.Fatal(err)
 	}
 	token := users.NewToken()
-	if _, err := store.Add(t.Context(), protocol.UserAddRequest{Name: "v", Role: viewer, Credential: protocol.Credential{TokenHash: users.HashToken(token)}}); err != nil {
+	if _, err := store.Add(t.Context(), wire.UserAddRequest{Name: "v", Role: viewer, Credential: wire.Credential{TokenHash: users.HashToken(token)}}); err != nil {
 		t.Fatal(err)
 	}
 	handler := NewServer(Options{Conn: a.nc, Users: store, Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}).Handler

@@ -16,7 +16,8 @@ import (
 	"github.com/swaggest/swgui/v5emb"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
@@ -149,7 +150,7 @@ func requireNATS(api huma.API, nc *nats.Conn) func(huma.Context, func(huma.Conte
 // errors to problem details. role is the least role with access, and must match the access.Rule of
 // the equivalent NATS request. Producers and workers can be restricted, so an operation for those
 // roles must pass every name in the request to checkName.
-func addOperation[I, O any](api huma.API, role protocol.Role, op huma.Operation, do func(context.Context, *I) (*O, error)) {
+func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do func(context.Context, *I) (*O, error)) {
 	op.Path = apiPrefix + op.Path
 	op.Extensions = map[string]any{roleExtension: role}
 	if op.Responses == nil {
@@ -171,7 +172,7 @@ func addOperation[I, O any](api huma.API, role protocol.Role, op huma.Operation,
 }
 
 // addCall registers an operation that sends one request to a service, and requires the role of that request.
-func addCall[I, Q, R any](api huma.API, nc *nats.Conn, call protocol.Operation[Q, R], op huma.Operation, request func(*I) Q) {
+func addCall[I, Q, R any](api huma.API, nc *nats.Conn, call wire.Operation[Q, R], op huma.Operation, request func(*I) Q) {
 	addOperation(api, call.Role, op, func(ctx context.Context, in *I) (*response[R], error) {
 		return respond(mesh.Call(ctx, nc, call, request(in)))
 	})

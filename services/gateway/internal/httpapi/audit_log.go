@@ -6,7 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 type auditLogInput struct {
@@ -18,10 +18,10 @@ type auditLogInput struct {
 }
 
 func (s *meshAPI) registerAuditLog(api huma.API) {
-	addCall(api, s.nc, protocol.OpAuditLog, huma.Operation{
+	addCall(api, s.nc, wire.OpAuditLog, huma.Operation{
 		OperationID: "list-audit-log", Method: http.MethodGet, Path: "/audit", Tags: []string{tagMesh},
 		Summary: "List administrative changes, newest first",
-	}, func(in *auditLogInput) protocol.AuditLogRequest {
-		return protocol.AuditLogRequest(*in)
+	}, func(in *auditLogInput) wire.AuditLogRequest {
+		return wire.AuditLogRequest(*in)
 	})
 }

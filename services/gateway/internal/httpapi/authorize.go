@@ -8,22 +8,24 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Roles that operations require.
 const (
-	producer = protocol.RoleProducer
-	worker   = protocol.RoleWorker
-	viewer   = protocol.RoleViewer
-	operator = protocol.RoleOperator
+	producer = wire.RoleProducer
+	worker   = wire.RoleWorker
+	viewer   = wire.RoleViewer
+	operator = wire.RoleOperator
 	// perFunction means that the role depends on the function named in the operation's path.
-	perFunction protocol.Role = "per-function"
+	perFunction wire.Role = "per-function"
 	// anyRole means that producers and viewers both have access, and therefore all other roles.
-	anyRole protocol.Role = "any"
+	anyRole wire.Role = "any"
 )
 
 const (
@@ -36,8 +38,8 @@ const (
 type callerKey struct{}
 
 // callerOf returns the authenticated user of a request, or nil if the gateway does not authenticate.
-func callerOf(ctx context.Context) *protocol.User {
-	user, _ := ctx.Value(callerKey{}).(*protocol.User)
+func callerOf(ctx context.Context) *wire.User {
+	user, _ := ctx.Value(callerKey{}).(*wire.User)
 	return user
 }
 
@@ -51,7 +53,7 @@ func requireRoles(api huma.API, auth bool) {
 		Description: "A user's token from `waybill user add`. Only a gateway with authentication accepts it. Each operation names its role in `" + roleExtension + "`.",
 	}}
 	doc.OnAddOperation = append(doc.OnAddOperation, func(_ *huma.OpenAPI, op *huma.Operation) {
-		if role := roleOf(op); role != perFunction && role != anyRole && !access.Includes(protocol.RoleAdmin, role) {
+		if role := roleOf(op); role != perFunction && role != anyRole && !access.Includes(wire.RoleAdmin, role) {
 			panic(fmt.Sprintf("operation %s has the invalid role %q: register it with addOperation and a user role", op.OperationID, role))
 		}
 	})
@@ -68,8 +70,8 @@ func requireRoles(api huma.API, auth bool) {
 	})
 }
 
-func roleOf(op *huma.Operation) protocol.Role {
-	role, _ := op.Extensions[roleExtension].(protocol.Role)
+func roleOf(op *huma.Operation) wire.Role {
+	role, _ := op.Extensions[roleExtension].(wire.Role)
 	return role
 }
 
@@ -82,14 +84,14 @@ func authorize(ctx huma.Context) error {
 	case role == anyRole:
 		return nil
 	case role == perFunction:
-		return checkCall(user, protocol.FunctionSpec{Namespace: ctx.Param("namespace"), ID: ctx.Param("function")})
+		return checkCall(user, clientwire.FunctionSpec{Namespace: ctx.Param("namespace"), ID: ctx.Param("function")})
 	default:
 		return access.CheckRole(user, role)
 	}
 }
 
 // requireRole returns a handler that refuses authenticated users whose role does not include role.
-func requireRole(role protocol.Role, next http.Handler) http.Handler {
+func requireRole(role wire.Role, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user := callerOf(r.Context()); user != nil {
 			if err := access.CheckRole(user, role); err != nil {
@@ -103,14 +105,14 @@ func requireRole(role protocol.Role, next http.Handler) http.Handler {
 
 // checkCall returns FORBIDDEN unless the user could call the function over NATS. The gateway's own
 // connection may call every function.
-func checkCall(user *protocol.User, f protocol.FunctionSpec) error {
+func checkCall(user *wire.User, f clientwire.FunctionSpec) error {
 	if err := cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID)); err != nil {
 		return err
 	}
 	if !f.IsReserved() {
 		return cmp.Or(access.CheckRole(user, producer), access.CheckName(user, access.Namespace, f.Namespace))
 	}
-	subject := protocol.FunctionSubject(f.Namespace, f.ID)
+	subject := clientwire.FunctionSubject(f.Namespace, f.ID)
 	rule, ok := access.RuleFor(subject)
 	if !ok {
 		return protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh and cannot be called", f.ID)
@@ -118,7 +120,7 @@ func checkCall(user *protocol.User, f protocol.FunctionSpec) error {
 	if err := access.CheckRole(user, rule.Role); err != nil {
 		return err
 	}
-	if !access.PermissionsOf(user).Publish.Allows(protocol.UserSubject(user.Name, subject)) {
+	if !access.PermissionsOf(user).Publish.Allows(clientwire.UserSubject(user.Name, subject)) {
 		return protocol.Errorf(protocol.CodeForbidden, "user %s is restricted and may not call the built-in function %s: publish to the topic or named queue directly", user.Name, f.ID)
 	}
 	return nil
@@ -140,11 +142,11 @@ func checkName(ctx context.Context, kind access.Kind, name string) error {
 	return access.CheckName(user, kind, name)
 }
 
-// checkDefineInput returns FORBIDDEN if the input of protocol.FunctionDefine names a queue that the
+// checkDefineInput returns FORBIDDEN if the input of clientwire.FunctionDefine names a queue that the
 // request's user may not use.
 func checkDefineInput(ctx context.Context, input []byte) error {
 	var q protocol.DefineRequest
-	if err := mesh.ReadInput(protocol.FunctionDefine, input, &q); err != nil {
+	if err := mesh.ReadInput(clientwire.FunctionDefine, input, &q); err != nil {
 		return err
 	}
 	return checkName(ctx, access.Queue, q.Queue)

@@ -6,8 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 type brokersInput struct {
@@ -16,7 +16,7 @@ type brokersInput struct {
 
 // brokerList is the response of list-brokers.
 type brokerList struct {
-	Brokers []protocol.BrokerInfo `json:"brokers" nullable:"false"`
+	Brokers []wire.BrokerInfo `json:"brokers" nullable:"false"`
 }
 
 func (s *meshAPI) registerBrokers(api huma.API) {

@@ -3,7 +3,8 @@ package httpapi
 import (
 	"net/http"
 
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
@@ -14,13 +15,13 @@ const sessionPath = console.Prefix + "session"
 // sessionInfo describes the gateway and the caller to the console.
 type sessionInfo struct {
 	// LoginRequired is true if the caller must log in first. All other fields are then empty.
-	LoginRequired bool          `json:"login_required,omitempty"`
-	User          string        `json:"user,omitempty"` // empty if the gateway does not authenticate
-	Role          protocol.Role `json:"role,omitempty"`
-	CanModify     bool          `json:"can_modify,omitempty"`
-	Version       string        `json:"version,omitempty"`
-	TraceURL      string        `json:"trace_url,omitempty"`
-	Key           string        `json:"key,omitempty"` // only in the response to a login
+	LoginRequired bool      `json:"login_required,omitempty"`
+	User          string    `json:"user,omitempty"` // empty if the gateway does not authenticate
+	Role          wire.Role `json:"role,omitempty"`
+	CanModify     bool      `json:"can_modify,omitempty"`
+	Version       string    `json:"version,omitempty"`
+	TraceURL      string    `json:"trace_url,omitempty"`
+	Key           string    `json:"key,omitempty"` // only in the response to a login
 }
 
 // sessionAPI handles the console's requests to sessionPath. The guard does not authenticate them.

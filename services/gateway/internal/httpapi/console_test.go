@@ -11,9 +11,9 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/users"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
 
@@ -34,7 +34,7 @@ func (a *testAPI) browse(request string, status int, fragment string, headers ..
 }
 
 // securedAPIs returns two gateway instances with authentication, their users, and a token for each role.
-func securedAPIs(t *testing.T) (first, second *testAPI, store *users.Store, tokens map[protocol.Role]string) {
+func securedAPIs(t *testing.T) (first, second *testAPI, store *users.Store, tokens map[wire.Role]string) {
 	t.Helper()
 	nc := newTestAPI(t).nc
 	js, err := jetstream.New(nc)
@@ -44,9 +44,9 @@ func securedAPIs(t *testing.T) (first, second *testAPI, store *users.Store, toke
 	if store, err = users.Open(t.Context(), js, nil); err != nil {
 		t.Fatal(err)
 	}
-	tokens = map[protocol.Role]string{producer: users.NewToken(), viewer: users.NewToken()}
+	tokens = map[wire.Role]string{producer: users.NewToken(), viewer: users.NewToken()}
 	for role, token := range tokens {
-		if _, err := store.Add(t.Context(), protocol.UserAddRequest{Name: string(role), Role: role, Credential: protocol.Credential{TokenHash: users.HashToken(token)}}); err != nil {
+		if _, err := store.Add(t.Context(), wire.UserAddRequest{Name: string(role), Role: role, Credential: wire.Credential{TokenHash: users.HashToken(token)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -108,7 +108,7 @@ func TestConsoleSession_RefusesForgedRequests(t *testing.T) {
 
 func TestConsole_WithoutAuthenticationRefusesOtherOrigins(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Reply(t, a.nc, protocol.OpExecutionClose.Subject, protocol.Execution{})
+	meshtest.Reply(t, a.nc, wire.OpExecutionClose.Subject, wire.Execution{})
 	a.browse("GET "+sessionPath, http.StatusOK, `"can_modify":true`, console.KeyHeader, "left over from another mesh")
 	a.browse("POST "+sessionPath, http.StatusBadRequest, "does not authenticate")
 	a.browse("GET /console/missing.js", http.StatusNotFound, "NOT_FOUND")

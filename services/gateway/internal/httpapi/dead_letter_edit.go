@@ -13,8 +13,9 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -59,7 +60,7 @@ func (s editAPI) register(api huma.API) {
 
 func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.DeadLetter], err error) {
 	b := &in.Body
-	q := protocol.DLQEditRequest{MessageID: in.ID, Patch: b.Patch, IfEdits: b.IfEdits, DryRun: b.DryRun, Redrive: b.Redrive, Actor: actorHTTP}
+	q := wire.DLQEditRequest{MessageID: in.ID, Patch: b.Patch, IfEdits: b.IfEdits, DryRun: b.DryRun, Redrive: b.Redrive, Actor: actorHTTP}
 	if b.Payload != nil {
 		if q.Payload, err = base64.StdEncoding.DecodeString(*b.Payload); err != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid payload: %v; encode it in standard base64", err)
@@ -70,7 +71,7 @@ func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.
 			return nil, err
 		}
 	}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDLQEdit, q))
+	return respond(mesh.Call(ctx, s.nc, wire.OpDLQEdit, q))
 }
 
 // importInput streams the body of an import, which huma would otherwise read into memory.

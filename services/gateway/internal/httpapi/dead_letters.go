@@ -8,8 +8,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -77,14 +78,14 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
 		Summary: "List dead letters, oldest first, without payloads and headers",
 	}, s.listDeadLetters)
-	addCall(api, s.nc, protocol.OpDLQShow, huma.Operation{
+	addCall(api, s.nc, wire.OpDLQShow, huma.Operation{
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show a dead letter with its payload and headers",
-	}, func(in *messageInput) protocol.DLQShowRequest {
-		return protocol.DLQShowRequest{MessageID: in.ID}
+	}, func(in *messageInput) wire.DLQShowRequest {
+		return wire.DLQShowRequest{MessageID: in.ID}
 	})
 	s.registerTriage(api, tags)
-	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
+	addBulkOperations(s, api, "/dead-letters/", tags, func(r wire.DLQOpReply) int64 { return r.Count }, []bulkRoute[wire.DLQOpReply]{
 		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", admin.Redrive},
 		{"discard-dead-letters", "discard", "Permanently delete dead letters", admin.Discard},
 	})
@@ -117,13 +118,13 @@ func addBulkOperations[R any](s *queueAPI, api huma.API, path string, tags []str
 	}
 }
 
-func (s *queueAPI) listDeadLetters(ctx context.Context, in *deadLettersInput) (*response[protocol.DLQPage], error) {
+func (s *queueAPI) listDeadLetters(ctx context.Context, in *deadLettersInput) (*response[wire.DLQPage], error) {
 	source, err := in.source()
 	if err != nil {
 		return nil, err
 	}
-	q := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
-	page, err := mesh.Call(ctx, s.nc, protocol.OpDLQList, q)
+	q := wire.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
+	page, err := mesh.Call(ctx, s.nc, wire.OpDLQList, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = admin.CheckExists(ctx, s.nc, source)
 	}

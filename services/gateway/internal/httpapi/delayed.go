@@ -6,9 +6,9 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 type delayedInput struct {
@@ -24,19 +24,19 @@ func (s *queueAPI) registerDelayed(api huma.API) {
 		OperationID: "list-delayed", Method: http.MethodGet, Path: "/delayed", Tags: tags,
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)
-	addBulkOperations(s, api, "/delayed/", tags, func(r protocol.DelayedOpReply) int64 { return r.Count }, []bulkRoute[protocol.DelayedOpReply]{
+	addBulkOperations(s, api, "/delayed/", tags, func(r wire.DelayedOpReply) int64 { return r.Count }, []bulkRoute[wire.DelayedOpReply]{
 		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", admin.ReleaseDelayed},
 		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", admin.CancelDelayed},
 	})
 }
 
-func (s *queueAPI) listDelayed(ctx context.Context, in *delayedInput) (*response[protocol.DelayedPage], error) {
+func (s *queueAPI) listDelayed(ctx context.Context, in *delayedInput) (*response[wire.DelayedPage], error) {
 	source, err := in.source()
 	if err != nil {
 		return nil, err
 	}
-	q := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
-	page, err := mesh.Call(ctx, s.nc, protocol.OpDelayedList, q)
+	q := wire.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
+	page, err := mesh.Call(ctx, s.nc, wire.OpDelayedList, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = admin.CheckExists(ctx, s.nc, source)
 	}

@@ -6,9 +6,9 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -23,7 +23,7 @@ func (s *queueAPI) registerExecutions(api huma.API) {
 	}, s.listExecutions)
 	for _, route := range []struct {
 		id, verb, summary string
-		do                func(context.Context, string) (protocol.Execution, error)
+		do                func(context.Context, string) (wire.Execution, error)
 	}{
 		{"close-execution", "close", "Close an execution: refuse new messages and finish existing ones", s.closeHandler(false)},
 		{"purge-execution", "purge", "Close an execution and delete its ready, delayed and dead-lettered messages", s.closeHandler(true)},
@@ -32,7 +32,7 @@ func (s *queueAPI) registerExecutions(api huma.API) {
 		addOperation(api, operator, huma.Operation{
 			OperationID: route.id, Method: http.MethodPost, Path: "/executions/{execution}/" + route.verb, Tags: []string{"executions"},
 			Summary: route.summary,
-		}, func(ctx context.Context, in *executionInput) (*response[protocol.Execution], error) {
+		}, func(ctx context.Context, in *executionInput) (*response[wire.Execution], error) {
 			if err := scope.CheckExecution(in.Execution); err != nil {
 				return nil, err
 			}
@@ -42,16 +42,16 @@ func (s *queueAPI) registerExecutions(api huma.API) {
 }
 
 func (s *queueAPI) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
-	return respond(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+	return respond(admin.Executions(ctx, s.nc, wire.ExecutionsRequest{After: in.After, Limit: in.Limit}))
 }
 
-func (s *queueAPI) closeHandler(purge bool) func(context.Context, string) (protocol.Execution, error) {
-	return func(ctx context.Context, execution string) (protocol.Execution, error) {
-		return mesh.Call(ctx, s.nc, protocol.OpExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+func (s *queueAPI) closeHandler(purge bool) func(context.Context, string) (wire.Execution, error) {
+	return func(ctx context.Context, execution string) (wire.Execution, error) {
+		return mesh.Call(ctx, s.nc, wire.OpExecutionClose, wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
 	}
 }
 
-func (s *queueAPI) reopenExecution(ctx context.Context, execution string) (protocol.Execution, error) {
-	_, err := mesh.Call(ctx, s.nc, protocol.OpExecutionReopen, protocol.ExecutionReopenRequest{Execution: execution})
-	return protocol.Execution{Execution: execution, State: protocol.ExecutionOpen}, err
+func (s *queueAPI) reopenExecution(ctx context.Context, execution string) (wire.Execution, error) {
+	_, err := mesh.Call(ctx, s.nc, wire.OpExecutionReopen, wire.ExecutionReopenRequest{Execution: execution})
+	return wire.Execution{Execution: execution, State: wire.ExecutionOpen}, err
 }

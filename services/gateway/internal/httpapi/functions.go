@@ -6,8 +6,9 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 type functionsInput struct {
@@ -27,11 +28,11 @@ type functionOutput struct {
 }
 
 func (s *workerAPI) registerFunctions(api huma.API) {
-	addCall(api, s.nc, protocol.OpFunctions, huma.Operation{
+	addCall(api, s.nc, wire.OpFunctions, huma.Operation{
 		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: []string{"functions"},
 		Summary: "List the functions that workers serve",
-	}, func(in *functionsInput) protocol.FunctionsRequest {
-		return protocol.FunctionsRequest{Namespace: in.Namespace}
+	}, func(in *functionsInput) wire.FunctionsRequest {
+		return wire.FunctionsRequest{Namespace: in.Namespace}
 	})
 }
 
@@ -50,7 +51,7 @@ func (s *publishAPI) registerCall(api huma.API) {
 const octets = "application/octet-stream"
 
 func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*functionOutput, error) {
-	output, err := s.call(ctx, protocol.FunctionSpec{Namespace: in.Namespace, ID: in.Function}, in.RawBody)
+	output, err := s.call(ctx, clientwire.FunctionSpec{Namespace: in.Namespace, ID: in.Function}, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +59,7 @@ func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*func
 }
 
 // call calls a function that checkCall has permitted. Built-in functions run as the request's user.
-func (s *publishAPI) call(ctx context.Context, f protocol.FunctionSpec, input []byte) ([]byte, error) {
+func (s *publishAPI) call(ctx context.Context, f clientwire.FunctionSpec, input []byte) ([]byte, error) {
 	user := callerOf(ctx)
 	if user == nil {
 		return s.client.Call(ctx, f.Namespace, f.ID, input)
@@ -71,10 +72,10 @@ func (s *publishAPI) call(ctx context.Context, f protocol.FunctionSpec, input []
 		defer end()
 		return s.client.Call(ctx, f.Namespace, f.ID, input)
 	}
-	if f.ID == protocol.FunctionDefine {
+	if f.ID == clientwire.FunctionDefine {
 		if err := checkDefineInput(ctx, input); err != nil {
 			return nil, err
 		}
 	}
-	return mesh.CallAs(ctx, s.nc, user.Name, protocol.FunctionSubject(f.Namespace, f.ID), input)
+	return mesh.CallAs(ctx, s.nc, user.Name, clientwire.FunctionSubject(f.Namespace, f.ID), input)
 }

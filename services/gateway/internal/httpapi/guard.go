@@ -10,9 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
@@ -42,7 +43,7 @@ func (g *guard) protect(next http.Handler) http.Handler {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("X-Frame-Options", "DENY")
 		w.Header().Set("Cache-Control", "no-store")
-		var user *protocol.User
+		var user *wire.User
 		var err error
 		switch path := r.URL.Path; {
 		case path == "/healthz", path == "/readyz":
@@ -80,7 +81,7 @@ func refuse(w http.ResponseWriter, r *http.Request, err error) {
 
 // admit checks the request's Host header and returns the user that its token or console session
 // belongs to. The user is nil if the gateway does not authenticate.
-func (g *guard) admit(r *http.Request) (*protocol.User, error) {
+func (g *guard) admit(r *http.Request) (*wire.User, error) {
 	if err := g.hosts.check(r.Host); err != nil {
 		return nil, err
 	}
@@ -104,7 +105,7 @@ func (g *guard) admit(r *http.Request) (*protocol.User, error) {
 
 // authenticate returns the user that a token belongs to. It returns UNAUTHENTICATED if the token is
 // not valid, and UNAVAILABLE if the user records cannot be read.
-func (g *guard) authenticate(ctx context.Context, token string) (*protocol.User, error) {
+func (g *guard) authenticate(ctx context.Context, token string) (*wire.User, error) {
 	if token == "" {
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the request has no bearer token: send the header `Authorization: Bearer TOKEN` with the contents of the user's .token file")
 	}
@@ -133,7 +134,7 @@ func (g *guard) authenticate(ctx context.Context, token string) (*protocol.User,
 // state of the mesh.
 func (g *guard) isViewer(r *http.Request) bool {
 	user, err := g.admit(r)
-	return err == nil && (user == nil || access.Includes(user.Role, protocol.RoleViewer))
+	return err == nil && (user == nil || access.Includes(user.Role, wire.RoleViewer))
 }
 
 // bearerToken returns the token in the request's Authorization header, or "" if there is none.

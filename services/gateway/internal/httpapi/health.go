@@ -6,14 +6,14 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // statsResponse holds the statistics of every service instance.
 type statsResponse struct {
-	Services []protocol.Stats `json:"services" nullable:"false"`
+	Services []wire.Stats `json:"services" nullable:"false"`
 	// Missing lists the parts of the mesh that did not respond in time.
 	Missing mesh.Missing `json:"missing,omitempty"`
 }

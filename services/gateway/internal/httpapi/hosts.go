@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/security/bind"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -7,9 +7,10 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -40,11 +41,11 @@ type removeQueueInput struct {
 func (s *queueAPI) registerJobs(api huma.API) {
 	const base = "/job-queues"
 	tags := []string{"jobs"}
-	addCall(api, s.nc, protocol.OpDefinitions, huma.Operation{
+	addCall(api, s.nc, wire.OpDefinitions, huma.Operation{
 		OperationID: "list-job-queues", Method: http.MethodGet, Path: base, Tags: tags,
 		Summary: "List named queues with their definitions, ordered by name",
-	}, func(in *Page) protocol.DefinitionsRequest {
-		return protocol.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
+	}, func(in *Page) wire.DefinitionsRequest {
+		return wire.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
 	})
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
@@ -54,7 +55,7 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
 		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
-	addCall(api, s.nc, protocol.OpDefine, huma.Operation{
+	addCall(api, s.nc, wire.OpDefine, huma.Operation{
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{"queues"},
 		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. The queue of an observer requires the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
@@ -77,11 +78,11 @@ func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*re
 	if err := scope.CheckQueue(in.Queue); err != nil {
 		return nil, err
 	}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
+	return respond(mesh.Call(ctx, s.nc, wire.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
 }
 
-func (s *queueAPI) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[protocol.QueueRemoveReply], error) {
-	removed, err := mesh.Call(ctx, s.nc, protocol.OpQueueRemove, protocol.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
+func (s *queueAPI) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[wire.QueueRemoveReply], error) {
+	removed, err := mesh.Call(ctx, s.nc, wire.OpQueueRemove, wire.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
 	if err == nil && !removed.Removed {
 		err = protocol.Errorf(protocol.CodeNotFound, "named queue %s is not defined", in.Queue)
 	}

@@ -7,14 +7,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
-
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 )
 
 // singleValueHeaders lists, in lower case, the request headers that would be ambiguous if repeated.
@@ -105,7 +105,7 @@ func parseTime(text string) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	headers := map[string][]string{protocol.HeaderDeliverAt: {text}}
-	return protocol.ExtractSchedule(headers, time.Now())
+	return wire.ExtractSchedule(headers, time.Now())
 }
 
 type publishQueueInput struct {

@@ -6,7 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,28 +26,28 @@ type observerInput struct {
 
 func (s *workerAPI) registerObservers(api huma.API) {
 	tags := []string{"observers"}
-	addCall(api, s.nc, protocol.OpObservers, huma.Operation{
+	addCall(api, s.nc, wire.OpObservers, huma.Operation{
 		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
 		Summary:     "List observers and consumer groups with their message counts, members and state",
 		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
-	}, func(in *observersInput) protocol.ObserversRequest {
-		return protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
+	}, func(in *observersInput) wire.ObserversRequest {
+		return wire.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
 	})
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
 		Summary: "Show an observer or consumer group",
 	}, s.showObserver)
-	addCall(api, s.nc, protocol.OpObserverRemove, huma.Operation{
+	addCall(api, s.nc, wire.OpObserverRemove, huma.Operation{
 		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
 		Summary:     "Remove an observer or consumer group that has no subscribers",
 		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",
-	}, func(in *observerInput) protocol.ObserverRemoveRequest {
-		return protocol.ObserverRemoveRequest{Queue: in.Queue}
+	}, func(in *observerInput) wire.ObserverRemoveRequest {
+		return wire.ObserverRemoveRequest{Queue: in.Queue}
 	})
 }
 
-func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
-	page, err := mesh.Call(ctx, s.nc, protocol.OpObservers, protocol.ObserversRequest{Queue: in.Queue})
+func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[wire.ObserverInfo], error) {
+	page, err := mesh.Call(ctx, s.nc, wire.OpObservers, wire.ObserversRequest{Queue: in.Queue})
 	if err != nil {
 		return nil, err
 	}

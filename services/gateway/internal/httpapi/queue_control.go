@@ -7,8 +7,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -74,38 +75,38 @@ func (s *queueAPI) registerQueueControls(api huma.API) {
 	}, s.cancel)
 }
 
-func pauseWith(nc *nats.Conn, apply func(context.Context, *nats.Conn, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error)) func(context.Context, *pauseInput) (*response[protocol.QueuePauseReply], error) {
-	return func(ctx context.Context, in *pauseInput) (*response[protocol.QueuePauseReply], error) {
+func pauseWith(nc *nats.Conn, apply func(context.Context, *nats.Conn, wire.QueuePauseRequest) (wire.QueuePauseReply, error)) func(context.Context, *pauseInput) (*response[wire.QueuePauseReply], error) {
+	return func(ctx context.Context, in *pauseInput) (*response[wire.QueuePauseReply], error) {
 		source, err := (*Source)(&in.Body).source()
 		if err != nil {
 			return nil, err
 		}
-		return respond(apply(ctx, nc, protocol.QueuePauseRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Actor: actorHTTP}))
+		return respond(apply(ctx, nc, wire.QueuePauseRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Actor: actorHTTP}))
 	}
 }
 
-func (s *queueAPI) purge(ctx context.Context, in *purgeInput) (*response[protocol.QueuePurgeReply], error) {
+func (s *queueAPI) purge(ctx context.Context, in *purgeInput) (*response[wire.QueuePurgeReply], error) {
 	source, err := (*Source)(&in.Body.QueueSelection).source()
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.PurgeQueues(ctx, s.nc, protocol.QueuePurgeRequest{
+	return respond(admin.PurgeQueues(ctx, s.nc, wire.QueuePurgeRequest{
 		Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Delayed: in.Body.Delayed, Actor: actorHTTP,
 	}))
 }
 
-func (s *queueAPI) peek(ctx context.Context, in *peekInput) (*response[protocol.PeekPage], error) {
+func (s *queueAPI) peek(ctx context.Context, in *peekInput) (*response[wire.PeekPage], error) {
 	queue, err := admin.QueueName(in.Queue)
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.Peek(ctx, s.nc, protocol.PeekRequest{Queue: queue, Limit: in.Limit}))
+	return respond(admin.Peek(ctx, s.nc, wire.PeekRequest{Queue: queue, Limit: in.Limit}))
 }
 
-func (s *queueAPI) cancel(ctx context.Context, in *cancelInput) (*response[protocol.CancelReply], error) {
+func (s *queueAPI) cancel(ctx context.Context, in *cancelInput) (*response[wire.CancelReply], error) {
 	source, err := (&Source{Queue: in.Queue}).source()
 	if err != nil {
 		return nil, err
 	}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpCancel, protocol.CancelRequest{MessageID: in.ID, Queue: source.Queue, Actor: actorHTTP}))
+	return respond(mesh.Call(ctx, s.nc, wire.OpCancel, wire.CancelRequest{MessageID: in.ID, Queue: source.Queue, Actor: actorHTTP}))
 }

@@ -6,8 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -36,7 +36,7 @@ func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[a
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.Queues(ctx, s.nc, protocol.QueuesRequest{Queue: source.Queue, Execution: in.Execution, After: in.After, Limit: in.Limit}))
+	return respond(admin.Queues(ctx, s.nc, wire.QueuesRequest{Queue: source.Queue, Execution: in.Execution, After: in.After, Limit: in.Limit}))
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an

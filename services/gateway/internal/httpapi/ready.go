@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // gatherTimeout limits the wait for replies from the services.
@@ -23,12 +23,12 @@ type Readiness struct {
 	// Warnings lists problems that do not affect readiness, such as an unavailable remote broker.
 	Warnings []string `json:"warnings,omitempty"`
 	// Services lists the instances that responded.
-	Services []protocol.Ready `json:"services"`
+	Services []wire.Ready `json:"services"`
 }
 
 // of returns the readiness of only the service instances with the given name. It keeps all warnings.
 func (r Readiness) of(instance string) Readiness {
-	r.Services = slices.DeleteFunc(slices.Clone(r.Services), func(a protocol.Ready) bool { return a.Instance != instance })
+	r.Services = slices.DeleteFunc(slices.Clone(r.Services), func(a wire.Ready) bool { return a.Instance != instance })
 	r.NotReady = append([]string{}, admin.NotReadyReasons(r.Services)...)
 	r.Ready = len(r.NotReady) == 0
 	return r
@@ -39,7 +39,7 @@ func (r Readiness) of(instance string) Readiness {
 // otherwise. Unless detailed is set, the body reveals no more than the status.
 func readyz(w http.ResponseWriter, r *http.Request, readiness Readiness, detailed bool) {
 	if !detailed {
-		readiness = Readiness{Ready: readiness.Ready, NotReady: []string{}, Services: []protocol.Ready{}}
+		readiness = Readiness{Ready: readiness.Ready, NotReady: []string{}, Services: []wire.Ready{}}
 		if !readiness.Ready {
 			readiness.NotReady = []string{"the reasons are shown only to callers that may read /api/v1/ready"}
 		}
@@ -77,7 +77,7 @@ func (s *meshAPI) readiness(ctx context.Context) Readiness {
 }
 
 func (s *meshAPI) checkReadiness(ctx context.Context) Readiness {
-	r := Readiness{NotReady: []string{}, Services: []protocol.Ready{}}
+	r := Readiness{NotReady: []string{}, Services: []wire.Ready{}}
 	if !s.nc.IsConnected() {
 		r.NotReady = append(r.NotReady, "NATS is not connected; reconnecting")
 		return r

@@ -6,8 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 func (s *meshAPI) registerReconcile(api huma.API) {
@@ -22,8 +22,8 @@ func (s *meshAPI) registerReconcile(api huma.API) {
 		OperationID: "accept-loss", Method: http.MethodPost, Path: "/system/reconcile/accept-loss", Tags: []string{tagMesh},
 		Summary:     "Accept the missing and unverified messages of remote queues",
 		Description: "Missing messages are counted as `written_off` and no longer block the retirement of their broker.",
-	}, func(ctx context.Context, in *acceptLossInput) (*response[protocol.AcceptLossReply], error) {
-		return respond(admin.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
+	}, func(ctx context.Context, in *acceptLossInput) (*response[wire.AcceptLossReply], error) {
+		return respond(admin.AcceptLoss(ctx, s.nc, wire.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
 	})
 }
 

@@ -7,14 +7,14 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 type addScheduleInput struct {
 	Replace bool `query:"replace" doc:"Replace an existing schedule of this name. Without it, a different definition returns CONFLICT."`
-	Body    protocol.ScheduleSpec
+	Body    wire.ScheduleSpec
 }
 
 type scheduleInput struct {
@@ -27,23 +27,23 @@ func registerSchedules(api huma.API, nc *nats.Conn) {
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-schedules", Method: http.MethodGet, Path: "/schedules", Tags: tags,
 		Summary: "List all cron schedules with their next and last runs, ordered by name",
-	}, func(ctx context.Context, _ *struct{}) (*response[protocol.SchedulesPage], error) {
-		all, err := admin.AllSchedules(ctx, nc, protocol.SchedulesRequest{})
-		return respond(protocol.SchedulesPage{Schedules: all}, err)
+	}, func(ctx context.Context, _ *struct{}) (*response[wire.SchedulesPage], error) {
+		all, err := admin.AllSchedules(ctx, nc, wire.SchedulesRequest{})
+		return respond(wire.SchedulesPage{Schedules: all}, err)
 	})
-	addCall(api, nc, protocol.OpScheduleAdd, huma.Operation{
+	addCall(api, nc, wire.OpScheduleAdd, huma.Operation{
 		OperationID: "add-schedule", Method: http.MethodPost, Path: "/schedules", Tags: tags,
 		Summary: "Add a cron schedule that publishes one message at each tick",
 		Description: "Set either `topic` or `queue`. A named queue also needs `function`. The payload is in base64. " +
 			"Repeating a request changes nothing, and `changed` is then false.",
-	}, func(in *addScheduleInput) protocol.ScheduleAddRequest {
-		return protocol.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}
+	}, func(in *addScheduleInput) wire.ScheduleAddRequest {
+		return wire.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}
 	})
-	addOperation(api, protocol.OpScheduleRemove.Role, huma.Operation{
+	addOperation(api, wire.OpScheduleRemove.Role, huma.Operation{
 		OperationID: "remove-schedule", Method: http.MethodDelete, Path: "/schedules/{name}", Tags: tags,
 		Summary: "Remove a cron schedule and keep the messages that it has published",
 	}, func(ctx context.Context, in *scheduleInput) (*empty, error) {
-		_, err := mesh.Call(ctx, nc, protocol.OpScheduleRemove, protocol.ScheduleRemoveRequest{Name: in.Name, Actor: actorHTTP})
+		_, err := mesh.Call(ctx, nc, wire.OpScheduleRemove, wire.ScheduleRemoveRequest{Name: in.Name, Actor: actorHTTP})
 		return nil, err
 	})
 }

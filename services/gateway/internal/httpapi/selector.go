@@ -5,8 +5,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // SelectorQuery holds the query parameters that select dead letters. A request body has a
@@ -25,15 +25,15 @@ type SelectorQuery struct {
 }
 
 // selector validates the parameters and returns the selector with canonical names.
-func (q *SelectorQuery) selector() (protocol.DLQSelector, error) {
-	return admin.ResolveSelector(protocol.DLQSelector{
+func (q *SelectorQuery) selector() (wire.DLQSelector, error) {
+	return admin.ResolveSelector(wire.DLQSelector{
 		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
 		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
 	})
 }
 
 // TaskSelector selects the dead letters of a task. It must be passed to admin.ResolveSelector.
-type TaskSelector protocol.DLQSelector
+type TaskSelector wire.DLQSelector
 
 // TransformSchema implements huma.SchemaTransformer. It rejects empty strings, which decode like omitted
 // fields. An unset variable in a script would otherwise make a task discard more than was meant.

@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
 
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -14,7 +14,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -71,26 +72,26 @@ func wantRequest[Q comparable](t *testing.T, requests <-chan Q, want Q) {
 func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 	a := newTestAPI(t)
 	for path, subject := range map[string]string{
-		"/dead-letters/redrive": protocol.OpDLQRedrive.Subject, "/dead-letters/discard": protocol.OpDLQDiscard.Subject,
-		"/delayed/release": protocol.OpDelayedRelease.Subject, "/delayed/cancel": protocol.OpDelayedCancel.Subject,
+		"/dead-letters/redrive": wire.OpDLQRedrive.Subject, "/dead-letters/discard": wire.OpDLQDiscard.Subject,
+		"/delayed/release": wire.OpDelayedRelease.Subject, "/delayed/cancel": wire.OpDelayedCancel.Subject,
 	} {
 		// Operations on delayed messages use the same JSON fields, so the DLQ types serve for both.
-		requests := meshtest.Record[protocol.DLQOpRequest](t, a.nc, subject, protocol.DLQOpReply{Count: 2})
+		requests := meshtest.Record[wire.DLQOpRequest](t, a.nc, subject, wire.DLQOpReply{Count: 2})
 		a.expect("POST "+path, `{}`, http.StatusBadRequest, "0 selectors")
 		a.expect("POST "+path, `{"all": true, "topic": "t"}`, http.StatusBadRequest, "2 selectors")
 		a.expect("POST "+path, `{"queue": "run/parse"}`, http.StatusOK, `"count":2`)
-		wantRequest(t, requests, protocol.DLQOpRequest{Queue: "/queue/run/parse", Actor: actorHTTP})
+		wantRequest(t, requests, wire.DLQOpRequest{Queue: "/queue/run/parse", Actor: actorHTTP})
 		a.expect("POST "+path, `{"all": true}`, http.StatusOK, `"count":2`)
-		wantRequest(t, requests, protocol.DLQOpRequest{All: true, Actor: actorHTTP})
+		wantRequest(t, requests, wire.DLQOpRequest{All: true, Actor: actorHTTP})
 	}
 }
 
 func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 	a := newTestAPI(t)
-	for _, subject := range []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject} {
-		meshtest.Reply(t, a.nc, subject, protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"shard-00"}, Total: 1}})
+	for _, subject := range []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject} {
+		meshtest.Reply(t, a.nc, subject, wire.QueuesPage{ShardCoverage: wire.ShardCoverage{Shards: []string{"shard-00"}, Total: 1}})
 	}
-	for _, subject := range []string{protocol.OpDLQList.Subject, protocol.OpDelayedList.Subject, protocol.OpDLQRedrive.Subject, protocol.OpObservers.Subject, protocol.OpQueueRemove.Subject} {
+	for _, subject := range []string{wire.OpDLQList.Subject, wire.OpDelayedList.Subject, wire.OpDLQRedrive.Subject, wire.OpObservers.Subject, wire.OpQueueRemove.Subject} {
 		meshtest.Reply(t, a.nc, subject, protocol.Empty{})
 	}
 	a.expect("GET /dead-letters", "", http.StatusOK, "")
@@ -103,12 +104,12 @@ func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 
 func TestExecutions_PurgeOnlyOnRequest(t *testing.T) {
 	a := newTestAPI(t)
-	requests := meshtest.Record[protocol.ExecutionCloseRequest](t, a.nc, protocol.OpExecutionClose.Subject, protocol.Execution{})
+	requests := meshtest.Record[wire.ExecutionCloseRequest](t, a.nc, wire.OpExecutionClose.Subject, wire.Execution{})
 	a.expect("POST /executions/run/purge", "", http.StatusForbidden, "cross-origin", "Sec-Fetch-Site", "cross-site")
 	a.expect("POST /executions/run/close", "", http.StatusOK, "")
-	wantRequest(t, requests, protocol.ExecutionCloseRequest{Execution: "run"})
+	wantRequest(t, requests, wire.ExecutionCloseRequest{Execution: "run"})
 	a.expect("POST /executions/run/purge", "", http.StatusOK, "")
-	wantRequest(t, requests, protocol.ExecutionCloseRequest{Execution: "run", Purge: true})
+	wantRequest(t, requests, wire.ExecutionCloseRequest{Execution: "run", Purge: true})
 }
 
 func TestErrors_AreProblemDetails(t *testing.T) {
@@ -167,7 +168,7 @@ func TestErrors_DoNotRepeatRequestBody(t *testing.T) {
 func TestReadyz_SharesOneCheckAmongConcurrentRequests(t *testing.T) {
 	a := newTestAPI(t)
 	var checks atomic.Int64
-	if _, err := a.nc.Subscribe(protocol.OpReady.Subject, func(m *nats.Msg) { checks.Add(1); _ = m.Respond([]byte("{}")) }); err != nil {
+	if _, err := a.nc.Subscribe(wire.OpReady.Subject, func(m *nats.Msg) { checks.Add(1); _ = m.Respond([]byte("{}")) }); err != nil {
 		t.Fatal(err)
 	}
 	const probes = 200

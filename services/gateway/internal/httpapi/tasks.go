@@ -7,9 +7,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // taskAPI handles the operations on tasks.
@@ -60,7 +60,7 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		Summary:     "Start a task that redrives or discards dead letters",
 		Description: "The task runs in the mesh and survives restarts. It affects only dead letters that exist when it starts.",
 	}, s.start)
-	addOperation(api, protocol.RoleAdmin, huma.Operation{
+	addOperation(api, wire.RoleAdmin, huma.Operation{
 		OperationID: "start-move", Method: http.MethodPost, Path: "/brokers/move", Tags: tags,
 		Summary:     "Start a task that moves the backlog of queues to their new broker",
 		Description: "A queue that is not routed to the broker returns CONFLICT.",
@@ -68,15 +68,15 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
 		Summary: "List the active tasks and the last 100 that ended, newest first",
-	}, func(ctx context.Context, _ *struct{}) (*response[protocol.TasksPage], error) {
-		all, err := admin.AllTasks(ctx, s.nc, protocol.TasksRequest{})
-		return respond(protocol.TasksPage{Tasks: all}, err)
+	}, func(ctx context.Context, _ *struct{}) (*response[wire.TasksPage], error) {
+		all, err := admin.AllTasks(ctx, s.nc, wire.TasksRequest{})
+		return respond(wire.TasksPage{Tasks: all}, err)
 	})
-	addCall(api, nc, protocol.OpTaskShow, huma.Operation{
+	addCall(api, nc, wire.OpTaskShow, huma.Operation{
 		OperationID: "show-task", Method: http.MethodGet, Path: "/tasks/{id}", Tags: tags,
 		Summary: "Show a task's settings and progress",
 	}, byTaskID)
-	addCall(api, nc, protocol.OpTaskPause, huma.Operation{
+	addCall(api, nc, wire.OpTaskPause, huma.Operation{
 		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
 	}, byTaskID)
@@ -84,36 +84,36 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT. A move needs the role admin.",
 	}, s.resume)
-	addCall(api, nc, protocol.OpTaskCancel, huma.Operation{
+	addCall(api, nc, wire.OpTaskCancel, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
 		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
 	}, byTaskID)
 }
 
-func byTaskID(in *taskInput) protocol.TaskRequest {
-	return protocol.TaskRequest{ID: in.ID, Actor: actorHTTP}
+func byTaskID(in *taskInput) wire.TaskRequest {
+	return wire.TaskRequest{ID: in.ID, Actor: actorHTTP}
 }
 
-func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[protocol.Task], error) {
+func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[wire.Task], error) {
 	b := &in.Body
-	selector, err := admin.ResolveSelector(protocol.DLQSelector(b.Selector))
+	selector, err := admin.ResolveSelector(wire.DLQSelector(b.Selector))
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.StartTask(ctx, s.nc, b.Kind, protocol.TaskStartRequest{
+	return respond(admin.StartTask(ctx, s.nc, b.Kind, wire.TaskStartRequest{
 		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
 	}))
 }
 
-func (s *taskAPI) startMove(ctx context.Context, in *startMoveInput) (*response[protocol.Task], error) {
+func (s *taskAPI) startMove(ctx context.Context, in *startMoveInput) (*response[wire.Task], error) {
 	b := &in.Body
-	return respond(mesh.Call(ctx, s.nc, protocol.OpTaskMove, protocol.BrokerMoveRequest{Pattern: b.Pattern, To: b.To, Rate: b.Rate, DryRun: b.DryRun, Actor: actorHTTP}))
+	return respond(mesh.Call(ctx, s.nc, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: b.Pattern, To: b.To, Rate: b.Rate, DryRun: b.DryRun, Actor: actorHTTP}))
 }
 
-func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[protocol.Task], error) {
-	q := protocol.TaskResumeRequest{ID: in.ID, Actor: actorHTTP}
+func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[wire.Task], error) {
+	q := wire.TaskResumeRequest{ID: in.ID, Actor: actorHTTP}
 	if in.Body != nil {
 		q.Rate, q.MaxFailedPercent = in.Body.Rate, in.Body.MaxFailedPercent
 	}
-	return respond(mesh.Call(ctx, s.nc, protocol.OpTaskResume, q))
+	return respond(mesh.Call(ctx, s.nc, wire.OpTaskResume, q))
 }

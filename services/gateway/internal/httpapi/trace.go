@@ -8,7 +8,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // contextHeaders lists the W3C trace context headers.
@@ -23,7 +24,7 @@ func withTraceContext(next http.Handler) http.Handler {
 				h[name] = []string{value}
 			}
 		}
-		protocol.SanitizeTrace(h)
+		clientwire.SanitizeTrace(h)
 		if len(h) > 0 {
 			r = r.WithContext(tracing.Extract(r.Context(), h))
 		}

@@ -8,8 +8,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // exportMediaType is the media type of JSON Lines.
@@ -49,20 +49,20 @@ func (s *queueAPI) registerTriage(api huma.API, tags []string) {
 	}, s.exportDeadLetters)
 }
 
-func (s *queueAPI) listCauses(ctx context.Context, in *causesInput) (*response[protocol.DLQCausesReply], error) {
+func (s *queueAPI) listCauses(ctx context.Context, in *causesInput) (*response[wire.DLQCausesReply], error) {
 	selector, err := in.selector()
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.DeadLetterCauses(ctx, s.nc, protocol.DLQCausesRequest{Selector: selector, Limit: in.Limit}))
+	return respond(admin.DeadLetterCauses(ctx, s.nc, wire.DLQCausesRequest{Selector: selector, Limit: in.Limit}))
 }
 
-func (s *queueAPI) searchDeadLetters(ctx context.Context, in *searchInput) (*response[protocol.DLQSearchPage], error) {
+func (s *queueAPI) searchDeadLetters(ctx context.Context, in *searchInput) (*response[wire.DLQSearchPage], error) {
 	selector, err := in.selector()
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.SearchDeadLetters(ctx, s.nc, protocol.DLQSearchRequest{Selector: selector, After: in.After, Limit: in.Limit}))
+	return respond(admin.SearchDeadLetters(ctx, s.nc, wire.DLQSearchRequest{Selector: selector, After: in.After, Limit: in.Limit}))
 }
 
 // exportDeadLetters streams an export. Only each page has a time limit, not the whole operation.

@@ -9,14 +9,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestSearch_PassesSelector(t *testing.T) {
 	a := newTestAPI(t)
 	const id = "01900000-0000-7000-8000-000000000000"
-	requests := meshtest.Record[protocol.DLQSearchRequest](t, a.nc, protocol.OpDLQSearch.Subject, protocol.DLQSearchPage{Next: "more"})
+	requests := meshtest.Record[wire.DLQSearchRequest](t, a.nc, wire.OpDLQSearch.Subject, wire.DLQSearchPage{Next: "more"})
 	query := url.Values{
 		"queue": {"run/parse"}, "message_ids": {id + "," + id}, "cause": {"6d10ee7ef918"}, "error": {"a,b"}, "search": {"x"},
 		"since": {"2026-01-02T03:04:05Z"}, "until": {"2026-01-03T03:04:05.5Z"}, "filter": {`{"input.n":{"$eq":1}}`}, "after": {"here"},
@@ -36,8 +37,8 @@ func TestSearch_PassesSelector(t *testing.T) {
 
 func TestCauses_AddsUpPartialReplies(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Respond(t, a.nc, protocol.OpDLQCauses.Subject, func(q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-		return protocol.DLQCausesReply{Causes: []protocol.DLQCause{{ID: "a", Count: 2}}, Total: 2, Next: map[string]string{"": "second"}[q.After]}, nil
+	meshtest.Respond(t, a.nc, wire.OpDLQCauses.Subject, func(q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
+		return wire.DLQCausesReply{Causes: []wire.DLQCause{{ID: "a", Count: 2}}, Total: 2, Next: map[string]string{"": "second"}[q.After]}, nil
 	})
 	a.expect("GET /dead-letters/causes?search=x", "", http.StatusOK, `"count":4`)
 }
@@ -45,8 +46,8 @@ func TestCauses_AddsUpPartialReplies(t *testing.T) {
 func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
 	a := newTestAPI(t)
 	letter := protocol.DeadLetter{MessageID: "m", Payload: make([]byte, 64<<10)} // exceeds the server's write buffer
-	meshtest.Respond(t, a.nc, protocol.OpDLQSearch.Subject, func(q protocol.DLQSearchRequest) (protocol.DLQSearchPage, error) {
-		page := protocol.DLQSearchPage{DeadLetters: []protocol.DeadLetter{letter}}
+	meshtest.Respond(t, a.nc, wire.OpDLQSearch.Subject, func(q wire.DLQSearchRequest) (wire.DLQSearchPage, error) {
+		page := wire.DLQSearchPage{DeadLetters: []protocol.DeadLetter{letter}}
 		switch scenario := q.Selector.Search; {
 		case scenario == "empty":
 			page.DeadLetters = nil
@@ -81,8 +82,8 @@ func TestExport_NeverEndsIncompleteResponseNormally(t *testing.T) {
 
 func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Respond(t, a.nc, protocol.OpTaskDiscard.Subject, func(protocol.TaskStartRequest) (protocol.Task, error) {
-		return protocol.Task{ID: "started"}, nil
+	meshtest.Respond(t, a.nc, wire.OpTaskDiscard.Subject, func(wire.TaskStartRequest) (wire.Task, error) {
+		return wire.Task{ID: "started"}, nil
 	})
 	const start = `{"kind":"discard","selector":{"since":"2026-01-02T03:04:05Z",`
 	for field, empty := range map[string]string{"message_ids": `[]`, "queue": `""`, "execution": `""`, "cause": `""`, "error": `""`} {
@@ -94,7 +95,7 @@ func TestStartTask_RejectsEmptySelectorFields(t *testing.T) {
 func TestControls_RejectEmptyNarrowingParameters(t *testing.T) {
 	a := newTestAPI(t)
 	const id = "01900000-0000-7000-8000-000000000000"
-	meshtest.Reply(t, a.nc, protocol.OpCancel.Subject, protocol.CancelReply{Ready: 1})
+	meshtest.Reply(t, a.nc, wire.OpCancel.Subject, wire.CancelReply{Ready: 1})
 	a.expect("POST /messages/"+id+"/cancel", "", http.StatusOK, `"ready":1`)
 	a.expect("POST /messages/"+id+"/cancel?queue=", "", http.StatusBadRequest, "queue is empty")
 	a.expect("POST /dead-letters/"+id+"/edit", `{"queue":"","payload":""}`, http.StatusBadRequest, "queue")

@@ -5,7 +5,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 type subscriptionsInput struct {
@@ -21,16 +21,16 @@ type OffsetPage struct {
 }
 
 func (s *workerAPI) registerWorkers(api huma.API) {
-	addCall(api, s.nc, protocol.OpSubscription, huma.Operation{
+	addCall(api, s.nc, wire.OpSubscription, huma.Operation{
 		OperationID: "list-subscriptions", Method: http.MethodGet, Path: "/subscriptions", Tags: []string{"workers"},
 		Summary: "List subscriptions with their workers, queues and options",
-	}, func(in *subscriptionsInput) protocol.SubscriptionsRequest {
-		return protocol.SubscriptionsRequest{Execution: in.Execution, Offset: in.Offset, Limit: in.Limit, Effective: true}
+	}, func(in *subscriptionsInput) wire.SubscriptionsRequest {
+		return wire.SubscriptionsRequest{Execution: in.Execution, Offset: in.Offset, Limit: in.Limit, Effective: true}
 	})
-	addCall(api, s.nc, protocol.OpWorkers, huma.Operation{
+	addCall(api, s.nc, wire.OpWorkers, huma.Operation{
 		OperationID: "list-workers", Method: http.MethodGet, Path: "/workers", Tags: []string{"workers"},
 		Summary: "List workers with their subscriptions and functions, ordered by id",
-	}, func(in *Page) protocol.WorkersRequest {
-		return protocol.WorkersRequest{After: in.After, Limit: in.Limit}
+	}, func(in *Page) wire.WorkersRequest {
+		return wire.WorkersRequest{After: in.After, Limit: in.Limit}
 	})
 }

@@ -6,7 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,7 +43,7 @@ func clusterDesc(name, text string, labels ...string) *prometheus.Desc {
 func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
 	defer cancel()
-	s, err := mesh.Call(ctx, c.nc, protocol.OpClusterStatus, protocol.Empty{})
+	s, err := mesh.Call(ctx, c.nc, wire.OpClusterStatus, protocol.Empty{})
 	if err != nil {
 		c.log.Warn("failed to collect the cluster status", "error", err)
 		return
@@ -54,21 +55,21 @@ func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 		}
 		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 	}
-	emitBool(clusterHealthy, s.Health == protocol.HealthOK)
+	emitBool(clusterHealthy, s.Health == wire.HealthOK)
 	shards := map[string]int{}
 	for i := range s.Stores {
 		store := &s.Stores[i]
 		shards[store.Leader] += store.Shards
 		emitBool(storeHasLeader, store.Leader != "", store.Name)
 		for _, r := range store.Replicas {
-			emitBool(replicaCurrent, r.State == protocol.ReplicaCurrent, r.Node, store.Name)
+			emitBool(replicaCurrent, r.State == wire.ReplicaCurrent, r.Node, store.Name)
 			out <- prometheus.MustNewConstMetric(replicaLag, prometheus.GaugeValue, float64(r.Lag), r.Node, store.Name)
 		}
 	}
 	for _, n := range s.Nodes {
-		emitBool(nodeOnline, n.State == protocol.NodeOnline, n.Name)
+		emitBool(nodeOnline, n.State == wire.NodeOnline, n.Name)
 		out <- prometheus.MustNewConstMetric(nodeShards, prometheus.GaugeValue, float64(shards[n.Name]), n.Name)
-		for _, kind := range []protocol.FaultKind{protocol.FaultDamage, protocol.FaultSpace, protocol.FaultLink} {
+		for _, kind := range []wire.FaultKind{wire.FaultDamage, wire.FaultSpace, wire.FaultLink} {
 			emitBool(nodeFault, n.Fault != nil && n.Fault.Kind == kind, n.Name, string(kind))
 		}
 		if !n.RepairedAt.IsZero() {

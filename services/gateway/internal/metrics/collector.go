@@ -18,9 +18,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -151,7 +152,7 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 }
 
 // gather concurrently requests the statistics and readiness of all instances, and the routers' histograms.
-func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, reports []latency.Report) {
+func (c *Collector) gather() (stats []wire.Stats, ready map[string]float64, reports []latency.Report) {
 	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -170,7 +171,7 @@ func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, 
 	wg.Go(func() {
 		members := mesh.AllShards[latency.Report]("router", gatherTimeout/2)
 		members.Linger = mesh.Linger // a router keeps its histograms after it has lost its shards
-		all, missing, err := mesh.Gather(ctx, c.nc, protocol.SubjectLatencies, protocol.Empty{}, members)
+		all, missing, err := mesh.Gather(ctx, c.nc, wire.SubjectLatencies, protocol.Empty{}, members)
 		if reports, err = all, cmp.Or(err, missing.Err()); err != nil {
 			c.log.Warn("failed to collect latencies from some routers", "error", err)
 		}
@@ -185,7 +186,7 @@ func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64, 
 
 // sum aggregates the statistics by service. Gauges in seconds and ratios use the maximum; all other
 // values are added.
-func sum(all []protocol.Stats) (instances map[string]float64, counters map[series]uint64, gauges map[series]float64) {
+func sum(all []wire.Stats) (instances map[string]float64, counters map[series]uint64, gauges map[series]float64) {
 	instances, counters, gauges = map[string]float64{}, map[series]uint64{}, map[series]float64{}
 	for _, s := range all {
 		instances[s.Service]++
@@ -205,8 +206,8 @@ func sum(all []protocol.Stats) (instances map[string]float64, counters map[serie
 }
 
 // emitStalls emits the number of stalled queues for each cause that a router reports.
-func emitStalls(out chan<- prometheus.Metric, all []protocol.Stats) {
-	counts := map[protocol.StallCause]int64{}
+func emitStalls(out chan<- prometheus.Metric, all []wire.Stats) {
+	counts := map[wire.StallCause]int64{}
 	for i := range all {
 		for cause, n := range all[i].StalledQueues {
 			counts[cause] += n
@@ -219,7 +220,7 @@ func emitStalls(out chan<- prometheus.Metric, all []protocol.Stats) {
 
 // emitBroker emits a broker's gauges. It omits the depths of an unavailable broker, because they
 // are unknown.
-func emitBroker(out chan<- prometheus.Metric, name string, b protocol.BrokerStats) {
+func emitBroker(out chan<- prometheus.Metric, name string, b wire.BrokerStats) {
 	if !b.Up {
 		out <- prometheus.MustNewConstMetric(brokerUp, prometheus.GaugeValue, 0, name)
 		return

@@ -14,9 +14,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,21 +32,21 @@ const (
 
 // newTestCollector returns a collector for a mesh whose instances reply with stats and whose
 // reconciliations return r.
-func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.Stats) *Collector {
+func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...wire.Stats) *Collector {
 	t.Helper()
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	for _, s := range stats {
-		meshtest.Reply(t, nc, protocol.OpStats.Subject, s)
-		meshtest.Reply(t, nc, protocol.OpReady.Subject, protocol.Ready{Service: s.Service, Ready: s.Instance == "ready"})
+		meshtest.Reply(t, nc, wire.OpStats.Subject, s)
+		meshtest.Reply(t, nc, wire.OpReady.Subject, wire.Ready{Service: s.Service, Ready: s.Instance == "ready"})
 	}
-	meshtest.Reply(t, nc, protocol.OpClusterStatus.Subject, protocol.ClusterStatus{
-		Health: protocol.HealthDegraded,
-		Nodes: []protocol.ClusterNode{
-			{Name: "n1", State: protocol.NodeOnline, RepairedAt: time.Unix(5, 0), Certificates: map[string]time.Time{"server": time.Unix(9, 0)}},
-			{Name: "n2", State: protocol.NodeOffline},
+	meshtest.Reply(t, nc, wire.OpClusterStatus.Subject, wire.ClusterStatus{
+		Health: wire.HealthDegraded,
+		Nodes: []wire.ClusterNode{
+			{Name: "n1", State: wire.NodeOnline, RepairedAt: time.Unix(5, 0), Certificates: map[string]time.Time{"server": time.Unix(9, 0)}},
+			{Name: "n2", State: wire.NodeOffline},
 		},
-		Stores: []protocol.ClusterStore{{Name: "S", Shards: 3, Leader: "n1", Replicas: []protocol.Replica{
-			{Node: "n1", State: protocol.ReplicaCurrent}, {Node: "n2", State: protocol.ReplicaOffline, Lag: 7},
+		Stores: []wire.ClusterStore{{Name: "S", Shards: 3, Leader: "n1", Replicas: []wire.Replica{
+			{Node: "n1", State: wire.ReplicaCurrent}, {Node: "n2", State: wire.ReplicaOffline, Lag: 7},
 		}}},
 	})
 	recorder := latency.NewRecorder()
@@ -53,7 +54,7 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.St
 	route.Publish.Observe(0, 0, "")
 	route.Queue.Observe(2*time.Hour, 0, "")
 	route.Handler.Observe(30*time.Millisecond, 1500e6, "00-"+traceID+"-b7ad6b7169203331-01")
-	meshtest.Reply(t, nc, protocol.SubjectLatencies, recorder.Report())
+	meshtest.Reply(t, nc, wire.SubjectLatencies, recorder.Report())
 	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
 	if _, err := reconciler.Reconcile(t.Context()); err != nil {
 		t.Fatal(err)
@@ -77,11 +78,11 @@ func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
 
 func TestHandler_AggregatesInstances(t *testing.T) {
 	t.Parallel()
-	instance := func(name string, n float64) protocol.Stats {
-		return protocol.Stats{
+	instance := func(name string, n float64) wire.Stats {
+		return wire.Stats{
 			Service: "router", Instance: name,
 			Gauges: map[string]float64{"queues": n, "stalled_seconds": n, "queue_bytes_ratio": n / 10, "from_newer_version": n},
-			Routes: map[string]map[string]uint64{"parse": {protocol.CountFailed: uint64(n), protocol.CountHandoversSent: 1}},
+			Routes: map[string]map[string]uint64{"parse": {wire.CountFailed: uint64(n), wire.CountHandoversSent: 1}},
 		}
 	}
 	c := newTestCollector(t, admin.Reconciliation{Gaps: make([]admin.Gap, 2), MoreGaps: 1, Missing: 4, Inconclusive: 5, At: time.UnixMilli(1500)},
@@ -122,19 +123,19 @@ func TestMonotonicValue_HidesOnlyTemporaryDecreases(t *testing.T) {
 
 func TestRouteNames_LimitCardinality(t *testing.T) {
 	names := newRouteNames(maxRoutes)
-	routes := map[string]map[string]uint64{protocol.OtherRoutes: {"n": 10}}
+	routes := map[string]map[string]uint64{wire.OtherRoutes: {"n": 10}}
 	for i := range maxRoutes {
 		routes["r"+strconv.Itoa(i)] = map[string]uint64{"n": 1}
 	}
-	names.sum([]protocol.Stats{{Routes: routes}})
+	names.sum([]wire.Stats{{Routes: routes}})
 	routes["a"], routes["b"] = map[string]uint64{"n": 2}, map[string]uint64{"n": 3}
-	sums, depths := names.sum([]protocol.Stats{{Routes: routes, Depths: map[string]protocol.RouteDepth{
+	sums, depths := names.sum([]wire.Stats{{Routes: routes, Depths: map[string]wire.RouteDepth{
 		"a": {Ready: 1, OldestReadyMs: 9}, "c": {Ready: 2, OldestReadyMs: 4},
 	}}})
-	if other := sums[series{route: protocol.OtherRoutes, name: "n"}]; len(sums) != maxRoutes+1 || other != 15 {
+	if other := sums[series{route: wire.OtherRoutes, name: "n"}]; len(sums) != maxRoutes+1 || other != 15 {
 		t.Errorf("got %d series with %d under other routes, want %d with 15", len(sums), other, maxRoutes+1)
 	}
-	if want := (protocol.RouteDepth{Ready: 3, OldestReadyMs: 9}); len(depths) != maxRoutes+1 || depths[protocol.OtherRoutes] != want {
+	if want := (wire.RouteDepth{Ready: 3, OldestReadyMs: 9}); len(depths) != maxRoutes+1 || depths[wire.OtherRoutes] != want {
 		t.Errorf("got depths %+v, want %d with %+v under other routes", depths, maxRoutes+1, want)
 	}
 }
@@ -159,14 +160,14 @@ func wantRouteSamples(t *testing.T, got string, samples ...string) {
 
 func TestHandler_ExportsZeroDepthsOnlyIfKnown(t *testing.T) {
 	t.Parallel()
-	instance := func(service, shard string, depths map[string]protocol.RouteDepth) protocol.Stats {
-		return protocol.Stats{Service: service, ShardCoverage: protocol.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths}
+	instance := func(service, shard string, depths map[string]wire.RouteDepth) wire.Stats {
+		return wire.Stats{Service: service, ShardCoverage: wire.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths}
 	}
 	got := scrapeAs(t, newTestCollector(t, admin.Reconciliation{},
-		instance("router", "0", map[string]protocol.RouteDepth{"a": {Ready: 2, OldestReadyMs: 1500, Dead: 1}}),
-		instance("router", "1", map[string]protocol.RouteDepth{"a": {Ready: 3, OldestReadyMs: 700}, "b": {}}),
-		instance("retry", "0", map[string]protocol.RouteDepth{}), instance("retry", "1", map[string]protocol.RouteDepth{}),
-		instance("dlq", "0", map[string]protocol.RouteDepth{"a": {Dead: 4}}), instance("dlq", "1", nil), // version 0.1.0
+		instance("router", "0", map[string]wire.RouteDepth{"a": {Ready: 2, OldestReadyMs: 1500, Dead: 1}}),
+		instance("router", "1", map[string]wire.RouteDepth{"a": {Ready: 3, OldestReadyMs: 700}, "b": {}}),
+		instance("retry", "0", map[string]wire.RouteDepth{}), instance("retry", "1", map[string]wire.RouteDepth{}),
+		instance("dlq", "0", map[string]wire.RouteDepth{"a": {Dead: 4}}), instance("dlq", "1", nil), // version 0.1.0
 	), "")
 	wantRouteSamples(t, got, `messages_ready{route="a"} 5`, `oldest_ready_seconds{route="a"} 1.5`, `messages_dead{route="a"} 5`,
 		`messages_ready{route="b"} 0`, `messages_delayed{route="b"} 0`)

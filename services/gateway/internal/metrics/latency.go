@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/waybill-mq/waybill/internal/latency"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 )
 
 var histogramDescs = map[latency.Kind]*prometheus.Desc{

@@ -10,7 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -56,12 +57,12 @@ func TestReference_MatchesCollector(t *testing.T) {
 // renderReference scrapes a mesh that reports every known metric and formats the descriptors.
 func renderReference(t *testing.T) string {
 	t.Helper()
-	stats := protocol.Stats{
+	stats := wire.Stats{
 		Service: "router", Counters: map[string]uint64{}, Gauges: map[string]float64{},
-		Brokers: map[string]protocol.BrokerStats{"b": {Up: true}},
-		Depths:  map[string]protocol.RouteDepth{"r": {Delayed: 1, Dead: 1}},
+		Brokers: map[string]wire.BrokerStats{"b": {Up: true}},
+		Depths:  map[string]wire.RouteDepth{"r": {Delayed: 1, Dead: 1}},
 
-		StalledQueues: map[protocol.StallCause]int64{protocol.StallUnknown: 1},
+		StalledQueues: map[wire.StallCause]int64{wire.StallUnknown: 1},
 	}
 	for name := range counterHelp {
 		stats.Counters[name] = 1
@@ -70,7 +71,7 @@ func renderReference(t *testing.T) string {
 		stats.Gauges[name] = 1
 	}
 	stats.Routes = map[string]map[string]uint64{"r": maps.Clone(stats.Counters)}
-	delete(stats.Routes["r"], protocol.CountFailovers) // counted per shard
+	delete(stats.Routes["r"], wire.CountFailovers) // counted per shard
 	c := newTestCollector(t, admin.Reconciliation{}, stats)
 	c.CountWebhookCall("w", protocol.Acknowledged)
 
@@ -81,7 +82,7 @@ func renderReference(t *testing.T) string {
 		t.Fatal(err)
 	}
 	var page strings.Builder
-	fmt.Fprintf(&page, referenceIntro, protocol.OtherRoutes)
+	fmt.Fprintf(&page, referenceIntro, wire.OtherRoutes)
 	for _, f := range families {
 		var labels []string
 		for _, l := range f.GetMetric()[0].GetLabel() {

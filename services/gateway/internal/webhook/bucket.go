@@ -11,10 +11,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // maxWebhooks limits the number of webhooks, because each is a subscription on every gateway.
@@ -23,13 +24,13 @@ const maxWebhooks = 1000
 // record is the stored form of a webhook.
 type record struct {
 	kvdoc.Header
-	protocol.Webhook
+	wire.Webhook
 	// Keys lists the signing keys, newest first. It has two elements after a rotation.
 	Keys []signingKey `json:"keys"`
 }
 
 // redacted returns the webhook for use in replies, with the secrets in its URL masked.
-func (d *record) redacted() protocol.Webhook {
+func (d *record) redacted() wire.Webhook {
 	w := d.Webhook
 	w.URL = redact.URL(w.URL)
 	return w

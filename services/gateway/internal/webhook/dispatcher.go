@@ -11,7 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -191,7 +192,7 @@ func defaultGroup(name string) string { return "webhook:" + name }
 // workOptions converts a webhook's settings to client options.
 func workOptions(rec *record) []client.WorkOption {
 	o := rec.QueueOptions
-	o.TimeoutMs = cmp.Or(o.TimeoutMs, protocol.DefaultWebhookTimeoutMs)
+	o.TimeoutMs = cmp.Or(o.TimeoutMs, wire.DefaultWebhookTimeoutMs)
 	opts := []client.WorkOption{client.Name("webhook:" + rec.Name), client.Options(o)}
 	if rec.Concurrency > 0 {
 		opts = append(opts, client.Concurrency(rec.Concurrency))

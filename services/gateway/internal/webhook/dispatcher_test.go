@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 func TestDispatcher_FollowsStore(t *testing.T) {
@@ -62,7 +62,7 @@ func TestDispatcher_FollowsStore(t *testing.T) {
 	expect("stop w0")
 	expect("start w5") // the URL change did not resubscribe
 
-	_, err := s.Remove(ctx, protocol.WebhookRequest{Name: "w"})
+	_, err := s.Remove(ctx, wire.WebhookRequest{Name: "w"})
 	wantCode(t, "remove", err, "")
 	expect("stop w5")
 	mustSet(t, s, definition("x"))

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -34,7 +35,7 @@ func FuzzWebhook(f *testing.F) {
 	f.Add("w", "http://[::1]:0/%zz", "e", "/queue/e/r", "", "", "", -1, int64(-1))
 	f.Add("w", "http://u:p@h/", "", "", "/topic/t", "o", "g", 65536, int64(1<<62))
 	f.Fuzz(func(t *testing.T, name, url, execution, route, topic, observer, group string, concurrency int, ms int64) {
-		w := protocol.WebhookSpec{
+		w := wire.WebhookSpec{
 			URL: url, Execution: execution, Route: route, Topic: topic, ObserverID: observer, Group: group,
 			Concurrency: concurrency, QueueOptions: protocol.QueueOptions{MaxRetries: concurrency, BackoffMs: ms, TimeoutMs: ms},
 		}

@@ -4,7 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/secretref"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -62,11 +63,11 @@ func (r keyring) resolve(stored signingKey) ([]signingKey, error) {
 }
 
 // setSecret makes secret, a secret or a reference, the current signing key. The key that it replaces
-// stays valid for protocol.WebhookOverlap.
+// stays valid for wire.WebhookOverlap.
 func (d *record) setSecret(secret string, now time.Time) {
 	keys := []signingKey{{Secret: secret}}
 	if len(d.Keys) > 0 {
-		keys = append(keys, signingKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)})
+		keys = append(keys, signingKey{Secret: d.Keys[0].Secret, Until: now.Add(wire.WebhookOverlap)})
 	}
 	d.Keys, d.SecretRef, d.UpdatedAt = keys, "", now
 	if secretref.Contains(secret) {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/secretref"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

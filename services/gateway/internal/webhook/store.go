@@ -11,11 +11,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/secretref"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
@@ -49,8 +50,8 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 }
 
 // Set creates or replaces a webhook.
-func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.Webhook, error) {
-	none := protocol.Webhook{}
+func (s *Store) Set(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook, error) {
+	none := wire.Webhook{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
 		return none, err
 	}
@@ -77,7 +78,7 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
 	}
 	now := time.Now().UTC()
-	d := &record{Webhook: protocol.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
+	d := &record{Webhook: wire.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
 	d.setSecret(q.Secret, now)
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
@@ -99,8 +100,8 @@ func (s *Store) checkTarget(ctx context.Context, target string) error {
 // another subscriber of its queue. The registry enforces the same rule, but gateways subscribe in
 // the background, so they could only log the registry's error instead of returning it to the
 // caller.
-func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
-	own := protocol.Subscription{QueueOptions: protocol.NormalizeOptions(q.QueueOptions, kindOf(&q.WebhookSpec))}
+func (s *Store) checkOrdering(ctx context.Context, q *wire.WebhookSetRequest) error {
+	own := wire.Subscription{QueueOptions: wire.NormalizeOptions(q.QueueOptions, kindOf(&q.WebhookSpec))}
 	requested := own.Ordering()
 	if requested == (protocol.QueueOptions{}) || q.ObserverID != "" {
 		return nil
@@ -109,10 +110,10 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	if q.Topic == "" {
 		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
 	}
-	others, err := admin.AllSubscriptions(ctx, s.nc, protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic})
+	others, err := admin.AllSubscriptions(ctx, s.nc, wire.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic})
 	for i := range others {
 		sub := &others[i]
-		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && protocol.OptionsConflict(requested, sub.Ordering()) {
+		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && wire.OptionsConflict(requested, sub.Ordering()) {
 			return protocol.Errorf(protocol.CodeConflict, "(%s) conflicts with the ordering that worker %q set on %s: omit the conflicting option, or stop that worker first",
 				requested.Describe(), sub.WorkerName, sub.Queue)
 		}
@@ -120,8 +121,8 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	return err
 }
 
-func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.Webhook, error) {
-	none := protocol.Webhook{}
+func (s *Store) replace(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook, error) {
+	none := wire.Webhook{}
 	if q.Secret != "" {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot set a secret when replacing a webhook: rotate the secret instead")
 	}
@@ -140,10 +141,10 @@ func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (prot
 	return d.redacted(), nil
 }
 
-// Rotate sets a new secret. For the duration protocol.WebhookOverlap, calls are signed with both
+// Rotate sets a new secret. For the duration wire.WebhookOverlap, calls are signed with both
 // the new and the previous secret.
-func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.Webhook, error) {
-	none := protocol.Webhook{}
+func (s *Store) Rotate(ctx context.Context, q wire.WebhookRotateRequest) (wire.Webhook, error) {
+	none := wire.Webhook{}
 	if err := s.secrets.check(q.Secret); err != nil {
 		return none, err
 	}
@@ -160,16 +161,16 @@ func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (pr
 }
 
 // Show returns a webhook without its secret, or NOT_FOUND.
-func (s *Store) Show(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
+func (s *Store) Show(ctx context.Context, q wire.WebhookRequest) (wire.Webhook, error) {
 	d, err := s.get(ctx, q.Name)
 	if err != nil {
-		return protocol.Webhook{}, err
+		return wire.Webhook{}, err
 	}
 	return d.redacted(), nil
 }
 
 // Remove deletes a webhook. The messages in its queue are kept.
-func (s *Store) Remove(ctx context.Context, q protocol.WebhookRequest) (protocol.Empty, error) {
+func (s *Store) Remove(ctx context.Context, q wire.WebhookRequest) (protocol.Empty, error) {
 	d, err := s.get(ctx, q.Name)
 	if err == nil {
 		err = s.bucket.remove(ctx, d)
@@ -188,8 +189,8 @@ func (s *Store) get(ctx context.Context, name string) (*record, error) {
 }
 
 // List returns the page of webhooks after q.After, sorted by name.
-func (s *Store) List(ctx context.Context, q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
-	page := protocol.WebhooksPage{Webhooks: []protocol.Webhook{}}
+func (s *Store) List(ctx context.Context, q wire.WebhooksRequest) (wire.WebhooksPage, error) {
+	page := wire.WebhooksPage{Webhooks: []wire.Webhook{}}
 	if q.Limit <= 0 || q.Limit > maxWebhooks {
 		q.Limit = maxWebhooks
 	}
@@ -207,7 +208,7 @@ func (s *Store) List(ctx context.Context, q protocol.WebhooksRequest) (protocol.
 }
 
 // checkWebhook validates a webhook and converts its route or topic to canonical form.
-func checkWebhook(name string, w *protocol.WebhookSpec) error {
+func checkWebhook(name string, w *wire.WebhookSpec) error {
 	if err := scope.CheckToken(name); err != nil {
 		return err
 	}
@@ -224,12 +225,12 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid timeout_ms %d: must be from 1 to %d for a webhook", w.TimeoutMs, protocol.DefaultTimeoutMs)
 	}
 	kind := kindOf(w)
-	w.Serial = cmp.Or(w.Serial, protocol.NormalizeOptions(w.QueueOptions, kind).Serial)
+	w.Serial = cmp.Or(w.Serial, wire.NormalizeOptions(w.QueueOptions, kind).Serial)
 	return w.Validate(kind)
 }
 
 // kindOf returns the kind of a webhook's subscription.
-func kindOf(w *protocol.WebhookSpec) protocol.Kind {
+func kindOf(w *wire.WebhookSpec) protocol.Kind {
 	if w.Topic != "" {
 		return protocol.KindObserve
 	}
@@ -256,7 +257,7 @@ func checkURL(text string) error {
 	return nil
 }
 
-func checkSource(w *protocol.WebhookSpec) (err error) {
+func checkSource(w *wire.WebhookSpec) (err error) {
 	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // a valid webhook sets only one of Execution and Topic
 		return err
 	}

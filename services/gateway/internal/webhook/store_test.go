@@ -11,7 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
@@ -48,11 +49,11 @@ func newPolicy(t *testing.T, o egress.Options) *egress.Policy {
 	return p
 }
 
-func definition(name string) protocol.WebhookSetRequest {
-	return protocol.WebhookSetRequest{Name: name, Secret: secretA, WebhookSpec: protocol.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
+func definition(name string) wire.WebhookSetRequest {
+	return wire.WebhookSetRequest{Name: name, Secret: secretA, WebhookSpec: wire.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
 }
 
-func mustSet(t *testing.T, s *Store, q protocol.WebhookSetRequest) protocol.Webhook {
+func mustSet(t *testing.T, s *Store, q wire.WebhookSetRequest) wire.Webhook {
 	t.Helper()
 	w, err := s.Set(t.Context(), q)
 	if err != nil {
@@ -82,20 +83,20 @@ func TestStore_ReplaceKeepsSecretAndRotateOverlaps(t *testing.T) {
 	_, err = s.Set(t.Context(), q)
 	wantCode(t, "replacing a stale revision", err, protocol.CodeConflict)
 
-	rotated, err := s.Rotate(t.Context(), protocol.WebhookRotateRequest{Name: "w", Secret: secretB})
+	rotated, err := s.Rotate(t.Context(), wire.WebhookRotateRequest{Name: "w", Secret: secretB})
 	wantCode(t, "rotate", err, "")
 	stored, err := s.get(t.Context(), "w")
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []signingKey{{Secret: secretB}, {Secret: secretA, Until: rotated.UpdatedAt.Add(protocol.WebhookOverlap)}}
+	want := []signingKey{{Secret: secretB}, {Secret: secretA, Until: rotated.UpdatedAt.Add(wire.WebhookOverlap)}}
 	if !reflect.DeepEqual(stored.Keys, want) || stored.URL != q.URL {
 		t.Errorf("got %+v, want keys %+v and the unmasked URL", stored, want)
 	}
 
-	_, err = s.Remove(t.Context(), protocol.WebhookRequest{Name: "w"})
+	_, err = s.Remove(t.Context(), wire.WebhookRequest{Name: "w"})
 	wantCode(t, "remove", err, "")
-	_, err = s.Show(t.Context(), protocol.WebhookRequest{Name: "w"})
+	_, err = s.Show(t.Context(), wire.WebhookRequest{Name: "w"})
 	wantCode(t, "show after remove", err, protocol.CodeNotFound)
 	wantCode(t, "stale write after remove", s.bucket.write(t.Context(), stored), protocol.CodeConflict)
 }
@@ -105,7 +106,7 @@ func TestStore_ListPagesByName(t *testing.T) {
 	for _, name := range []string{"c", "a", "b"} {
 		mustSet(t, s, definition(name))
 	}
-	for want, q := range map[string]protocol.WebhooksRequest{"abc false": {}, "ab true": {Limit: 2}, "bc false": {After: "a", Limit: 2}} {
+	for want, q := range map[string]wire.WebhooksRequest{"abc false": {}, "ab true": {Limit: 2}, "bc false": {After: "a", Limit: 2}} {
 		page, err := s.List(t.Context(), q)
 		var names strings.Builder
 		for _, w := range page.Webhooks {
@@ -119,21 +120,21 @@ func TestStore_ListPagesByName(t *testing.T) {
 
 func TestStore_RefusesInvalidDefinitions(t *testing.T) {
 	s, _ := openStore(t)
-	for name, change := range map[string]func(*protocol.WebhookSetRequest){
-		"other scheme":       func(q *protocol.WebhookSetRequest) { q.URL = "ftp://host" },
-		"credentials":        func(q *protocol.WebhookSetRequest) { q.URL = "http://u:p@host" },
-		"two sources":        func(q *protocol.WebhookSetRequest) { q.Execution, q.Route = "e", "r" },
-		"observer and group": func(q *protocol.WebhookSetRequest) { q.ObserverID, q.Group = "o", "g" },
-		"negative backoff":   func(q *protocol.WebhookSetRequest) { q.BackoffMs = -1 },
-		"unknown jitter":     func(q *protocol.WebhookSetRequest) { q.BackoffJitter = "wild" },
-		"cap below backoff":  func(q *protocol.WebhookSetRequest) { q.BackoffMs, q.BackoffMaxMs = 2, 1 },
-		"invalid rate":       func(q *protocol.WebhookSetRequest) { q.RateLimit = "fast" },
-		"unordered groups":   func(q *protocol.WebhookSetRequest) { q.GroupRateLimit = "1/1s" },
-		"short secret":       func(q *protocol.WebhookSetRequest) { q.Secret = "whsec_AAAA" },
-		"missing file":       func(q *protocol.WebhookSetRequest) { q.Secret = "{file:absent}" },
-		"no secret":          func(q *protocol.WebhookSetRequest) { q.Secret = "" },
-		"other variable":     func(q *protocol.WebhookSetRequest) { q.Secret = "{env:PATH}" },
-		"reference in URL":   func(q *protocol.WebhookSetRequest) { q.URL += "?token={file:a}" },
+	for name, change := range map[string]func(*wire.WebhookSetRequest){
+		"other scheme":       func(q *wire.WebhookSetRequest) { q.URL = "ftp://host" },
+		"credentials":        func(q *wire.WebhookSetRequest) { q.URL = "http://u:p@host" },
+		"two sources":        func(q *wire.WebhookSetRequest) { q.Execution, q.Route = "e", "r" },
+		"observer and group": func(q *wire.WebhookSetRequest) { q.ObserverID, q.Group = "o", "g" },
+		"negative backoff":   func(q *wire.WebhookSetRequest) { q.BackoffMs = -1 },
+		"unknown jitter":     func(q *wire.WebhookSetRequest) { q.BackoffJitter = "wild" },
+		"cap below backoff":  func(q *wire.WebhookSetRequest) { q.BackoffMs, q.BackoffMaxMs = 2, 1 },
+		"invalid rate":       func(q *wire.WebhookSetRequest) { q.RateLimit = "fast" },
+		"unordered groups":   func(q *wire.WebhookSetRequest) { q.GroupRateLimit = "1/1s" },
+		"short secret":       func(q *wire.WebhookSetRequest) { q.Secret = "whsec_AAAA" },
+		"missing file":       func(q *wire.WebhookSetRequest) { q.Secret = "{file:absent}" },
+		"no secret":          func(q *wire.WebhookSetRequest) { q.Secret = "" },
+		"other variable":     func(q *wire.WebhookSetRequest) { q.Secret = "{env:PATH}" },
+		"reference in URL":   func(q *wire.WebhookSetRequest) { q.URL += "?token={file:a}" },
 	} {
 		q := definition("w")
 		change(&q)
@@ -155,8 +156,8 @@ func TestStore_RefusesDeniedTarget(t *testing.T) {
 
 func TestStore_RefusesConflictingOrdering(t *testing.T) {
 	s, nc := openStore(t)
-	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
-		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}},
+	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{Subscriptions: []wire.SubscriptionInfo{
+		{Subscription: wire.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}},
 	}})
 	q := definition("w")
 	q.Type, q.Group = protocol.TypeConcurrent, "shared"
@@ -169,8 +170,8 @@ func TestStore_RefusesConflictingOrdering(t *testing.T) {
 func TestStore_ComparesAllOrderingOptions(t *testing.T) {
 	s, nc := openStore(t)
 	serial := protocol.QueueOptions{Type: protocol.TypeFIFO, Serial: protocol.Some(true), MaxPriority: 3}
-	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
-		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: serial}},
+	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{Subscriptions: []wire.SubscriptionInfo{
+		{Subscription: wire.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: serial}},
 	}})
 	q := definition("w")
 	q.Group = "shared"
@@ -188,16 +189,16 @@ func TestStore_ComparesAllOrderingOptions(t *testing.T) {
 
 func TestStore_OldFIFOTopicWebhookKeepsPublisherGroups(t *testing.T) {
 	s, nc := openStore(t)
-	meshtest.Reply(t, nc, protocol.OpSubscription.Subject, protocol.SubscriptionsPage{})
+	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{})
 	q := definition("new")
 	q.Type = protocol.TypeFIFO
 	mustSet(t, s, q)
-	old := &record{Webhook: protocol.Webhook{Name: "old", WebhookSpec: q.WebhookSpec}} // version 0.1.0 stored no serial field
+	old := &record{Webhook: wire.Webhook{Name: "old", WebhookSpec: q.WebhookSpec}} // version 0.1.0 stored no serial field
 	if err := s.bucket.write(t.Context(), old); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]bool{"new": true, "old": false} {
-		got, err := s.Show(t.Context(), protocol.WebhookRequest{Name: name})
+		got, err := s.Show(t.Context(), wire.WebhookRequest{Name: name})
 		if err != nil || got.Serial != protocol.Some(want) {
 			t.Errorf("webhook %s: got serial %+v and error %v, want an explicit %v", name, got.Serial, err, want)
 		}

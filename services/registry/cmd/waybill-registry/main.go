@@ -11,7 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 

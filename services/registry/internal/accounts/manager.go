@@ -8,9 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -29,45 +30,45 @@ type Manager struct {
 // Serve adds the user endpoints to service.
 func (m *Manager) Serve(service *mesh.Service) error {
 	return errors.Join(
-		mesh.Handle(service, protocol.OpUsers, m.list),
-		mesh.Handle(service, protocol.OpUserAdd, userHandler(m.add)),
-		mesh.Handle(service, protocol.OpUserRotate, userHandler(m.Store.Rotate)),
-		mesh.Handle(service, protocol.OpUserLimits, userHandler(m.Store.SetLimits)),
-		mesh.Handle(service, protocol.OpUserRemove, m.remove),
+		mesh.Handle(service, wire.OpUsers, m.list),
+		mesh.Handle(service, wire.OpUserAdd, userHandler(m.add)),
+		mesh.Handle(service, wire.OpUserRotate, userHandler(m.Store.Rotate)),
+		mesh.Handle(service, wire.OpUserLimits, userHandler(m.Store.SetLimits)),
+		mesh.Handle(service, wire.OpUserRemove, m.remove),
 	)
 }
 
-func (m *Manager) list(ctx context.Context, _ protocol.Empty) (protocol.UserList, error) {
+func (m *Manager) list(ctx context.Context, _ protocol.Empty) (wire.UserList, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all, err := m.Store.List(ctx)
 	for i := range all {
 		all[i] = publicForm(&all[i])
 	}
-	return protocol.UserList{Users: all}, err
+	return wire.UserList{Users: all}, err
 }
 
 // userHandler returns a handler that calls change with a timeout and replies with the user's public form.
-func userHandler[Q any](change func(context.Context, Q) (*protocol.User, error)) func(context.Context, Q) (protocol.User, error) {
-	return func(ctx context.Context, q Q) (protocol.User, error) {
+func userHandler[Q any](change func(context.Context, Q) (*wire.User, error)) func(context.Context, Q) (wire.User, error) {
+	return func(ctx context.Context, q Q) (wire.User, error) {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		u, err := change(ctx, q)
 		if err != nil {
-			return protocol.User{}, err
+			return wire.User{}, err
 		}
 		return publicForm(u), nil
 	}
 }
 
-func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
+func (m *Manager) add(ctx context.Context, q wire.UserAddRequest) (*wire.User, error) {
 	if err := m.RemoveRevoked(ctx, q.Name); err != nil { // the new user must not receive their deliveries
 		return nil, err
 	}
 	return m.Store.Add(ctx, q)
 }
 
-func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (protocol.Empty, error) {
+func (m *Manager) remove(ctx context.Context, q wire.UserRemoveRequest) (protocol.Empty, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	m.removing.Lock()
@@ -76,7 +77,7 @@ func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (pro
 	if err != nil {
 		return protocol.Empty{}, err
 	}
-	admins := slices.DeleteFunc(all, func(u protocol.User) bool { return !isActiveAdmin(&u) })
+	admins := slices.DeleteFunc(all, func(u wire.User) bool { return !isActiveAdmin(&u) })
 	if len(admins) == 1 && admins[0].Name == q.Name {
 		return protocol.Empty{}, protocol.Errorf(protocol.CodeConflict,
 			"cannot remove user %s, because it is the last admin with valid credentials: add another admin first", q.Name)
@@ -92,14 +93,14 @@ func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (pro
 }
 
 // isActiveAdmin reports whether u is an admin with a credential that has not expired.
-func isActiveAdmin(u *protocol.User) bool {
-	return u.Role == protocol.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c protocol.Credential) bool {
+func isActiveAdmin(u *wire.User) bool {
+	return u.Role == wire.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c wire.Credential) bool {
 		return c.Expires.IsZero() || c.Expires.After(time.Now())
 	})
 }
 
 // publicForm returns u as replies show it: with all its limits and without its token hashes.
-func publicForm(u *protocol.User) protocol.User {
+func publicForm(u *wire.User) wire.User {
 	public := *u
 	public.Limits = access.LimitsOf(u)
 	public.Credentials = slices.Clone(u.Credentials)

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 const (
@@ -29,7 +29,7 @@ func (m *Manager) finalize(ctx context.Context, doc *executionDoc) (*executionDo
 		return nil, err
 	}
 	end := &executionDoc{Header: doc.Header, Execution: doc.Execution, FailedReopens: doc.FailedReopens, revision: doc.revision}
-	end.State, end.Until = protocol.ExecutionDeleted, time.Now().UTC().Add(m.tombstone)
+	end.State, end.Until = wire.ExecutionDeleted, time.Now().UTC().Add(m.tombstone)
 	if err := m.put(ctx, end); err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (m *Manager) checkClosed(ctx context.Context, doc *executionDoc, subscribed
 		return nil
 	case stored.revision != doc.revision:
 		return nil // the next check uses the new record
-	case doc.State != protocol.ExecutionDeleted:
+	case doc.State != wire.ExecutionDeleted:
 		_, err := m.finalize(ctx, doc)
 		return err
 	case time.Now().Before(doc.Until):

@@ -9,8 +9,9 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -27,7 +28,7 @@ const (
 // Shards sends an execution's state to the shards of all services.
 type Shards interface {
 	// Broadcast sends q to every shard and sums the replies.
-	Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error)
+	Broadcast(ctx context.Context, q wire.CloseRequest) (wire.CloseReply, error)
 }
 
 // Subscriptions gives access to the workers' subscriptions to the queues of executions.
@@ -73,8 +74,8 @@ func New(o Options) *Manager {
 }
 
 // List lists the closed executions, ordered by id.
-func (m *Manager) List(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
-	page := protocol.ExecutionsPage{Executions: []protocol.Execution{}}
+func (m *Manager) List(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
+	page := wire.ExecutionsPage{Executions: []wire.Execution{}}
 	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
@@ -98,13 +99,13 @@ func (m *Manager) List(ctx context.Context, q protocol.ExecutionsRequest) (proto
 
 // Close closes an execution and returns once every shard refuses new messages for it. A
 // purge also waits, up to closeTimeout, for the existing messages to be dropped.
-func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+func (m *Manager) Close(ctx context.Context, q wire.ExecutionCloseRequest) (wire.Execution, error) {
 	if err := scope.CheckExecution(q.Execution); err != nil {
-		return protocol.Execution{}, err
+		return wire.Execution{}, err
 	}
 	done, err := m.closed.lock(ctx, q.Execution)
 	if err != nil {
-		return protocol.Execution{}, err
+		return wire.Execution{}, err
 	}
 	defer done()
 	var doc *executionDoc
@@ -113,20 +114,20 @@ func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (
 		return err
 	})
 	if err != nil {
-		return protocol.Execution{}, err
+		return wire.Execution{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	if doc.State == protocol.ExecutionDeleted {
+	if doc.State == wire.ExecutionDeleted {
 		return doc.Execution, nil
 	}
 	sum, err := m.broadcastClosed(ctx, doc)
 	if err != nil {
-		return protocol.Execution{}, err
+		return wire.Execution{}, err
 	}
-	for doc.State == protocol.ExecutionPurged && sum.Live > 0 && sum.PartialReason == "" && mesh.Sleep(ctx, pollInterval) {
+	for doc.State == wire.ExecutionPurged && sum.Live > 0 && sum.PartialReason == "" && mesh.Sleep(ctx, pollInterval) {
 		if sum, err = m.broadcastClosed(ctx, doc); err != nil {
-			return protocol.Execution{}, err
+			return wire.Execution{}, err
 		}
 	}
 	reply := doc.Execution
@@ -141,19 +142,19 @@ func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (
 
 // recordClose stores an execution's closed or purged state. It returns kvdoc.ErrConflict if the record
 // changed concurrently.
-func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequest) (*executionDoc, error) {
+func (m *Manager) recordClose(ctx context.Context, q wire.ExecutionCloseRequest) (*executionDoc, error) {
 	doc, err := m.read(ctx, q.Execution)
 	if err != nil {
 		return nil, err
 	}
 	switch {
 	case doc == nil:
-		doc = &executionDoc{Execution: protocol.Execution{Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC()}}
-	case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
+		doc = &executionDoc{Execution: wire.Execution{Execution: q.Execution, State: wire.ExecutionClosed, ClosedAt: time.Now().UTC()}}
+	case doc.State == wire.ExecutionDeleted, doc.State == wire.ExecutionPurged, !q.Purge:
 		return doc, nil
 	}
 	if q.Purge {
-		doc.State = protocol.ExecutionPurged
+		doc.State = wire.ExecutionPurged
 	}
 	return doc, m.put(ctx, doc)
 }
@@ -168,7 +169,7 @@ func (m *Manager) CheckOpen(ctx context.Context, id string) error {
 }
 
 // Reopen makes a closed execution accept publishes again.
-func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest) (protocol.Empty, error) {
+func (m *Manager) Reopen(ctx context.Context, q wire.ExecutionReopenRequest) (protocol.Empty, error) {
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.Empty{}, err
 	}
@@ -194,7 +195,7 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 
 // reopenRecord broadcasts the reopen request q. It deletes the record first, so that a concurrent
 // RunFinalizer does not close the execution again. It returns kvdoc.ErrConflict if the record changed.
-func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protocol.CloseRequest) error {
+func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q wire.CloseRequest) error {
 	id := doc.Execution.Execution
 	if err := m.bucket.Delete(ctx, executionKey+id, doc.revision); err != nil {
 		return err
@@ -216,20 +217,20 @@ func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc, q protoco
 // Its state is never purged, because those shards may have confirmed new messages. It keeps the closing
 // time, so that the next reopening also fences the original purge. An expired execution is not closed
 // again, because its id may be in use.
-func afterFailedReopen(doc *executionDoc, q protocol.CloseRequest) *executionDoc {
+func afterFailedReopen(doc *executionDoc, q wire.CloseRequest) *executionDoc {
 	next := &executionDoc{Header: doc.Header, Execution: doc.Execution, FailedReopens: doc.FailedReopens}
 	if q.Until != 0 { // q has a fence, which the next close requests must pass
 		next.FailedReopens++
 	}
-	if doc.State != protocol.ExecutionDeleted || time.Now().Before(doc.Until) {
-		next.State, next.Until = protocol.ExecutionClosed, time.Time{}
+	if doc.State != wire.ExecutionDeleted || time.Now().Before(doc.Until) {
+		next.State, next.Until = wire.ExecutionClosed, time.Time{}
 	}
 	return next
 }
 
 // broadcastClosed notifies every shard that an execution is closed. If the execution was reopened
 // concurrently, it reopens the shards, restores the subscriptions and returns CONFLICT.
-func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum protocol.CloseReply, err error) {
+func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum wire.CloseReply, err error) {
 	id := doc.Execution.Execution
 	sum, err = m.shards.Broadcast(ctx, closeRequest(doc))
 	if err != nil && protocol.CodeOf(err) != protocol.CodeConflict { // a shard's fence returns CONFLICT
@@ -247,15 +248,15 @@ func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum p
 	return sum, protocol.Errorf(protocol.CodeConflict, "execution %s was reopened concurrently: close it again", id)
 }
 
-func openRequest(id string) protocol.CloseRequest {
-	return protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}
+func openRequest(id string) wire.CloseRequest {
+	return wire.CloseRequest{Execution: id, State: wire.ExecutionOpen}
 }
 
 // closeRequest returns the request that sends an execution's state to a shard.
-func closeRequest(doc *executionDoc) protocol.CloseRequest {
-	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, ClosedAt: doc.ClosedAt.UnixNano(), FailedReopens: doc.FailedReopens}
-	if doc.State == protocol.ExecutionDeleted {
-		q.State, q.Until, q.Delete = protocol.ExecutionClosed, doc.Until.UnixNano(), true
+func closeRequest(doc *executionDoc) wire.CloseRequest {
+	q := wire.CloseRequest{Execution: doc.Execution.Execution, State: doc.State, ClosedAt: doc.ClosedAt.UnixNano(), FailedReopens: doc.FailedReopens}
+	if doc.State == wire.ExecutionDeleted {
+		q.State, q.Until, q.Delete = wire.ExecutionClosed, doc.Until.UnixNano(), true
 	}
 	return q
 }

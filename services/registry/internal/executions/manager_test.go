@@ -10,8 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
@@ -22,14 +23,14 @@ func TestMain(m *testing.M) { meshtest.Main(m) }
 // fakeMesh is a fake of both the Shards and Subscriptions interfaces that records the calls.
 type fakeMesh struct {
 	calls   []string
-	last    protocol.CloseRequest
-	replies []protocol.CloseReply // consumed in order; an empty reply follows the last
+	last    wire.CloseRequest
+	replies []wire.CloseReply // consumed in order; an empty reply follows the last
 	err     error
-	fence   protocol.CloseRequest // close requests of this closing are refused
-	during  func()                // runs once, during the next broadcast
+	fence   wire.CloseRequest // close requests of this closing are refused
+	during  func()            // runs once, during the next broadcast
 }
 
-func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r protocol.CloseReply, err error) {
+func (f *fakeMesh) Broadcast(_ context.Context, q wire.CloseRequest) (r wire.CloseReply, err error) {
 	call := string(q.State)
 	if q.Delete {
 		call = "delete"
@@ -39,7 +40,7 @@ func (f *fakeMesh) Broadcast(_ context.Context, q protocol.CloseRequest) (r prot
 		f.during = nil
 		during()
 	}
-	if q.State != protocol.ExecutionOpen && q.ClosedAt == f.fence.ClosedAt && q.FailedReopens <= f.fence.FailedReopens {
+	if q.State != wire.ExecutionOpen && q.ClosedAt == f.fence.ClosedAt && q.FailedReopens <= f.fence.FailedReopens {
 		return r, protocol.Errorf(protocol.CodeConflict, "fenced")
 	}
 	if len(f.replies) > 0 {
@@ -71,29 +72,29 @@ func newManager(t *testing.T) (*Manager, *fakeMesh) {
 	return New(Options{Bucket: env.Bucket, Shards: fake, Subscriptions: fake, Tombstone: time.Hour, Logger: env.Logger}), fake
 }
 
-func mustClose(t *testing.T, m *Manager, id string, purge bool) protocol.Execution {
+func mustClose(t *testing.T, m *Manager, id string, purge bool) wire.Execution {
 	t.Helper()
-	e, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: id, Purge: purge})
+	e, err := m.Close(t.Context(), wire.ExecutionCloseRequest{Execution: id, Purge: purge})
 	registrytest.NoError(t, err)
 	return e
 }
 
 const (
-	open   = string(protocol.ExecutionOpen)
-	closed = string(protocol.ExecutionClosed)
+	open   = string(wire.ExecutionOpen)
+	closed = string(wire.ExecutionClosed)
 )
 
 func TestClose_DeletesEmptyExecution(t *testing.T) {
 	m, fake := newManager(t)
-	fake.replies = []protocol.CloseReply{{}, {}, {}, {Queues: 1}}
-	registrytest.Equal(t, "state", mustClose(t, m, "e", false).State, protocol.ExecutionDeleted)
+	fake.replies = []wire.CloseReply{{}, {}, {}, {Queues: 1}}
+	registrytest.Equal(t, "state", mustClose(t, m, "e", false).State, wire.ExecutionDeleted)
 	registrytest.Equal(t, "calls", fake.calls, []string{closed, closed, closed, "suspend", "delete", "delete"})
 	registrytest.Equal(t, "finalized", m.closed.all()[0].Finalized, true)
 }
 
 func TestClose_KeepsExecutionThatMayHoldMessages(t *testing.T) {
 	m, fake := newManager(t)
-	for id, replies := range map[string][]protocol.CloseReply{
+	for id, replies := range map[string][]wire.CloseReply{
 		"live":         {{Live: 1}},
 		"first-round":  {{}, {Live: 1}},
 		"second-round": {{}, {}, {Live: 1}},
@@ -102,17 +103,17 @@ func TestClose_KeepsExecutionThatMayHoldMessages(t *testing.T) {
 	} {
 		fake.replies = replies
 		got := mustClose(t, m, id, false)
-		registrytest.Equal(t, "state of "+id, got.State, protocol.ExecutionClosed)
+		registrytest.Equal(t, "state of "+id, got.State, wire.ExecutionClosed)
 		registrytest.Equal(t, "remaining messages of "+id, got.Remaining, replies[0].Live)
 	}
 }
 
 func TestClose_PurgeWaitsUnlessBrokerIsUnavailable(t *testing.T) {
 	m, fake := newManager(t)
-	fake.replies = []protocol.CloseReply{{Live: 2}, {Live: 1}}
-	registrytest.Equal(t, "state", mustClose(t, m, "drained", true).State, protocol.ExecutionDeleted)
-	fake.replies = []protocol.CloseReply{{Live: 2, PartialReason: "broker is down"}}
-	if got := mustClose(t, m, "partial", true); got.State != protocol.ExecutionPurged || got.PartialReason != "broker is down" {
+	fake.replies = []wire.CloseReply{{Live: 2}, {Live: 1}}
+	registrytest.Equal(t, "state", mustClose(t, m, "drained", true).State, wire.ExecutionDeleted)
+	fake.replies = []wire.CloseReply{{Live: 2, PartialReason: "broker is down"}}
+	if got := mustClose(t, m, "partial", true); got.State != wire.ExecutionPurged || got.PartialReason != "broker is down" {
 		t.Errorf("got %+v, want a purged execution with the partial reason", got)
 	}
 }
@@ -120,7 +121,7 @@ func TestClose_PurgeWaitsUnlessBrokerIsUnavailable(t *testing.T) {
 func TestClose_UndoesBroadcastAfterConcurrentReopen(t *testing.T) {
 	m, fake := newManager(t)
 	fake.during = func() { registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e")) } // as another registry does
-	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
+	_, err := m.Close(t.Context(), wire.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed, open, "resume"})
 }
@@ -132,16 +133,16 @@ func TestClose_UndoesBroadcastThatFenceRefused(t *testing.T) {
 		fake.fence = fake.last
 		registrytest.NoError(t, m.bucket.Purge(t.Context(), executionKey+"e"))
 	}
-	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
+	_, err := m.Close(t.Context(), wire.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "reopened")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed, open, "resume"})
-	registrytest.Equal(t, "state after closing again", mustClose(t, m, "e", false).State, protocol.ExecutionDeleted)
+	registrytest.Equal(t, "state after closing again", mustClose(t, m, "e", false).State, wire.ExecutionDeleted)
 }
 
 func TestClose_ReportsFenceIfClosedAgain(t *testing.T) {
 	m, fake := newManager(t)
 	fake.during = func() { fake.fence = fake.last }
-	_, err := m.Close(t.Context(), protocol.ExecutionCloseRequest{Execution: "e"})
+	_, err := m.Close(t.Context(), wire.ExecutionCloseRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "fenced")
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
 }
@@ -150,7 +151,7 @@ func TestReopen_SendsFence(t *testing.T) {
 	m, fake := newManager(t)
 	mustClose(t, m, "e", true)
 	closed := fake.last
-	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 	registrytest.NoError(t, err)
 	if got := fake.last; got.ClosedAt != closed.ClosedAt || got.Until <= time.Now().UnixNano() {
 		t.Errorf("got %+v, want a fence for %+v", got, closed)
@@ -160,7 +161,7 @@ func TestReopen_SendsFence(t *testing.T) {
 func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 	m, fake := newManager(t)
 	reopen := func() error {
-		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+		_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 		return err
 	}
 	mustClose(t, m, "e", false)
@@ -175,12 +176,12 @@ func TestReopen_RestoresRecordIfShardsFail(t *testing.T) {
 // The shards that did reopen have a fence, and may have confirmed new messages.
 func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
 	m, fake := newManager(t)
-	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
+	fake.replies = []wire.CloseReply{{Live: 1, PartialReason: "broker is down"}}
 	mustClose(t, m, "e", true)
 	fake.fence, fake.err = fake.last, protocol.Errorf(protocol.CodeUnavailable, "no owner")
-	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
-	fake.calls, fake.err, fake.replies = nil, nil, []protocol.CloseReply{{Live: 1}}
+	fake.calls, fake.err, fake.replies = nil, nil, []wire.CloseReply{{Live: 1}}
 	registrytest.NoError(t, m.checkClosed(t.Context(), m.closed.all()[0], nil))
 	registrytest.Equal(t, "calls", fake.calls, []string{closed})
 }
@@ -188,17 +189,17 @@ func TestReopen_ClosesAnewWithoutPurgeIfShardsFail(t *testing.T) {
 // A shard that missed the failed reopenings has no fence against the original purge yet.
 func TestReopen_FencesOriginalPurgeAfterFailedReopenings(t *testing.T) {
 	m, fake := newManager(t)
-	fake.replies = []protocol.CloseReply{{Live: 1, PartialReason: "broker is down"}}
+	fake.replies = []wire.CloseReply{{Live: 1, PartialReason: "broker is down"}}
 	mustClose(t, m, "e", true)
 	purge := fake.last
 	for range 2 {
 		fake.err = protocol.Errorf(protocol.CodeUnavailable, "no owner")
-		_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+		_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 		registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
 		fake.fence, fake.err = fake.last, nil
-		registrytest.Equal(t, "state", mustClose(t, m, "e", false).State, protocol.ExecutionDeleted)
+		registrytest.Equal(t, "state", mustClose(t, m, "e", false).State, wire.ExecutionDeleted)
 	}
-	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 	registrytest.NoError(t, err)
 	if got := fake.last; got.ClosedAt != purge.ClosedAt || got.FailedReopens != 2 || got.Until == 0 {
 		t.Errorf("got %+v, want a fence for %+v and two failed reopenings", got, purge)
@@ -210,15 +211,15 @@ func TestReopen_KeepsConcurrentCloseIfShardsFail(t *testing.T) {
 	mustClose(t, m, "e", false)
 	fake.calls, fake.err = nil, protocol.Errorf(protocol.CodeUnavailable, "no owner")
 	fake.during = func() { // as another registry does
-		_, err := m.recordClose(t.Context(), protocol.ExecutionCloseRequest{Execution: "e", Purge: true})
+		_, err := m.recordClose(t.Context(), wire.ExecutionCloseRequest{Execution: "e", Purge: true})
 		registrytest.NoError(t, err)
 	}
-	_, err := m.Reopen(t.Context(), protocol.ExecutionReopenRequest{Execution: "e"})
+	_, err := m.Reopen(t.Context(), wire.ExecutionReopenRequest{Execution: "e"})
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "no owner")
 	registrytest.Equal(t, "calls", fake.calls, []string{open})
 	stored, err := m.read(t.Context(), "e")
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "stored state", stored.State, protocol.ExecutionPurged)
+	registrytest.Equal(t, "stored state", stored.State, wire.ExecutionPurged)
 }
 
 func TestRetryOnConflict_PausesAndGivesUp(t *testing.T) {
@@ -242,7 +243,7 @@ func TestRetryOnConflict_PausesAndGivesUp(t *testing.T) {
 // A registry's watch can miss a reopening, because the delete marker is purged at once. Acting on
 // the cached record would drop the messages and subscriptions of an open execution.
 func TestFinalizer_IgnoresStaleRecord(t *testing.T) {
-	for name, replies := range map[string][]protocol.CloseReply{
+	for name, replies := range map[string][]wire.CloseReply{
 		"purged":  {{Live: 1, PartialReason: "broker is down"}},
 		"deleted": nil,
 	} {
@@ -264,7 +265,7 @@ func TestFinalizer_KeepsNewerRecordOfExpiredExecution(t *testing.T) {
 	m.tombstone = 0
 	mustClose(t, m, "e", false)
 	expired := m.closed.all()[0]
-	again := &executionDoc{Execution: protocol.Execution{Execution: "e", State: protocol.ExecutionClosed}}
+	again := &executionDoc{Execution: wire.Execution{Execution: "e", State: wire.ExecutionClosed}}
 	revision, err := m.bucket.Put(t.Context(), executionKey+"e", again, expired.revision) // as another registry does
 	registrytest.NoError(t, err)
 	fake.calls = nil
@@ -320,7 +321,7 @@ func TestList_PagesByID(t *testing.T) {
 		mustClose(t, m, id, false)
 	}
 	for after, want := range map[string]string{"": "ab+", "a": "bc", "c": ""} {
-		page, err := m.List(t.Context(), protocol.ExecutionsRequest{After: after, Limit: 2})
+		page, err := m.List(t.Context(), wire.ExecutionsRequest{After: after, Limit: 2})
 		registrytest.NoError(t, err)
 		var got strings.Builder
 		for _, e := range page.Executions {
@@ -335,7 +336,7 @@ func TestList_PagesByID(t *testing.T) {
 
 func TestCache_IgnoresStaleUpdates(t *testing.T) {
 	cache := &New(Options{}).closed
-	doc := &executionDoc{Execution: protocol.Execution{Execution: "e"}}
+	doc := &executionDoc{Execution: wire.Execution{Execution: "e"}}
 	cache.update("e", 5, doc)
 	cache.update("e", 4, &executionDoc{})
 	cache.update("e", 4, nil)

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/progress"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )

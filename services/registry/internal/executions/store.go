@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,7 +16,7 @@ const executionKey = "execution."
 // executionDoc is the record of a closed execution.
 type executionDoc struct {
 	kvdoc.Header
-	protocol.Execution
+	wire.Execution
 	// Finalized is true once no shard has any queue of the deleted execution.
 	Finalized bool `json:"finalized,omitempty"`
 	// FailedReopens counts the failed reopenings that may have left a fence on some shards.

@@ -12,10 +12,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -136,7 +137,7 @@ func confirm[R any](ctx context.Context, c *Client, shard, verb string, request 
 	reply, err := mesh.AwaitOwner(ctx, shard, isUnconfirmed, func() (R, error) {
 		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 		defer cancel()
-		reply, err := mesh.Request[R](ctx, c.nc, protocol.OwnerSubject(shard, verb), request())
+		reply, err := mesh.Request[R](ctx, c.nc, wire.OwnerSubject(shard, verb), request())
 		if mesh.IsUnavailable(err) && !mesh.IsNoResponders(err) {
 			reason = protocol.AsError(err).Message
 		}

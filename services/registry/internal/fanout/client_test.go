@@ -8,8 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
@@ -37,60 +38,60 @@ func queueOn(shard int) string {
 func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "dlq", 1) // the retry service has never started
-	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
-		return protocol.CloseReply{Live: 1, Queues: 2, Arrived: 3, Epoch: 4}, nil
+	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbClose), func(string, wire.CloseRequest) (wire.CloseReply, error) {
+		return wire.CloseReply{Live: 1, Queues: 2, Arrived: 3, Epoch: 4}, nil
 	})
 	attempts := 0
-	registrytest.Respond(t, env, protocol.SubjectDLQShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+	registrytest.Respond(t, env, wire.SubjectDLQShard+"*."+wire.VerbClose, func(string, wire.CloseRequest) (wire.CloseReply, error) {
 		attempts++
 		if attempts == 1 {
-			return protocol.CloseReply{}, protocol.Errorf(protocol.CodeUnavailable, "failover")
+			return wire.CloseReply{}, protocol.Errorf(protocol.CodeUnavailable, "failover")
 		}
-		return protocol.CloseReply{Live: 100, PartialReason: "broker is down"}, nil
+		return wire.CloseReply{Live: 100, PartialReason: "broker is down"}, nil
 	})
-	got, err := c.Broadcast(t.Context(), protocol.CloseRequest{Execution: "e"})
+	got, err := c.Broadcast(t.Context(), wire.CloseRequest{Execution: "e"})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 104, Queues: 8, Arrived: 12, Epoch: 16, PartialReason: "broker is down"})
+	registrytest.Equal(t, "sum", got, wire.CloseReply{Live: 104, Queues: 8, Arrived: 12, Epoch: 16, PartialReason: "broker is down"})
 }
 
 // A retry or DLQ shard replies with TIMEOUT if it changes its owner before it has committed the request.
 func TestBroadcast_ResendsAfterFailover(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "retry", 1)
-	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
-		return protocol.CloseReply{}, nil
+	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbClose), func(string, wire.CloseRequest) (wire.CloseReply, error) {
+		return wire.CloseReply{}, nil
 	})
 	attempts := 0
-	registrytest.Respond(t, env, protocol.SubjectRetryShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+	registrytest.Respond(t, env, wire.SubjectRetryShard+"*."+wire.VerbClose, func(string, wire.CloseRequest) (wire.CloseReply, error) {
 		attempts++
 		if attempts == 1 {
-			return protocol.CloseReply{}, protocol.Errorf(protocol.CodeTimeout, "shard closed before replying")
+			return wire.CloseReply{}, protocol.Errorf(protocol.CodeTimeout, "shard closed before replying")
 		}
-		return protocol.CloseReply{Live: 1}, nil
+		return wire.CloseReply{Live: 1}, nil
 	})
-	got, err := c.Broadcast(t.Context(), protocol.CloseRequest{Execution: "e"})
+	got, err := c.Broadcast(t.Context(), wire.CloseRequest{Execution: "e"})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 1})
+	registrytest.Equal(t, "sum", got, wire.CloseReply{Live: 1})
 }
 
 // A retry or DLQ shard that still has the purge would drop the failed messages of a reopened router.
 func TestBroadcast_ReopensRoutersLast(t *testing.T) {
-	for service, prefix := range map[string]string{"retry": protocol.SubjectRetryShard, "dlq": protocol.SubjectDLQShard} {
+	for service, prefix := range map[string]string{"retry": wire.SubjectRetryShard, "dlq": wire.SubjectDLQShard} {
 		t.Run(service, func(t *testing.T) {
 			c, env := newClient(t)
 			env.AddShards(t, service, 1)
 			var got registrytest.Recorder[string]
-			registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+			registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbClose, func(string, wire.CloseRequest) (wire.CloseReply, error) {
 				got.Add("router")
-				return protocol.CloseReply{}, nil
+				return wire.CloseReply{}, nil
 			})
 			replies := []error{protocol.Errorf(protocol.CodeInternal, "failed"), protocol.Errorf(protocol.CodeUnavailable, "failover"), nil}
-			registrytest.Respond(t, env, prefix+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (_ protocol.CloseReply, err error) {
+			registrytest.Respond(t, env, prefix+"*."+wire.VerbClose, func(string, wire.CloseRequest) (_ wire.CloseReply, err error) {
 				got.Add(service)
 				err, replies = replies[0], replies[1:]
-				return protocol.CloseReply{}, err
+				return wire.CloseReply{}, err
 			})
-			open := protocol.CloseRequest{Execution: "e", State: protocol.ExecutionOpen}
+			open := wire.CloseRequest{Execution: "e", State: wire.ExecutionOpen}
 			_, err := c.Broadcast(t.Context(), open)
 			registrytest.WantError(t, err, protocol.CodeInternal, "failed")
 			_, err = c.Broadcast(t.Context(), open)
@@ -103,45 +104,45 @@ func TestBroadcast_ReopensRoutersLast(t *testing.T) {
 func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	c, env := newClient(t)
 	var got registrytest.Recorder[string]
-	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbSyncWorker), func(subject string, q protocol.WorkerChanged) (protocol.Empty, error) {
+	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbSyncWorker), func(subject string, q wire.WorkerChanged) (protocol.Empty, error) {
 		got.Add(subject + " " + q.Worker.ID)
 		return protocol.Empty{}, nil
 	})
-	event := func() protocol.WorkerChanged { return protocol.WorkerChanged{Worker: protocol.Worker{ID: "w"}} }
+	event := func() wire.WorkerChanged { return wire.WorkerChanged{Worker: wire.Worker{ID: "w"}} }
 	registrytest.NoError(t, c.SyncWorker(t.Context(), event, []string{queueOn(3), queueOn(1), queueOn(3)}))
 	registrytest.Equal(t, "requests", slices.Sorted(slices.Values(got.Take())), []string{
-		protocol.OwnerSubject("router-01", protocol.VerbSyncWorker) + " w", protocol.OwnerSubject("router-03", protocol.VerbSyncWorker) + " w",
+		wire.OwnerSubject("router-01", wire.VerbSyncWorker) + " w", wire.OwnerSubject("router-03", wire.VerbSyncWorker) + " w",
 	})
 }
 
 func TestConfigure_NamesTheFirstFailedShard(t *testing.T) {
 	c, env := newClient(t)
-	registrytest.Respond(t, env, protocol.OwnerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
+	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbConfigure), func(subject string, _ wire.Settings) (protocol.Empty, error) {
 		if strings.Contains(subject, "router-00") || strings.Contains(subject, "router-02") {
 			return protocol.Empty{}, protocol.Errorf(protocol.CodeInternal, "broken")
 		}
 		return protocol.Empty{}, nil
 	})
-	registrytest.WantError(t, c.Configure(t.Context(), protocol.Settings{}), protocol.CodeInternal, "shard router-00: broken")
+	registrytest.WantError(t, c.Configure(t.Context(), wire.Settings{}), protocol.CodeInternal, "shard router-00: broken")
 }
 
 func TestValidate_NeedsTheConsentOfEveryShard(t *testing.T) {
 	c, env := newClient(t)
 	for shard, err := range []error{nil, protocol.Errorf(protocol.CodeInternal, "broken"), protocol.Errorf(protocol.CodeUnsupported, "no priorities")} {
-		registrytest.Respond(t, env, protocol.OwnerSubject(shardmap.Name("router", shard), protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
-			return protocol.ValidateReply{Warnings: []string{q.Subscriptions[0].Queue}}, err
+		registrytest.Respond(t, env, wire.OwnerSubject(shardmap.Name("router", shard), wire.VerbValidate), func(_ string, q wire.ValidateRequest) (wire.ValidateReply, error) {
+			return wire.ValidateReply{Warnings: []string{q.Subscriptions[0].Queue}}, err
 		})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	_, err := c.Validate(ctx, []protocol.Subscription{{Queue: queueOn(3)}})
+	_, err := c.Validate(ctx, []wire.Subscription{{Queue: queueOn(3)}})
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "router-03")
-	_, err = c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(1)}})
+	_, err = c.Validate(t.Context(), []wire.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(1)}})
 	registrytest.WantError(t, err, protocol.CodeInternal, "router-01")
-	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}})
+	warnings, err := c.Validate(t.Context(), []wire.Subscription{{Queue: queueOn(0)}})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "warnings", warnings, []string{queueOn(0)})
-	_, err = c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(2)}})
+	_, err = c.Validate(t.Context(), []wire.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(2)}})
 	registrytest.WantError(t, err, protocol.CodeUnsupported, "no priorities")
 }
 
@@ -149,11 +150,11 @@ func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 	c, env := newClient(t)
 	shards := []string{"router-00", "router-01", "router-02", "router-03"}
 	for _, shard := range shards {
-		registrytest.Respond(t, env, protocol.OwnerSubject(shard, protocol.VerbValidate), func(string, protocol.ValidateRequest) (protocol.ValidateReply, error) {
-			return protocol.ValidateReply{Warnings: []string{shard, "shared"}}, nil
+		registrytest.Respond(t, env, wire.OwnerSubject(shard, wire.VerbValidate), func(string, wire.ValidateRequest) (wire.ValidateReply, error) {
+			return wire.ValidateReply{Warnings: []string{shard, "shared"}}, nil
 		})
 	}
-	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Execution: "*", Queue: "/queue/*/r", QueueOptions: protocol.QueueOptions{MaxPriority: 5}}})
+	warnings, err := c.Validate(t.Context(), []wire.Subscription{{Execution: "*", Queue: "/queue/*/r", QueueOptions: protocol.QueueOptions{MaxPriority: 5}}})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "warnings", warnings, append(shards, "shared"))
 }
@@ -161,24 +162,24 @@ func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 func TestEffectivePolicies_MatchRequestOrder(t *testing.T) {
 	c, env := newClient(t)
 	for _, shard := range []string{"router-00", "router-01"} {
-		registrytest.Respond(t, env, protocol.OwnerSubject(shard, protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (r protocol.ValidateReply, err error) {
+		registrytest.Respond(t, env, wire.OwnerSubject(shard, wire.VerbValidate), func(_ string, q wire.ValidateRequest) (r wire.ValidateReply, err error) {
 			for _, sub := range q.Subscriptions {
-				r.Effective = append(r.Effective, protocol.EffectivePolicy{QueueOptions: protocol.QueueOptions{MaxRetries: sub.MaxRetries}})
+				r.Effective = append(r.Effective, wire.EffectivePolicy{QueueOptions: protocol.QueueOptions{MaxRetries: sub.MaxRetries}})
 			}
 			return r, nil
 		})
 	}
-	got, err := c.EffectivePolicies(t.Context(), []protocol.Subscription{
+	got, err := c.EffectivePolicies(t.Context(), []wire.Subscription{
 		{Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, {Queue: queueOn(2), QueueOptions: protocol.QueueOptions{MaxRetries: 2}}, {Queue: queueOn(0), QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 4}},
 	})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "policies", got, []*protocol.EffectivePolicy{{QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, nil, {QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {QueueOptions: protocol.QueueOptions{MaxRetries: 4}}})
+	registrytest.Equal(t, "policies", got, []*wire.EffectivePolicy{{QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, nil, {QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {QueueOptions: protocol.QueueOptions{MaxRetries: 4}}})
 }
 
 func TestClient_BeforeFirstRouter(t *testing.T) {
 	env := registrytest.New(t)
 	c := New(env.JetStream)
-	registrytest.NoError(t, c.Configure(t.Context(), protocol.Settings{}))
+	registrytest.NoError(t, c.Configure(t.Context(), wire.Settings{}))
 	_, err := c.DeleteQueue(t.Context(), "q")
 	registrytest.WantError(t, err, protocol.CodeUnavailable, "no router has started")
 	if stream, err := c.RouterStream(t.Context()); stream != nil || err != nil {

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // Broadcast sends an execution's close or reopen request to every router, retry and DLQ shard and
@@ -14,25 +14,25 @@ import (
 // A reopen request goes to the routers only after all other shards have confirmed it. Otherwise a router
 // could confirm a message and hand it over to a shard that still drops the execution's messages. The sum
 // for a reopen request covers only the routers.
-func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
-	if q.State != protocol.ExecutionOpen {
+func (c *Client) Broadcast(ctx context.Context, q wire.CloseRequest) (wire.CloseReply, error) {
+	if q.State != wire.ExecutionOpen {
 		return c.broadcastTo(ctx, q, "router", "retry", "dlq")
 	}
 	if _, err := c.broadcastTo(ctx, q, "retry", "dlq"); err != nil {
-		return protocol.CloseReply{}, err
+		return wire.CloseReply{}, err
 	}
 	return c.broadcastTo(ctx, q, "router")
 }
 
 // broadcastTo sends q to all shards of the given services concurrently and sums the replies.
-func (c *Client) broadcastTo(ctx context.Context, q protocol.CloseRequest, services ...string) (sum protocol.CloseReply, err error) {
+func (c *Client) broadcastTo(ctx context.Context, q wire.CloseRequest, services ...string) (sum wire.CloseReply, err error) {
 	shards, err := c.allShards(ctx, services...)
 	if err != nil {
 		return sum, err
 	}
-	replies, err := mesh.FanOut(shards, func(shard string) (protocol.CloseReply, error) {
-		return mesh.AwaitOwner(ctx, shard, isUnconfirmed, func() (protocol.CloseReply, error) {
-			return mesh.Request[protocol.CloseReply](ctx, c.nc, protocol.OwnerSubject(shard, protocol.VerbClose), q)
+	replies, err := mesh.FanOut(shards, func(shard string) (wire.CloseReply, error) {
+		return mesh.AwaitOwner(ctx, shard, isUnconfirmed, func() (wire.CloseReply, error) {
+			return mesh.Request[wire.CloseReply](ctx, c.nc, wire.OwnerSubject(shard, wire.VerbClose), q)
 		})
 	})
 	for _, r := range replies {

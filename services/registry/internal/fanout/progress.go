@@ -5,10 +5,11 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/progress"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -17,7 +18,7 @@ import (
 func (c *Client) Progress(ctx context.Context, execution string) (sum progress.Report) {
 	shards, lookupErr := c.allShards(ctx, layout.ShardedServices()...)
 	reports, err := mesh.FanOut(shards, func(shard string) (progress.Report, error) {
-		report, err := mesh.Query[progress.Report](ctx, c.nc, protocol.OwnerSubject(shard, progress.Verb), progress.Request{Execution: execution})
+		report, err := mesh.Query[progress.Report](ctx, c.nc, wire.OwnerSubject(shard, progress.Verb), progress.Request{Execution: execution})
 		if err != nil {
 			err = fmt.Errorf("shard %s of the %s service is unavailable: %s", shard, shardmap.ServiceOf(shard), protocol.AsError(err).Message)
 		}

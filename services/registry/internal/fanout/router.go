@@ -4,29 +4,30 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // SyncWorker sends a worker's record to the shards of the given queues and waits for their
 // confirmation. It calls event for each attempt, so that a retry carries the current settings.
-func (c *Client) SyncWorker(ctx context.Context, event func() protocol.WorkerChanged, queues []string) error {
+func (c *Client) SyncWorker(ctx context.Context, event func() wire.WorkerChanged, queues []string) error {
 	shards, err := c.shardsOf(ctx, queues...)
-	return cmp.Or(err, c.confirmAll(ctx, shards, protocol.VerbSyncWorker, func() any { return event() }))
+	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbSyncWorker, func() any { return event() }))
 }
 
 // Configure waits until every router shard has applied the settings. The error names a shard
 // that has not.
-func (c *Client) Configure(ctx context.Context, settings protocol.Settings) error {
+func (c *Client) Configure(ctx context.Context, settings wire.Settings) error {
 	shards, err := c.allShards(ctx, "router")
-	return cmp.Or(err, c.confirmAll(ctx, shards, protocol.VerbConfigure, func() any { return settings }))
+	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbConfigure, func() any { return settings }))
 }
 
 // SetOptions waits until the shards of a route or an observer's queue have stored its options.
-func (c *Client) SetOptions(ctx context.Context, q protocol.SetOptionsRequest) error {
+func (c *Client) SetOptions(ctx context.Context, q wire.SetOptionsRequest) error {
 	shards, err := c.shardsOf(ctx, q.Queue)
-	return cmp.Or(err, c.confirmAll(ctx, shards, protocol.VerbSetOptions, func() any { return q }))
+	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbSetOptions, func() any { return q }))
 }
 
 func (c *Client) confirmAll(ctx context.Context, shards []string, verb string, request func() any) error {
@@ -38,23 +39,23 @@ func (c *Client) confirmAll(ctx context.Context, shards []string, verb string, r
 
 // Define sends a named queue's definition to the owner of the queue's router shard and retries
 // until the owner confirms it.
-func (c *Client) Define(ctx context.Context, q protocol.ShardDefineRequest) (reply protocol.ShardDefineReply, err error) {
+func (c *Client) Define(ctx context.Context, q wire.ShardDefineRequest) (reply wire.ShardDefineReply, err error) {
 	total, err := c.awaitShardCount(ctx)
 	if err != nil {
 		return reply, err
 	}
-	return confirm[protocol.ShardDefineReply](ctx, c, routerShard(scope.JobsQueue(q.Queue), total), protocol.VerbDefine, func() any { return q })
+	return confirm[wire.ShardDefineReply](ctx, c, routerShard(scope.JobsQueue(q.Queue), total), wire.VerbDefine, func() any { return q })
 }
 
 // DeleteQueue discards a queue and its messages on its router shard. It returns UNAVAILABLE if no
 // router has ever started.
-func (c *Client) DeleteQueue(ctx context.Context, queue string) (protocol.DeleteQueueReply, error) {
+func (c *Client) DeleteQueue(ctx context.Context, queue string) (wire.DeleteQueueReply, error) {
 	total, err := c.shardCount(ctx, "router")
 	if err != nil {
-		return protocol.DeleteQueueReply{}, err
+		return wire.DeleteQueueReply{}, err
 	}
 	if total == 0 {
-		return protocol.DeleteQueueReply{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics require a router")
+		return wire.DeleteQueueReply{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics require a router")
 	}
-	return mesh.Request[protocol.DeleteQueueReply](ctx, c.nc, protocol.OwnerSubject(routerShard(queue, total), protocol.VerbDeleteQueue), protocol.DeleteQueueRequest{Queue: queue})
+	return mesh.Request[wire.DeleteQueueReply](ctx, c.nc, wire.OwnerSubject(routerShard(queue, total), wire.VerbDeleteQueue), wire.DeleteQueueRequest{Queue: queue})
 }

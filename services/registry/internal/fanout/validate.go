@@ -6,16 +6,16 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
 // the distinct warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects a subscription.
 // It returns UNAVAILABLE if a shard has not replied when ctx ends.
-func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]string, error) {
-	byShard := make(map[string][]protocol.Subscription)
+func (c *Client) Validate(ctx context.Context, subs []wire.Subscription) ([]string, error) {
+	byShard := make(map[string][]wire.Subscription)
 	for _, sub := range subs {
 		shards, err := c.shardsOf(ctx, sub.Queue)
 		if err != nil {
@@ -26,7 +26,7 @@ func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]
 		}
 	}
 	warnings, err := mesh.FanOut(slices.Sorted(maps.Keys(byShard)), func(shard string) ([]string, error) {
-		reply, err := confirm[protocol.ValidateReply](ctx, c, shard, protocol.VerbValidate, func() any { return protocol.ValidateRequest{Subscriptions: byShard[shard]} })
+		reply, err := confirm[wire.ValidateReply](ctx, c, shard, wire.VerbValidate, func() any { return wire.ValidateRequest{Subscriptions: byShard[shard]} })
 		return reply.Warnings, err
 	})
 	all := slices.Concat(warnings...)
@@ -40,8 +40,8 @@ const maxEffectiveBatch = 1024
 // EffectivePolicies requests from the router shards the effective policy of each subscription: the
 // options that actually apply on its broker. An element of the result is nil if its shard did not
 // respond.
-func (c *Client) EffectivePolicies(ctx context.Context, subs []protocol.Subscription) ([]*protocol.EffectivePolicy, error) {
-	all := make([]*protocol.EffectivePolicy, len(subs))
+func (c *Client) EffectivePolicies(ctx context.Context, subs []wire.Subscription) ([]*wire.EffectivePolicy, error) {
+	all := make([]*wire.EffectivePolicy, len(subs))
 	total, err := c.shardCount(ctx, "router")
 	if total == 0 || err != nil {
 		return all, err
@@ -65,17 +65,17 @@ func (c *Client) EffectivePolicies(ctx context.Context, subs []protocol.Subscrip
 
 // queryEffective requests from one shard the policies of the subscriptions at the given indexes and
 // stores them in all.
-func (c *Client) queryEffective(ctx context.Context, shard string, subs []protocol.Subscription, indexes []int, all []*protocol.EffectivePolicy) {
-	q := protocol.ValidateRequest{Effective: true}
+func (c *Client) queryEffective(ctx context.Context, shard string, subs []wire.Subscription, indexes []int, all []*wire.EffectivePolicy) {
+	q := wire.ValidateRequest{Effective: true}
 	for _, i := range indexes {
 		sub := &subs[i]
-		q.Subscriptions = append(q.Subscriptions, protocol.Subscription{
+		q.Subscriptions = append(q.Subscriptions, wire.Subscription{
 			Queue: sub.Queue, Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, QueueOptions: sub.QueueOptions, Stored: sub.Stored,
 		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	reply, err := mesh.Request[protocol.ValidateReply](ctx, c.nc, protocol.OwnerSubject(shard, protocol.VerbValidate), q)
+	reply, err := mesh.Request[wire.ValidateReply](ctx, c.nc, wire.OwnerSubject(shard, wire.VerbValidate), q)
 	if err != nil || len(reply.Effective) != len(indexes) {
 		return
 	}

@@ -7,8 +7,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -22,7 +23,7 @@ const (
 
 // sourcesOf returns the queue or topic name given in a request, and the queues that the name
 // selects.
-func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, err error) {
+func sourcesOf(r *wire.TargetRequest) (name string, sources []admin.Source, err error) {
 	if name, err = r.Target(); err != nil {
 		return name, nil, err
 	}
@@ -30,38 +31,38 @@ func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, 
 	return name, sources, err
 }
 
-func (p *Provider) redriveTarget(ctx context.Context, q protocol.TargetRequest) (protocol.RedriveReply, error) {
+func (p *Provider) redriveTarget(ctx context.Context, q wire.TargetRequest) (wire.RedriveReply, error) {
 	name, sources, err := sourcesOf(&q)
 	if err != nil {
-		return protocol.RedriveReply{}, err
+		return wire.RedriveReply{}, err
 	}
 	reply, err := admin.Redrive(ctx, p.nc, admin.Selection{Sources: sources, Actor: actorFunction})
-	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
+	return wire.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
-func (p *Provider) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (p *Provider) redriveMessage(ctx context.Context, q wire.MessageRequest) (wire.MessageReply, error) {
 	return p.applyToMessage(ctx, admin.Redrive, q)
 }
 
-func (p *Provider) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (p *Provider) discardMessage(ctx context.Context, q wire.MessageRequest) (wire.MessageReply, error) {
 	return p.applyToMessage(ctx, admin.Discard, q)
 }
 
 // applyToMessage redrives or discards a message's dead letters in the queue or topic that the
 // request names. Its dead letters in other queues are not affected.
-func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, *nats.Conn, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, *nats.Conn, admin.Selection) (wire.DLQOpReply, error), q wire.MessageRequest) (wire.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
 	}
 	if err != nil {
-		return protocol.MessageReply{}, err
+		return wire.MessageReply{}, err
 	}
 	reply, err := apply(ctx, p.nc, admin.Selection{Sources: sources, MessageID: q.MessageID, Actor: actorFunction})
-	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
+	return wire.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
-func (p *Provider) deadMessages(ctx context.Context, q protocol.DLQMessagesRequest) ([]json.RawMessage, error) {
+func (p *Provider) deadMessages(ctx context.Context, q wire.DLQMessagesRequest) ([]json.RawMessage, error) {
 	_, sources, err := sourcesOf(&q.TargetRequest)
 	if err != nil {
 		return nil, err
@@ -107,8 +108,8 @@ func encodeDeadLetters(letters []protocol.DeadLetter, remaining int) ([]json.Raw
 	return all, nil
 }
 
-func deadMessage(letter *protocol.DeadLetter) protocol.DLQMessage {
-	return protocol.DLQMessage{
+func deadMessage(letter *protocol.DeadLetter) wire.DLQMessage {
+	return wire.DLQMessage{
 		ID: letter.MessageID, Payload: payloadJSON(letter.Payload), Error: letter.Error,
 		FailedAt: letter.LastFailure.UnixMilli(), Retries: letter.Attempts, Size: letter.SizeBytes,
 	}

@@ -9,8 +9,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 )
 
@@ -26,28 +28,28 @@ type Config interface {
 type Provider struct {
 	nc      *nats.Conn
 	config  Config
-	workers func(context.Context) ([]protocol.Worker, error)
+	workers func(context.Context) ([]wire.Worker, error)
 	log     *slog.Logger
 }
 
 // New returns a provider. The workers function must return the registered workers.
-func New(nc *nats.Conn, c Config, workers func(context.Context) ([]protocol.Worker, error), log *slog.Logger) *Provider {
+func New(nc *nats.Conn, c Config, workers func(context.Context) ([]wire.Worker, error), log *slog.Logger) *Provider {
 	return &Provider{nc: nc, config: c, workers: workers, log: log}
 }
 
 // Serve serves the built-in functions, except those that the routers serve.
 func (p *Provider) Serve(service *mesh.Service) error {
 	return errors.Join(
-		serveInAllNamespaces(service, protocol.FunctionDefine, p.defineQueue),
-		serveInAllNamespaces(service, protocol.FunctionRedrive, p.redriveTarget),
-		serveInAllNamespaces(service, protocol.FunctionRedriveMessage, p.redriveMessage),
-		serveInAllNamespaces(service, protocol.FunctionDiscardMessage, p.discardMessage),
-		serveInDefaultNamespace(service, protocol.FunctionListTopics, p.listTopics),
-		serveInDefaultNamespace(service, protocol.FunctionTopicStats, p.topicStats),
-		serveInDefaultNamespace(service, protocol.FunctionDLQTopics, p.deadTopics),
-		serveInDefaultNamespace(service, protocol.FunctionDLQMessages, p.deadMessages),
-		serveInDefaultNamespace(service, protocol.FunctionFunctionsInfo, p.functionInfo),
-		serveInDefaultNamespace(service, protocol.FunctionWorkersList, p.workersList),
+		serveInAllNamespaces(service, clientwire.FunctionDefine, p.defineQueue),
+		serveInAllNamespaces(service, clientwire.FunctionRedrive, p.redriveTarget),
+		serveInAllNamespaces(service, clientwire.FunctionRedriveMessage, p.redriveMessage),
+		serveInAllNamespaces(service, clientwire.FunctionDiscardMessage, p.discardMessage),
+		serveInDefaultNamespace(service, clientwire.FunctionListTopics, p.listTopics),
+		serveInDefaultNamespace(service, clientwire.FunctionTopicStats, p.topicStats),
+		serveInDefaultNamespace(service, clientwire.FunctionDLQTopics, p.deadTopics),
+		serveInDefaultNamespace(service, clientwire.FunctionDLQMessages, p.deadMessages),
+		serveInDefaultNamespace(service, clientwire.FunctionFunctionsInfo, p.functionInfo),
+		serveInDefaultNamespace(service, clientwire.FunctionWorkersList, p.workersList),
 		p.refusePrivate(service),
 	)
 }
@@ -67,10 +69,10 @@ func endpointName(id string) string { return strings.ReplaceAll(id, "::", "-") }
 
 // privateFunctions maps each function that cannot be called to a hint for the caller.
 var privateFunctions = map[string]string{
-	protocol.FunctionOnMessage:      "publish to the topic to reach its observers",
-	protocol.FunctionOnEngineChange: "observe " + protocol.FeedFunctions + " or " + protocol.FeedWorkers + " to receive change events",
-	protocol.FeedFunctions:          "observe it to receive change events",
-	protocol.FeedWorkers:            "observe it to receive change events",
+	protocol.FunctionOnMessage:        "publish to the topic to reach its observers",
+	clientwire.FunctionOnEngineChange: "observe " + clientwire.FeedFunctions + " or " + clientwire.FeedWorkers + " to receive change events",
+	clientwire.FeedFunctions:          "observe it to receive change events",
+	clientwire.FeedWorkers:            "observe it to receive change events",
 }
 
 // refusePrivate responds to calls of private functions with FORBIDDEN.
@@ -78,7 +80,7 @@ func (p *Provider) refusePrivate(service *mesh.Service) error {
 	errs := make([]error, 0, len(privateFunctions))
 	for id, instead := range privateFunctions {
 		refusal := mesh.ErrorReply(protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh: %s", id, instead))
-		_, err := service.Raw(endpointName(id), protocol.FunctionSubject("*", id), mesh.QueueGroup, func(m *nats.Msg) {
+		_, err := service.Raw(endpointName(id), clientwire.FunctionSubject("*", id), mesh.QueueGroup, func(m *nats.Msg) {
 			if err := m.RespondMsg(refusal); err != nil {
 				p.log.Debug("failed to send error reply", "function", id, "error", err)
 			}

@@ -5,9 +5,10 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -21,7 +22,7 @@ func (p *Provider) defineQueue(ctx context.Context, q protocol.DefineRequest) (p
 }
 
 // listTopics lists topics and named queues, including empty named queues.
-func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol.TopicSummary, error) {
+func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]wire.TopicSummary, error) {
 	now, err := p.config.Load(ctx)
 	if err != nil {
 		return nil, err
@@ -31,18 +32,18 @@ func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol
 		return nil, err
 	}
 	for name := range now.Config().QueueConfigs {
-		if !slices.ContainsFunc(topics, func(t protocol.TopicSummary) bool { return t.Name == name }) {
-			topics = append(topics, protocol.TopicSummary{Name: name, BrokerType: now.BrokerKind(scope.JobsQueue(name))})
+		if !slices.ContainsFunc(topics, func(t wire.TopicSummary) bool { return t.Name == name }) {
+			topics = append(topics, wire.TopicSummary{Name: name, BrokerType: now.BrokerKind(scope.JobsQueue(name))})
 		}
 	}
-	slices.SortFunc(topics, func(a, b protocol.TopicSummary) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(topics, func(a, b wire.TopicSummary) int { return cmp.Compare(a.Name, b.Name) })
 	return topics, nil
 }
 
-func (p *Provider) topicStats(ctx context.Context, q protocol.TargetRequest) (protocol.TopicStats, error) {
+func (p *Provider) topicStats(ctx context.Context, q wire.TargetRequest) (wire.TopicStats, error) {
 	_, sources, err := sourcesOf(&q)
 	if err != nil {
-		return protocol.TopicStats{}, err
+		return wire.TopicStats{}, err
 	}
 	stats, err := admin.TopicStats(ctx, p.nc, sources)
 	if err != nil {
@@ -74,7 +75,7 @@ func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.Sta
 		if !config.IsTopicsOnly(now.BrokerKind(queue)) {
 			continue
 		}
-		_, err := mesh.Call(ctx, p.nc, protocol.OpDLQList, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
+		_, err := mesh.Call(ctx, p.nc, wire.OpDLQList, wire.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
 		if protocol.CodeOf(err) == protocol.CodeUnsupported {
 			return protocol.AsError(err).Message
 		}
@@ -82,7 +83,7 @@ func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.Sta
 	return ""
 }
 
-func (p *Provider) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) ([]protocol.DLQTopic, error) {
+func (p *Provider) deadTopics(ctx context.Context, q wire.DLQTopicsRequest) ([]wire.DLQTopic, error) {
 	now, err := p.config.Load(ctx)
 	if err != nil {
 		return nil, err
@@ -96,10 +97,10 @@ func (p *Provider) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) 
 		return nil, err
 	}
 	for _, t := range topics {
-		if !slices.ContainsFunc(dead, func(d protocol.DLQTopic) bool { return d.Topic == t.Name }) {
-			dead = append(dead, protocol.DLQTopic{Topic: t.Name, BrokerType: t.BrokerType})
+		if !slices.ContainsFunc(dead, func(d wire.DLQTopic) bool { return d.Topic == t.Name }) {
+			dead = append(dead, wire.DLQTopic{Topic: t.Name, BrokerType: t.BrokerType})
 		}
 	}
-	slices.SortFunc(dead, func(a, b protocol.DLQTopic) int { return cmp.Compare(a.Topic, b.Topic) })
+	slices.SortFunc(dead, func(a, b wire.DLQTopic) int { return cmp.Compare(a.Topic, b.Topic) })
 	return dead, nil
 }

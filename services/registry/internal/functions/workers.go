@@ -5,15 +5,17 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
 // functionInfo returns the workers that serve a function.
-func (p *Provider) functionInfo(ctx context.Context, q protocol.FunctionInfoRequest) (protocol.FunctionDetail, error) {
-	f := protocol.FunctionSpec{Namespace: cmp.Or(q.Namespace, protocol.DefaultNamespace), ID: q.FunctionID}
-	info := protocol.FunctionDetail{FunctionID: f.ID, Namespace: f.Namespace}
+func (p *Provider) functionInfo(ctx context.Context, q wire.FunctionInfoRequest) (wire.FunctionDetail, error) {
+	f := clientwire.FunctionSpec{Namespace: cmp.Or(q.Namespace, protocol.DefaultNamespace), ID: q.FunctionID}
+	info := wire.FunctionDetail{FunctionID: f.ID, Namespace: f.Namespace}
 	if err := cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID)); err != nil {
 		return info, err
 	}
@@ -34,10 +36,10 @@ func (p *Provider) functionInfo(ctx context.Context, q protocol.FunctionInfoRequ
 }
 
 // functionWorkers returns the sorted names of the workers that serve a function.
-func functionWorkers(workers []protocol.Worker, f protocol.FunctionSpec) []string {
+func functionWorkers(workers []wire.Worker, f clientwire.FunctionSpec) []string {
 	var names []string
 	for _, w := range workers {
-		if slices.ContainsFunc(w.Functions, func(served protocol.ServedFunction) bool { return served.FunctionSpec == f }) {
+		if slices.ContainsFunc(w.Functions, func(served clientwire.ServedFunction) bool { return served.FunctionSpec == f }) {
 			names = append(names, w.Name)
 		}
 	}
@@ -47,49 +49,49 @@ func functionWorkers(workers []protocol.Worker, f protocol.FunctionSpec) []strin
 
 // builtinWorkerName returns the worker name under which a built-in function is listed, or the empty
 // string if f is not built in.
-func builtinWorkerName(f protocol.FunctionSpec) string {
+func builtinWorkerName(f clientwire.FunctionSpec) string {
 	switch {
 	case !f.IsReserved():
 		return ""
-	case slices.Contains(protocol.ProviderFunctions(), f.ID):
-		return protocol.ProviderWorker
+	case slices.Contains(clientwire.ProviderFunctions(), f.ID):
+		return wire.ProviderWorker
 	default:
-		return protocol.MeshWorker
+		return wire.MeshWorker
 	}
 }
 
 // workersList lists the workers by name, without their ids. In every namespace that is in
 // use, it adds the pseudo-worker under which the built-in functions are listed.
-func (p *Provider) workersList(ctx context.Context, q protocol.WorkersListRequest) (protocol.WorkersList, error) {
+func (p *Provider) workersList(ctx context.Context, q wire.WorkersListRequest) (wire.WorkersList, error) {
 	if q.Namespace != "" {
 		if err := scope.CheckNamespace(q.Namespace); err != nil {
-			return protocol.WorkersList{}, err
+			return wire.WorkersList{}, err
 		}
 	}
 	namespaces := map[string]bool{cmp.Or(q.Namespace, protocol.DefaultNamespace): true}
-	all := []protocol.ListedWorker{}
+	all := []wire.ListedWorker{}
 	workers, err := p.workers(ctx)
 	if err != nil {
-		return protocol.WorkersList{}, err
+		return wire.WorkersList{}, err
 	}
 	for _, w := range workers {
 		namespaces[spec.Namespace(&w)] = true
 		all = append(all, listedWorker(&w))
 	}
 	for namespace := range namespaces {
-		all = append(all, newListedWorker(protocol.MeshWorker, namespace, protocol.ProjectFunctions()))
+		all = append(all, newListedWorker(wire.MeshWorker, namespace, clientwire.ProjectFunctions()))
 	}
-	all = append(all, newListedWorker(protocol.ProviderWorker, protocol.DefaultNamespace, protocol.ProviderFunctions()))
-	all = slices.DeleteFunc(all, func(w protocol.ListedWorker) bool { return q.Namespace != "" && w.Namespace != q.Namespace })
-	slices.SortStableFunc(all, func(a, b protocol.ListedWorker) int {
+	all = append(all, newListedWorker(wire.ProviderWorker, protocol.DefaultNamespace, clientwire.ProviderFunctions()))
+	all = slices.DeleteFunc(all, func(w wire.ListedWorker) bool { return q.Namespace != "" && w.Namespace != q.Namespace })
+	slices.SortStableFunc(all, func(a, b wire.ListedWorker) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ConnectedAt, b.ConnectedAt))
 	})
-	return protocol.WorkersList{Workers: all}, nil
+	return wire.WorkersList{Workers: all}, nil
 }
 
 const connected = "connected"
 
-func listedWorker(w *protocol.Worker) protocol.ListedWorker {
+func listedWorker(w *wire.Worker) wire.ListedWorker {
 	one := newListedWorker(w.Name, spec.Namespace(w), []string{})
 	one.ConnectedAt = w.Since.UnixMilli()
 	for _, f := range w.Functions {
@@ -101,6 +103,6 @@ func listedWorker(w *protocol.Worker) protocol.ListedWorker {
 	return one
 }
 
-func newListedWorker(name, namespace string, functions []string) protocol.ListedWorker {
-	return protocol.ListedWorker{Name: name, Namespace: namespace, Status: connected, Functions: functions, Count: len(functions)}
+func newListedWorker(name, namespace string, functions []string) wire.ListedWorker {
+	return wire.ListedWorker{Name: name, Namespace: namespace, Status: connected, Functions: functions, Count: len(functions)}
 }

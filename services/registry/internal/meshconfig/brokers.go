@@ -11,7 +11,8 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -52,16 +53,16 @@ func (m *Manager) checkBrokers(ctx context.Context, before, after *State, abando
 
 // prepareRouters makes every router connect to the brokers of a configuration. It returns the pairs
 // of entries that refer to the same broker.
-func (m *Manager) prepareRouters(ctx context.Context, after *State) (duplicates []protocol.DuplicateBroker, err error) {
+func (m *Manager) prepareRouters(ctx context.Context, after *State) (duplicates []wire.DuplicateBroker, err error) {
 	routers, err := m.shards.Routers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	prepared, missing, err := mesh.Gather(ctx, m.nc, protocol.OpPrepare.Subject, after.placement(), mesh.Members[protocol.PrepareReply]{
+	prepared, missing, err := mesh.Gather(ctx, m.nc, wire.OpPrepare.Subject, after.placement(), mesh.Members[wire.PrepareReply]{
 		Timeout: prepareStall, Linger: mesh.Linger,
-		Missing: func(all []protocol.PrepareReply) mesh.Missing {
+		Missing: func(all []wire.PrepareReply) mesh.Missing {
 			return slices.DeleteFunc(slices.Clone(routers), func(name string) bool {
-				return slices.ContainsFunc(all, func(p protocol.PrepareReply) bool { return p.Instance == name })
+				return slices.ContainsFunc(all, func(p wire.PrepareReply) bool { return p.Instance == name })
 			})
 		},
 	})
@@ -83,7 +84,7 @@ func (m *Manager) prepareRouters(ctx context.Context, after *State) (duplicates 
 // abandon.
 func (m *Manager) checkRetired(ctx context.Context, before, after *State, abandon []string) error {
 	for _, name := range abandon {
-		if !slices.ContainsFunc(before.brokers, func(b protocol.PlacedBroker) bool { return b.Name == name }) {
+		if !slices.ContainsFunc(before.brokers, func(b wire.PlacedBroker) bool { return b.Name == name }) {
 			return protocol.Errorf(protocol.CodeNotFound, "broker %.64q not found (see waybill broker ls)", name)
 		}
 	}
@@ -91,7 +92,7 @@ func (m *Manager) checkRetired(ctx context.Context, before, after *State, abando
 		if after.brokerByID(b.ID) != nil || slices.Contains(abandon, b.Name) {
 			continue
 		}
-		if b.State != protocol.BrokerDraining {
+		if b.State != wire.BrokerDraining {
 			return protocol.Errorf(protocol.CodeConflict, "broker %s is %s: set it to draining, and retire it when it is empty", b.Name, b.State)
 		}
 		if left, err := m.retirementBlocker(ctx, b.ID, before.doc.PlacementRevision); left != "" || err != nil {
@@ -109,11 +110,11 @@ func (m *Manager) checkRetired(ctx context.Context, before, after *State, abando
 func (m *Manager) retirementBlocker(ctx context.Context, id string, placed uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	pages, missing, err := mesh.Gather(ctx, m.nc, protocol.OpBrokers.Subject, protocol.BrokersRequest{Count: true, ID: id}, mesh.AllShards[protocol.BrokersPage]("router", countStall))
+	pages, missing, err := mesh.Gather(ctx, m.nc, wire.OpBrokers.Subject, wire.BrokersRequest{Count: true, ID: id}, mesh.AllShards[wire.BrokersPage]("router", countStall))
 	if err != nil {
 		return "", err
 	}
-	var sum protocol.BrokerInfo
+	var sum wire.BrokerInfo
 	for _, page := range pages {
 		if page.Revision < placed {
 			return "the router " + page.Instance + " has not applied the latest configuration yet", nil
@@ -164,13 +165,13 @@ func (m *Manager) RetireReplaced(ctx context.Context) {
 				m.retire(ctx, b)
 			}
 		}
-		if !slices.ContainsFunc(now.brokers, func(b protocol.PlacedBroker) bool { return b.Replaced }) {
+		if !slices.ContainsFunc(now.brokers, func(b wire.PlacedBroker) bool { return b.Replaced }) {
 			wait.Reset()
 		}
 	}
 }
 
-func (m *Manager) retire(ctx context.Context, b protocol.PlacedBroker) {
+func (m *Manager) retire(ctx context.Context, b wire.PlacedBroker) {
 	_, err := m.editConfig(ctx, configEdit{by: "waybill", retire: []string{b.ID}, change: func(now *State) (config.Document, error) { return now.doc.set, nil }})
 	if err != nil {
 		m.log.Warn("failed to retire empty broker", "broker", b.Name, "error", err)
@@ -183,7 +184,7 @@ func (m *Manager) retire(ctx context.Context, b protocol.PlacedBroker) {
 // draining although the operator did not request it.
 func brokerWarnings(edit *editResult) (warnings []string) {
 	for _, b := range edit.after.brokers {
-		was := slices.ContainsFunc(edit.before.brokers, func(p protocol.PlacedBroker) bool { return p.ID == b.ID && p.Replaced })
+		was := slices.ContainsFunc(edit.before.brokers, func(p wire.PlacedBroker) bool { return p.ID == b.ID && p.Replaced })
 		if b.Replaced && !was {
 			warnings = append(warnings, fmt.Sprintf("the broker at %s no longer receives new messages; it is draining as %s and will be retired when it is empty (waybill broker ls)", b.Address, b.Name))
 		}

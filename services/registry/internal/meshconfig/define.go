@@ -7,10 +7,11 @@ import (
 	"maps"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -25,7 +26,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	user, err := m.o.Users.Sender(ctx, protocol.RoleWorker)
+	user, err := m.o.Users.Sender(ctx, wire.RoleWorker)
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
@@ -40,7 +41,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	}
 	wanted := edit.after.Config().QueueConfigs[q.Queue]
 	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
-		_, err = m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: q.Queue, Options: &wanted.QueueOptions, Revision: edit.after.doc.revision})
+		_, err = m.shards.Define(ctx, wire.ShardDefineRequest{Queue: q.Queue, Options: &wanted.QueueOptions, Revision: edit.after.doc.revision})
 	}
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
@@ -49,8 +50,8 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 
 // recordCreators sets the creators of the queues that exist after the edit. Added queues belong to
 // creator, unless it is nil or has no limits. It returns LIMIT_EXCEEDED if creator has too many.
-func (e *editResult) recordCreators(creator *protocol.User) error {
-	isLimited := creator != nil && access.LimitOf(creator, protocol.LimitQueues) > 0
+func (e *editResult) recordCreators(creator *wire.User) error {
+	isLimited := creator != nil && access.LimitOf(creator, wire.LimitQueues) > 0
 	creators, existing := map[string]string{}, e.before.Config().QueueConfigs
 	e.after.doc.Creators = creators
 	var owned, added int
@@ -68,7 +69,7 @@ func (e *editResult) recordCreators(creator *protocol.User) error {
 	if !isLimited {
 		return nil
 	}
-	return access.CheckLimit(creator, protocol.LimitQueues, owned, owned+added)
+	return access.CheckLimit(creator, wire.LimitQueues, owned, owned+added)
 }
 
 // patchDefinition returns the configuration with the request's fields applied to the queue's definition. An
@@ -96,7 +97,7 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	if q.Config != nil && q.Options != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the request has both options and config: set only one")
 	}
-	patch := protocol.OptionPatch(q.Options).WithResets()
+	patch := wire.OptionPatch(q.Options).WithResets()
 	requested, err := patch.Apply(protocol.QueueOptions{})
 	if err != nil {
 		return nil, err
@@ -104,18 +105,18 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	if requested.Type == protocol.TypeConcurrent {
 		patch["type"] = json.RawMessage("null") // the configuration's default
 	}
-	var given protocol.OptionPatch
+	var given wire.OptionPatch
 	if len(q.Config) > 0 {
 		if json.Unmarshal(q.Config, &given) != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue definition %.64s: must be a JSON object", q.Config)
 		}
 		if kind := given["type"]; kind != nil {
-			patch = protocol.OptionPatch{"type": kind}.WithResets()
+			patch = wire.OptionPatch{"type": kind}.WithResets()
 		}
 	}
-	fields := protocol.OptionPatch{}
+	fields := wire.OptionPatch{}
 	for name, value := range patch {
-		fields[cmp.Or(protocol.ConfigNames[name], name)] = value
+		fields[cmp.Or(wire.ConfigNames[name], name)] = value
 	}
 	maps.Copy(fields, given)
 	encoded, err := json.Marshal(fields)
@@ -162,10 +163,10 @@ func checkChange(queue string, now, wanted *protocol.QueueOptions) error {
 
 // RemoveQueue removes the definition of a named queue. The queue must be empty unless q.Purge is
 // set. Its dead letters are kept.
-func (m *Manager) RemoveQueue(ctx context.Context, q protocol.QueueRemoveRequest) (protocol.QueueRemoveReply, error) {
+func (m *Manager) RemoveQueue(ctx context.Context, q wire.QueueRemoveRequest) (wire.QueueRemoveReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()
-	reply := protocol.QueueRemoveReply{Queue: q.Queue}
+	reply := wire.QueueRemoveReply{Queue: q.Queue}
 	if err := checkQueueName(q.Queue); err != nil {
 		return reply, err
 	}
@@ -188,11 +189,11 @@ func changesGrouping(now, wanted *protocol.QueueOptions) bool {
 
 // checkEmpty returns CONFLICT, with the given remedy, if a queue holds jobs.
 func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
-	has, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Check: true})
+	has, err := m.shards.Define(ctx, wire.ShardDefineRequest{Queue: queue, Check: true})
 	if err != nil {
 		return err
 	}
-	delayed, err := mesh.Call(ctx, m.nc, protocol.OpDelayedList, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
+	delayed, err := mesh.Call(ctx, m.nc, wire.OpDelayedList, wire.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
 	if err != nil {
 		return err
 	}

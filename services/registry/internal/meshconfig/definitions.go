@@ -10,8 +10,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -34,8 +35,8 @@ func (m *Manager) CheckJob(ctx context.Context, queue string, data []byte) error
 }
 
 // ListDefinitions lists the named queues, ordered by name.
-func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
-	page := protocol.DefinitionsPage{Queues: []protocol.DefinedQueue{}}
+func (m *Manager) ListDefinitions(ctx context.Context, q wire.DefinitionsRequest) (wire.DefinitionsPage, error) {
+	page := wire.DefinitionsPage{Queues: []wire.DefinedQueue{}}
 	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
@@ -48,14 +49,14 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	page.Revision = now.doc.revision
 	if q.Queue != "" {
 		if d, known := queues[q.Queue]; known {
-			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: q.Queue, Options: d.QueueOptions})
+			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: q.Queue, Options: d.QueueOptions})
 		}
 	} else {
 		names := slices.Sorted(maps.Keys(queues))
 		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
 		to := min(from+min(limit, kv.MaxPageItems), len(names))
 		for _, name := range names[from:to] {
-			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Options: queues[name].QueueOptions})
+			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: name, Options: queues[name].QueueOptions})
 		}
 		page.More = to < len(names)
 	}
@@ -67,8 +68,8 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 
 // addEffectiveToQueues sets each queue's Effective field to the options that actually apply on its
 // broker.
-func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []protocol.DefinedQueue) error {
-	subs := make([]protocol.Subscription, len(queues))
+func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []wire.DefinedQueue) error {
+	subs := make([]wire.Subscription, len(queues))
 	for i := range queues {
 		subs[i] = subscriptionOf(queues[i].Queue, &queues[i].Options)
 	}
@@ -171,7 +172,7 @@ func (m *Manager) confirmDefinitions(ctx context.Context, edit *editResult, purg
 }
 
 func (m *Manager) confirmDefinition(ctx context.Context, now *State, queue string, purge bool) (discarded int64, err error) {
-	reply, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Options: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
+	reply, err := m.shards.Define(ctx, wire.ShardDefineRequest{Queue: queue, Options: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
 	if err != nil || !purge || now.Definition(queue) != nil {
 		return reply.Discarded, err
 	}
@@ -186,11 +187,11 @@ func (m *Manager) validateDefinition(ctx context.Context, queue string, d *proto
 	if d.MaxRetries == protocol.DefaultMaxRetries {
 		sub.MaxRetries = 0
 	}
-	return m.shards.Validate(ctx, []protocol.Subscription{sub})
+	return m.shards.Validate(ctx, []wire.Subscription{sub})
 }
 
 // subscriptionOf converts a queue definition to a subscription with the same options, which is the
 // form in which router shards check broker support.
-func subscriptionOf(queue string, d *protocol.QueueOptions) protocol.Subscription {
-	return protocol.Subscription{Queue: scope.JobsQueue(queue), QueueOptions: *d}
+func subscriptionOf(queue string, d *protocol.QueueOptions) wire.Subscription {
+	return wire.Subscription{Queue: scope.JobsQueue(queue), QueueOptions: *d}
 }

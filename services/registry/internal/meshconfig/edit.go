@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,7 +26,7 @@ type configEdit struct {
 	abandon  []string // names of brokers that may be retired although they hold messages
 	retire   []string // ids of empty brokers to retire
 	// creator, if set, is the user toward whose limit the added queues count.
-	creator *protocol.User
+	creator *wire.User
 	// change returns the new document. It must not modify the document in now.
 	change func(now *State) (config.Document, error)
 }
@@ -33,7 +34,7 @@ type configEdit struct {
 // editResult is the result of a configEdit.
 type editResult struct {
 	before, after *State // identical if nothing changed
-	differences   []protocol.ConfigDifference
+	differences   []wire.ConfigDifference
 	discarded     int64    // jobs discarded from removed queues
 	warnings      []string // queue options that have no effect on their brokers
 }

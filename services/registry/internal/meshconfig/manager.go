@@ -11,10 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/format"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/users"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
@@ -29,7 +29,7 @@ type Options struct {
 	Startup Startup
 	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves
 	// queues to another broker uses it to warn about requested features that the new broker lacks.
-	Subscriptions func(context.Context) ([]protocol.Subscription, error)
+	Subscriptions func(context.Context) ([]wire.Subscription, error)
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
 	// Gate decides which keys the mesh's format level allows. If it is nil, the level is format.Oldest.
@@ -62,7 +62,7 @@ func (m *Manager) Current() *State {
 }
 
 // Settings returns the settings of the cached configuration.
-func (m *Manager) Settings() protocol.Settings { return m.Current().settings() }
+func (m *Manager) Settings() wire.Settings { return m.Current().settings() }
 
 // Load reads the configuration from the bucket, bypassing the cache.
 func (m *Manager) Load(ctx context.Context) (*State, error) {
@@ -86,8 +86,8 @@ func (m *Manager) cache(now *State) {
 // read the configuration themselves.
 func (m *Manager) broadcastConfig(now *State) {
 	for subject, event := range map[string]any{
-		protocol.SubjectConfigChanged:   protocol.ConfigChanged{Revision: now.doc.revision},
-		protocol.SubjectSettingsChanged: now.settings(),
+		wire.SubjectConfigChanged:   wire.ConfigChanged{Revision: now.doc.revision},
+		wire.SubjectSettingsChanged: now.settings(),
 	} {
 		body, err := json.Marshal(event)
 		if err == nil {

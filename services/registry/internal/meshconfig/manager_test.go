@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
@@ -29,33 +30,33 @@ func document(t *testing.T, text string) config.Document {
 func newManager(t *testing.T, env *registrytest.Env, o Options) *Manager {
 	t.Helper()
 	o.Conn, o.Bucket, o.Shards, o.Logger = env.Conn, env.Bucket, fanout.New(env.JetStream), env.Logger
-	o.Subscriptions = func(context.Context) ([]protocol.Subscription, error) { return nil, nil }
+	o.Subscriptions = func(context.Context) ([]wire.Subscription, error) { return nil, nil }
 	m := New(o)
 	registrytest.NoError(t, m.Init(t.Context()))
 	return m
 }
 
-func edit(t *testing.T, m *Manager, change string) (protocol.ConfigEditReply, error) {
+func edit(t *testing.T, m *Manager, change string) (wire.ConfigEditReply, error) {
 	t.Helper()
-	return m.Edit(t.Context(), protocol.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
+	return m.Edit(t.Context(), wire.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
 }
 
 // serveShard simulates a mesh with one router shard whose queues hold the given numbers of jobs.
 func serveShard(t *testing.T, env *registrytest.Env, ready, delayed int64) {
 	t.Helper()
 	env.AddShards(t, "router", 1)
-	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbConfigure, func(string, protocol.Settings) (protocol.Empty, error) { return protocol.Empty{}, nil })
-	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbDefine, func(_ string, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbConfigure, func(string, wire.Settings) (protocol.Empty, error) { return protocol.Empty{}, nil })
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbDefine, func(_ string, q wire.ShardDefineRequest) (wire.ShardDefineReply, error) {
 		if q.Purge {
-			return protocol.ShardDefineReply{Discarded: ready}, nil
+			return wire.ShardDefineReply{Discarded: ready}, nil
 		}
-		return protocol.ShardDefineReply{Jobs: ready}, nil
+		return wire.ShardDefineReply{Jobs: ready}, nil
 	})
-	registrytest.Respond(t, env, protocol.OpDelayedList.Subject, func(string, protocol.DelayedListRequest) (protocol.DelayedPage, error) {
-		return protocol.DelayedPage{Total: delayed}, nil
+	registrytest.Respond(t, env, wire.OpDelayedList.Subject, func(string, wire.DelayedListRequest) (wire.DelayedPage, error) {
+		return wire.DelayedPage{Total: delayed}, nil
 	})
-	registrytest.Respond(t, env, protocol.OpDelayedCancel.Subject, func(string, protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
-		return protocol.DelayedOpReply{Count: delayed}, nil
+	registrytest.Respond(t, env, wire.OpDelayedCancel.Subject, func(string, wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
+		return wire.DelayedOpReply{Count: delayed}, nil
 	})
 }
 
@@ -64,14 +65,14 @@ const rabbitAdapter = `{"adapter":{"name":"rabbitmq","config":{"amqp_url":"amqp:
 func TestInit_StoresNothingIfVerifyFails(t *testing.T) {
 	env := registrytest.New(t)
 	m := newManager(t, env, Options{})
-	m.o.Startup = Startup{Seed: document(t, rabbitAdapter), Verify: func(context.Context, protocol.Placement) error {
+	m.o.Startup = Startup{Seed: document(t, rabbitAdapter), Verify: func(context.Context, wire.Placement) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "connection refused")
 	}}
 	registrytest.WantError(t, m.Init(t.Context()), protocol.CodeUnavailable, "connection refused")
-	stored, err := m.Get(t.Context(), protocol.ConfigRequest{})
+	stored, err := m.Get(t.Context(), wire.ConfigRequest{})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "stored revision", stored.Revision, 0)
-	_, err = m.Edit(t.Context(), protocol.ConfigEdit{Change: json.RawMessage(`{}`), IfRevision: new(uint64(7))})
+	_, err = m.Edit(t.Context(), wire.ConfigEdit{Change: json.RawMessage(`{}`), IfRevision: new(uint64(7))})
 	registrytest.WantError(t, err, protocol.CodeConflict, "no stored configuration")
 }
 
@@ -137,9 +138,9 @@ func TestNamedQueue_WithJobsNeedsPurge(t *testing.T) {
 	m := newManager(t, env, Options{Startup: Startup{Seed: document(t, `{"queue_configs":{"mail":{}}}`)}})
 	_, err := m.Define(t.Context(), protocol.DefineRequest{Queue: "mail", Config: json.RawMessage(`{"type":"fifo","message_group_field":"user"}`)})
 	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
-	_, err = m.RemoveQueue(t.Context(), protocol.QueueRemoveRequest{Queue: "mail"})
+	_, err = m.RemoveQueue(t.Context(), wire.QueueRemoveRequest{Queue: "mail"})
 	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
-	reply, err := m.RemoveQueue(t.Context(), protocol.QueueRemoveRequest{Queue: "mail", Purge: true})
+	reply, err := m.RemoveQueue(t.Context(), wire.QueueRemoveRequest{Queue: "mail", Purge: true})
 	registrytest.NoError(t, err)
 	if !reply.Removed || reply.Discarded != 5 || m.Current().Definition("mail") != nil {
 		t.Errorf("got %+v, want the queue removed with 5 discarded jobs", reply)
@@ -149,7 +150,7 @@ func TestNamedQueue_WithJobsNeedsPurge(t *testing.T) {
 func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 	env := registrytest.New(t)
 	m := newManager(t, env, Options{})
-	for want, broker := range map[string]protocol.BrokerInfo{
+	for want, broker := range map[string]wire.BrokerInfo{
 		"":                  {Counted: true},
 		"cannot be counted": {},
 		"1 ready":           {Counted: true, Ready: 1},
@@ -160,9 +161,9 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 		"counters":          {Counted: true, UnreconciledQueues: 1},
 		"unbound":           {Counted: true, PendingOps: 1},
 	} {
-		page, err := json.Marshal(protocol.BrokersPage{ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []protocol.BrokerInfo{broker}})
+		page, err := json.Marshal(wire.BrokersPage{ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []wire.BrokerInfo{broker}})
 		registrytest.NoError(t, err)
-		sub, err := env.Conn.Subscribe(protocol.OpBrokers.Subject, func(m *nats.Msg) { _ = m.Respond(page) })
+		sub, err := env.Conn.Subscribe(wire.OpBrokers.Subject, func(m *nats.Msg) { _ = m.Respond(page) })
 		registrytest.NoError(t, err)
 		for revision, want := range map[uint64]string{2: want, 3: "latest configuration"} {
 			got, err := m.retirementBlocker(t.Context(), "id", revision)
@@ -178,8 +179,8 @@ func TestRetirementBlocker_RequiresReplyForEachShard(t *testing.T) {
 	env := registrytest.New(t)
 	m := newManager(t, env, Options{})
 	for range 2 { // the previous and the current owner of one shard
-		meshtest.Reply(t, env.Conn, protocol.OpBrokers.Subject, protocol.BrokersPage{
-			ShardCoverage: protocol.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []protocol.BrokerInfo{{Counted: true}},
+		meshtest.Reply(t, env.Conn, wire.OpBrokers.Subject, wire.BrokersPage{
+			ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []wire.BrokerInfo{{Counted: true}},
 		})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // ends the wait for the other shard
@@ -196,7 +197,7 @@ func TestPlacement_BrokerKeepsIDAtNewAddress(t *testing.T) {
 	if len(after.brokers) != 2 || after.placement().Revision != 1 {
 		t.Fatalf("got placement %+v, want the old and the new broker at revision 1", after.placement())
 	}
-	registrytest.NoError(t, after.mergeDuplicates(before, []protocol.DuplicateBroker{{ID: after.brokers[0].ID, Other: after.brokers[1].ID}}))
+	registrytest.NoError(t, after.mergeDuplicates(before, []wire.DuplicateBroker{{ID: after.brokers[0].ID, Other: after.brokers[1].ID}}))
 	if got := after.doc.Brokers; len(got) != 1 || got[0].ID != before.brokers[0].ID || !strings.Contains(got[0].Address, "two") {
 		t.Errorf("got brokers %+v, want the new address with id %s", got, before.brokers[0].ID)
 	}

@@ -5,20 +5,21 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // Get returns a revision of the configuration from the bucket, bypassing the cache. It masks the
 // secrets if the request is made by or on behalf of a user.
-func (m *Manager) Get(ctx context.Context, q protocol.ConfigRequest) (protocol.StoredConfig, error) {
+func (m *Manager) Get(ctx context.Context, q wire.ConfigRequest) (wire.StoredConfig, error) {
 	doc, err := m.configAt(ctx, q.Revision)
 	if err != nil {
-		return protocol.StoredConfig{}, err
+		return wire.StoredConfig{}, err
 	}
 	state := newState(doc)
-	stored := protocol.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}
+	stored := wire.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}
 	if mesh.UserOf(ctx) != "" {
 		config.RedactStored(&stored)
 	}
@@ -26,7 +27,7 @@ func (m *Manager) Get(ctx context.Context, q protocol.ConfigRequest) (protocol.S
 }
 
 // redacted returns a copy of differences with the secrets masked.
-func redacted(differences []protocol.ConfigDifference) []protocol.ConfigDifference {
+func redacted(differences []wire.ConfigDifference) []wire.ConfigDifference {
 	differences = slices.Clone(differences)
 	for i := range differences {
 		config.RedactDifference(&differences[i])
@@ -52,8 +53,8 @@ func (m *Manager) configAt(ctx context.Context, revision uint64) (*configDoc, er
 }
 
 // History lists the retained revisions, newest first, with secrets masked.
-func (m *Manager) History(ctx context.Context, q protocol.ConfigHistoryRequest) (protocol.ConfigHistory, error) {
-	h := protocol.ConfigHistory{Revisions: []protocol.ConfigRevision{}}
+func (m *Manager) History(ctx context.Context, q wire.ConfigHistoryRequest) (wire.ConfigHistory, error) {
+	h := wire.ConfigHistory{Revisions: []wire.ConfigRevision{}}
 	all, err := m.readHistory(ctx)
 	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
 		revision := newState(all[i]).revision()
@@ -68,19 +69,19 @@ func (m *Manager) History(ctx context.Context, q protocol.ConfigHistoryRequest) 
 }
 
 // Edit handles a request to edit the configuration. Secrets are masked in the reply.
-func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+func (m *Manager) Edit(ctx context.Context, q wire.ConfigEdit) (wire.ConfigEditReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, editTimeout)
 	defer cancel()
 	e := configEdit{by: q.Actor, expect: q.IfRevision, dryRun: q.Check, purge: q.Purge, restores: q.Restore, abandon: q.Abandon}
 	var err error
 	if e.change, err = m.parseChange(ctx, q); err != nil {
-		return protocol.ConfigEditReply{}, err
+		return wire.ConfigEditReply{}, err
 	}
 	edit, err := m.editConfig(ctx, e)
 	if err != nil {
-		return protocol.ConfigEditReply{}, err
+		return wire.ConfigEditReply{}, err
 	}
-	reply := protocol.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
+	reply := wire.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
 	reply.Differences = redacted(edit.differences)
 	reply.Warnings = append(reply.Warnings, brokerWarnings(&edit)...)
 	if !q.Check {
@@ -101,9 +102,9 @@ func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.Con
 }
 
 // parseChange validates an edit request and returns the function that applies it.
-func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(*State) (config.Document, error), error) {
-	if len(q.Actor) > protocol.MaxConfigActor {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "actor is too long (it names who makes the change): %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
+func (m *Manager) parseChange(ctx context.Context, q wire.ConfigEdit) (func(*State) (config.Document, error), error) {
+	if len(q.Actor) > wire.MaxConfigActor {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "actor is too long (it names who makes the change): %d bytes, the limit is %d", len(q.Actor), wire.MaxConfigActor)
 	}
 	if q.Restore == 0 {
 		change, err := config.ParseDocument(q.Change)

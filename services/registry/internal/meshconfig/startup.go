@@ -5,10 +5,11 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/jswait"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/nats/jswait"
+	"github.com/waybill-mq/waybill/internal/security/auditlog"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -18,7 +19,7 @@ type Startup struct {
 	Change config.Document // merged into the stored configuration at every start
 	By     string          // author recorded in the history
 	// Verify, if set, can reject a change to the mapping of queues to brokers before it is stored.
-	Verify func(ctx context.Context, p protocol.Placement) error
+	Verify func(ctx context.Context, p wire.Placement) error
 }
 
 // Init reads the stored configuration and applies the startup options: Startup.Seed if the mesh is
@@ -79,9 +80,9 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	}
 	m.cache(after)
 	m.broadcastConfig(after)
-	stored := protocol.ConfigEditReply{ConfigRevision: after.revision()}
+	stored := wire.ConfigEditReply{ConfigRevision: after.revision()}
 	stored.Differences = config.Diff(doc.set, now.set)
-	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: protocol.OpConfigEdit.Action, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
+	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: wire.OpConfigEdit.Action, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -12,7 +13,7 @@ import (
 type State struct {
 	doc     *configDoc
 	result  *config.Result
-	brokers []protocol.PlacedBroker // remote brokers
+	brokers []wire.PlacedBroker // remote brokers
 }
 
 func newState(doc *configDoc) *State {
@@ -22,22 +23,22 @@ func newState(doc *configDoc) *State {
 }
 
 // Config returns the effective configuration, including defaults.
-func (c *State) Config() *protocol.Config { return &c.result.Config }
+func (c *State) Config() *wire.Config { return &c.result.Config }
 
 // revision returns the revision's metadata.
-func (c *State) revision() protocol.ConfigRevision {
-	return protocol.ConfigRevision{Revision: c.doc.revision, At: c.doc.At, Actor: c.doc.By, Restores: c.doc.Restores}
+func (c *State) revision() wire.ConfigRevision {
+	return wire.ConfigRevision{Revision: c.doc.revision, At: c.doc.At, Actor: c.doc.By, Restores: c.doc.Restores}
 }
 
 // placement returns the mapping of queues to brokers.
-func (c *State) placement() protocol.Placement {
+func (c *State) placement() wire.Placement {
 	p := config.PlacementOf(c.Config(), c.brokers)
 	p.Revision = c.doc.PlacementRevision
 	return p
 }
 
 // settings returns the subset of the configuration that is sent to routers.
-func (c *State) settings() protocol.Settings {
+func (c *State) settings() wire.Settings {
 	settings := c.Config().Settings(c.doc.revision)
 	settings.PlacementRevision = c.doc.PlacementRevision
 	return settings
@@ -87,7 +88,7 @@ func (c *State) idsOf(names []string) (ids []string) {
 // configured and whose id is in left. It increments PlacementRevision if the mapping of queues to
 // brokers changed.
 func (c *State) updatePlacement(before *State, left []string) {
-	c.brokers = slices.DeleteFunc(config.ResolveBrokers(c.Config(), before.brokers), func(b protocol.PlacedBroker) bool {
+	c.brokers = slices.DeleteFunc(config.ResolveBrokers(c.Config(), before.brokers), func(b wire.PlacedBroker) bool {
 		return b.Replaced && slices.Contains(left, b.ID)
 	})
 	c.doc.Brokers, c.doc.PlacementRevision = c.brokers, before.doc.PlacementRevision
@@ -105,7 +106,7 @@ func changesPlacement(before, after *State) bool {
 // mergeDuplicates handles pairs of entries that the routers found to be the same broker. If only
 // the broker's address changed, the new entry takes over the id of the old entry. If both entries
 // are configured, it returns an error, because they would consume each other's queues.
-func (c *State) mergeDuplicates(before *State, duplicates []protocol.DuplicateBroker) error {
+func (c *State) mergeDuplicates(before *State, duplicates []wire.DuplicateBroker) error {
 	for _, pair := range duplicates {
 		a, b := c.brokerByID(pair.ID), c.brokerByID(pair.Other)
 		if a == nil || b == nil || a.Replaced && b.Replaced {
@@ -124,7 +125,7 @@ func (c *State) mergeDuplicates(before *State, duplicates []protocol.DuplicateBr
 		}
 		if before.brokerByID(current.ID) == nil {
 			id := was.ID
-			c.brokers = slices.DeleteFunc(c.brokers, func(p protocol.PlacedBroker) bool { return p.ID == id })
+			c.brokers = slices.DeleteFunc(c.brokers, func(p wire.PlacedBroker) bool { return p.ID == id })
 			c.brokerByID(current.ID).ID = id
 			c.doc.Brokers = c.brokers
 		}
@@ -133,7 +134,7 @@ func (c *State) mergeDuplicates(before *State, duplicates []protocol.DuplicateBr
 }
 
 // brokerByID returns the broker with the given id, or nil if there is none.
-func (c *State) brokerByID(id string) *protocol.PlacedBroker {
+func (c *State) brokerByID(id string) *wire.PlacedBroker {
 	for i := range c.brokers {
 		if c.brokers[i].ID == id {
 			return &c.brokers[i]

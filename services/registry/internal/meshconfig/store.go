@@ -8,8 +8,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/layout"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,9 +32,9 @@ type configDoc struct {
 	FromFile bool `json:"from_file,omitempty"`
 	// Brokers lists the remote brokers that may hold messages, including those that are no longer
 	// configured. PlacementRevision counts the changes to the mapping of queues to brokers.
-	Brokers           []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
-	PlacementRevision uint64                  `json:"placement_revision,omitempty"`
-	// Creators maps each named queue that counts toward a user's protocol.LimitQueues to that user.
+	Brokers           []wire.PlacedBroker `json:"placed_brokers,omitempty"`
+	PlacementRevision uint64              `json:"placement_revision,omitempty"`
+	// Creators maps each named queue that counts toward a user's wire.LimitQueues to that user.
 	Creators map[string]string `json:"queue_creators,omitempty"`
 
 	set      config.Document

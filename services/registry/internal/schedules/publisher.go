@@ -12,9 +12,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // ShardPublisher is the Publisher that sends to the shard subjects, as the SDK does. The SDK itself is
@@ -22,8 +24,8 @@ import (
 type ShardPublisher struct{ Conn *nats.Conn }
 
 // ShardInfo implements Publisher.
-func (p ShardPublisher) ShardInfo(ctx context.Context) (protocol.ShardInfo, error) {
-	info, err := mesh.Call(ctx, p.Conn, protocol.OpShardInfo, protocol.Empty{})
+func (p ShardPublisher) ShardInfo(ctx context.Context) (clientwire.ShardInfo, error) {
+	info, err := mesh.Call(ctx, p.Conn, wire.OpShardInfo, protocol.Empty{})
 	if err == nil && info.Shards < 1 {
 		err = protocol.Errorf(protocol.CodeInternal, "a router reported %d shards", info.Shards)
 	}
@@ -31,7 +33,7 @@ func (p ShardPublisher) ShardInfo(ctx context.Context) (protocol.ShardInfo, erro
 }
 
 // Publish implements Publisher. All its errors have a code.
-func (p ShardPublisher) Publish(ctx context.Context, info protocol.ShardInfo, t Tick) (string, error) {
+func (p ShardPublisher) Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error) {
 	msg, err := encode(p.Conn.NewInbox(), info, t)
 	if err != nil {
 		return "", err
@@ -77,31 +79,31 @@ func dedupID(t Tick) string {
 }
 
 // encode returns the publish of a tick, with a reply subject below inbox.
-func encode(inbox string, info protocol.ShardInfo, t Tick) (*nats.Msg, error) {
+func encode(inbox string, info clientwire.ShardInfo, t Tick) (*nats.Msg, error) {
 	s := t.Spec
 	msg := &nats.Msg{Data: s.Payload, Header: nats.Header{}}
 	for name, value := range s.Headers {
 		msg.Header.Set(name, value)
 	}
-	msg.Header.Set(protocol.HeaderScheduleName, s.Name)
-	msg.Header.Set(protocol.HeaderScheduleTick, t.Time.UTC().Format(time.RFC3339))
+	msg.Header.Set(wire.HeaderScheduleName, s.Name)
+	msg.Header.Set(wire.HeaderScheduleTick, t.Time.UTC().Format(time.RFC3339))
 	msg.Header.Set(protocol.HeaderDedup, dedupID(t))
 
-	subject, shardKey := protocol.PublishTopicSubject(s.Topic), s.Topic+"::"
+	subject, shardKey := clientwire.PublishTopicSubject(s.Topic), s.Topic+"::"
 	if queue, isNamed := scope.NamedQueue(s.Queue); isNamed {
-		subject, shardKey = protocol.PublishJobSubject(s.Namespace, queue), s.Queue
+		subject, shardKey = clientwire.PublishJobSubject(s.Namespace, queue), s.Queue
 		msg.Header.Set(protocol.HeaderFunction, s.Function)
 	} else if s.Queue != "" {
 		execution, route, err := scope.ParseScoped(s.Queue)
 		if err != nil {
 			return nil, err
 		}
-		subject, shardKey = protocol.PublishQueueSubject(execution, route), s.Queue
+		subject, shardKey = clientwire.PublishQueueSubject(execution, route), s.Queue
 	}
-	msg.Subject = protocol.ShardSubject(protocol.ShardOf(shardKey, info.Shards), subject)
-	stamp := protocol.PublishStamp{
-		Producer:  inbox + "." + protocol.PublisherToken(cmp.Or(t.User, "schedule/"+s.Name)),
-		ExpiresMs: info.TimeMs + protocol.PublishTTL.Milliseconds(),
+	msg.Subject = clientwire.ShardSubject(clientwire.ShardOf(shardKey, info.Shards), subject)
+	stamp := clientwire.PublishStamp{
+		Producer:  inbox + "." + clientwire.PublisherToken(cmp.Or(t.User, "schedule/"+s.Name)),
+		ExpiresMs: info.TimeMs + clientwire.PublishTTL.Milliseconds(),
 	}
 	msg.Reply = string(stamp.AppendReply(nil)) + "1"
 	return msg, nil

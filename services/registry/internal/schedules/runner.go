@@ -12,10 +12,12 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/logthrottle"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
 
 const (
@@ -41,15 +43,15 @@ var errRemoved = errors.New("the schedule was removed")
 // Publisher sends the messages of schedules to the routers.
 type Publisher interface {
 	// ShardInfo returns the number of shards and the routers' current time.
-	ShardInfo(ctx context.Context) (protocol.ShardInfo, error)
+	ShardInfo(ctx context.Context) (clientwire.ShardInfo, error)
 	// Publish sends a tick once and returns its message id. The routers must deduplicate it by schedule
-	// name, time and salt, and must refuse it from protocol.PublishTTL after the time in info.
-	Publish(ctx context.Context, info protocol.ShardInfo, t Tick) (string, error)
+	// name, time and salt, and must refuse it from clientwire.PublishTTL after the time in info.
+	Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error)
 }
 
 // Tick is one run of a schedule.
 type Tick struct {
-	Spec *protocol.ScheduleSpec
+	Spec *wire.ScheduleSpec
 	Time time.Time
 	// User is the authenticated user that added the schedule, or empty.
 	User string

@@ -13,9 +13,11 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // fakeBucket is a Bucket in memory.
@@ -101,11 +103,11 @@ type fakeRouter struct {
 	intercept func(ctx context.Context, store func() error) error
 }
 
-func (*fakeRouter) ShardInfo(context.Context) (protocol.ShardInfo, error) {
-	return protocol.ShardInfo{Shards: 4, TimeMs: time.Now().UnixMilli()}, nil
+func (*fakeRouter) ShardInfo(context.Context) (clientwire.ShardInfo, error) {
+	return clientwire.ShardInfo{Shards: 4, TimeMs: time.Now().UnixMilli()}, nil
 }
 
-func (f *fakeRouter) Publish(ctx context.Context, info protocol.ShardInfo, t Tick) (string, error) {
+func (f *fakeRouter) Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error) {
 	msg, err := encode("_INBOX.test", info, t)
 	if err != nil {
 		return "", err
@@ -114,12 +116,12 @@ func (f *fakeRouter) Publish(ctx context.Context, info protocol.ShardInfo, t Tic
 	store := func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if stamp, err := protocol.ParsePublishStamp(msg.Reply); err != nil || stamp.ExpiresMs < time.Now().UnixMilli() {
+		if stamp, err := clientwire.ParsePublishStamp(msg.Reply); err != nil || stamp.ExpiresMs < time.Now().UnixMilli() {
 			return protocol.Errorf(protocol.CodeUnavailable, "expired")
 		}
 		if f.refusal == nil && time.Since(f.seen[id]) > protocol.DedupWindow {
 			f.seen[id] = time.Now()
-			f.ticks, f.payloads = append(f.ticks, msg.Header.Get(protocol.HeaderScheduleTick)), append(f.payloads, string(msg.Data))
+			f.ticks, f.payloads = append(f.ticks, msg.Header.Get(wire.HeaderScheduleTick)), append(f.payloads, string(msg.Data))
 		}
 		return f.refusal
 	}
@@ -166,15 +168,15 @@ func (f *fixture) startRunner() (r *Runner, stop func()) {
 // put adds or replaces the schedule named s.
 func (f *fixture) put(cron, zone, payload string) {
 	f.t.Helper()
-	spec := protocol.ScheduleSpec{Name: "s", Cron: cron, TimeZone: zone, Queue: "run/route", Payload: []byte(payload)}
-	if _, err := f.store.add(f.t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: spec, Replace: true}); err != nil {
+	spec := wire.ScheduleSpec{Name: "s", Cron: cron, TimeZone: zone, Queue: "run/route", Payload: []byte(payload)}
+	if _, err := f.store.add(f.t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec, Replace: true}); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-func (f *fixture) schedule() protocol.Schedule {
+func (f *fixture) schedule() wire.Schedule {
 	f.t.Helper()
-	page, err := f.store.list(f.t.Context(), protocol.SchedulesRequest{})
+	page, err := f.store.list(f.t.Context(), wire.SchedulesRequest{})
 	if err != nil || len(page.Schedules) != 1 {
 		f.t.Fatalf("got %+v and %v, want one schedule", page, err)
 	}
@@ -413,7 +415,7 @@ func TestDedupID_DiffersBetweenMeshesAndSurvivesReplace(t *testing.T) {
 			advance(time.Hour)
 			f.router.mu.Lock()
 			defer f.router.mu.Unlock()
-			if unsalted := dedupID(Tick{Spec: &protocol.ScheduleSpec{Name: "s"}, Time: time.Now()}); len(f.router.seen) != 1 || !f.router.seen[unsalted].IsZero() {
+			if unsalted := dedupID(Tick{Spec: &wire.ScheduleSpec{Name: "s"}, Time: time.Now()}); len(f.router.seen) != 1 || !f.router.seen[unsalted].IsZero() {
 				t.Errorf("got the ids %v, want one that differs from %s", f.router.seen, unsalted)
 			}
 		})
@@ -426,7 +428,7 @@ func TestDedupID_DiffersBetweenMeshesAndSurvivesReplace(t *testing.T) {
 func TestRunner_RemoveThenAddDuringPublishStartsAfresh(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		remove := func() {
-			if _, err := f.store.remove(t.Context(), protocol.ScheduleRemoveRequest{Name: "s"}); err != nil {
+			if _, err := f.store.remove(t.Context(), wire.ScheduleRemoveRequest{Name: "s"}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -9,7 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -17,7 +18,7 @@ import (
 var validName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 // ownHeaders are the headers that a schedule sets itself or that would contradict its ticks.
-var ownHeaders = []string{protocol.HeaderScheduleName, protocol.HeaderScheduleTick, protocol.HeaderDedup, protocol.HeaderDeliverAt, protocol.HeaderDelayMs, protocol.HeaderExpiresAt}
+var ownHeaders = []string{wire.HeaderScheduleName, wire.HeaderScheduleTick, protocol.HeaderDedup, protocol.HeaderDeliverAt, protocol.HeaderDelayMs, protocol.HeaderExpiresAt}
 
 func checkName(name string) error {
 	if !validName.MatchString(name) {
@@ -27,13 +28,13 @@ func checkName(name string) error {
 }
 
 // normalize validates a definition and rewrites it with its defaults and full names.
-func normalize(s *protocol.ScheduleSpec) error {
+func normalize(s *wire.ScheduleSpec) error {
 	s.Cron, s.TimeZone = strings.Join(strings.Fields(s.Cron), " "), cmp.Or(s.TimeZone, "UTC")
 	_, err := parseCalendar(s.Cron, s.TimeZone)
 	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkContent(s))
 }
 
-func normalizeDestination(s *protocol.ScheduleSpec) (err error) {
+func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 	switch {
 	case (s.Queue == "") == (s.Topic == ""):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule needs exactly one destination: set either a queue or a topic")
@@ -65,7 +66,7 @@ func normalizeDestination(s *protocol.ScheduleSpec) (err error) {
 }
 
 // checkContent validates the payload and headers of a schedule.
-func checkContent(s *protocol.ScheduleSpec) error {
+func checkContent(s *wire.ScheduleSpec) error {
 	size, headers := len(s.Payload), make(map[string][]string, len(s.Headers))
 	for name, value := range s.Headers {
 		if slices.ContainsFunc(ownHeaders, func(own string) bool { return strings.EqualFold(own, name) }) {
@@ -78,26 +79,26 @@ func checkContent(s *protocol.ScheduleSpec) error {
 		size += len(name) + len(value)
 		headers[name] = []string{value}
 	}
-	if size > protocol.MaxScheduleBytes {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the payload and headers have %d bytes, exceeding a schedule's limit of %d: send a reference to the data instead", size, protocol.MaxScheduleBytes)
+	if size > wire.MaxScheduleBytes {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the payload and headers have %d bytes, exceeding a schedule's limit of %d: send a reference to the data instead", size, wire.MaxScheduleBytes)
 	}
 	if err := protocol.CheckHeaders(headers); err != nil {
 		return err
 	}
-	if _, err := protocol.ExtractExpiry(headers, time.Now(), time.Time{}); err != nil {
+	if _, err := wire.ExtractExpiry(headers, time.Now(), time.Time{}); err != nil {
 		return err
 	}
-	_, _, err := protocol.ExtractOrdering(headers)
+	_, _, err := wire.ExtractOrdering(headers)
 	return err
 }
 
 // haveSameTicks reports whether two normalized definitions have the same expression and time zone.
-func haveSameTicks(a, b *protocol.ScheduleSpec) bool {
+func haveSameTicks(a, b *wire.ScheduleSpec) bool {
 	return a.Cron == b.Cron && a.TimeZone == b.TimeZone
 }
 
 // haveSameMessage reports whether two normalized definitions have the same destination and content.
-func haveSameMessage(a, b *protocol.ScheduleSpec) bool {
+func haveSameMessage(a, b *wire.ScheduleSpec) bool {
 	return a.Queue == b.Queue && a.Topic == b.Topic && a.Function == b.Function && a.Namespace == b.Namespace &&
 		bytes.Equal(a.Payload, b.Payload) && maps.Equal(a.Headers, b.Headers)
 }

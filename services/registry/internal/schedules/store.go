@@ -15,8 +15,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -43,7 +44,7 @@ type Bucket interface {
 // record is a stored schedule. Its NextRun is not stored.
 type record struct {
 	kvdoc.Header
-	protocol.Schedule
+	wire.Schedule
 
 	// User is the authenticated user that added the schedule, if any. Messages count toward its quota.
 	User string `json:"user,omitempty"`
@@ -66,7 +67,7 @@ type record struct {
 func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
 
 // view returns the schedule as replies show it.
-func (r *record) view() protocol.Schedule {
+func (r *record) view() wire.Schedule {
 	s := r.Schedule
 	c, err := parseCalendar(s.Cron, s.TimeZone)
 	if err != nil { // only a registry with older zone data can fail
@@ -119,21 +120,21 @@ type Store struct {
 	// CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
 	CheckOpen func(ctx context.Context, execution string) error
 
-	adding sync.Mutex // keeps concurrent requests to this registry from exceeding protocol.MaxSchedules
+	adding sync.Mutex // keeps concurrent requests to this registry from exceeding wire.MaxSchedules
 }
 
 // Serve adds the schedule endpoints to service.
 func (s *Store) Serve(service *mesh.Service) error {
 	return errors.Join(
-		mesh.Handle(service, protocol.OpScheduleAdd, s.add),
-		mesh.Handle(service, protocol.OpSchedules, s.list),
-		mesh.Handle(service, protocol.OpScheduleRemove, s.remove),
+		mesh.Handle(service, wire.OpScheduleAdd, s.add),
+		mesh.Handle(service, wire.OpSchedules, s.list),
+		mesh.Handle(service, wire.OpScheduleRemove, s.remove),
 	)
 }
 
 // add does not check the destination against the sender's restrictions, because only operators may add
 // schedules and they cannot be restricted.
-func (s *Store) add(ctx context.Context, q protocol.ScheduleAddRequest) (reply protocol.ScheduleAddReply, err error) {
+func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.ScheduleAddReply, err error) {
 	if err := normalize(&q.ScheduleSpec); err != nil {
 		return reply, err
 	}
@@ -149,7 +150,7 @@ func (s *Store) add(ctx context.Context, q protocol.ScheduleAddRequest) (reply p
 		return reply.Changed, err
 	})
 	if err != nil {
-		return protocol.ScheduleAddReply{}, err
+		return wire.ScheduleAddReply{}, err
 	}
 	reply.Schedule = r.view()
 	return reply, nil
@@ -168,7 +169,7 @@ func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) er
 }
 
 // define applies a request to a record and reports whether the record has changed.
-func (s *Store) define(ctx context.Context, r *record, q *protocol.ScheduleAddRequest) (bool, error) {
+func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest) (bool, error) {
 	now, keepsTicks := time.Now().UTC(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
 	switch {
 	case !r.exists():
@@ -191,14 +192,14 @@ func (s *Store) define(ctx context.Context, r *record, q *protocol.ScheduleAddRe
 
 func (s *Store) checkCapacity(ctx context.Context) error {
 	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
-	if len(keys) >= protocol.MaxSchedules {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the mesh has reached its limit of %d schedules: remove one, or let one schedule's handler publish several messages", protocol.MaxSchedules)
+	if len(keys) >= wire.MaxSchedules {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the mesh has reached its limit of %d schedules: remove one, or let one schedule's handler publish several messages", wire.MaxSchedules)
 	}
 	return err
 }
 
-func (s *Store) list(ctx context.Context, q protocol.SchedulesRequest) (protocol.SchedulesPage, error) {
-	page := protocol.SchedulesPage{Schedules: []protocol.Schedule{}}
+func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.SchedulesPage, error) {
+	page := wire.SchedulesPage{Schedules: []wire.Schedule{}}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
@@ -230,7 +231,7 @@ func (s *Store) list(ctx context.Context, q protocol.SchedulesRequest) (protocol
 
 // remove marks the record and then purges it up to that revision. Deleting the key instead could also
 // delete a schedule of the same name that is added in the meantime.
-func (s *Store) remove(ctx context.Context, q protocol.ScheduleRemoveRequest) (protocol.Empty, error) {
+func (s *Store) remove(ctx context.Context, q wire.ScheduleRemoveRequest) (protocol.Empty, error) {
 	if err := checkName(q.Name); err != nil {
 		return protocol.Empty{}, err
 	}

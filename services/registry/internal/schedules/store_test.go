@@ -7,8 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
@@ -21,10 +23,10 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
 			},
 			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`},
-			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", protocol.MaxScheduleBytes) + `"}`},
+			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", wire.MaxScheduleBytes) + `"}`},
 		} {
 			for _, change := range changes {
-				q := protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: "@daily", Queue: "run/route"}}
+				q := wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: "@daily", Queue: "run/route"}}
 				if err := json.Unmarshal([]byte("{"+change+"}"), &q); err != nil {
 					t.Fatal(err)
 				}
@@ -38,8 +40,8 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 
 func TestAdd_IsIdempotent(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
-		add := func(cron, queue string) (protocol.ScheduleAddReply, error) {
-			return f.store.add(t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: cron, Queue: queue}})
+		add := func(cron, queue string) (wire.ScheduleAddReply, error) {
+			return f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: cron, Queue: queue}})
 		}
 		if r, err := add("0 3 * * *", "run/route"); err != nil || !r.Changed || time.Until(r.Schedule.NextRun) != 3*time.Hour {
 			t.Errorf("got %+v and %v, want a new schedule that runs at 03:00", r, err)
@@ -56,20 +58,20 @@ func TestAdd_IsIdempotent(t *testing.T) {
 func TestStore_LimitsAndPagesSchedules(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		add := func(i int) error {
-			spec := protocol.ScheduleSpec{Name: strconv.Itoa(i), Cron: "@daily", Topic: "t", Payload: make([]byte, 1000)}
-			_, err := f.store.add(t.Context(), protocol.ScheduleAddRequest{ScheduleSpec: spec})
+			spec := wire.ScheduleSpec{Name: strconv.Itoa(i), Cron: "@daily", Topic: "t", Payload: make([]byte, 1000)}
+			_, err := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
 			return err
 		}
-		for i := range protocol.MaxSchedules {
+		for i := range wire.MaxSchedules {
 			if err := add(i); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if over, again := add(protocol.MaxSchedules), add(0); protocol.CodeOf(over) != protocol.CodeLimitExceeded || again != nil {
+		if over, again := add(wire.MaxSchedules), add(0); protocol.CodeOf(over) != protocol.CodeLimitExceeded || again != nil {
 			t.Errorf("got %v for a new schedule and %v for an existing one, want LIMIT_EXCEEDED and nil", over, again)
 		}
 		listed, pages := 0, 0
-		for q, more := (protocol.SchedulesRequest{}), true; more; pages++ {
+		for q, more := (wire.SchedulesRequest{}), true; more; pages++ {
 			page, err := f.store.list(t.Context(), q)
 			if err != nil {
 				t.Fatal(err)
@@ -77,7 +79,7 @@ func TestStore_LimitsAndPagesSchedules(t *testing.T) {
 			listed += len(page.Schedules)
 			q.After, more = page.Schedules[len(page.Schedules)-1].Name, page.More
 		}
-		if listed != protocol.MaxSchedules || pages < 2 {
+		if listed != wire.MaxSchedules || pages < 2 {
 			t.Errorf("got %d schedules in %d pages, want all in several", listed, pages)
 		}
 	})
@@ -87,11 +89,11 @@ func TestStore_LimitsAndPagesSchedules(t *testing.T) {
 func TestEncode_PublishesAsAuthenticatedUser(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		for user, want := range map[string]string{"alice": "alice", "": "schedule/s"} {
-			q := protocol.ScheduleAddRequest{ScheduleSpec: protocol.ScheduleSpec{Name: "s", Cron: "@daily", Topic: "t" + user}, Replace: true, Actor: "bob"}
+			q := wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: "@daily", Topic: "t" + user}, Replace: true, Actor: "bob"}
 			f.store.add(mesh.WithUser(t.Context(), user), q)
 			r, _ := load(t.Context(), f.bucket, "s")
-			msg, err := encode("_INBOX.test", protocol.ShardInfo{Shards: 1}, Tick{Spec: &r.ScheduleSpec, User: r.User})
-			if err != nil || protocol.PublisherOf(msg.Reply) != want {
+			msg, err := encode("_INBOX.test", clientwire.ShardInfo{Shards: 1}, Tick{Spec: &r.ScheduleSpec, User: r.User})
+			if err != nil || clientwire.PublisherOf(msg.Reply) != want {
 				t.Errorf("got %+v and %v, want the publisher %s", msg, err, want)
 			}
 		}

@@ -1,13 +1,15 @@
 package spec
 
 import (
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // resolveAllExecutions validates a subscription to a route in all executions and sets its queue.
-func resolveAllExecutions(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (err error) {
+func resolveAllExecutions(spec *clientwire.SubscriptionSpec, sub *wire.Subscription) (err error) {
 	if sub.Kind != protocol.KindWork || spec.Execution+spec.Topic+spec.ObserverID+spec.Group != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a subscription with all_executions must have kind %s and a route, and no execution, topic, observer id or group", protocol.KindWork)
 	}
@@ -23,13 +25,13 @@ func resolveAllExecutions(spec *protocol.SubscriptionSpec, sub *protocol.Subscri
 
 // ServesSomeExecutions reports whether sub requests all executions although r permits only some. Such a
 // subscription must not change the options of its route, which apply to the other executions too.
-func ServesSomeExecutions(sub *protocol.Subscription, r protocol.Restrictions) bool {
+func ServesSomeExecutions(sub *wire.Subscription, r wire.Restrictions) bool {
 	return sub.Execution == scope.AllExecutions && !access.Permits(r, access.Execution, scope.AllExecutions)
 }
 
 // restrictAllExecutions returns FORBIDDEN if u may not register sub, a subscription to all executions.
 // Routers deliver only from the executions that u may use.
-func restrictAllExecutions(sub *protocol.Subscription, u *protocol.User) error {
+func restrictAllExecutions(sub *wire.Subscription, u *wire.User) error {
 	if !ServesSomeExecutions(sub, u.Restrictions) {
 		return nil
 	}

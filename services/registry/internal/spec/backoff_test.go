@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -24,7 +25,7 @@ func TestBackoff_IsValidated(t *testing.T) {
 		work + `"backoff_ms":5,"backoff_max_ms":4`:          protocol.CodeInvalidArgs,
 		`"kind":"listen","topic":"t","backoff_max_ms":5`:    protocol.CodeInvalidArgs,
 	} {
-		var request protocol.RegisterRequest
+		var request clientwire.RegisterRequest
 		if err := json.Unmarshal([]byte(`{"worker_id":"w","subscriptions":[{"ref":"a",`+fields+`}]}`), &request); err != nil {
 			t.Fatal(err)
 		}

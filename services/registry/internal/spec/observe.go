@@ -8,14 +8,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // normalizeSource converts a subscription's FunctionID and Args to the equivalent fields, such as
 // Topic and Group. Later code then handles only one way to declare an observer (a durable topic
 // subscriber).
-func normalizeSource(spec *protocol.SubscriptionSpec) error {
+func normalizeSource(spec *clientwire.SubscriptionSpec) error {
 	if spec.FunctionID == "" && spec.Args == nil {
 		return checkTopic(spec)
 	}
@@ -38,7 +40,7 @@ func normalizeSource(spec *protocol.SubscriptionSpec) error {
 
 // checkTopic rejects an observer without a topic. It returns INVALID_ARGS and not INVALID_NAME,
 // because an argument is missing.
-func checkTopic(spec *protocol.SubscriptionSpec) error {
+func checkTopic(spec *clientwire.SubscriptionSpec) error {
 	if spec.Kind == protocol.KindObserve && strings.TrimSpace(spec.Topic) == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "observer has no topic: set topic (or queue)")
 	}
@@ -48,7 +50,7 @@ func checkTopic(spec *protocol.SubscriptionSpec) error {
 // readArgs copies spec.Args into the fields of spec. For protocol.FunctionOnMessage, the args name
 // the topic. For a change feed (a built-in topic of worker or function changes), the function id
 // determines the topic.
-func readArgs(spec *protocol.SubscriptionSpec) error {
+func readArgs(spec *clientwire.SubscriptionSpec) error {
 	args := map[string]json.RawMessage{}
 	if spec.Args != nil {
 		if err := json.Unmarshal(spec.Args, &args); err != nil || args == nil {
@@ -146,7 +148,7 @@ func decodePositiveArg[T int | int64](name string, v json.RawMessage, target *T)
 
 // applyObserverOptions validates and copies the options that only observers have:
 // filters and the target function.
-func applyObserverOptions(spec *protocol.SubscriptionSpec, sub *protocol.Subscription, h *protocol.RegisterRequest) error {
+func applyObserverOptions(spec *clientwire.SubscriptionSpec, sub *wire.Subscription, h *clientwire.RegisterRequest) error {
 	if sub.Kind != protocol.KindObserve {
 		if spec.Target != nil || spec.Filters != nil || spec.QueueConfig != nil {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "target, filters and queue_config require kind %s, but the subscription to %s has kind %s", protocol.KindObserve, sub.Queue, sub.Kind)
@@ -160,12 +162,12 @@ func applyObserverOptions(spec *protocol.SubscriptionSpec, sub *protocol.Subscri
 	if spec.Target == nil {
 		return nil
 	}
-	target := protocol.FunctionSpec{Namespace: cmp.Or(spec.Target.Namespace, h.Namespace, protocol.DefaultNamespace), ID: spec.Target.ID}
+	target := clientwire.FunctionSpec{Namespace: cmp.Or(spec.Target.Namespace, h.Namespace, protocol.DefaultNamespace), ID: spec.Target.ID}
 	if err := checkFunction(target); err != nil {
 		return err
 	}
 	sub.Target = &target
-	sub.Inactive = !slices.ContainsFunc(h.Functions, func(f protocol.DeclaredFunction) bool { return f.FunctionSpec == target })
+	sub.Inactive = !slices.ContainsFunc(h.Functions, func(f clientwire.DeclaredFunction) bool { return f.FunctionSpec == target })
 	sub.Draining = sub.Draining || sub.Inactive
 	return nil
 }
@@ -173,13 +175,13 @@ func applyObserverOptions(spec *protocol.SubscriptionSpec, sub *protocol.Subscri
 // CheckSources rejects a subscription whose function_id is neither protocol.FunctionOnMessage nor a
 // change feed. The isServed callback reports whether any worker serves the function, which
 // determines the error code.
-func CheckSources(h *protocol.RegisterRequest, isServed func(id string) bool) error {
-	const can = protocol.FunctionOnMessage + ", " + protocol.FeedFunctions + " and " + protocol.FeedWorkers + " can be observed"
+func CheckSources(h *clientwire.RegisterRequest, isServed func(id string) bool) error {
+	const can = protocol.FunctionOnMessage + ", " + clientwire.FeedFunctions + " and " + clientwire.FeedWorkers + " can be observed"
 	for i := range h.Subscriptions {
 		id := h.Subscriptions[i].FunctionID
 		switch {
 		case id == "" || id == protocol.FunctionOnMessage || feedTopics[id] != "":
-		case id == protocol.FunctionOnEngineChange:
+		case id == clientwire.FunctionOnEngineChange:
 			return protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh: %s", id, can)
 		case isServed(id):
 			return protocol.Errorf(protocol.CodeUnsupported, "function %.64q cannot be observed: %s", id, can)
@@ -192,11 +194,11 @@ func CheckSources(h *protocol.RegisterRequest, isServed func(id string) bool) er
 
 // Warnings returns a warning for each option of w's queues that has no effect, and for each observer whose worker
 // does not serve its target function.
-func Warnings(w *protocol.Worker) []string {
+func Warnings(w *wire.Worker) []string {
 	var warnings []string
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
-		for _, warning := range protocol.OptionWarnings(sub.Stored.QueueOptions) {
+		for _, warning := range wire.OptionWarnings(sub.Stored.QueueOptions) {
 			if sub.Shared() != (protocol.QueueOptions{}) { // a subscriber without options has not caused it
 				warnings = append(warnings, sub.Queue+": "+warning)
 			}
@@ -210,12 +212,12 @@ func Warnings(w *protocol.Worker) []string {
 }
 
 // IsExclusive reports whether only one worker at a time may consume the subscription's queue.
-func IsExclusive(sub *protocol.Subscription) bool {
+func IsExclusive(sub *wire.Subscription) bool {
 	return sub.Kind == protocol.KindObserve && sub.Group == ""
 }
 
 // feedTopics maps the function id of each change feed to its topic.
 var feedTopics = map[string]string{
-	protocol.FeedFunctions: protocol.TopicFunctionsChanged,
-	protocol.FeedWorkers:   protocol.TopicWorkersChanged,
+	clientwire.FeedFunctions: wire.TopicFunctionsChanged,
+	clientwire.FeedWorkers:   wire.TopicWorkersChanged,
 }

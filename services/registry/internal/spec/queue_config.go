@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"strconv"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // queueConfigFields lists the fields of a queue_config with the options that they set.
@@ -29,7 +31,7 @@ var queueConfigFields = []struct {
 
 // applyQueueConfig translates the queue_config of an observer (a durable topic subscriber) into the unset fields
 // of spec.
-func applyQueueConfig(spec *protocol.SubscriptionSpec) error {
+func applyQueueConfig(spec *clientwire.SubscriptionSpec) error {
 	if spec.QueueConfig == nil || spec.Kind != protocol.KindObserve {
 		return nil
 	}
@@ -42,7 +44,7 @@ func applyQueueConfig(spec *protocol.SubscriptionSpec) error {
 	}
 	spec.Type, spec.GroupField = cmp.Or(spec.Type, o.Type), cmp.Or(spec.GroupField, o.GroupField)
 	spec.QueueOptions = o.Merge(spec.QueueOptions)
-	if !protocol.NormalizeOptions(spec.QueueOptions, spec.Kind).Serial.Value {
+	if !wire.NormalizeOptions(spec.QueueOptions, spec.Kind).Serial.Value {
 		spec.Concurrency = cmp.Or(spec.Concurrency, concurrency)
 	}
 	return nil
@@ -84,7 +86,7 @@ func parseQueueConfig(config json.RawMessage) (o protocol.QueueOptions, concurre
 
 // compileFilters validates an observer's filters and returns their canonical JSON, or nil if they
 // match all messages.
-func compileFilters(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (json.RawMessage, error) {
+func compileFilters(spec *clientwire.SubscriptionSpec, sub *wire.Subscription) (json.RawMessage, error) {
 	if spec.Filters == nil || string(spec.Filters) == "null" {
 		return nil, nil
 	}

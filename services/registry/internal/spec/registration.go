@@ -12,8 +12,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Limits of a registration.
@@ -25,19 +27,19 @@ const (
 // BuildWorker validates a registration and builds the worker's record. h.WorkerID must come from
 // access.WorkerID. For a new worker, before is nil. A subscription whose queue options are unchanged
 // keeps its Since and Stored.
-func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.Time) (protocol.Worker, error) {
+func BuildWorker(h *clientwire.RegisterRequest, before *wire.Worker, now time.Time) (wire.Worker, error) {
 	user := userOf(h)
-	w := protocol.Worker{
-		ID: h.WorkerID, Name: protocol.QualifyWorker(user, h.Name), Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: user,
+	w := wire.Worker{
+		ID: h.WorkerID, Name: clientwire.QualifyWorker(user, h.Name), Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: user,
 		SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h),
 	}
 	if h.Frames {
-		w.Frames = deliverSubject(h, protocol.DeliverFrames)
+		w.Frames = deliverSubject(h, wire.DeliverFrames)
 	}
 	if err := checkWorker(h); err != nil {
 		return w, err
 	}
-	earlier := map[string]protocol.Subscription{}
+	earlier := map[string]wire.Subscription{}
 	if before != nil {
 		w.Since = before.Since
 		for _, sub := range before.Subscriptions {
@@ -67,7 +69,7 @@ func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.
 	return w, nil
 }
 
-func checkWorker(h *protocol.RegisterRequest) error {
+func checkWorker(h *clientwire.RegisterRequest) error {
 	for field, text := range map[string]string{"name": h.Name, "sdk": h.SDK} {
 		if err := checkText(field, text); err != nil {
 			return err
@@ -95,15 +97,15 @@ func checkWorker(h *protocol.RegisterRequest) error {
 
 // servedFunctions returns the worker's functions without duplicates, with their delivery subjects
 // if the worker accepts jobs.
-func servedFunctions(h *protocol.RegisterRequest) []protocol.ServedFunction {
-	var served []protocol.ServedFunction
-	known := make(map[protocol.FunctionSpec]bool, len(h.Functions))
+func servedFunctions(h *clientwire.RegisterRequest) []clientwire.ServedFunction {
+	var served []clientwire.ServedFunction
+	known := make(map[clientwire.FunctionSpec]bool, len(h.Functions))
 	for _, f := range h.Functions {
 		if known[f.FunctionSpec] {
 			continue
 		}
 		known[f.FunctionSpec] = true
-		one := protocol.ServedFunction{DeclaredFunction: f}
+		one := clientwire.ServedFunction{DeclaredFunction: f}
 		if h.Jobs {
 			one.Deliver = deliverSubject(h, subscriptionID(h.WorkerID, functionRef+f.Namespace+"\x00"+f.ID))
 		}
@@ -117,7 +119,7 @@ func servedFunctions(h *protocol.RegisterRequest) []protocol.ServedFunction {
 // collide.
 const functionRef = "function\x00"
 
-func checkFunction(f protocol.FunctionSpec) error {
+func checkFunction(f clientwire.FunctionSpec) error {
 	if f.IsReserved() {
 		return protocol.Errorf(protocol.CodeForbidden, "function %s in namespace %s is reserved by the mesh: choose another name", f.ID, f.Namespace)
 	}
@@ -136,20 +138,20 @@ func checkText(field, text string) error {
 }
 
 // buildSubscription validates one subscription. It leaves unset options for the router to resolve.
-func buildSubscription(h *protocol.RegisterRequest, requested protocol.SubscriptionSpec) (protocol.Subscription, error) {
+func buildSubscription(h *clientwire.RegisterRequest, requested clientwire.SubscriptionSpec) (wire.Subscription, error) {
 	spec := &requested
 	if err := normalizeSource(spec); err != nil {
-		return protocol.Subscription{}, err
+		return wire.Subscription{}, err
 	}
 	if err := applyQueueConfig(spec); err != nil {
-		return protocol.Subscription{}, err
+		return wire.Subscription{}, err
 	}
 	id := subscriptionID(h.WorkerID, spec.Ref)
-	sub := protocol.Subscription{
+	sub := wire.Subscription{
 		ID: id, Ref: spec.Ref, Worker: h.WorkerID, Kind: cmp.Or(spec.Kind, protocol.KindWork), Execution: spec.Execution,
 		Deliver:            deliverSubject(h, id),
 		ConcurrencyDefault: spec.Concurrency == nil,
-		Draining:           spec.Draining, QueueOptions: protocol.NormalizeOptions(spec.QueueOptions, spec.Kind),
+		Draining:           spec.Draining, QueueOptions: wire.NormalizeOptions(spec.QueueOptions, spec.Kind),
 	}
 	if spec.Concurrency != nil {
 		sub.Concurrency = *spec.Concurrency
@@ -183,7 +185,7 @@ func buildSubscription(h *protocol.RegisterRequest, requested protocol.Subscript
 	return sub, err
 }
 
-func resolveRouteQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (err error) {
+func resolveRouteQueue(spec *clientwire.SubscriptionSpec, sub *wire.Subscription) (err error) {
 	if spec.Topic+spec.ObserverID+spec.Group != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to route %q cannot have a topic, observer id or group: these require kind %s or %s", spec.Route, protocol.KindListen, protocol.KindObserve)
 	}
@@ -198,7 +200,7 @@ func resolveRouteQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 }
 
 // resolveTopicQueue validates a topic subscription and sets its queue.
-func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (err error) {
+func resolveTopicQueue(spec *clientwire.SubscriptionSpec, sub *wire.Subscription) (err error) {
 	if spec.Route != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription of kind %s cannot have route %q: set a topic instead", spec.Kind, spec.Route)
 	}
@@ -214,7 +216,7 @@ func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 		return err
 	}
 	var name scope.Name
-	user, _ := protocol.SplitWorker(sub.Worker)
+	user, _ := clientwire.SplitWorker(sub.Worker)
 	switch {
 	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group, because it is a non-durable subscription: use kind %s instead", sub.Topic, protocol.KindObserve)
@@ -245,7 +247,7 @@ func observerID(subscription string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-func checkOptions(sub *protocol.Subscription) error {
+func checkOptions(sub *wire.Subscription) error {
 	if sub.Ref == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s has no ref: set ref to an identifier that is unique within the worker", sub.Queue)
 	}
@@ -264,11 +266,11 @@ func checkOptions(sub *protocol.Subscription) error {
 // deliverSubject returns a delivery subject whose final token is last. If the worker accepts frames
 // (several deliveries batched in one NATS message), its subjects share a prefix, so that one
 // wildcard subscription receives them all.
-func deliverSubject(h *protocol.RegisterRequest, last string) string {
+func deliverSubject(h *clientwire.RegisterRequest, last string) string {
 	if h.Frames {
 		last = subscriptionID(h.WorkerID, "") + "." + last
 	}
-	return protocol.DeliverSubject(userOf(h), last)
+	return wire.DeliverSubject(userOf(h), last)
 }
 
 // subscriptionID returns an id that is stable for a worker and ref.
@@ -278,17 +280,17 @@ func subscriptionID(worker, ref string) string {
 }
 
 // RegisterReply builds the reply to a registration.
-func RegisterReply(w *protocol.Worker, keepalive time.Duration, warnings []string) protocol.RegisterReply {
-	r := protocol.RegisterReply{User: w.User, KeepaliveMs: keepalive.Milliseconds(), Warnings: warnings}
-	if all, ok := strings.CutSuffix(w.Frames, protocol.DeliverFrames); ok {
+func RegisterReply(w *wire.Worker, keepalive time.Duration, warnings []string) clientwire.RegisterReply {
+	r := clientwire.RegisterReply{User: w.User, KeepaliveMs: keepalive.Milliseconds(), Warnings: warnings}
+	if all, ok := strings.CutSuffix(w.Frames, wire.DeliverFrames); ok {
 		r.Deliver = all + "*"
 	}
-	if slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return f.Deliver != "" }) {
+	if slices.ContainsFunc(w.Functions, func(f clientwire.ServedFunction) bool { return f.Deliver != "" }) {
 		r.Functions = w.Functions
 	}
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
-		r.Subscriptions = append(r.Subscriptions, protocol.RegisteredSubscription{
+		r.Subscriptions = append(r.Subscriptions, clientwire.RegisteredSubscription{
 			Ref: sub.Ref, ID: sub.ID, Name: sub.Name, Queue: sub.Queue, Deliver: sub.Deliver,
 		})
 	}
@@ -296,4 +298,4 @@ func RegisterReply(w *protocol.Worker, keepalive time.Duration, warnings []strin
 }
 
 // Namespace returns a worker's namespace, or the default namespace if it has none.
-func Namespace(w *protocol.Worker) string { return cmp.Or(w.Namespace, protocol.DefaultNamespace) }
+func Namespace(w *wire.Worker) string { return cmp.Or(w.Namespace, protocol.DefaultNamespace) }

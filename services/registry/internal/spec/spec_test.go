@@ -6,31 +6,33 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
 // observerRequest returns a registration with one observer (a durable topic subscriber) that is
 // specified by function id and args.
-func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
-	sub := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
+func observerRequest(args string, change ...func(*clientwire.SubscriptionSpec)) clientwire.RegisterRequest {
+	sub := clientwire.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
 		f(&sub)
 	}
-	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{sub}}
+	return clientwire.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []clientwire.SubscriptionSpec{sub}}
 }
 
 // build validates a registration as the registry does, assuming that a worker serves the function
 // orders::created.
-func build(h protocol.RegisterRequest) (protocol.Worker, error) {
+func build(h clientwire.RegisterRequest) (wire.Worker, error) {
 	if err := spec.CheckSources(&h, func(id string) bool { return id == "orders::created" }); err != nil {
-		return protocol.Worker{}, err
+		return wire.Worker{}, err
 	}
 	return spec.BuildWorker(&h, nil, time.Now())
 }
 
-func mustBuild(t *testing.T, h protocol.RegisterRequest) protocol.Subscription {
+func mustBuild(t *testing.T, h clientwire.RegisterRequest) wire.Subscription {
 	t.Helper()
 	w, err := build(h)
 	if err != nil || len(w.Subscriptions) != 1 {
@@ -39,13 +41,13 @@ func mustBuild(t *testing.T, h protocol.RegisterRequest) protocol.Subscription {
 	return w.Subscriptions[0]
 }
 
-func errorCode(h protocol.RegisterRequest) protocol.Code {
+func errorCode(h clientwire.RegisterRequest) protocol.Code {
 	_, err := build(h)
 	return protocol.CodeOf(err)
 }
 
 func TestOnMessage_Arguments(t *testing.T) {
-	for args, want := range map[string]protocol.Subscription{
+	for args, want := range map[string]wire.Subscription{
 		`{"topic":"news"}`:              {Queue: "news::observer:a"},
 		`{"queue":"news","group":null}`: {Queue: "news::observer:a"},
 		`{"topic":"news","queue": "news","max_retries":1,"backoff_ms":50}`:     {Queue: "news::observer:a", QueueOptions: protocol.QueueOptions{MaxRetries: 1, BackoffMs: 50}},
@@ -82,29 +84,29 @@ func TestOnMessage_Arguments(t *testing.T) {
 func TestObserve_RejectsConflictingFields(t *testing.T) {
 	const args = `{"topic":"news"}`
 	for field, refused := range map[string]struct {
-		change func(*protocol.SubscriptionSpec)
+		change func(*clientwire.SubscriptionSpec)
 		code   protocol.Code
 	}{
-		"kind":             {func(s *protocol.SubscriptionSpec) { s.Kind = protocol.KindListen }, protocol.CodeInvalidArgs},
-		"topic":            {func(s *protocol.SubscriptionSpec) { s.Topic = "news" }, protocol.CodeInvalidArgs},
-		"route":            {func(s *protocol.SubscriptionSpec) { s.Route = "r" }, protocol.CodeInvalidArgs},
-		"max_retries":      {func(s *protocol.SubscriptionSpec) { s.MaxRetries = 3 }, protocol.CodeInvalidArgs},
-		"queue_config":     {func(s *protocol.SubscriptionSpec) { s.QueueConfig = []byte(`{}`) }, protocol.CodeInvalidArgs},
-		"no function":      {func(s *protocol.SubscriptionSpec) { s.FunctionID = "" }, protocol.CodeInvalidArgs},
-		"unknown function": {func(s *protocol.SubscriptionSpec) { s.FunctionID = "queue::on-massage" }, protocol.CodeFunctionNotFound},
-		"other function":   {func(s *protocol.SubscriptionSpec) { s.FunctionID = "orders::created" }, protocol.CodeUnsupported},
-		"no topic": {func(s *protocol.SubscriptionSpec) {
-			*s = protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: " "}
+		"kind":             {func(s *clientwire.SubscriptionSpec) { s.Kind = protocol.KindListen }, protocol.CodeInvalidArgs},
+		"topic":            {func(s *clientwire.SubscriptionSpec) { s.Topic = "news" }, protocol.CodeInvalidArgs},
+		"route":            {func(s *clientwire.SubscriptionSpec) { s.Route = "r" }, protocol.CodeInvalidArgs},
+		"max_retries":      {func(s *clientwire.SubscriptionSpec) { s.MaxRetries = 3 }, protocol.CodeInvalidArgs},
+		"queue_config":     {func(s *clientwire.SubscriptionSpec) { s.QueueConfig = []byte(`{}`) }, protocol.CodeInvalidArgs},
+		"no function":      {func(s *clientwire.SubscriptionSpec) { s.FunctionID = "" }, protocol.CodeInvalidArgs},
+		"unknown function": {func(s *clientwire.SubscriptionSpec) { s.FunctionID = "queue::on-massage" }, protocol.CodeFunctionNotFound},
+		"other function":   {func(s *clientwire.SubscriptionSpec) { s.FunctionID = "orders::created" }, protocol.CodeUnsupported},
+		"no topic": {func(s *clientwire.SubscriptionSpec) {
+			*s = clientwire.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: " "}
 		}, protocol.CodeInvalidArgs},
-		"a queue's target": {func(s *protocol.SubscriptionSpec) {
-			*s = protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Target: &protocol.FunctionSpec{ID: "f"}}
+		"a queue's target": {func(s *clientwire.SubscriptionSpec) {
+			*s = clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Target: &clientwire.FunctionSpec{ID: "f"}}
 		}, protocol.CodeInvalidArgs},
-		"a queue's filters": {func(s *protocol.SubscriptionSpec) {
-			*s = protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Filters: []byte(`{}`)}
+		"a queue's filters": {func(s *clientwire.SubscriptionSpec) {
+			*s = clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Filters: []byte(`{}`)}
 		}, protocol.CodeInvalidArgs},
-		"a target's name": {func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "a b"} }, protocol.CodeInvalidName},
-		"built-in target": {func(s *protocol.SubscriptionSpec) {
-			s.Target = &protocol.FunctionSpec{ID: protocol.FunctionOnMessage}
+		"a target's name": {func(s *clientwire.SubscriptionSpec) { s.Target = &clientwire.FunctionSpec{ID: "a b"} }, protocol.CodeInvalidName},
+		"built-in target": {func(s *clientwire.SubscriptionSpec) {
+			s.Target = &clientwire.FunctionSpec{ID: protocol.FunctionOnMessage}
 		}, protocol.CodeForbidden},
 	} {
 		if code := errorCode(observerRequest(args, refused.change)); code != refused.code {
@@ -124,7 +126,7 @@ func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
 		t.Errorf("%+v", sub)
 	}
 	five := 5
-	sub = mustBuild(t, protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []protocol.SubscriptionSpec{{
+	sub = mustBuild(t, clientwire.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []clientwire.SubscriptionSpec{{
 		Ref: "r", Kind: protocol.KindObserve, Topic: "news", QueueOptions: protocol.QueueOptions{MaxRetries: 2, BackoffMs: 20, Type: protocol.TypeFIFO, MaxPriority: 2}, Concurrency: &five,
 		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
 	}}})
@@ -135,8 +137,8 @@ func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
 
 // Filters are validated at registration and stored in canonical form.
 func TestFilters_ValidatedAtRegistration(t *testing.T) {
-	filtered := func(filter string) protocol.RegisterRequest {
-		return observerRequest(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })
+	filtered := func(filter string) clientwire.RegisterRequest {
+		return observerRequest(`{"topic":"news"}`, func(s *clientwire.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })
 	}
 	for filter, want := range map[string]string{
 		`{}`: "", `null`: "", `{"input.priority": {"$eq": "high"}}`: `{"input.priority":{"$eq":"high"}}`,
@@ -176,8 +178,8 @@ func TestBuildWorker_KeepsSinceUnlessQueueOptionsChange(t *testing.T) {
 
 func TestRegisterReply_WildcardCoversAllDeliverySubjects(t *testing.T) {
 	h := observerRequest(`{"topic":"news"}`)
-	f := protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: "shop", ID: "f"}}
-	h.Frames, h.Jobs, h.Functions = true, true, []protocol.DeclaredFunction{f, f}
+	f := clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: "shop", ID: "f"}}
+	h.Frames, h.Jobs, h.Functions = true, true, []clientwire.DeclaredFunction{f, f}
 	w, err := build(h)
 	registrytest.NoError(t, err)
 	r := spec.RegisterReply(&w, time.Second, nil)

@@ -4,17 +4,19 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // webhookGroupPrefix starts the name of the consumer group that a webhook uses by default.
 const webhookGroupPrefix = "webhook:"
 
 // userOf returns the user of a registration whose worker id is qualified.
-func userOf(h *protocol.RegisterRequest) string {
-	user, _ := protocol.SplitWorker(h.WorkerID)
+func userOf(h *clientwire.RegisterRequest) string {
+	user, _ := clientwire.SplitWorker(h.WorkerID)
 	return user
 }
 
@@ -33,7 +35,7 @@ func qualifyObserver(user, id string) (string, error) {
 
 // Restrict copies the user's restrictions to a record from BuildWorker. It returns FORBIDDEN if the
 // worker uses an execution, topic or function namespace that they do not permit.
-func Restrict(w *protocol.Worker, u *protocol.User) (err error) {
+func Restrict(w *wire.Worker, u *wire.User) (err error) {
 	w.Restrictions = u.Restrictions
 	check := func(kind access.Kind, name string) {
 		if err == nil && name != "" {

@@ -3,18 +3,19 @@ package workers
 import (
 	"fmt"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // overrideWarnings returns a warning for each of w's subscriptions whose ordering differs between a route
 // in all executions and the same route in one execution.
-func (c *workerCache) overrideWarnings(w *protocol.Worker) (warnings []string) {
+func (c *workerCache) overrideWarnings(w *wire.Worker) (warnings []string) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	conflicts := func(sub *protocol.Subscription, queue string) bool {
+	conflicts := func(sub *wire.Subscription, queue string) bool {
 		for _, other := range c.byQueue[queue] {
-			if protocol.OptionsConflict(other.Ordering(), sub.Ordering()) {
+			if wire.OptionsConflict(other.Ordering(), sub.Ordering()) {
 				return true
 			}
 		}

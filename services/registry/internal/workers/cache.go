@@ -8,8 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // workerCache is this registry's copy of the worker records. Cached records are immutable; updates
@@ -17,7 +18,7 @@ import (
 type workerCache struct {
 	mu         sync.RWMutex
 	workers    map[string]*workerDoc
-	byQueue    map[string]map[string]*protocol.Subscription // by queue and subscription id
+	byQueue    map[string]map[string]*wire.Subscription // by queue and subscription id
 	tombstones map[string]workerTombstone
 }
 
@@ -33,7 +34,7 @@ type workerTombstone struct {
 const minTombstoneAge = time.Minute
 
 func newWorkerCache() *workerCache {
-	return &workerCache{workers: map[string]*workerDoc{}, byQueue: map[string]map[string]*protocol.Subscription{}, tombstones: map[string]workerTombstone{}}
+	return &workerCache{workers: map[string]*workerDoc{}, byQueue: map[string]map[string]*wire.Subscription{}, tombstones: map[string]workerTombstone{}}
 }
 
 // apply stores a record if it is newer than the cached one, and reports whether it was. A record
@@ -54,7 +55,7 @@ func (c *workerCache) apply(doc *workerDoc) (changed bool) {
 	for i := range doc.Subscriptions {
 		sub := &doc.Subscriptions[i]
 		if c.byQueue[sub.Queue] == nil {
-			c.byQueue[sub.Queue] = map[string]*protocol.Subscription{}
+			c.byQueue[sub.Queue] = map[string]*wire.Subscription{}
 		}
 		c.byQueue[sub.Queue][sub.ID] = sub
 	}
@@ -144,11 +145,11 @@ func (c *workerCache) all() []*workerDoc {
 
 // isServed reports whether any worker serves a function with the given id, in any namespace
 // that r permits.
-func (c *workerCache) isServed(id string, r protocol.Restrictions) bool {
+func (c *workerCache) isServed(id string, r wire.Restrictions) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, doc := range c.workers {
-		if slices.ContainsFunc(doc.Functions, func(f protocol.ServedFunction) bool {
+		if slices.ContainsFunc(doc.Functions, func(f clientwire.ServedFunction) bool {
 			return f.ID == id && access.Permits(r, access.Namespace, f.Namespace)
 		}) {
 			return true
@@ -182,14 +183,14 @@ func (c *workerCache) size() (workers, subscriptions, functions int) {
 
 // optionWarnings returns a warning for each of w's subscriptions that sets an option to a different
 // value than another subscription of its queue.
-func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
+func (c *workerCache) optionWarnings(w *wire.Worker) []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	var warnings []string
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		for _, other := range c.byQueue[sub.Queue] {
-			if protocol.OptionsConflict(sub.Shared(), other.Shared()) {
+			if wire.OptionsConflict(sub.Shared(), other.Shared()) {
 				warnings = append(warnings, c.differenceLocked(w, sub, other))
 				break
 			}
@@ -198,7 +199,7 @@ func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
 	return warnings
 }
 
-func (c *workerCache) differenceLocked(w *protocol.Worker, sub, other *protocol.Subscription) string {
+func (c *workerCache) differenceLocked(w *wire.Worker, sub, other *wire.Subscription) string {
 	peer := other.Name + " of worker unknown"
 	if hidesWorker(w, other.Worker) {
 		peer = "a subscription of another user"
@@ -210,7 +211,7 @@ func (c *workerCache) differenceLocked(w *protocol.Worker, sub, other *protocol.
 }
 
 // subscribers returns the subscriptions of a queue. Callers must not modify them.
-func (c *workerCache) subscribers(queue string) []*protocol.Subscription {
+func (c *workerCache) subscribers(queue string) []*wire.Subscription {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return slices.Collect(maps.Values(c.byQueue[queue]))
@@ -225,17 +226,17 @@ func (c *workerCache) hasEnded(worker string) bool {
 }
 
 // members returns a queue's subscriptions, ordered by id.
-func (c *workerCache) members(queue string) []protocol.SubscriptionInfo {
+func (c *workerCache) members(queue string) []wire.SubscriptionInfo {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	members := make([]protocol.SubscriptionInfo, 0, len(c.byQueue[queue]))
+	members := make([]wire.SubscriptionInfo, 0, len(c.byQueue[queue]))
 	for _, sub := range c.byQueue[queue] {
-		info := protocol.SubscriptionInfo{Subscription: *sub}
+		info := wire.SubscriptionInfo{Subscription: *sub}
 		if w := c.workers[sub.Worker]; w != nil {
 			info.WorkerName, info.Namespace = w.Name, w.Namespace
 		}
 		members = append(members, info)
 	}
-	slices.SortFunc(members, func(a, b protocol.SubscriptionInfo) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(members, func(a, b wire.SubscriptionInfo) int { return strings.Compare(a.ID, b.ID) })
 	return members
 }

@@ -6,15 +6,17 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
 // record returns a worker's record with one topic subscription for each queue.
 func record(id string, revision uint64, queues ...string) *workerDoc {
-	doc := &workerDoc{Worker: protocol.Worker{ID: id, Name: id, KVRevision: revision}}
+	doc := &workerDoc{Worker: wire.Worker{ID: id, Name: id, KVRevision: revision}}
 	for _, queue := range queues {
-		doc.Subscriptions = append(doc.Subscriptions, protocol.Subscription{ID: id + queue, Worker: id, Topic: "news", Queue: queue})
+		doc.Subscriptions = append(doc.Subscriptions, wire.Subscription{ID: id + queue, Worker: id, Topic: "news", Queue: queue})
 	}
 	return doc
 }
@@ -95,7 +97,7 @@ func TestFeed_ReportsOnlyChanges(t *testing.T) {
 	serving := func(ids ...string) *workerDoc {
 		doc := record("w", 1)
 		for _, id := range ids {
-			doc.Functions = append(doc.Functions, protocol.ServedFunction{DeclaredFunction: protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{ID: id}}})
+			doc.Functions = append(doc.Functions, clientwire.ServedFunction{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{ID: id}}})
 		}
 		return doc
 	}
@@ -107,11 +109,11 @@ func TestFeed_ReportsOnlyChanges(t *testing.T) {
 	for len(f.events) > 0 {
 		got = append(got, (<-f.events).body)
 	}
-	w, a, b := protocol.WorkerName{Name: "w", Namespace: protocol.DefaultNamespace}, []protocol.FunctionSpec{{ID: "a"}}, []protocol.FunctionSpec{{ID: "b"}}
+	w, a, b := wire.WorkerName{Name: "w", Namespace: protocol.DefaultNamespace}, []clientwire.FunctionSpec{{ID: "a"}}, []clientwire.FunctionSpec{{ID: "b"}}
 	registrytest.Equal(t, "events", got, []any{
-		protocol.WorkersEvent{Change: protocol.WorkerJoined, Worker: w},
-		protocol.FunctionsEvent{Worker: w, Added: a},
-		protocol.FunctionsEvent{Worker: w, Added: b, Removed: a},
-		protocol.WorkersEvent{Change: protocol.WorkerLeft, Worker: w},
+		wire.WorkersEvent{Change: wire.WorkerJoined, Worker: w},
+		wire.FunctionsEvent{Worker: w, Added: a},
+		wire.FunctionsEvent{Worker: w, Added: b, Removed: a},
+		wire.WorkersEvent{Change: wire.WorkerLeft, Worker: w},
 	})
 }

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"sync"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // confirm waits until the router shards of the worker's old and new topic and priority subscriptions
@@ -18,7 +18,7 @@ func (d *Directory) confirm(ctx context.Context, before, now *workerDoc) error {
 	if before != nil && d.confirmed.has(before) {
 		queues = changedQueues(remote, before, now)
 	}
-	if err := d.shards.SyncWorker(ctx, func() protocol.WorkerChanged { return d.changeEvent(now) }, queues); err != nil {
+	if err := d.shards.SyncWorker(ctx, func() wire.WorkerChanged { return d.changeEvent(now) }, queues); err != nil {
 		return err
 	}
 	d.confirmed.add(now)
@@ -56,7 +56,7 @@ func (c *confirmedRevisions) remove(id string) {
 
 // changedQueues is like queuesToConfirm for the subscriptions that were added, changed or removed.
 func changedQueues(remote bool, before, now *workerDoc) []string {
-	earlier := make(map[string]*protocol.Subscription, len(before.Subscriptions))
+	earlier := make(map[string]*wire.Subscription, len(before.Subscriptions))
 	for i := range before.Subscriptions {
 		earlier[before.Subscriptions[i].ID] = &before.Subscriptions[i]
 	}
@@ -83,7 +83,7 @@ func changedQueues(remote bool, before, now *workerDoc) []string {
 // That applies to a topic subscription, and to options that change a message when it is stored. If the mesh has remote
 // brokers, it also applies to priorities, because the first publish declares a queue and RabbitMQ cannot add them
 // afterwards.
-func appendConfirmed(queues []string, sub *protocol.Subscription, remote bool) []string {
+func appendConfirmed(queues []string, sub *wire.Subscription, remote bool) []string {
 	o := sub.Stored.Merge(sub.QueueOptions)
 	if sub.Topic != "" || o.GroupField != "" || o.PriorityField != "" || o.DelayMs.IsSet || remote && o.MaxPriority > 0 {
 		return append(queues, sub.Queue)

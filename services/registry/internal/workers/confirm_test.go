@@ -3,6 +3,7 @@ package workers
 import (
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
@@ -10,7 +11,7 @@ import (
 
 // A publish that reaches the shard before the subscription would declare the queue without priorities.
 func TestQueuesToConfirm_IncludesPriorityQueues(t *testing.T) {
-	now := &workerDoc{Worker: protocol.Worker{Subscriptions: []protocol.Subscription{
+	now := &workerDoc{Worker: wire.Worker{Subscriptions: []wire.Subscription{
 		{ID: "1", Execution: "e", Queue: "/queue/e/plain"},
 		{ID: "2", Execution: "e", Queue: "/queue/e/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},
 		{ID: "3", Execution: scope.AllExecutions, Queue: "/queue/*/urgent", QueueOptions: protocol.QueueOptions{MaxPriority: 9}},

@@ -8,14 +8,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Define sets options of a route or of an observer's queue, given by its full name. It returns once they are stored and
 // the routers apply them. It returns CONFLICT if they contradict the ordering that a registered worker has set.
-func (d *Directory) Define(ctx context.Context, queue string, patch protocol.OptionPatch) (protocol.DefineReply, error) {
+func (d *Directory) Define(ctx context.Context, queue string, patch wire.OptionPatch) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	reply, err := d.tryDefine(ctx, queue, patch)
@@ -26,7 +27,7 @@ func (d *Directory) Define(ctx context.Context, queue string, patch protocol.Opt
 }
 
 // tryDefine is like Define, but returns kvdoc.ErrConflict if another request has changed the queue's record first.
-func (d *Directory) tryDefine(ctx context.Context, queue string, patch protocol.OptionPatch) (reply protocol.DefineReply, err error) {
+func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.OptionPatch) (reply protocol.DefineReply, err error) {
 	doc, revision, err := d.store.policy(ctx, queue)
 	if err != nil {
 		return reply, err
@@ -46,22 +47,22 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch protocol.
 	if err != nil {
 		return reply, err
 	}
-	unsupported, err := d.shards.Validate(ctx, []protocol.Subscription{{Queue: queue, QueueOptions: next}})
+	unsupported, err := d.shards.Validate(ctx, []wire.Subscription{{Queue: queue, QueueOptions: next}})
 	if err != nil {
 		return reply, err
 	}
-	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(protocol.OptionWarnings(next), overrides, unsupported)}
+	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(next), overrides, unsupported)}
 	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed {
 		if err := d.store.putPolicy(ctx, queue, doc, revision); err != nil {
 			return reply, err
 		}
 	}
 	// An earlier identical request may not have reached the shards.
-	return reply, d.shards.SetOptions(ctx, protocol.SetOptionsRequest{Queue: queue, Options: doc.Options})
+	return reply, d.shards.SetOptions(ctx, wire.SetOptionsRequest{Queue: queue, Options: doc.Options})
 }
 
 // patchOptions returns the valid, normalized result of a patch.
-func patchOptions(queue string, stored protocol.QueueOptions, patch protocol.OptionPatch) (protocol.QueueOptions, error) {
+func patchOptions(queue string, stored protocol.QueueOptions, patch wire.OptionPatch) (protocol.QueueOptions, error) {
 	kind := protocol.KindWork
 	if scope.SubscribedTopic(queue) != "" {
 		kind = protocol.KindObserve
@@ -72,7 +73,7 @@ func patchOptions(queue string, stored protocol.QueueOptions, patch protocol.Opt
 	// The default of Serial does not apply to a queue that already uses its publishers' groups.
 	stored.Serial.IsSet = stored.Type == protocol.TypeFIFO && stored.GroupField == ""
 	next, err := patch.WithResets().Apply(stored)
-	return protocol.NormalizeOptions(next, kind), cmp.Or(err, next.Validate(kind))
+	return wire.NormalizeOptions(next, kind), cmp.Or(err, next.Validate(kind))
 }
 
 // checkSubscribers returns CONFLICT if next contradicts the ordering of a worker that is registered or registering. It
@@ -87,7 +88,7 @@ func checkSubscribers(cache *workerCache, queue string, next protocol.QueueOptio
 	}
 	for _, sub := range cache.subscribers(queue) {
 		orderings = append(orderings, sub.Ordering())
-		if protocol.OptionsConflict(next, sub.QueueOptions) {
+		if wire.OptionsConflict(next, sub.QueueOptions) {
 			warnings = []string{fmt.Sprintf("a subscriber sets (%s): it keeps its own retry options and timeout, and sets the others again when it restarts; remove them from the worker", sub.Describe())}
 		}
 	}

@@ -14,8 +14,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/users"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/security/users"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -71,7 +72,7 @@ func New(o Options) *Directory {
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
 	}
-	d.limits = &registrationLimits{cache: d.cache, pending: map[*protocol.RegisterRequest]struct{}{}}
+	d.limits = &registrationLimits{cache: d.cache, pending: map[*clientwire.RegisterRequest]struct{}{}}
 	d.claims = &observerClaims{bucket: o.Bucket, inUse: d.subscriberQueuesInUse}
 	d.ids = &observerIDs{
 		nc: d.nc, store: d.store, presence: d.presence, config: d.config, log: d.log,
@@ -125,10 +126,10 @@ func (d *Directory) Size() (workers, subscriptions, functions int) { return d.ca
 
 // Workers returns the registered workers, ordered by id. Callers must not modify the slices inside
 // the returned workers.
-func (d *Directory) Workers(ctx context.Context) ([]protocol.Worker, error) {
+func (d *Directory) Workers(ctx context.Context) ([]wire.Worker, error) {
 	cache, err := d.synced(ctx)
 	docs := cache.all()
-	all := make([]protocol.Worker, len(docs))
+	all := make([]wire.Worker, len(docs))
 	for i, doc := range docs {
 		all[i] = doc.Worker
 	}
@@ -136,7 +137,7 @@ func (d *Directory) Workers(ctx context.Context) ([]protocol.Worker, error) {
 }
 
 // Subscriptions returns the subscriptions of all workers, ordered by queue and id.
-func (d *Directory) Subscriptions(ctx context.Context) (all []protocol.Subscription, err error) {
+func (d *Directory) Subscriptions(ctx context.Context) (all []wire.Subscription, err error) {
 	infos, err := d.subscriptionsOf(ctx, "", "")
 	for _, info := range infos {
 		all = append(all, info.Subscription)

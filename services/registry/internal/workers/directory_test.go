@@ -4,9 +4,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
@@ -22,9 +24,9 @@ func newDirectory(env *registrytest.Env) *Directory {
 	})
 }
 
-func register(t *testing.T, d *Directory, worker string, revision uint64, subs ...protocol.SubscriptionSpec) protocol.RegisterReply {
+func register(t *testing.T, d *Directory, worker string, revision uint64, subs ...clientwire.SubscriptionSpec) clientwire.RegisterReply {
 	t.Helper()
-	reply, err := d.Register(t.Context(), protocol.RegisterRequest{WorkerID: worker, Name: worker, Revision: revision, Subscriptions: subs})
+	reply, err := d.Register(t.Context(), clientwire.RegisterRequest{WorkerID: worker, Name: worker, Revision: revision, Subscriptions: subs})
 	registrytest.NoError(t, err)
 	return reply
 }
@@ -32,10 +34,10 @@ func register(t *testing.T, d *Directory, worker string, revision uint64, subs .
 func TestRegister_ChecksBucketWhenCacheIsStale(t *testing.T) {
 	env := registrytest.New(t)
 	a, b := newDirectory(env), newDirectory(env)
-	register(t, a, "w1", 2, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}})
-	_, err := b.Register(t.Context(), protocol.RegisterRequest{WorkerID: "w1", Revision: 1})
+	register(t, a, "w1", 2, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}})
+	_, err := b.Register(t.Context(), clientwire.RegisterRequest{WorkerID: "w1", Revision: 1})
 	registrytest.WantError(t, err, protocol.CodeConflict, "older than the stored revision 2")
-	reply := register(t, b, "w2", 1, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
+	reply := register(t, b, "w2", 1, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
 	if len(reply.Refused) != 1 || reply.Refused[0].Error.Code != protocol.CodeConflict {
 		t.Errorf("got refusals %+v, want CONFLICT for the contradicting ordering", reply.Refused)
 	}
@@ -45,14 +47,14 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		for revision := range uint64(2) {
 			d := newDirectory(registrytest.New(t))
-			register(t, d, "w", revision, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r"})
+			register(t, d, "w", revision, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r"})
 			marker := *d.cache.worker("w")
 			marker.Removed, marker.Subscriptions = true, nil
 			registrytest.NoError(t, d.store.put(t.Context(), &marker))
 			if purged {
 				registrytest.NoError(t, d.store.remove(t.Context(), &marker))
 			}
-			_, err := d.Deregister(t.Context(), protocol.DeregisterRequest{WorkerID: "w", Revision: revision})
+			_, err := d.Deregister(t.Context(), clientwire.DeregisterRequest{WorkerID: "w", Revision: revision})
 			registrytest.NoError(t, err)
 			if listed, err := d.Workers(t.Context()); err != nil || len(listed) != 0 {
 				t.Errorf("purged %v, revision %d: got %d listed workers after Deregister, want 0", purged, revision, len(listed))
@@ -63,11 +65,11 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 
 func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
-	register(t, d, "w", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}}, protocol.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
+	register(t, d, "w", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}}, clientwire.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	registrytest.NoError(t, d.SuspendExecution(t.Context(), "e"))
 	registrytest.Equal(t, "subscribed executions", d.SubscribedExecutions(), map[string]bool{"e2": true})
 	for execution, want := range map[string]int{"e": 0, "e2": 7} {
-		policy, err := d.Policy(t.Context(), protocol.PolicyRequest{Queue: scope.ScopedName(execution, "r")})
+		policy, err := d.Policy(t.Context(), wire.PolicyRequest{Queue: scope.ScopedName(execution, "r")})
 		registrytest.NoError(t, err)
 		registrytest.Equal(t, "max_retries of "+execution, policy.MaxRetries, want)
 	}
@@ -77,12 +79,12 @@ func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 
 func TestDeleteQueueOptions_KeepsLaterOptions(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
-	register(t, d, "w1", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
+	register(t, d, "w1", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	limit := time.Now()
-	register(t, d, "w2", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
+	register(t, d, "w2", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	registrytest.NoError(t, d.DeleteQueueOptions(t.Context(), "e", limit))
 	for route, want := range map[string]int{"earlier": 0, "later": 7} {
-		policy, err := d.Policy(t.Context(), protocol.PolicyRequest{Queue: scope.ScopedName("e", route)})
+		policy, err := d.Policy(t.Context(), wire.PolicyRequest{Queue: scope.ScopedName("e", route)})
 		registrytest.NoError(t, err)
 		registrytest.Equal(t, "max_retries of "+route, policy.MaxRetries, want)
 	}
@@ -91,24 +93,24 @@ func TestDeleteQueueOptions_KeepsLaterOptions(t *testing.T) {
 func TestRemoveObserver_DiscardsMessagesAndFreesID(t *testing.T) {
 	env := registrytest.New(t)
 	env.AddShards(t, "router", 1)
-	deletions := []protocol.DeleteQueueReply{{Known: true, Discarded: 2, Remaining: 1}, {Discarded: 1, DeadLetters: 4}, {}}
-	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbDeleteQueue, func(string, protocol.DeleteQueueRequest) (r protocol.DeleteQueueReply, err error) {
+	deletions := []wire.DeleteQueueReply{{Known: true, Discarded: 2, Remaining: 1}, {Discarded: 1, DeadLetters: 4}, {}}
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbDeleteQueue, func(string, wire.DeleteQueueRequest) (r wire.DeleteQueueReply, err error) {
 		r, deletions = deletions[0], deletions[1:]
 		return r, nil
 	})
-	for _, subject := range []string{protocol.SubjectRouterShard + "*." + protocol.VerbSyncWorker, protocol.OpDelayedCancel.Subject, protocol.OpDLQDiscard.Subject} {
+	for _, subject := range []string{wire.SubjectRouterShard + "*." + wire.VerbSyncWorker, wire.OpDelayedCancel.Subject, wire.OpDLQDiscard.Subject} {
 		registrytest.Respond(t, env, subject, func(string, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil })
 	}
-	d, observer := newDirectory(env), protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: "news", ObserverID: "a"}
-	q := protocol.ObserverRemoveRequest{Queue: register(t, d, "w1", 1, observer).Subscriptions[0].Queue}
+	d, observer := newDirectory(env), clientwire.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: "news", ObserverID: "a"}
+	q := wire.ObserverRemoveRequest{Queue: register(t, d, "w1", 1, observer).Subscriptions[0].Queue}
 	_, err := d.RemoveObserver(t.Context(), q)
 	registrytest.WantError(t, err, protocol.CodeConflict, "observed by w1")
-	_, err = d.Deregister(t.Context(), protocol.DeregisterRequest{WorkerID: "w1"})
+	_, err = d.Deregister(t.Context(), clientwire.DeregisterRequest{WorkerID: "w1"})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "refusals within the grace period", len(register(t, d, "w2", 1, observer).Refused), 1)
 	got, err := d.RemoveObserver(t.Context(), q)
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "reply", got, protocol.ObserverRemoveReply{Queue: q.Queue, Discarded: 3, DeadLetters: 4})
+	registrytest.Equal(t, "reply", got, wire.ObserverRemoveReply{Queue: q.Queue, Discarded: 3, DeadLetters: 4})
 	_, err = d.RemoveObserver(t.Context(), q)
 	registrytest.WantError(t, err, protocol.CodeNotFound, q.Queue)
 	registrytest.Equal(t, "refusals after the removal", len(register(t, d, "w2", 2, observer).Refused), 0)

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // SuspendExecution deactivates all subscriptions of a deleted execution and deletes its queue
@@ -38,8 +38,8 @@ func (d *Directory) ResumeExecution(ctx context.Context, execution string) error
 
 // moveSubscriptions moves an execution's subscriptions between two lists and reports whether there
 // were any.
-func moveSubscriptions(from, to *[]protocol.Subscription, execution string) bool {
-	var kept, moved []protocol.Subscription
+func moveSubscriptions(from, to *[]wire.Subscription, execution string) bool {
+	var kept, moved []wire.Subscription
 	for _, sub := range *from {
 		if sub.Execution == execution {
 			moved = append(moved, sub)

@@ -7,9 +7,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -41,29 +43,29 @@ type event struct {
 // nil.
 func (f *feed) workerChanged(before, now *workerDoc) {
 	if before == nil || before.Removed {
-		before = &workerDoc{Worker: protocol.Worker{Removed: true}}
+		before = &workerDoc{Worker: wire.Worker{Removed: true}}
 	}
-	name := protocol.WorkerName{Name: now.Name, Namespace: spec.Namespace(&now.Worker)}
+	name := wire.WorkerName{Name: now.Name, Namespace: spec.Namespace(&now.Worker)}
 	if before.Removed != now.Removed {
-		change := protocol.WorkerJoined
+		change := wire.WorkerJoined
 		if now.Removed {
-			change = protocol.WorkerLeft
+			change = wire.WorkerLeft
 		}
-		f.queueEvent(event{protocol.TopicWorkersChanged, protocol.WorkersEvent{Change: change, Worker: name}})
+		f.queueEvent(event{wire.TopicWorkersChanged, wire.WorkersEvent{Change: change, Worker: name}})
 	}
-	e := protocol.FunctionsEvent{Worker: name, Added: functionDiff(now.Functions, before.Functions), Removed: functionDiff(before.Functions, now.Functions)}
+	e := wire.FunctionsEvent{Worker: name, Added: functionDiff(now.Functions, before.Functions), Removed: functionDiff(before.Functions, now.Functions)}
 	if len(e.Added)+len(e.Removed) > 0 {
-		f.queueEvent(event{protocol.TopicFunctionsChanged, e})
+		f.queueEvent(event{wire.TopicFunctionsChanged, e})
 	}
 }
 
 // functionDiff returns the functions that are in all but not in others.
-func functionDiff(all, others []protocol.ServedFunction) []protocol.FunctionSpec {
-	has := make(map[protocol.FunctionSpec]bool, len(others))
+func functionDiff(all, others []clientwire.ServedFunction) []clientwire.FunctionSpec {
+	has := make(map[clientwire.FunctionSpec]bool, len(others))
 	for _, f := range others {
 		has[f.FunctionSpec] = true
 	}
-	var found []protocol.FunctionSpec
+	var found []clientwire.FunctionSpec
 	for _, f := range all {
 		if !has[f.FunctionSpec] {
 			found = append(found, f.FunctionSpec)
@@ -100,7 +102,7 @@ func (f *feed) publishEvent(ctx context.Context, e event) error {
 	ctx, cancel := context.WithTimeout(tracing.MarkUnsampled(ctx), feedTimeout)
 	defer cancel()
 	for {
-		_, err := mesh.Request[protocol.PublishAck](ctx, f.nc, protocol.PublishTopicSubject(e.topic), e.body)
+		_, err := mesh.Request[protocol.PublishAck](ctx, f.nc, clientwire.PublishTopicSubject(e.topic), e.body)
 		if protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Sleep(ctx, feedRetryInterval) {
 			return err
 		}

@@ -3,7 +3,7 @@ package workers
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/wiretest"
+	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
 )
 
 func TestFixtures_StayCompatible(t *testing.T) {

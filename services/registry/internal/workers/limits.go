@@ -4,8 +4,9 @@ import (
 	"cmp"
 	"sync"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // footprint is what one or more workers count toward their user's limits.
@@ -26,24 +27,24 @@ type registrationLimits struct {
 	cache *workerCache
 
 	mu      sync.Mutex
-	pending map[*protocol.RegisterRequest]struct{}
+	pending map[*clientwire.RegisterRequest]struct{}
 }
 
 // admit returns LIMIT_EXCEEDED if a registration, whose worker id must be qualified, would take u
 // above a limit. Otherwise it counts the registration until done is called, by which time the record
 // must be cached if it was stored.
-func (l *registrationLimits) admit(u *protocol.User, h *protocol.RegisterRequest) (done func(), err error) {
-	if access.LimitOf(u, protocol.LimitWorkers) == 0 {
+func (l *registrationLimits) admit(u *wire.User, h *clientwire.RegisterRequest) (done func(), err error) {
+	if access.LimitOf(u, wire.LimitWorkers) == 0 {
 		return func() {}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	byWorker := l.cache.footprints(u.Name)
-	requested := func(r *protocol.RegisterRequest) footprint {
+	requested := func(r *clientwire.RegisterRequest) footprint {
 		return footprint{1, len(r.Subscriptions), len(r.Functions)}
 	}
 	for other := range l.pending {
-		if user, _ := protocol.SplitWorker(other.WorkerID); user == u.Name {
+		if user, _ := clientwire.SplitWorker(other.WorkerID); user == u.Name {
 			byWorker[other.WorkerID] = byWorker[other.WorkerID].atLeast(requested(other))
 		}
 	}
@@ -55,9 +56,9 @@ func (l *registrationLimits) admit(u *protocol.User, h *protocol.RegisterRequest
 	}
 	before, after := others.plus(byWorker[h.WorkerID]), others.plus(requested(h))
 	if err := cmp.Or(
-		access.CheckLimit(u, protocol.LimitWorkers, before.workers, after.workers),
-		access.CheckLimit(u, protocol.LimitSubscriptions, before.subscriptions, after.subscriptions),
-		access.CheckLimit(u, protocol.LimitFunctions, before.functions, after.functions),
+		access.CheckLimit(u, wire.LimitWorkers, before.workers, after.workers),
+		access.CheckLimit(u, wire.LimitSubscriptions, before.subscriptions, after.subscriptions),
+		access.CheckLimit(u, wire.LimitFunctions, before.functions, after.functions),
 	); err != nil {
 		return nil, err
 	}

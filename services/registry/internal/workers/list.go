@@ -8,16 +8,18 @@ import (
 	"sort"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
 // ListWorkers lists the workers, ordered by id. A page may be shorter than the limit; More reports
 // whether others follow.
-func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) (protocol.WorkersPage, error) {
+func (d *Directory) ListWorkers(ctx context.Context, q wire.WorkersRequest) (wire.WorkersPage, error) {
 	settings := d.config.Settings()
-	page := protocol.WorkersPage{Workers: []protocol.Worker{}, Settings: &settings}
+	page := wire.WorkersPage{Workers: []wire.Worker{}, Settings: &settings}
 	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
@@ -41,8 +43,8 @@ func (d *Directory) ListWorkers(ctx context.Context, q protocol.WorkersRequest) 
 }
 
 // ListSubscriptions lists the subscriptions, ordered by queue and id.
-func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
-	page := protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{}}
+func (d *Directory) ListSubscriptions(ctx context.Context, q wire.SubscriptionsRequest) (wire.SubscriptionsPage, error) {
+	page := wire.SubscriptionsPage{Subscriptions: []wire.SubscriptionInfo{}}
 	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
@@ -71,7 +73,7 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.Subscripti
 	if !q.Effective {
 		return page, nil
 	}
-	listed := make([]*protocol.SubscriptionInfo, len(page.Subscriptions))
+	listed := make([]*wire.SubscriptionInfo, len(page.Subscriptions))
 	for i := range listed {
 		listed[i] = &page.Subscriptions[i]
 	}
@@ -80,30 +82,30 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.Subscripti
 
 // subscriptionsOf returns the subscriptions that match an execution and a topic. An empty argument
 // matches all.
-func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) (all []protocol.SubscriptionInfo, _ error) {
+func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) (all []wire.SubscriptionInfo, _ error) {
 	cache, err := d.synced(ctx)
 	for _, doc := range cache.all() {
 		for _, sub := range doc.Subscriptions {
 			if (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
-				all = append(all, protocol.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
+				all = append(all, wire.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b protocol.SubscriptionInfo) int {
+	slices.SortFunc(all, func(a, b wire.SubscriptionInfo) int {
 		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.ID, b.ID))
 	})
 	return all, err
 }
 
 // ListFunctions lists the functions and their workers, ordered by namespace and id.
-func (d *Directory) ListFunctions(ctx context.Context, q protocol.FunctionsRequest) (protocol.FunctionsPage, error) {
-	page := protocol.FunctionsPage{Functions: []protocol.FunctionInfo{}}
+func (d *Directory) ListFunctions(ctx context.Context, q wire.FunctionsRequest) (wire.FunctionsPage, error) {
+	page := wire.FunctionsPage{Functions: []wire.FunctionInfo{}}
 	if q.Namespace != "" {
 		if err := scope.CheckNamespace(q.Namespace); err != nil {
 			return page, err
 		}
 	}
-	workers := map[protocol.FunctionSpec][]string{}
+	workers := map[clientwire.FunctionSpec][]string{}
 	cache, err := d.synced(ctx)
 	if err != nil {
 		return page, err
@@ -115,18 +117,18 @@ func (d *Directory) ListFunctions(ctx context.Context, q protocol.FunctionsReque
 			}
 		}
 	}
-	specs := slices.SortedFunc(maps.Keys(workers), func(a, b protocol.FunctionSpec) int {
+	specs := slices.SortedFunc(maps.Keys(workers), func(a, b clientwire.FunctionSpec) int {
 		return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.ID, b.ID))
 	})
 	for _, f := range specs {
-		page.Functions = append(page.Functions, protocol.FunctionInfo{FunctionSpec: f, Workers: slices.Compact(workers[f])})
+		page.Functions = append(page.Functions, wire.FunctionInfo{FunctionSpec: f, Workers: slices.Compact(workers[f])})
 	}
 	return page, nil
 }
 
 // Policy returns the options that a new subscriber of a queue inherits, or a named
 // queue's definition.
-func (d *Directory) Policy(ctx context.Context, q protocol.PolicyRequest) (protocol.QueueOptions, error) {
+func (d *Directory) Policy(ctx context.Context, q wire.PolicyRequest) (protocol.QueueOptions, error) {
 	if name, ok := scope.NamedQueue(q.Queue); ok {
 		return d.definedPolicy(ctx, name)
 	}
@@ -134,7 +136,7 @@ func (d *Directory) Policy(ctx context.Context, q protocol.PolicyRequest) (proto
 	if err != nil {
 		return protocol.QueueOptions{}, err
 	}
-	resolved, err := d.shards.EffectivePolicies(ctx, []protocol.Subscription{{Queue: q.Queue, Stored: doc.Options}})
+	resolved, err := d.shards.EffectivePolicies(ctx, []wire.Subscription{{Queue: q.Queue, Stored: doc.Options}})
 	if e := resolved[0]; e != nil {
 		return e.QueueOptions, err
 	}
@@ -155,8 +157,8 @@ func (d *Directory) definedPolicy(ctx context.Context, queue string) (protocol.Q
 
 // addEffective sets each subscription's effective policy, the options that actually apply on its
 // broker, and fills in the subscription's unset options from that policy.
-func (d *Directory) addEffective(ctx context.Context, all []*protocol.SubscriptionInfo) error {
-	subs := make([]protocol.Subscription, len(all))
+func (d *Directory) addEffective(ctx context.Context, all []*wire.SubscriptionInfo) error {
+	subs := make([]wire.Subscription, len(all))
 	for i := range all {
 		subs[i] = all[i].Subscription
 	}

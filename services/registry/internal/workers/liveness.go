@@ -11,21 +11,23 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // HandleKeepalive handles a worker's keepalive. If the worker is not cached or reports a newer revision,
 // its record is read from the bucket. If that record is also missing or older, the reply makes the
 // worker register again.
 func (d *Directory) HandleKeepalive(m *nats.Msg) {
-	id, err := access.WorkerID(protocol.UserOfInbox(m.Reply), strings.TrimPrefix(m.Subject, protocol.SubjectKeepalive))
+	id, err := access.WorkerID(clientwire.UserOfInbox(m.Reply), strings.TrimPrefix(m.Subject, clientwire.SubjectKeepalive))
 	if err != nil {
 		d.log.Debug("invalid keepalive", "error", err)
 		return
 	}
-	var k protocol.Keepalive
+	var k clientwire.Keepalive
 	if err := json.Unmarshal(m.Data, &k); err != nil {
 		d.log.Debug("invalid keepalive", "worker", id, "error", err)
 		return
@@ -62,7 +64,7 @@ func (d *Directory) lookUp(id string, revision uint64, m *nats.Msg) {
 	if m.Reply == "" {
 		return
 	}
-	body, err := json.Marshal(protocol.KeepaliveReply{Known: false})
+	body, err := json.Marshal(clientwire.KeepaliveReply{Known: false})
 	if err == nil {
 		err = m.Respond(body)
 	}
@@ -114,7 +116,7 @@ func (d *Directory) probeOverdue(ctx context.Context, overdue []*workerDoc) {
 // NATS outage. For a worker with durable topic subscriptions (observers), this is the configured
 // observer grace period. For other workers it is 0, so only the keepalive timeout applies.
 func (d *Directory) recoveryGrace(doc *workerDoc) time.Duration {
-	if !slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Kind == protocol.KindObserve }) {
+	if !slices.ContainsFunc(doc.Subscriptions, func(sub wire.Subscription) bool { return sub.Kind == protocol.KindObserve }) {
 		return 0
 	}
 	settings := d.config.Settings()

@@ -8,9 +8,10 @@ import (
 	"maps"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
@@ -31,7 +32,7 @@ func claimID(queue string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
-// observerClaims applies protocol.LimitObservers. The queue of an observer or consumer group outlives
+// observerClaims applies wire.LimitObservers. The queue of an observer or consumer group outlives
 // its worker, so the worker records cannot provide the count. Each user's claims are one record that
 // all registries update by compare-and-swap. Claims are released only when the user needs the room.
 type observerClaims struct {
@@ -42,10 +43,10 @@ type observerClaims struct {
 
 // claim adds the durable subscriber queues of w to the claims of its user u, or returns
 // LIMIT_EXCEEDED. before is the worker's previous record, or nil.
-func (c *observerClaims) claim(ctx context.Context, u *protocol.User, before, w *protocol.Worker) error {
+func (c *observerClaims) claim(ctx context.Context, u *wire.User, before, w *wire.Worker) error {
 	wanted, had := claimsOf(w), claimsOf(before)
 	maps.DeleteFunc(had, func(id string, _ int64) bool { return wanted[id] == 0 })
-	if len(had) == len(wanted) || access.LimitOf(u, protocol.LimitObservers) == 0 {
+	if len(had) == len(wanted) || access.LimitOf(u, wire.LimitObservers) == 0 {
 		return nil
 	}
 	for {
@@ -75,7 +76,7 @@ func (c *observerClaims) claim(ctx context.Context, u *protocol.User, before, w 
 }
 
 // claimsOf returns new claims for the durable subscriber queues of w, which may be nil.
-func claimsOf(w *protocol.Worker) map[string]int64 {
+func claimsOf(w *wire.Worker) map[string]int64 {
 	if w == nil {
 		return nil
 	}
@@ -89,14 +90,14 @@ func claimsOf(w *protocol.Worker) map[string]int64 {
 }
 
 // check returns LIMIT_EXCEEDED if u may not add the wanted claims.
-func (d *claimsDoc) check(u *protocol.User, wanted map[string]int64) error {
+func (d *claimsDoc) check(u *wire.User, wanted map[string]int64) error {
 	after := len(d.Queues)
 	for id := range wanted {
 		if d.Queues[id] == 0 {
 			after++
 		}
 	}
-	return access.CheckLimit(u, protocol.LimitObservers, len(d.Queues), after)
+	return access.CheckLimit(u, wire.LimitObservers, len(d.Queues), after)
 }
 
 // releaseUnused deletes the claims on queues that are no longer in use. It keeps recent claims,

@@ -4,16 +4,17 @@ import (
 	"context"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
 func TestObserverClaims_AreSharedAndReleasedOnlyWhenUnused(t *testing.T) {
 	bucket := registrytest.New(t).Bucket
-	alice := &protocol.User{Name: "alice", Role: protocol.RoleWorker, Limits: protocol.Limits{protocol.LimitObservers: 2}}
+	alice := &wire.User{Name: "alice", Role: wire.RoleWorker, Limits: wire.Limits{wire.LimitObservers: 2}}
 	claim := func(queue string) error { // each call stands for another registry
 		c := observerClaims{bucket: bucket, inUse: func(context.Context) ([]string, error) { return []string{"retained", "new"}, nil }}
-		return c.claim(t.Context(), alice, nil, &protocol.Worker{Subscriptions: []protocol.Subscription{{Kind: protocol.KindObserve, Queue: queue}}})
+		return c.claim(t.Context(), alice, nil, &wire.Worker{Subscriptions: []wire.Subscription{{Kind: protocol.KindObserve, Queue: queue}}})
 	}
 	_, err := bucket.Put(t.Context(), claimsKey+"alice", &claimsDoc{Queues: map[string]int64{claimID("retained"): 1, claimID("expired"): 1}}, 0)
 	registrytest.NoError(t, err)

@@ -4,8 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -18,8 +19,8 @@ const (
 // RemoveObserver deletes the queue of an observer (a durable topic subscriber) or consumer group at
 // an operator's request. It discards the queue's messages in all services and frees the observer
 // id.
-func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemoveRequest) (protocol.ObserverRemoveReply, error) {
-	removed := protocol.ObserverRemoveReply{Queue: q.Queue}
+func (d *Directory) RemoveObserver(ctx context.Context, q wire.ObserverRemoveRequest) (wire.ObserverRemoveReply, error) {
+	removed := wire.ObserverRemoveReply{Queue: q.Queue}
 	if _, err := parseObserverQueue(q.Queue); err != nil {
 		return removed, err
 	}
@@ -54,7 +55,7 @@ func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemov
 
 // purgeQueue discards a queue's delayed messages, then its ready messages, then its dead letters.
 // It returns the number of messages that may remain.
-func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRequest, removed *protocol.ObserverRemoveReply, known *bool) (left int64, err error) {
+func (d *Directory) purgeQueue(ctx context.Context, q *wire.ObserverRemoveRequest, removed *wire.ObserverRemoveReply, known *bool) (left int64, err error) {
 	messages := admin.Selection{Sources: []admin.Source{{Queue: q.Queue}}, Actor: q.Actor}
 	cancelled, err := admin.CancelDelayed(ctx, d.nc, messages)
 	if err != nil {

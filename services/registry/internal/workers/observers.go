@@ -5,7 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -13,8 +14,8 @@ import (
 
 // ListObservers lists observers (durable topic subscribers) and consumer groups with their message
 // counts, their current subscriptions (members) and the worker that owns each observer id.
-func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
-	page := protocol.ObserversPage{Observers: []protocol.ObserverInfo{}}
+func (d *Directory) ListObservers(ctx context.Context, q wire.ObserversRequest) (wire.ObserversPage, error) {
+	page := wire.ObserversPage{Observers: []wire.ObserverInfo{}}
 	limit, err := kv.PageSize(q.Limit)
 	if err != nil {
 		return page, err
@@ -29,7 +30,7 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 			return page, err
 		}
 	}
-	queues, err := admin.Queues(ctx, d.nc, protocol.QueuesRequest{
+	queues, err := admin.Queues(ctx, d.nc, wire.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
@@ -61,8 +62,8 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 
 // addEffectiveToMembers adds to every member subscription the options that actually apply on its
 // broker.
-func (d *Directory) addEffectiveToMembers(ctx context.Context, observers []protocol.ObserverInfo) error {
-	var members []*protocol.SubscriptionInfo
+func (d *Directory) addEffectiveToMembers(ctx context.Context, observers []wire.ObserverInfo) error {
+	var members []*wire.SubscriptionInfo
 	for i := range observers {
 		for k := range observers[i].Members {
 			members = append(members, &observers[i].Members[k])
@@ -86,12 +87,12 @@ func parseObserverQueue(queue string) (scope.Name, error) {
 
 // observer describes the queue of an observer or group. It reports false for any other kind of
 // queue, and for a queue of which only counters or dead letters remain.
-func (d *Directory) observer(queue *protocol.QueueInfo) (info protocol.ObserverInfo, ok bool) {
+func (d *Directory) observer(queue *wire.QueueInfo) (info wire.ObserverInfo, ok bool) {
 	n, err := parseObserverQueue(queue.Queue)
 	if err != nil {
 		return info, false
 	}
-	info = protocol.ObserverInfo{QueueInfo: *queue, Members: d.cache.members(queue.Queue)}
+	info = wire.ObserverInfo{QueueInfo: *queue, Members: d.cache.members(queue.Queue)}
 	if n.Kind == scope.KindGroup {
 		info.Group = n.Member
 	} else {
@@ -103,15 +104,15 @@ func (d *Directory) observer(queue *protocol.QueueInfo) (info protocol.ObserverI
 	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || queue.PartialReason != ""
 }
 
-func stateOf(info *protocol.ObserverInfo) protocol.ObserverState {
+func stateOf(info *wire.ObserverInfo) wire.ObserverState {
 	switch {
-	case slices.ContainsFunc(info.Members, func(m protocol.SubscriptionInfo) bool { return !m.Draining }):
-		return protocol.ObserverActive
+	case slices.ContainsFunc(info.Members, func(m wire.SubscriptionInfo) bool { return !m.Draining }):
+		return wire.ObserverActive
 	case len(info.Members) > 0:
-		return protocol.ObserverNotActive
+		return wire.ObserverNotActive
 	case info.Receiving && (info.DetachedAt.IsZero() || !info.RetainedUntil.IsZero() || !info.RetentionDefault):
-		return protocol.ObserverRetained
+		return wire.ObserverRetained
 	default:
-		return protocol.ObserverOrphan
+		return wire.ObserverOrphan
 	}
 }

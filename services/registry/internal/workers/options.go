@@ -7,8 +7,10 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -27,14 +29,14 @@ type orderingReservation struct {
 type optionMerger struct {
 	store  *store
 	cache  *workerCache
-	worker *protocol.Worker
+	worker *wire.Worker
 }
 
 // mergeAll merges the options of the subscriptions that were added or changed at the given time.
 // Subscriptions with an ordering conflict are removed from the worker and returned.
-func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protocol.RefusedSubscription, error) {
+func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]clientwire.RefusedSubscription, error) {
 	conflicts := m.ownConflicts(changed)
-	return refuseConflicts(ctx, m.worker, protocol.CodeConflict, func(ctx context.Context, sub *protocol.Subscription) error {
+	return refuseConflicts(ctx, m.worker, protocol.CodeConflict, func(ctx context.Context, sub *wire.Subscription) error {
 		if err := conflicts[sub.Ref]; err != nil || !sub.Since.Equal(changed) {
 			return err
 		}
@@ -55,7 +57,7 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 			sub := &m.worker.Subscriptions[i]
 			switch held := accepted[sub.Queue]; {
 			case sub.Since.Equal(changed) != isChanged:
-			case protocol.OptionsConflict(held, sub.Ordering()):
+			case wire.OptionsConflict(held, sub.Ordering()):
 				conflicts[sub.Ref] = m.orderingConflict(sub, m.worker.ID, m.worker.Name, held)
 			default:
 				accepted[sub.Queue] = held.Merge(sub.Ordering())
@@ -67,9 +69,9 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 
 // merge stores the options that sub sets and copies the result to sub.Stored. It returns kvdoc.ErrConflict if
 // another registration changed the queue's record first.
-func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
+func (m optionMerger) merge(ctx context.Context, sub *wire.Subscription) error {
 	if sub.Kind == protocol.KindListen { // a non-durable subscriber's queue is private, so its options are not stored
-		sub.Stored = protocol.StoredOptions{QueueOptions: sub.Shared(), UpdatedAt: sub.Since}
+		sub.Stored = wire.StoredOptions{QueueOptions: sub.Shared(), UpdatedAt: sub.Since}
 		return nil
 	}
 	if spec.ServesSomeExecutions(sub, m.worker.Restrictions) {
@@ -83,7 +85,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 	for _, peer := range peers { // a reopened execution has subscribers but no stored options
 		doc.Options = doc.Options.Newer(peer.Stored)
 	}
-	if doc.Options.Defined && protocol.OptionsConflict(doc.Options.QueueOptions, sub.Ordering()) {
+	if doc.Options.Defined && wire.OptionsConflict(doc.Options.QueueOptions, sub.Ordering()) {
 		return protocol.Errorf(protocol.CodeConflict, "%s is defined with (%s), but the subscription sets (%s): omit these options, or run `waybill queue define`", sub.Queue, doc.Options.Describe(), sub.Ordering().Describe())
 	}
 	reserved, err := m.reserve(ctx, sub, &doc, peers)
@@ -100,7 +102,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 // reserve returns CONFLICT if sub's ordering contradicts another worker's. Otherwise it adds a
 // reservation to doc and reports true. It adds none if sub sets no ordering, if its queue allows
 // only one worker, or if a registered subscriber of the queue already has the same ordering.
-func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, doc *policyDoc, peers []*protocol.Subscription) (bool, error) {
+func (m optionMerger) reserve(ctx context.Context, sub *wire.Subscription, doc *policyDoc, peers []*wire.Subscription) (bool, error) {
 	requested, now := sub.Ordering(), time.Now().UTC()
 	if requested == (protocol.QueueOptions{}) || spec.IsExclusive(sub) { // an exclusive queue has one worker at a time
 		return false, nil
@@ -113,7 +115,7 @@ func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, d
 		protected = protected || peer.Ordering() == requested
 	}
 	for _, holder := range holders {
-		if holder.Worker == m.worker.ID || !protocol.OptionsConflict(holder.Ordering, requested) {
+		if holder.Worker == m.worker.ID || !wire.OptionsConflict(holder.Ordering, requested) {
 			continue
 		}
 		if err := m.verifyReleased(ctx, sub, holder); err != nil {
@@ -130,7 +132,7 @@ func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, d
 
 // verifyReleased returns CONFLICT unless holder has given up its conflicting ordering. It reads the
 // bucket, because the worker cache can lag behind another registry.
-func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscription, holder orderingReservation) error {
+func (m optionMerger) verifyReleased(ctx context.Context, sub *wire.Subscription, holder orderingReservation) error {
 	record, err := m.store.worker(ctx, holder.Worker)
 	if err != nil {
 		return err
@@ -142,7 +144,7 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 		return m.orderingConflict(sub, holder.Worker, holder.Name, holder.Ordering) // the holder's registration is still in progress
 	}
 	for i := range record.Subscriptions {
-		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && protocol.OptionsConflict(other.Ordering(), sub.Ordering()) {
+		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && wire.OptionsConflict(other.Ordering(), sub.Ordering()) {
 			return m.orderingConflict(sub, record.ID, record.Name, other.Ordering())
 		}
 	}
@@ -151,7 +153,7 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 
 // orderingConflict returns the CONFLICT error for sub. The worker with the given id and name holds
 // the conflicting ordering.
-func (m optionMerger) orderingConflict(sub *protocol.Subscription, id, name string, held protocol.QueueOptions) error {
+func (m optionMerger) orderingConflict(sub *wire.Subscription, id, name string, held protocol.QueueOptions) error {
 	worker := "worker " + strconv.Quote(name)
 	if hidesWorker(m.worker, id) {
 		worker = "a worker of another user"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // maxUserLookups limits the concurrent reads that one user's keepalives cause. A user can send
@@ -88,7 +88,7 @@ func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool
 func (p *presence) beginLookup(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	user, _ := protocol.SplitWorker(id)
+	user, _ := clientwire.SplitWorker(id)
 	if p.lookups[id] || p.userLookups[user] >= maxUserLookups {
 		return false
 	}
@@ -101,7 +101,7 @@ func (p *presence) endLookup(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.lookups, id)
-	user, _ := protocol.SplitWorker(id)
+	user, _ := clientwire.SplitWorker(id)
 	p.userLookups[user]--
 	if p.userLookups[user] == 0 {
 		delete(p.userLookups, user)

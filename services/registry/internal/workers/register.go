@@ -9,10 +9,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
@@ -21,60 +23,60 @@ import (
 // older than the stored one returns CONFLICT. One that exceeds its user's restrictions, or whose user
 // does not exist, returns FORBIDDEN, and one that exceeds its user's limits returns LIMIT_EXCEEDED.
 // Neither changes anything.
-func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (protocol.RegisterReply, error) {
+func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) (clientwire.RegisterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	user, err := d.users.Sender(ctx, protocol.RoleWorker)
+	user, err := d.users.Sender(ctx, wire.RoleWorker)
 	if err != nil {
-		return protocol.RegisterReply{}, err
+		return clientwire.RegisterReply{}, err
 	}
 	if h.WorkerID, err = access.WorkerID(user.Name, h.WorkerID); err != nil {
-		return protocol.RegisterReply{}, err
+		return clientwire.RegisterReply{}, err
 	}
 	if err := spec.CheckSources(&h, func(id string) bool { return d.cache.isServed(id, user.Restrictions) }); err != nil {
-		return protocol.RegisterReply{}, err
+		return clientwire.RegisterReply{}, err
 	}
 	done, err := d.limits.admit(user, &h)
 	if err != nil {
-		return protocol.RegisterReply{}, err
+		return clientwire.RegisterReply{}, err
 	}
 	defer done()
 	doc := d.cache.worker(h.WorkerID)
 	for {
 		if d.cache.isDeregistered(h.WorkerID, h.Revision) {
-			return protocol.RegisterReply{}, staleRegistrationError(&h)
+			return clientwire.RegisterReply{}, staleRegistrationError(&h)
 		}
 		next, refused, err := d.buildRecord(ctx, &h, user, doc)
 		if err != nil {
-			return protocol.RegisterReply{}, err
+			return clientwire.RegisterReply{}, err
 		}
 		err = d.store.put(ctx, next)
 		if err == nil && d.cache.isDeregistered(h.WorkerID, h.Revision) {
 			_, err = d.removeWorker(ctx, next, h.Revision)
-			return protocol.RegisterReply{}, errors.Join(staleRegistrationError(&h), err)
+			return clientwire.RegisterReply{}, errors.Join(staleRegistrationError(&h), err)
 		}
 		if err == nil {
 			return d.activate(ctx, doc, next, refused)
 		}
 		if !errors.Is(err, kvdoc.ErrConflict) {
-			return protocol.RegisterReply{}, err
+			return clientwire.RegisterReply{}, err
 		}
 		if doc, err = d.store.worker(ctx, h.WorkerID); err != nil {
-			return protocol.RegisterReply{}, err
+			return clientwire.RegisterReply{}, err
 		}
 	}
 }
 
 // activate announces a stored record, waits for the routers and builds the reply. For a new worker,
 // before is nil.
-func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refused []protocol.RefusedSubscription) (protocol.RegisterReply, error) {
+func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refused []clientwire.RefusedSubscription) (clientwire.RegisterReply, error) {
 	// If the user was removed during the registration, RemoveRevoked may have missed this record.
 	revoked, err := d.removeRevoked(ctx, []*workerDoc{now})
 	if err != nil {
-		return protocol.RegisterReply{}, err
+		return clientwire.RegisterReply{}, err
 	}
 	if revoked > 0 {
-		return protocol.RegisterReply{}, protocol.Errorf(protocol.CodeForbidden, "user %s was removed during the registration: connect with the credentials of an existing user", now.User)
+		return clientwire.RegisterReply{}, protocol.Errorf(protocol.CodeForbidden, "user %s was removed during the registration: connect with the credentials of an existing user", now.User)
 	}
 	d.announce(now)
 	d.feed.workerChanged(before, now)
@@ -87,7 +89,7 @@ func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refuse
 	return r, err
 }
 
-func staleRegistrationError(h *protocol.RegisterRequest) error {
+func staleRegistrationError(h *clientwire.RegisterRequest) error {
 	return protocol.Errorf(protocol.CodeConflict, "registration %d of worker %s arrived after its deregistration: register with a higher revision", h.Revision, h.WorkerID)
 }
 
@@ -95,9 +97,9 @@ func staleRegistrationError(h *protocol.RegisterRequest) error {
 // worker, before is nil. It also merges the subscriptions' options into the stored options of their
 // queues. That must happen before the worker's record is stored, because the options in a stored
 // record are assumed to be merged already.
-func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest, user *protocol.User, before *workerDoc) (*workerDoc, []protocol.RefusedSubscription, error) {
+func (d *Directory) buildRecord(ctx context.Context, h *clientwire.RegisterRequest, user *wire.User, before *workerDoc) (*workerDoc, []clientwire.RefusedSubscription, error) {
 	next := &workerDoc{UserCreated: user.Created}
-	var worker *protocol.Worker
+	var worker *wire.Worker
 	var revision uint64
 	if before != nil {
 		next.Header, revision = before.Header, before.KVRevision
@@ -116,7 +118,7 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
-	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, protocol.LimitInFlightMiB)
+	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, wire.LimitInFlightMiB)
 	if next.brokerWarnings, err = d.validateWorker(ctx, &next.Worker, now); err != nil {
 		return nil, nil, err
 	}
@@ -133,7 +135,7 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 
 // Deregister removes a worker of the requesting user. An unknown worker is not an error. Routers that
 // do not confirm the removal in time detect it later.
-func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest) (protocol.Empty, error) {
+func (d *Directory) Deregister(ctx context.Context, b clientwire.DeregisterRequest) (protocol.Empty, error) {
 	var err error
 	if b.WorkerID, err = access.WorkerID(mesh.UserOf(ctx), b.WorkerID); err != nil {
 		return protocol.Empty{}, err
@@ -152,7 +154,7 @@ func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest
 			return protocol.Empty{}, nil
 		}
 		if doc == nil {
-			doc = &workerDoc{Worker: protocol.Worker{ID: b.WorkerID}}
+			doc = &workerDoc{Worker: wire.Worker{ID: b.WorkerID}}
 		}
 		if doc.Removed {
 			// A concurrent removal has stored its marker but may not have applied it yet. The reply
@@ -225,7 +227,7 @@ func (d *Directory) announce(doc *workerDoc) {
 	d.updatePresence(doc)
 	body, err := json.Marshal(d.changeEvent(doc))
 	if err == nil {
-		err = d.nc.Publish(protocol.SubjectWorkerChanged, body)
+		err = d.nc.Publish(wire.SubjectWorkerChanged, body)
 	}
 	if err != nil { // routers also reread the records themselves
 		d.log.Warn("failed to announce worker change", "worker", doc.ID, "error", err)
@@ -235,7 +237,7 @@ func (d *Directory) announce(doc *workerDoc) {
 // HandleWorkerChanged applies a removal that another registry announced. The record may be purged
 // before this registry's watch sees it.
 func (d *Directory) HandleWorkerChanged(m *nats.Msg) {
-	var changed protocol.WorkerChanged
+	var changed wire.WorkerChanged
 	if err := json.Unmarshal(m.Data, &changed); err != nil || !changed.Worker.Removed {
 		return
 	}
@@ -246,18 +248,18 @@ func (d *Directory) HandleWorkerChanged(m *nats.Msg) {
 
 // changeEvent returns the event that notifies routers of a record. It includes the settings,
 // because the handling of the worker's queues depends on the settings at the time of the change.
-func (d *Directory) changeEvent(doc *workerDoc) protocol.WorkerChanged {
+func (d *Directory) changeEvent(doc *workerDoc) wire.WorkerChanged {
 	settings := d.config.Settings()
-	return protocol.WorkerChanged{Worker: doc.Worker, Settings: &settings}
+	return wire.WorkerChanged{Worker: doc.Worker, Settings: &settings}
 }
 
 // validateWorker checks with the router shards that the brokers support the subscriptions that
 // changed at the given time, and returns any warnings.
-func (d *Directory) validateWorker(ctx context.Context, w *protocol.Worker, changed time.Time) ([]string, error) {
+func (d *Directory) validateWorker(ctx context.Context, w *wire.Worker, changed time.Time) ([]string, error) {
 	if !d.config.Current().HasRemoteBrokers() {
 		return nil, nil
 	}
-	return d.shards.Validate(ctx, slices.DeleteFunc(slices.Clone(w.Subscriptions), func(sub protocol.Subscription) bool {
+	return d.shards.Validate(ctx, slices.DeleteFunc(slices.Clone(w.Subscriptions), func(sub wire.Subscription) bool {
 		return sub.Kind == protocol.KindListen || !sub.Since.Equal(changed)
 	}))
 }

@@ -13,9 +13,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
@@ -39,7 +41,7 @@ type idReservation struct {
 }
 
 // belongsTo reports whether the most recent owner has the same name and namespace as w.
-func (d *idReservation) belongsTo(w *protocol.Worker) bool {
+func (d *idReservation) belongsTo(w *wire.Worker) bool {
 	return d.WorkerName == w.Name && cmp.Or(d.Namespace, protocol.DefaultNamespace) == spec.Namespace(w)
 }
 
@@ -64,8 +66,8 @@ type observerIDs struct {
 
 // reserveIDs reserves the observer ids of w that its previous record, before, does not already
 // have. Subscriptions whose id belongs to another worker are removed from w and returned.
-func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) ([]protocol.RefusedSubscription, error) {
-	return refuseConflicts(ctx, w, protocol.CodeObserverIDConflict, func(ctx context.Context, sub *protocol.Subscription) error {
+func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *wire.Worker) ([]clientwire.RefusedSubscription, error) {
+	return refuseConflicts(ctx, w, protocol.CodeObserverIDConflict, func(ctx context.Context, sub *wire.Subscription) error {
 		if !spec.IsExclusive(sub) || before != nil && observes(before, sub.Queue) {
 			return nil
 		}
@@ -75,10 +77,10 @@ func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *prot
 
 // refuseConflicts calls do concurrently for w's subscriptions. It removes and returns those for which do
 // fails with the given code. Any other error cancels the remaining calls and is returned.
-func refuseConflicts(ctx context.Context, w *protocol.Worker, code protocol.Code, do func(context.Context, *protocol.Subscription) error) (refused []protocol.RefusedSubscription, err error) {
+func refuseConflicts(ctx context.Context, w *wire.Worker, code protocol.Code, do func(context.Context, *wire.Subscription) error) (refused []clientwire.RefusedSubscription, err error) {
 	conflicts := make(map[string]error)
 	var mu sync.Mutex
-	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
 		err := do(ctx, sub)
 		if protocol.CodeOf(err) != code {
 			return err
@@ -88,10 +90,10 @@ func refuseConflicts(ctx context.Context, w *protocol.Worker, code protocol.Code
 		conflicts[sub.Ref] = err
 		return nil
 	})
-	w.Subscriptions = slices.DeleteFunc(w.Subscriptions, func(sub protocol.Subscription) bool {
+	w.Subscriptions = slices.DeleteFunc(w.Subscriptions, func(sub wire.Subscription) bool {
 		conflict := conflicts[sub.Ref]
 		if conflict != nil {
-			refused = append(refused, protocol.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
+			refused = append(refused, clientwire.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
 		}
 		return conflict != nil
 	})
@@ -103,7 +105,7 @@ const maxConcurrentLookups = 32
 
 // forEachSubscription calls do concurrently for every subscription. The first error cancels the
 // other calls.
-func forEachSubscription(ctx context.Context, subs []protocol.Subscription, do func(context.Context, *protocol.Subscription) error) error {
+func forEachSubscription(ctx context.Context, subs []wire.Subscription, do func(context.Context, *wire.Subscription) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentLookups)
 	for i := range subs {
@@ -113,7 +115,7 @@ func forEachSubscription(ctx context.Context, subs []protocol.Subscription, do f
 }
 
 // reserveID reserves the subscription's observer id for w, or returns OBSERVER_ID_CONFLICT.
-func (o *observerIDs) reserveID(ctx context.Context, w *protocol.Worker, sub *protocol.Subscription) error {
+func (o *observerIDs) reserveID(ctx context.Context, w *wire.Worker, sub *wire.Subscription) error {
 	for {
 		doc, revision, err := o.store.reservation(ctx, sub.Queue)
 		if err != nil || doc.Worker == w.ID {
@@ -140,7 +142,7 @@ func (o *observerIDs) reserveID(ctx context.Context, w *protocol.Worker, sub *pr
 // isIDAvailable reports whether w can take over an observer id now. If it returns false without an
 // error, the caller should retry. A worker that restarts after a crash under the same name need not
 // wait for the keepalive timeout.
-func (o *observerIDs) isIDAvailable(ctx context.Context, w *protocol.Worker, sub *protocol.Subscription, doc *idReservation) (bool, error) {
+func (o *observerIDs) isIDAvailable(ctx context.Context, w *wire.Worker, sub *wire.Subscription, doc *idReservation) (bool, error) {
 	if doc.Worker == "" {
 		if !doc.belongsTo(w) && time.Now().Before(o.reservedUntil(doc)) {
 			return false, o.idConflictError(sub, doc)
@@ -182,7 +184,7 @@ func (o *observerIDs) reservedUntil(doc *idReservation) time.Time {
 }
 
 func observes(doc *workerDoc, queue string) bool {
-	return !doc.Removed && slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Queue == queue })
+	return !doc.Removed && slices.ContainsFunc(doc.Subscriptions, func(sub wire.Subscription) bool { return sub.Queue == queue })
 }
 
 // isConnected reports whether a worker may be connected to NATS. A timeout may mean that it is busy.
@@ -194,12 +196,12 @@ func (o *observerIDs) isConnected(ctx context.Context, worker string) bool {
 func probeWorker(ctx context.Context, nc *nats.Conn, worker string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	replies, err := nc.SubscribeSync(protocol.WorkerReplySubject(worker, nats.NewInbox()))
+	replies, err := nc.SubscribeSync(wire.WorkerReplySubject(worker, nats.NewInbox()))
 	if err != nil {
 		return err
 	}
 	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	if err = nc.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbProbe), replies.Subject, nil); err == nil {
+	if err = nc.PublishRequest(clientwire.WorkerSubject(worker, clientwire.VerbProbe), replies.Subject, nil); err == nil {
 		_, err = replies.NextMsgWithContext(ctx)
 	}
 	return err
@@ -207,7 +209,7 @@ func probeWorker(ctx context.Context, nc *nats.Conn, worker string) error {
 
 // idConflictError returns an OBSERVER_ID_CONFLICT error that names the id's owner and the end of
 // its reservation.
-func (o *observerIDs) idConflictError(sub *protocol.Subscription, doc *idReservation) error {
+func (o *observerIDs) idConflictError(sub *wire.Subscription, doc *idReservation) error {
 	settings := o.config.Settings()
 	detail := fmt.Sprintf("it has owned the id since %s and keeps it while connected and for %v afterwards",
 		doc.Since.Format(time.RFC3339), settings.ObserverGrace())
@@ -226,7 +228,7 @@ func (o *observerIDs) releaseIDs(ctx context.Context, before, now *workerDoc) {
 	if before == nil {
 		return
 	}
-	_ = forEachSubscription(ctx, before.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+	_ = forEachSubscription(ctx, before.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
 		if !spec.IsExclusive(sub) || observes(now, sub.Queue) {
 			return nil
 		}
@@ -251,7 +253,7 @@ func (o *observerIDs) releaseID(ctx context.Context, worker, queue string, relea
 }
 
 // addOwners sets the owner of each observer's id.
-func (o *observerIDs) addOwners(ctx context.Context, observers []protocol.ObserverInfo) error {
+func (o *observerIDs) addOwners(ctx context.Context, observers []wire.ObserverInfo) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentLookups)
 	for i := range observers {
@@ -270,8 +272,8 @@ func (o *observerIDs) addOwners(ctx context.Context, observers []protocol.Observ
 	return group.Wait()
 }
 
-func (o *observerIDs) ownerOf(doc *idReservation) *protocol.ObserverOwner {
-	owner := &protocol.ObserverOwner{
+func (o *observerIDs) ownerOf(doc *idReservation) *wire.ObserverOwner {
+	owner := &wire.ObserverOwner{
 		WorkerName: doc.WorkerName, Namespace: cmp.Or(doc.Namespace, protocol.DefaultNamespace), Since: doc.Since,
 	}
 	if doc.Worker == "" {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // RemoveRevoked deregisters the workers that a former user of the given name registered. Workers of
@@ -19,7 +21,7 @@ func (d *Directory) RemoveRevoked(ctx context.Context, user string) error {
 	}
 	var docs []*workerDoc
 	for _, key := range keys {
-		if owner, _ := protocol.SplitWorker(idOf(key)); owner != user {
+		if owner, _ := clientwire.SplitWorker(idOf(key)); owner != user {
 			continue
 		}
 		doc, err := d.store.worker(ctx, idOf(key))
@@ -51,7 +53,7 @@ func (d *Directory) watchUsers(ctx context.Context) {
 func (d *Directory) removeRevoked(ctx context.Context, docs []*workerDoc) (revoked int, err error) {
 	created := map[string]time.Time{} // by user; zero if the user does not exist
 	for _, doc := range docs {
-		user, _ := protocol.SplitWorker(doc.ID)
+		user, _ := clientwire.SplitWorker(doc.ID)
 		if user == protocol.LocalUser {
 			continue
 		}
@@ -108,7 +110,7 @@ func (d *Directory) revoke(ctx context.Context, doc *workerDoc) error {
 
 // hidesWorker reports whether replies to w must omit the names of another worker and its
 // subscriptions. They can contain executions and namespaces that w's restrictions do not permit.
-func hidesWorker(w *protocol.Worker, other string) bool {
-	user, _ := protocol.SplitWorker(other)
+func hidesWorker(w *wire.Worker, other string) bool {
+	user, _ := clientwire.SplitWorker(other)
 	return !w.Restrictions.IsZero() && user != w.User
 }

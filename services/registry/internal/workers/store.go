@@ -8,7 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -29,9 +30,9 @@ const (
 // notify the other registries and is then purged.
 type workerDoc struct {
 	kvdoc.Header
-	protocol.Worker
+	wire.Worker
 	// Suspended lists the worker's subscriptions to deleted executions.
-	Suspended []protocol.Subscription `json:"suspended,omitempty"`
+	Suspended []wire.Subscription `json:"suspended,omitempty"`
 	// LastRegistration is the last registration revision of a worker that deregistered.
 	LastRegistration uint64 `json:"deregistered_revision,omitempty"`
 	// UserCreated is the creation time of the worker's user. It distinguishes that user from a later
@@ -43,7 +44,7 @@ type workerDoc struct {
 
 type policyDoc struct {
 	kvdoc.Header
-	Options protocol.StoredOptions `json:"options"`
+	Options wire.StoredOptions `json:"options"`
 	// Reservations are the ordering options, such as FIFO, that recent registrations requested.
 	// They block conflicting registrations until those workers' records are stored.
 	Reservations []orderingReservation `json:"reservations"`
@@ -58,7 +59,7 @@ func (d *policyDoc) update(o protocol.QueueOptions, defined bool) bool {
 	if earliest := d.Options.UpdatedAt.Add(time.Nanosecond); now.Before(earliest) {
 		now = earliest // another registry's clock is ahead
 	}
-	d.Options = protocol.StoredOptions{QueueOptions: o, Defined: defined, UpdatedAt: now}
+	d.Options = wire.StoredOptions{QueueOptions: o, Defined: defined, UpdatedAt: now}
 	return true
 }
 

@@ -11,8 +11,9 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -194,7 +195,7 @@ func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
 			driverutil.AddHeader(m, to, value)
 		}
 	}
-	protocol.SanitizeTrace(m.Headers)
+	clientwire.SanitizeTrace(m.Headers)
 }
 
 // externalID derives an external message's ID from its broker number, which is unique within the

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )

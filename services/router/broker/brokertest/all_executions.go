@@ -1,13 +1,15 @@
 package brokertest
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // inAllExecutions returns a subscription with a concurrency of 1 to a route in all executions. The route
 // is named after the test's execution, because other cases share the mesh.
-func (s *suite) inAllExecutions() protocol.SubscriptionSpec {
+func (s *suite) inAllExecutions() clientwire.SubscriptionSpec {
 	spec, one := s.on(s.execution), 1
 	spec.Execution, spec.AllExecutions, spec.Concurrency = "", true, &one
 	return spec
@@ -54,10 +56,10 @@ func (s *suite) allExecutionsClosed() {
 	s.close(s.execution, false)
 	d.end(protocol.Acknowledged)
 	all.next().end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 
-	mustRequest[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
+	mustRequest[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
 	s.publish(route, []byte("reopened"))
 	d = all.next()
 	equal(s, "message", string(d.Data), "reopened")

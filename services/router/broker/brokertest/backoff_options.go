@@ -3,6 +3,7 @@ package brokertest
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -28,20 +29,20 @@ func (s *suite) backoffOptions() {
 		s.enqueue("f", `{}`)
 	}
 	for _, queue := range []string{scope.ScopedName(s.execution, "r"), s.observerQueue(topic, "a"), scope.JobsQueue(s.execution)} {
-		var page protocol.DelayedPage
+		var page wire.DelayedPage
 		s.eventually("the retries of "+queue, func() bool {
 			var err error
-			page, err = request[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue, Limit: messages})
+			page, err = request[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue, Limit: messages})
 			return err == nil && len(page.Messages) == messages
 		})
 		delays := map[time.Duration]bool{}
 		for _, m := range page.Messages {
 			delays[time.Until(m.Due).Round(time.Hour)] = true
 		}
-		if len(delays) < 2 || len(delays) > protocol.JitterSteps {
-			s.Errorf("%s: got the delays %v, want 2 to %d different ones", queue, delays, protocol.JitterSteps)
+		if len(delays) < 2 || len(delays) > wire.JitterSteps {
+			s.Errorf("%s: got the delays %v, want 2 to %d different ones", queue, delays, wire.JitterSteps)
 		}
-		mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue})
+		mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue})
 	}
 
 	// The second subscriber inherits the hour-long backoff of the first, and caps it.

@@ -9,8 +9,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -56,7 +58,7 @@ func (s *pressure) fill(texts ...string) (lift func()) {
 	w.next().end(protocol.Rejected)
 	s.awaitEmpty("r", 1)
 	w.deregister()
-	s.await("r", "the worker to leave", func(q protocol.QueueInfo) bool { return q.Consumers == 0 })
+	s.await("r", "the worker to leave", func(q wire.QueueInfo) bool { return q.Consumers == 0 })
 	for _, text := range texts {
 		s.publish("r", padded(text))
 	}
@@ -66,13 +68,13 @@ func (s *pressure) fill(texts ...string) (lift func()) {
 	// RabbitMQ reports an alarm only after a write, and a publish would wait for its timeout. The first
 	// redrive can also fail because the broker has closed the connections when the limit was applied.
 	s.eventually("a redrive to be refused with "+s.limit.Name, func() bool {
-		_, err := request[protocol.DLQOpReply](s.suite, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: s.fullQueue()})
+		_, err := request[wire.DLQOpReply](s.suite, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: s.fullQueue()})
 		if err == nil {
 			s.Fatal("a redrive to the full queue succeeded")
 		}
 		return s.isRefusal(protocol.AsError(err))
 	})
-	if _, err := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("refused"), nil); !s.isRefusal(err) {
+	if _, err := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), []byte("refused"), nil); !s.isRefusal(err) {
 		s.Fatalf("publish: got %v, want UNAVAILABLE with %q", err, s.limit.Name)
 	}
 	return lift
@@ -88,8 +90,8 @@ func (s *pressure) isRefusal(err *protocol.Error) bool {
 func (s *pressure) drain() {
 	s.publish("purged", padded("purged"))
 	lift := s.fill("retried", "rejected", "last")
-	b := mustRequest[protocol.BrokersPage](s.suite, protocol.OpBrokers.Subject, protocol.BrokersRequest{}).Brokers
-	i := slices.IndexFunc(b, func(b protocol.BrokerInfo) bool { return b.Name == s.Broker })
+	b := mustRequest[wire.BrokersPage](s.suite, wire.OpBrokers.Subject, wire.BrokersRequest{}).Brokers
+	i := slices.IndexFunc(b, func(b wire.BrokerInfo) bool { return b.Name == s.Broker })
 	equal(s.suite, "broker unavailable because of the limit", strings.Contains(b[i].UnavailableReason, s.limit.Name), s.limit.BrokerWide)
 	equal(s.suite, "warning about the limit", strings.Contains(strings.Join(b[i].Warnings, "\n"), s.limit.Name), !s.limit.BrokerWide)
 	if !s.limit.BrokerWide {
@@ -112,11 +114,11 @@ func (s *pressure) drain() {
 	first["last"].end(protocol.Acknowledged)
 	s.awaitEmpty("r", 2)
 	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 2)
-	equal(s.suite, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: s.fullQueue()}), 2)
+	equal(s.suite, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: s.fullQueue()}), 2)
 
 	lift()
 	s.eventually("a publish to succeed", func() bool {
-		_, err := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("resumed"), nil)
+		_, err := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), []byte("resumed"), nil)
 		return err == nil
 	})
 	if d = w.next(); unpadded(d) == "dead" { // RabbitMQ stores the first redrive when its alarm ends
@@ -136,7 +138,7 @@ func (s *pressure) publishToNeighbor() {
 	}
 	published := int64(0)
 	s.consistently("the neighbor to accept publishes", func() bool {
-		refused := &nats.Msg{Subject: s.producer.subject(protocol.PublishQueueSubject(s.execution, "r")), Data: []byte("refused"), Reply: s.producer.nc.NewInbox()}
+		refused := &nats.Msg{Subject: s.producer.subject(clientwire.PublishQueueSubject(s.execution, "r")), Data: []byte("refused"), Reply: s.producer.nc.NewInbox()}
 		if err := s.producer.nc.PublishMsg(refused); err != nil {
 			s.Fatal(err)
 		}
@@ -154,8 +156,8 @@ func (s *pressure) inspect() {
 		equal(s.suite, "peeked", len(page.Messages), 3)
 	}
 	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 1)
-	purge := protocol.QueuePurgeRequest{Queue: scope.ScopedName(s.execution, "purged")}
-	equal(s.suite, "purged", mustRequest[protocol.QueuePurgeReply](s.suite, protocol.OpQueuePurge.Subject, purge).Ready, 1)
+	purge := wire.QueuePurgeRequest{Queue: scope.ScopedName(s.execution, "purged")}
+	equal(s.suite, "purged", mustRequest[wire.QueuePurgeReply](s.suite, wire.OpQueuePurge.Subject, purge).Ready, 1)
 }
 
 // restart checks that the mesh stops, starts and delivers under the limit.

@@ -11,8 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Backlog is the number of blocked messages ahead of a deliverable one, and their approximate size in bytes.
@@ -113,7 +115,7 @@ func (s *suite) drainOnce(w *worker, ids []string) {
 func (s *suite) expectHandledOnce(queue string, n int) {
 	s.Helper()
 	q := s.settled(queue, 0)
-	for _, counter := range []string{protocol.CountPublished, protocol.CountDelivered, protocol.CountAcknowledged} {
+	for _, counter := range []string{wire.CountPublished, wire.CountDelivered, wire.CountAcknowledged} {
 		equal(s, counter, q.Counters[counter], uint64(n))
 	}
 }
@@ -121,7 +123,7 @@ func (s *suite) expectHandledOnce(queue string, n int) {
 func (s *suite) enqueueBacklog(b Backlog, function string) []string {
 	s.Helper()
 	s.define(fmt.Sprintf(`{"concurrency": 32, "timeout_ms": %d}`, testTimeout.Milliseconds()))
-	return s.publishBacklog(b, protocol.PublishJobSubject(s.execution, s.execution), func(int) nats.Header { return jobHeader(function) })
+	return s.publishBacklog(b, clientwire.PublishJobSubject(s.execution, s.execution), func(int) nats.Header { return jobHeader(function) })
 }
 
 // pastUnservedFunction checks that a job passes the jobs for a function without a worker.
@@ -142,7 +144,7 @@ func (s *suite) pastBusyFunction(b Backlog) {
 	ids := s.enqueueBacklog(b, "slow")
 	last := s.enqueue("fast", "{}").MessageID
 	slow := s.unregistered()
-	slow.functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: "slow"}, Concurrency: 1}}
+	slow.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: "slow"}, Concurrency: 1}}
 	slow.register()
 	running := slow.next()
 	s.awaitUnblocked(s.jobWorker("fast"), last)
@@ -154,14 +156,14 @@ func (s *suite) pastBusyFunction(b Backlog) {
 // pastBusyFilter checks that a message passes those that match only a consumer without capacity.
 func (s *suite) pastBusyFilter(b Backlog) {
 	topic := s.topic()
-	member := func(filter string, concurrency int) protocol.SubscriptionSpec {
+	member := func(filter string, concurrency int) clientwire.SubscriptionSpec {
 		spec := filtered(topic, "@g", filter)
 		spec.Concurrency = &concurrency
 		return spec
 	}
 	const backlogFilter, otherFilter = `{"input.n":{"$gte":0}}`, `{"input.n":{"$lt":0}}`
 	full, idle := s.worker(member(backlogFilter, 0)), s.worker(member(otherFilter, 0))
-	ids := s.publishBacklog(b, protocol.PublishTopicSubject(topic), func(int) nats.Header { return nil })
+	ids := s.publishBacklog(b, clientwire.PublishTopicSubject(topic), func(int) nats.Header { return nil })
 	last := s.publishTopic(topic, []byte(`{"n":-1}`)).MessageID
 	idle.register(member(otherFilter, 1))
 	s.awaitUnblocked(idle, last)
@@ -182,7 +184,7 @@ func (s *suite) blockGroups(b Backlog) (w *worker, heads []delivery, last string
 	spec.Concurrency, spec.OnDeadLetter = new(0), protocol.DeadLetterBlock
 	spec.BackoffMs, spec.TimeoutMs = time.Hour.Milliseconds(), time.Hour.Milliseconds()
 	w = s.worker(spec)
-	s.publishBacklog(b, protocol.PublishQueueSubject(s.execution, "r"), func(n int) nats.Header {
+	s.publishBacklog(b, clientwire.PublishQueueSubject(s.execution, "r"), func(n int) nats.Header {
 		return nats.Header{protocol.HeaderGroup: {strconv.Itoa(n % blockedGroupCount)}}
 	})
 	last = s.publish("r", []byte(`{"n":-1}`), protocol.HeaderGroup, "free").MessageID
@@ -229,7 +231,7 @@ func (s *suite) pastBlockedGroups(b Backlog) {
 	s.awaitUnblocked(w, last)
 	attempts[running[0].number()] = 2
 	running[0].end(protocol.Failed) // a delivery that began before its message was moved
-	s.await("r", "the groups to be held and blocked", func(q protocol.QueueInfo) bool {
+	s.await("r", "the groups to be held and blocked", func(q wire.QueueInfo) bool {
 		return q.HeldGroups == each+1 && q.BlockedGroups == each && q.Dead == each && q.InHandover == 0
 	})
 	equal(s, "deliveries to blocked groups", len(w.deliveries), 0)
@@ -237,12 +239,12 @@ func (s *suite) pastBlockedGroups(b Backlog) {
 		done[d.number()] = true
 		d.end(protocol.Acknowledged)
 	}
-	mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: s.execution})
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}), each)
+	mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Execution: s.execution})
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}), each)
 	s.drainInOrder(w, b, done, attempts)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], uint64(b.Messages+1))
-	equal(s, "superseded", q.Counters[protocol.CountSuperseded], 0)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], uint64(b.Messages+1))
+	equal(s, "superseded", q.Counters[wire.CountSuperseded], 0)
 }
 
 // pastBlockedGroupsOverCrash checks that restarts during the move of blocked FIFO groups neither lose,
@@ -254,14 +256,14 @@ func (s *suite) pastBlockedGroupsOverCrash(b Backlog) {
 		attempts[d.number()] = 2
 		d.end(protocol.Failed)
 	}
-	s.await("r", "the groups to be held", func(q protocol.QueueInfo) bool { return q.HeldGroups == blockedGroupCount })
+	s.await("r", "the groups to be held", func(q wire.QueueInfo) bool { return q.HeldGroups == blockedGroupCount })
 	for fifths := int64(1); fifths <= 3; fifths++ {
-		q := s.await("r", "messages in the mesh", func(q protocol.QueueInfo) bool { return q.Bytes >= fifths*int64(b.Messages*b.Size)/5 })
+		q := s.await("r", "messages in the mesh", func(q wire.QueueInfo) bool { return q.Bytes >= fifths*int64(b.Messages*b.Size)/5 })
 		s.Logf("restarting with %d MiB in the mesh", q.Bytes>>20)
 		s.Restart(s.T)
 	}
 	s.awaitUnblocked(w, last)
-	mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{Execution: s.execution})
+	mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Execution: s.execution})
 	s.drainInOrder(w, b, make(map[int]bool), attempts)
 	s.awaitEmpty("r", 0)
 	equal(s, "extra deliveries", len(w.deliveries), 0)

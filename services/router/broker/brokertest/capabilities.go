@@ -1,19 +1,21 @@
 package brokertest
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // expectUnsupportedHeader checks that a publish with the header fails with UNSUPPORTED and stores
 // nothing.
 func (s *suite) expectUnsupportedHeader(header, value string) {
 	s.Helper()
-	_, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("x"), pairs([]string{header, value}))
+	_, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), []byte("x"), pairs([]string{header, value}))
 	if refused == nil || refused.Code != protocol.CodeUnsupported {
 		s.Errorf("%s %s: %v, want %s", header, value, refused, protocol.CodeUnsupported)
 	}
-	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+	equal(s, "stored", s.queue(s.execution, "r").Counters[wire.CountPublished], 0)
 }
 
 // capabilities checks that a subscription option is accepted if the broker supports it and fails
@@ -22,16 +24,16 @@ func (s *suite) capabilities() {
 	c := s.Capabilities
 	for what, scenario := range map[string]struct {
 		granted bool
-		change  func(*protocol.SubscriptionSpec)
+		change  func(*clientwire.SubscriptionSpec)
 	}{
-		"fifo":    {c.FIFO, func(p *protocol.SubscriptionSpec) { p.Type = protocol.TypeFIFO }},
-		"retries": {c.Retries, func(p *protocol.SubscriptionSpec) { p.MaxRetries = 5 }},
-		"backoff": {c.Delay.IsArbitrary(), func(p *protocol.SubscriptionSpec) { p.MaxRetries, p.BackoffMs = 2, 77 }},
-		"jitter":  {c.Delay.IsArbitrary(), func(p *protocol.SubscriptionSpec) { p.BackoffJitter = protocol.JitterFull }},
-		"delay": {c.Scheduling, func(p *protocol.SubscriptionSpec) {
+		"fifo":    {c.FIFO, func(p *clientwire.SubscriptionSpec) { p.Type = protocol.TypeFIFO }},
+		"retries": {c.Retries, func(p *clientwire.SubscriptionSpec) { p.MaxRetries = 5 }},
+		"backoff": {c.Delay.IsArbitrary(), func(p *clientwire.SubscriptionSpec) { p.MaxRetries, p.BackoffMs = 2, 77 }},
+		"jitter":  {c.Delay.IsArbitrary(), func(p *clientwire.SubscriptionSpec) { p.BackoffJitter = protocol.JitterFull }},
+		"delay": {c.Scheduling, func(p *clientwire.SubscriptionSpec) {
 			*p = tuned(s.topic(), "late", `{"delaySeconds":1}`)
 		}},
-		"nothing": {true, func(*protocol.SubscriptionSpec) {}},
+		"nothing": {true, func(*clientwire.SubscriptionSpec) {}},
 	} {
 		spec := s.on("r-" + what)
 		scenario.change(&spec)
@@ -56,47 +58,47 @@ func (s *suite) delayedAdmin() {
 	w.next().endWith(protocol.Failed, "no luck")
 	s.publish("r", []byte("2"))
 	w.next().endWith(protocol.Failed, "none either")
-	s.await("r", "both to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover+q.InFlight == 0 })
-	act := func(subject string, q protocol.DelayedOpRequest) int64 {
-		return mustRequest[protocol.DelayedOpReply](s, subject, q).Count
+	s.await("r", "both to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover+q.InFlight == 0 })
+	act := func(subject string, q wire.DelayedOpRequest) int64 {
+		return mustRequest[wire.DelayedOpReply](s, subject, q).Count
 	}
 	if !s.Capabilities.DelayedAdmin {
 		s.checkDelayedCountOnly(queue)
 		return
 	}
 	for range 2 { // listing has no side effects
-		list := mustRequest[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue})
+		list := mustRequest[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue})
 		if len(list.Messages) != 2 || list.Total != 2 {
 			s.Fatalf("got %+v, want 2 delayed messages", list)
 		}
 		m := list.Messages[0]
-		if m.MessageID != first || m.Reason != protocol.DelayRetry || m.Attempt != 2 || m.Error != "no luck" || m.Route != "r" || m.Due.Sub(m.LastFailure).Hours() != 1 {
+		if m.MessageID != first || m.Reason != wire.DelayRetry || m.Attempt != 2 || m.Error != "no luck" || m.Route != "r" || m.Due.Sub(m.LastFailure).Hours() != 1 {
 			s.Errorf("unexpected first message: %+v", m)
 		}
 	}
-	equal(s, "released", act(protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: first, Actor: "me"}), 1)
+	equal(s, "released", act(wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: first, Actor: "me"}), 1)
 	d := w.next()
 	equal(s, "message", d.id(), first)
 	equal(s, "attempt", d.attempt(), 2)
 	equal(s, "own header", d.Header.Get("x-own"), "kept")
 	d.end(protocol.Rejected)
-	equal(s, "cancelled", act(protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}), 1)
+	equal(s, "cancelled", act(wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}), 1)
 	q := s.awaitEmpty("r", 1)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 1)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
-	equal(s, "canceled from an empty queue", act(protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}), 0)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], 1)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 3)
+	equal(s, "canceled from an empty queue", act(wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}), 0)
 }
 
 // checkDelayedCountOnly checks a broker that cannot list delayed messages. They are still counted,
 // and release and cancel fail with UNSUPPORTED.
 func (s *suite) checkDelayedCountOnly(queue string) {
 	s.Helper()
-	list := mustRequest[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue})
+	list := mustRequest[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue})
 	if len(list.Messages) != 0 || list.Total != 2 {
 		s.Errorf("got %+v, want a total of 2 and no listed messages", list)
 	}
-	for _, subject := range []string{protocol.OpDelayedRelease.Subject, protocol.OpDelayedCancel.Subject} {
-		if _, err := request[protocol.DelayedOpReply](s, subject, protocol.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
+	for _, subject := range []string{wire.OpDelayedRelease.Subject, wire.OpDelayedCancel.Subject} {
+		if _, err := request[wire.DelayedOpReply](s, subject, wire.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
 			s.Errorf("%s: %v, want %s", subject, err, protocol.CodeUnsupported)
 		}
 	}

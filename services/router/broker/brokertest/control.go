@@ -10,9 +10,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -21,15 +23,15 @@ import (
 func (s *suite) pausedWorker(route string) *worker {
 	s.Helper()
 	w := s.worker(s.fifo(route))
-	s.await(route, "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
-	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, route)}, 1)
+	s.await(route, "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Queue: scope.ScopedName(s.execution, route)}, 1)
 	return w
 }
 
 // setPaused sends a pause or resume request and checks the number of changed queues.
-func (s *suite) setPaused(subject string, q protocol.QueuePauseRequest, changed int) {
+func (s *suite) setPaused(subject string, q wire.QueuePauseRequest, changed int) {
 	s.Helper()
-	equal(s, "queues changed by "+subject, mustRequest[protocol.QueuePauseReply](s, subject, q).Changed, changed)
+	equal(s, "queues changed by "+subject, mustRequest[wire.QueuePauseReply](s, subject, q).Changed, changed)
 }
 
 // publishNumbered publishes the payloads 0 to n-1 to route "r" and returns the message IDs.
@@ -53,9 +55,9 @@ func (w *worker) expectInOrder(payloads ...string) {
 	}
 }
 
-func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads string) {
+func (s *suite) peek(queue string, limit int) (page wire.PeekPage, payloads string) {
 	s.Helper()
-	page = mustRequest[protocol.PeekPage](s, protocol.OpQueuePeek.Subject, protocol.PeekRequest{Queue: queue, Limit: limit})
+	page = mustRequest[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue, Limit: limit})
 	all := make([]string, len(page.Messages))
 	for i, m := range page.Messages {
 		all[i] = string(m.Payload)
@@ -66,15 +68,15 @@ func (s *suite) peek(queue string, limit int) (page protocol.PeekPage, payloads 
 // cancel cancels a message and checks the numbers of its canceled copies. None may be delayed.
 func (s *suite) cancel(id string, ready, running int64) {
 	s.Helper()
-	r := mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Actor: "alice"})
+	r := mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: id, Actor: "alice"})
 	equal(s, "cancelled ready, delayed and running copies", [3]int64{r.Ready, r.Delayed, r.Running}, [3]int64{ready, 0, running})
 }
 
 // shardSubject returns the subject of a verb on the router shard that owns a route's queue.
 func (s *suite) shardSubject(route, verb string) string {
 	s.Helper()
-	shards := registryRequest[protocol.Storage](s, protocol.OpStorage.Subject, protocol.StorageRequest{}).Shards["router"]
-	return protocol.SubjectRouterShard + shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route)) + "." + verb
+	shards := registryRequest[wire.Storage](s, wire.OpStorage.Subject, wire.StorageRequest{}).Shards["router"]
+	return wire.SubjectRouterShard + shardhost.NewRouterShards(shards).ForQueue(scope.ScopedName(s.execution, route)) + "." + verb
 }
 
 // expectCanceledInHistory checks that the history of a message of the given route ends with its
@@ -82,39 +84,39 @@ func (s *suite) shardSubject(route, verb string) string {
 // queues of all other cases would make the search slow.
 func (s *suite) expectCanceledInHistory(route, id string) {
 	s.Helper()
-	q, actor := protocol.HistoryRequest{MessageID: id}, "alice"
+	q, actor := wire.HistoryRequest{MessageID: id}, "alice"
 	if s.AddUser != nil {
-		actor = s.userFor(protocol.OpCancel.Subject).name
+		actor = s.userFor(wire.OpCancel.Subject).name
 	}
 	all := slices.Concat(
-		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), q).Histories,
-		mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("retry"), q).Histories,
-		mustRequest[protocol.BrokerHistory](s, s.shardSubject(route, protocol.VerbBrokerHistory), q).Histories,
+		mustRequest[wire.HistoryReply](s, wire.HistorySubject("router"), q).Histories,
+		mustRequest[wire.HistoryReply](s, wire.HistorySubject("retry"), q).Histories,
+		mustRequest[wire.BrokerHistory](s, s.shardSubject(route, wire.VerbBrokerHistory), q).Histories,
 	)
-	i := slices.IndexFunc(all, func(h protocol.History) bool { return h.FinalState == protocol.CountDiscarded && len(h.Events) > 0 })
+	i := slices.IndexFunc(all, func(h wire.History) bool { return h.FinalState == wire.CountDiscarded && len(h.Events) > 0 })
 	if i < 0 {
 		s.Fatalf("got histories %+v, want one that ends as discarded and has events", all)
 	}
 	last := all[i].Events[len(all[i].Events)-1]
-	equal(s, "last event and its actor", last.Kind+" "+last.Actor, protocol.EventCancelled+" "+actor)
+	equal(s, "last event and its actor", last.Kind+" "+last.Actor, wire.EventCancelled+" "+actor)
 }
 
 // pauseAndResume checks that a paused queue accepts publishes and outcomes, delivers nothing, and keeps
 // its order.
 func (s *suite) pauseAndResume() {
-	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
+	selected := wire.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
 	w := s.worker(s.fifo("r"))
 	s.publishNumbered(3, protocol.HeaderGroup, "g")
 	running := w.next()
-	s.setPaused(protocol.OpQueuePause.Subject, selected, 1)
-	s.setPaused(protocol.OpQueuePause.Subject, selected, 0)
+	s.setPaused(wire.OpQueuePause.Subject, selected, 1)
+	s.setPaused(wire.OpQueuePause.Subject, selected, 0)
 	s.publish("r", []byte("3"), protocol.HeaderGroup, "g") // the prefetched messages must return ahead of this one
 	running.end(protocol.Acknowledged)
-	q := s.await("r", "the outcome to be applied", func(q protocol.QueueInfo) bool { return q.Ready == 3 && q.InFlight == 0 })
+	q := s.await("r", "the outcome to be applied", func(q wire.QueueInfo) bool { return q.Ready == 3 && q.InFlight == 0 })
 	equal(s, "paused", q.Paused, true)
 	equal(s, "consumers", q.Consumers, 1)
 	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Execution: s.execution}, 1)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Execution: s.execution}, 1)
 	w.expectInOrder("1", "2", "3")
 	equal(s, "paused after resuming", s.awaitEmpty("r", 0).Paused, false)
 }
@@ -125,19 +127,19 @@ func (s *suite) controlsOfEveryKind() {
 	s.define(`{}`)
 	workers := []*worker{s.worker(observe(topic, "o")), s.worker(observe(topic, "@g")), s.jobWorker("f")}
 	queues := []string{s.observerQueue(topic, "o"), groupQueue(topic, "g"), jobs}
-	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Topic: topic}, 2)
-	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Queue: jobs}, 1)
 	s.publishTopic(topic, []byte("1"))
 	s.enqueue("f", "1")
 	for _, queue := range queues {
 		equal(s, "paused: "+queue, s.wantReady(queue, 1).Paused, true)
 	}
-	equal(s, "purge of the topic", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Topic: topic}), protocol.QueuePurgeReply{Queues: 2, Ready: 2})
-	equal(s, "purge of the jobs", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: jobs}), protocol.QueuePurgeReply{Queues: 1, Ready: 1})
+	equal(s, "purge of the topic", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Topic: topic}), wire.QueuePurgeReply{Queues: 2, Ready: 2})
+	equal(s, "purge of the jobs", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: jobs}), wire.QueuePurgeReply{Queues: 1, Ready: 1})
 	s.publishTopic(topic, []byte("2"))
 	s.enqueue("f", "2")
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Topic: topic}, 2)
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: jobs}, 1)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Topic: topic}, 2)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: jobs}, 1)
 	running := make([]delivery, len(workers))
 	for i, w := range workers {
 		running[i] = w.next()
@@ -146,24 +148,24 @@ func (s *suite) controlsOfEveryKind() {
 	s.cancel(running[0].id(), 0, 2)
 	s.cancel(running[2].id(), 0, 1)
 	for _, queue := range queues {
-		equal(s, "discarded from "+queue, s.settled(queue, 0).Counters[protocol.CountDiscarded], 2)
+		equal(s, "discarded from "+queue, s.settled(queue, 0).Counters[wire.CountDiscarded], 2)
 	}
 }
 
 // pausedOverRestart checks that a pause survives a restart, and that stored messages can then be read.
 func (s *suite) pausedOverRestart() {
-	selected := protocol.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
+	selected := wire.QueuePauseRequest{Queue: scope.ScopedName(s.execution, "r")}
 	w := s.pausedWorker("r")
 	s.publishNumbered(2, protocol.HeaderGroup, "g")
 	s.Restart(s.T)
-	q := s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
+	q := s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
 	equal(s, "paused", q.Paused, true)
 	if s.Capabilities.Peek != driver.ReadyNever {
 		_, payloads := s.peek(selected.Queue, 0)
 		equal(s, "peeked", payloads, "0 1")
 	}
 	s.consistently("no delivery while paused", func() bool { return len(w.deliveries) == 0 })
-	s.setPaused(protocol.OpQueueResume.Subject, selected, 1)
+	s.setPaused(wire.OpQueueResume.Subject, selected, 1)
 	w.expectInOrder("0", "1")
 }
 
@@ -188,7 +190,7 @@ func (s *suite) peekChangesNothing() {
 		}
 	}
 	equal(s, "counters", fmt.Sprint(s.wantReady(queue, 5).Counters), before)
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	running := w.next()
 	s.eventually("the prefetched messages to be listed on every broker", func() bool {
 		_, payloads := s.peek(queue, 0)
@@ -208,18 +210,18 @@ func (s *suite) purgeKeepsRunningAndDelayed() {
 	running := w.next()
 	s.publish("r", []byte("scheduled"), protocol.HeaderDelayMs, "3600000")
 	s.publishNumbered(backlog)
-	s.await("r", "the backlog", func(q protocol.QueueInfo) bool { return q.Ready == backlog && q.Delayed == 1 })
-	purge := protocol.QueuePurgeRequest{Execution: s.execution}
-	equal(s, "purge", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, purge), protocol.QueuePurgeReply{Queues: 1, Ready: backlog})
-	s.await("r", "the other messages to remain", func(q protocol.QueueInfo) bool { return q.Ready == 0 && q.InFlight == 1 && q.Delayed == 1 })
+	s.await("r", "the backlog", func(q wire.QueueInfo) bool { return q.Ready == backlog && q.Delayed == 1 })
+	purge := wire.QueuePurgeRequest{Execution: s.execution}
+	equal(s, "purge", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, purge), wire.QueuePurgeReply{Queues: 1, Ready: backlog})
+	s.await("r", "the other messages to remain", func(q wire.QueueInfo) bool { return q.Ready == 0 && q.InFlight == 1 && q.Delayed == 1 })
 	running.end(protocol.Acknowledged)
 	s.publish("r", []byte("later"))
 	w.expectInOrder("later")
 	purge.Delayed = true
-	equal(s, "purge with delayed messages", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, purge), protocol.QueuePurgeReply{Queues: 1, Delayed: 1})
+	equal(s, "purge with delayed messages", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, purge), wire.QueuePurgeReply{Queues: 1, Delayed: 1})
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], backlog+1)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 2)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], backlog+1)
 }
 
 // purgeRetries checks that a purge deletes a delayed retry, even on a broker that cannot cancel one.
@@ -231,23 +233,23 @@ func (s *suite) purgeRetries() {
 	w := s.worker(spec)
 	s.publish("r", []byte("x"))
 	d := w.next()
-	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	d.end(protocol.Failed)
-	s.await("r", "the retry", func(q protocol.QueueInfo) bool {
-		return q.Counters[protocol.CountRetried] == 1 && q.InFlight+q.InHandover == 0 && (q.Delayed == 1 || s.hasFixedDelay() && q.Ready == 1)
+	s.await("r", "the retry", func(q wire.QueueInfo) bool {
+		return q.Counters[wire.CountRetried] == 1 && q.InFlight+q.InHandover == 0 && (q.Delayed == 1 || s.hasFixedDelay() && q.Ready == 1)
 	})
-	reply := mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: queue, Delayed: true})
+	reply := mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: queue, Delayed: true})
 	equal(s, "purged", reply.Ready+reply.Delayed, 1)
-	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 1)
 }
 
 // cancelRunning checks the signal to the worker, and that the FIFO group waits for a handler that
 // ignores it, whose outcome then has no effect.
 func (s *suite) cancelRunning() {
 	w := s.unregistered()
-	signals := make(chan protocol.CancelSignal, 1)
-	w.subscribe(w.subject(protocol.VerbCancel), func(m *nats.Msg) {
-		var signal protocol.CancelSignal
+	signals := make(chan clientwire.CancelSignal, 1)
+	w.subscribe(w.subject(clientwire.VerbCancel), func(m *nats.Msg) {
+		var signal clientwire.CancelSignal
 		if err := json.Unmarshal(m.Data, &signal); err != nil {
 			s.Errorf("invalid cancel signal %q: %v", m.Data, err)
 		}
@@ -264,13 +266,13 @@ func (s *suite) cancelRunning() {
 	s.cancel(ids[0], 0, 1)
 	s.eventually("the signal", func() bool { return len(signals) == 1 })
 	signal := <-signals
-	equal(s, "signaled delivery", protocol.SubjectOutcome+signal.Shard+"."+signal.Token, d.Reply)
+	equal(s, "signaled delivery", clientwire.SubjectOutcome+signal.Shard+"."+signal.Token, d.Reply)
 	s.consistently("the group waits for the handler", func() bool { return len(w.deliveries) == 0 })
 	d.end(protocol.Rejected)
 	w.expectInOrder("2")
 	q := s.awaitEmpty("r", 0)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 2)
-	equal(s, "retried or dead-lettered", q.Counters[protocol.CountRetried]+q.Counters[protocol.CountDeadLettered], 0)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], 2)
+	equal(s, "retried or dead-lettered", q.Counters[wire.CountRetried]+q.Counters[wire.CountDeadLettered], 0)
 	s.expectCanceledInHistory("r", ids[0])
 }
 
@@ -281,9 +283,9 @@ func (s *suite) cancelStored() {
 	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	scheduled := s.publish("later", []byte("x"), protocol.HeaderDelayMs, "3600000").MessageID
 	s.wantReady(queue, 3)
-	s.await("later", "the message to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
-	cancel := func(id, queue string) (protocol.CancelReply, error) {
-		return request[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: queue, Actor: "alice"})
+	s.await("later", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
+	cancel := func(id, queue string) (wire.CancelReply, error) {
+		return request[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: id, Queue: queue, Actor: "alice"})
 	}
 	if reply, err := cancel(scheduled, scope.ScopedName(s.execution, "later")); err != nil || reply.Delayed != 1 {
 		s.Fatalf("got %+v, %v; want one delayed message", reply, err)
@@ -302,9 +304,9 @@ func (s *suite) cancelStored() {
 	if len(remaining) == 2 {
 		s.expectCanceledInHistory("r", ids[1])
 	}
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	w.expectInOrder(remaining...)
-	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], uint64(3-len(remaining)))
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], uint64(3-len(remaining)))
 }
 
 // cancelRetry cancels a message that is waiting for its retry, wherever the broker delays it.
@@ -317,10 +319,10 @@ func (s *suite) cancelRetry() {
 	w := s.worker(spec)
 	id := s.publish("r", []byte("x")).MessageID
 	w.next().end(protocol.Failed)
-	s.await("r", "the retry", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
-	reply := mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
+	s.await("r", "the retry", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
+	reply := mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
 	equal(s, "cancelled", reply.Delayed, 1)
-	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[protocol.CountDiscarded], 1)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 1)
 }
 
 // controlsRefusePause checks that a broker that stores no messages refuses a pause, and that a running
@@ -328,9 +330,9 @@ func (s *suite) cancelRetry() {
 func (s *suite) controlsRefusePause() {
 	topic := s.topic()
 	w := s.worker(pubSubObserver(topic, "o"))
-	_, err := request[protocol.QueuePauseReply](s, protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Topic: topic})
+	_, err := request[wire.QueuePauseReply](s, wire.OpQueuePause.Subject, wire.QueuePauseRequest{Topic: topic})
 	s.unsupported("a pause", protocol.AsError(err))
 	s.publishTopic(topic, []byte("x"))
 	s.cancel(w.next().id(), 0, 1)
-	equal(s, "discarded", s.settled(s.observerQueue(topic, "o"), 0).Counters[protocol.CountDiscarded], 1)
+	equal(s, "discarded", s.settled(s.observerQueue(topic, "o"), 0).Counters[wire.CountDiscarded], 1)
 }

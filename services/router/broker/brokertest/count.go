@@ -9,7 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,15 +32,15 @@ func (s *suite) counters() {
 		}
 	}
 	deadLetters := s.awaitDeadLetters("r", 2)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetters[0].MessageID}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: deadLetters[0].MessageID}), 1)
 	w.next().end(protocol.Acknowledged)
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
 	q := s.awaitEmpty("r", 0)
 	for name, want := range map[string]uint64{
-		protocol.CountPublished: 5, protocol.CountDelivered: 10, protocol.CountAcknowledged: 4,
-		protocol.CountFailed: 3, protocol.CountRejected: 1, protocol.CountIncomplete: 1, protocol.CountRequeued: 1,
-		protocol.CountRetried: 2, protocol.CountDeadLettered: 2, protocol.CountRedriven: 1, protocol.CountDiscarded: 1,
-		protocol.CountWorkerLost: 0, protocol.CountFiltered: 0, protocol.CountLost: 0,
+		wire.CountPublished: 5, wire.CountDelivered: 10, wire.CountAcknowledged: 4,
+		wire.CountFailed: 3, wire.CountRejected: 1, wire.CountIncomplete: 1, wire.CountRequeued: 1,
+		wire.CountRetried: 2, wire.CountDeadLettered: 2, wire.CountRedriven: 1, wire.CountDiscarded: 1,
+		wire.CountWorkerLost: 0, wire.CountFiltered: 0, wire.CountLost: 0,
 	} {
 		equal(s, name, q.Counters[name], want)
 	}
@@ -51,11 +52,11 @@ func (s *suite) routeDepths() {
 	route := "0" + s.execution // sorts early, so it is not among the routes that are summed beyond the limit
 	awaitAge := func(readySince time.Time) {
 		s.Helper()
-		q := s.await(route, "the age of the ready message", func(q protocol.QueueInfo) bool { return q.OldestReadyMs > 0 })
+		q := s.await(route, "the age of the ready message", func(q wire.QueueInfo) bool { return q.OldestReadyMs > 0 })
 		if limit := time.Since(readySince).Milliseconds() + 1; q.OldestReadyMs > limit {
 			s.Errorf("got an age of %d ms, want at most %d", q.OldestReadyMs, limit)
 		}
-		s.awaitDepth(route, func(d protocol.RouteDepth) bool { return d.Ready == 1 && d.Dead == 0 && d.OldestReadyMs > 0 })
+		s.awaitDepth(route, func(d wire.RouteDepth) bool { return d.Ready == 1 && d.Dead == 0 && d.OldestReadyMs > 0 })
 	}
 	published := time.Now()
 	id := s.publish(route, []byte("x")).MessageID
@@ -63,23 +64,23 @@ func (s *suite) routeDepths() {
 	w := s.worker(s.on(route))
 	w.next().end(protocol.Rejected)
 	equal(s, "age without ready messages", s.awaitEmpty(route, 1).OldestReadyMs, 0)
-	s.awaitDepth(route, func(d protocol.RouteDepth) bool { return d == protocol.RouteDepth{Dead: 1, Consumers: 1} })
+	s.awaitDepth(route, func(d wire.RouteDepth) bool { return d == wire.RouteDepth{Dead: 1, Consumers: 1} })
 	if s.Capabilities.ExternalProducers {
 		return // the age on a remote broker starts at a poll, as already checked
 	}
 	w.deregister()
-	s.await(route, "no consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 0 })
+	s.await(route, "no consumers", func(q wire.QueueInfo) bool { return q.Consumers == 0 })
 	redriven := time.Now()
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 	awaitAge(redriven)
 }
 
 // awaitDepth waits until the depth of a route, summed over all services, satisfies f.
-func (s *suite) awaitDepth(route string, f func(d protocol.RouteDepth) bool) {
+func (s *suite) awaitDepth(route string, f func(d wire.RouteDepth) bool) {
 	s.Helper()
 	s.eventually("the depth of the route", func() bool {
-		all, err := meshtest.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.OpStats.Subject, protocol.Empty{}, 0)
-		var sum protocol.RouteDepth
+		all, err := meshtest.Gather[wire.Stats](s.callContext(), s.operator.nc, wire.OpStats.Subject, protocol.Empty{}, 0)
+		var sum wire.RouteDepth
 		for _, one := range all {
 			sum = sum.Add(one.Depths[route])
 		}
@@ -109,7 +110,7 @@ func (s *suite) largest() {
 	}
 	deadLetter := s.awaitDeadLetters("r", 1)[0]
 	expect("a dead letter", deadLetter.Payload, rawHeaders(&deadLetter))
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 	d := w.next()
 	expect("a redriven message", d.Data, d.Header)
 	d.end(protocol.Acknowledged)
@@ -184,12 +185,12 @@ func (s *suite) superseded() {
 	for second.Header.Get(protocol.HeaderTimeout) == "1500" {
 		second = w.next()
 	}
-	before := s.counter(protocol.CountSuperseded)
+	before := s.counter(wire.CountSuperseded)
 	first.end(protocol.Rejected)
-	s.eventually("the late outcome to be superseded", func() bool { return s.counter(protocol.CountSuperseded) > before })
+	s.eventually("the late outcome to be superseded", func() bool { return s.counter(wire.CountSuperseded) > before })
 	second.end(protocol.Acknowledged)
-	q := s.await("r", "the queue to be empty", func(q protocol.QueueInfo) bool { return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 })
+	q := s.await("r", "the queue to be empty", func(q wire.QueueInfo) bool { return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 })
 	equal(s, "dead", q.Dead, 0)
-	equal(s, "rejected", q.Counters[protocol.CountRejected], 0)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], q.Counters[protocol.CountFailed]+q.Counters[protocol.CountAcknowledged])
+	equal(s, "rejected", q.Counters[wire.CountRejected], 0)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], q.Counters[wire.CountFailed]+q.Counters[wire.CountAcknowledged])
 }

@@ -6,22 +6,24 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // cronTicksOnce checks that each tick of a cron schedule stores one message on the broker, even if its
 // publish is repeated, as a registry does after another one has failed.
 func (s *suite) cronTicksOnce() {
 	nc := s.serviceConn()
-	publishes, err := nc.SubscribeSync(protocol.SubjectShard + "*.queue." + s.execution + ".r")
+	publishes, err := nc.SubscribeSync(clientwire.SubjectShard + "*.queue." + s.execution + ".r")
 	if err != nil || nc.FlushTimeout(testTimeout) != nil {
 		s.Fatalf("failed to subscribe to the publishes: %v", err)
 	}
 	w := s.worker(s.fifo("r"))
-	spec := protocol.ScheduleSpec{Name: s.execution, Cron: "* * * * * *", Queue: scope.ScopedName(s.execution, "r")}
-	mustRequest[protocol.ScheduleAddReply](s, protocol.OpScheduleAdd.Subject, protocol.ScheduleAddRequest{ScheduleSpec: spec})
-	defer mustRequest[protocol.Empty](s, protocol.OpScheduleRemove.Subject, protocol.ScheduleRemoveRequest{Name: spec.Name})
+	spec := wire.ScheduleSpec{Name: s.execution, Cron: "* * * * * *", Queue: scope.ScopedName(s.execution, "r")}
+	mustRequest[wire.ScheduleAddReply](s, wire.OpScheduleAdd.Subject, wire.ScheduleAddRequest{ScheduleSpec: spec})
+	defer mustRequest[protocol.Empty](s, wire.OpScheduleRemove.Subject, wire.ScheduleRemoveRequest{Name: spec.Name})
 	first := w.next()
 	first.end(protocol.Acknowledged)
 
@@ -29,7 +31,7 @@ func (s *suite) cronTicksOnce() {
 	if err != nil {
 		s.Fatalf("waiting for the publish of the first tick: %v", err)
 	}
-	reply, err := nc.RequestMsgWithContext(s.callContext(), &nats.Msg{Subject: protocol.PublishQueueSubject(s.execution, "r"), Header: original.Header})
+	reply, err := nc.RequestMsgWithContext(s.callContext(), &nats.Msg{Subject: clientwire.PublishQueueSubject(s.execution, "r"), Header: original.Header})
 	if err != nil {
 		s.Fatalf("repeating the first tick: %v", err)
 	}
@@ -40,14 +42,14 @@ func (s *suite) cronTicksOnce() {
 
 	// The queue is FIFO, so a second copy would precede the first tick after the repetition.
 	repeated := time.Now()
-	tick, err := time.Parse(time.RFC3339, first.Header.Get(protocol.HeaderScheduleTick))
+	tick, err := time.Parse(time.RFC3339, first.Header.Get(wire.HeaderScheduleTick))
 	if err != nil {
 		s.Fatal(err)
 	}
 	for !tick.After(repeated) {
 		tick = tick.Add(time.Second)
 		d := w.next()
-		equal(s, "tick", d.Header.Get(protocol.HeaderScheduleTick), tick.Format(time.RFC3339))
+		equal(s, "tick", d.Header.Get(wire.HeaderScheduleTick), tick.Format(time.RFC3339))
 		d.end(protocol.Acknowledged)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -57,7 +58,7 @@ func (s *suite) deadLetter() {
 		if deadLetter.FirstFailure.Before(before) || !deadLetter.LastFailure.After(deadLetter.FirstFailure) || deadLetter.LastFailure.After(time.Now()) {
 			s.Errorf("failures at %v and %v, published at %v", deadLetter.FirstFailure, deadLetter.LastFailure, before)
 		}
-		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: ack.MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: ack.MessageID}), 1)
 		d := w.next()
 		s.checkUnchanged(route, d.Data, d.Header, payload)
 		d.end(protocol.Acknowledged)
@@ -136,47 +137,47 @@ func (s *suite) redrive() {
 	}
 	fail("")
 	s.awaitDeadLetters("r", 1)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: ack.MessageID}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: ack.MessageID}), 1)
 	fail("1")
 	deadLetter := s.awaitDeadLetters("r", 1)[0]
 	equal(s, "generation", deadLetter.Generation, 1)
 	equal(s, "attempts", deadLetter.Attempts, 2)
 	queue := scope.ScopedName(s.execution, "r")
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queue}), 1)
 	d := w.next()
 	equal(s, "generation", d.Header.Get(protocol.HeaderGeneration), "2")
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "redriven", q.Counters[protocol.CountRedriven], 2)
-	equal(s, "published", q.Counters[protocol.CountPublished], 1)
-	equal(s, "unknown", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: ack.MessageID}), 0)
+	equal(s, "redriven", q.Counters[wire.CountRedriven], 2)
+	equal(s, "published", q.Counters[wire.CountPublished], 1)
+	equal(s, "unknown", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: ack.MessageID}), 0)
 }
 
-func (s *suite) deadLetterOp(subject string, r protocol.DLQOpRequest) int64 {
+func (s *suite) deadLetterOp(subject string, r wire.DLQOpRequest) int64 {
 	s.Helper()
-	return mustRequest[protocol.DLQOpReply](s, subject, r).Count
+	return mustRequest[wire.DLQOpReply](s, subject, r).Count
 }
 
 // discard checks that discarded dead letters are never redelivered, and that unknown queues and
 // topics have no dead letters.
 func (s *suite) discard() {
 	w := s.worker(s.on("r"))
-	for _, nowhere := range []protocol.DLQOpRequest{{Queue: scope.ScopedName(s.execution, "nowhere")}, {Topic: s.topic()}} {
-		page := s.listDeadLetters(protocol.DLQListRequest{Queue: nowhere.Queue, Topic: nowhere.Topic})
+	for _, nowhere := range []wire.DLQOpRequest{{Queue: scope.ScopedName(s.execution, "nowhere")}, {Topic: s.topic()}} {
+		page := s.listDeadLetters(wire.DLQListRequest{Queue: nowhere.Queue, Topic: nowhere.Topic})
 		equal(s, "listed for an unknown name", page.Total, 0)
-		equal(s, "redriven for an unknown name", s.deadLetterOp(protocol.OpDLQRedrive.Subject, nowhere), 0)
-		equal(s, "discarded for an unknown name", s.deadLetterOp(protocol.OpDLQDiscard.Subject, nowhere), 0)
+		equal(s, "redriven for an unknown name", s.deadLetterOp(wire.OpDLQRedrive.Subject, nowhere), 0)
+		equal(s, "discarded for an unknown name", s.deadLetterOp(wire.OpDLQDiscard.Subject, nowhere), 0)
 	}
 	for range 3 {
 		s.publish("r", []byte("x"))
 		w.next().end(protocol.Rejected)
 	}
 	deadLetters := s.awaitDeadLetters("r", 3)
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
 	equal(s, "left", len(s.deadLetters(s.execution, "r")), 2)
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: deadLetters[0].Queue}), 2)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: deadLetters[0].Queue}), 0)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: deadLetters[0].Queue}), 2)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: deadLetters[0].Queue}), 0)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 3)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], 3)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 3)
 }

@@ -11,8 +11,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // disconnect checks that a lost broker connection loses no message and consumes no attempt. Every
@@ -44,7 +46,7 @@ func (s *suite) disconnect() {
 		return true
 	})
 	q := s.awaitEmpty("r", 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
 	mu.Lock()
 	defer mu.Unlock()
 	for id, attempt := range handled {
@@ -98,7 +100,7 @@ func (p *backgroundPublisher) publish(ctx context.Context, nc *nats.Conn, route 
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	body := strconv.FormatInt(p.number.Add(1), 10)
-	response, err := nc.RequestWithContext(ctx, p.s.producer.subject(protocol.PublishQueueSubject(p.s.execution, route)), []byte(body))
+	response, err := nc.RequestWithContext(ctx, p.s.producer.subject(clientwire.PublishQueueSubject(p.s.execution, route)), []byte(body))
 	if err != nil {
 		return
 	}
@@ -147,10 +149,10 @@ func (s *suite) disconnectInFlight() {
 	s.publish("r", []byte("x"))
 	d := w.next()
 	s.Disconnect(s.T)
-	s.await("r", "the router to recover", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+	s.await("r", "the router to recover", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
 	d.end(protocol.Acknowledged)
-	q := s.await("r", "the outcome to count", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == 1 })
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
+	q := s.await("r", "the outcome to count", func(q wire.QueueInfo) bool { return q.Counters[wire.CountAcknowledged] == 1 })
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
 	s.publish("r", []byte("y"))
 	w.next().end(protocol.Acknowledged)
 }
@@ -167,14 +169,14 @@ func (s *suite) checkRedeliveredAfter(fault func(t *testing.T)) {
 	again := w.next()
 	equal(s, "message", again.id(), ack.MessageID)
 	equal(s, "attempt", again.attempt(), 1)
-	before := s.counter(protocol.CountSuperseded)
+	before := s.counter(wire.CountSuperseded)
 	first.end(protocol.Rejected)
-	s.eventually("the first outcome to be superseded", func() bool { return s.counter(protocol.CountSuperseded) > before })
+	s.eventually("the first outcome to be superseded", func() bool { return s.counter(wire.CountSuperseded) > before })
 	again.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 1)
-	equal(s, "rejected", q.Counters[protocol.CountRejected], 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 1)
+	equal(s, "rejected", q.Counters[wire.CountRejected], 0)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
 }
 
 // disconnectAfterOutcome checks that an outcome sent before a disconnect counts even if the retry
@@ -197,7 +199,7 @@ func (s *suite) disconnectAfterOutcome() {
 	s.publish("f", []byte("follows"), protocol.HeaderGroup, "a")
 	for _, route := range []string{"r", "f"} {
 		s.eventually("the outcomes to arrive", func() bool {
-			all := s.queues(protocol.OpQueues.Subject, protocol.QueuesRequest{Queue: scope.ScopedName(s.execution, route)})
+			all := s.queues(wire.OpQueues.Subject, wire.QueuesRequest{Queue: scope.ScopedName(s.execution, route)})
 			return len(all) == 1 && all[0].InFlight == 0
 		})
 	}
@@ -210,7 +212,7 @@ func (s *suite) disconnectAfterOutcome() {
 		d.end(protocol.Acknowledged)
 	}
 	q := s.awaitEmpty("r", 0)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 2)
 	q = s.awaitEmpty("f", 1)
-	equal(s, "delivered in order", q.Counters[protocol.CountDelivered], 4)
+	equal(s, "delivered in order", q.Counters[wire.CountDelivered], 4)
 }

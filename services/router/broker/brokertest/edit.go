@@ -14,8 +14,9 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -30,14 +31,14 @@ func (s *suite) rejectOne(w *worker, n int64, payload []byte, headers ...string)
 	return ack.MessageID
 }
 
-func (s *suite) editDeadLetter(q protocol.DLQEditRequest) protocol.DeadLetter {
+func (s *suite) editDeadLetter(q wire.DLQEditRequest) protocol.DeadLetter {
 	s.Helper()
-	return mustRequest[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, q)
+	return mustRequest[protocol.DeadLetter](s, wire.OpDLQEdit.Subject, q)
 }
 
-func (s *suite) wantEditError(code protocol.Code, q protocol.DLQEditRequest) string {
+func (s *suite) wantEditError(code protocol.Code, q wire.DLQEditRequest) string {
 	s.Helper()
-	_, err := request[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, q)
+	_, err := request[protocol.DeadLetter](s, wire.OpDLQEdit.Subject, q)
 	if protocol.CodeOf(err) != code {
 		s.Fatalf("edit with the patch %q and %d bytes: got %v, want %s", q.Patch, len(q.Payload), err, code)
 	}
@@ -46,7 +47,7 @@ func (s *suite) wantEditError(code protocol.Code, q protocol.DLQEditRequest) str
 
 func (s *suite) wantEdited(id, payload, original string, edits uint32) protocol.DeadLetter {
 	s.Helper()
-	l := mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: id})
+	l := mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: id})
 	if string(l.Payload) != payload || string(l.OriginalPayload) != original || l.Edits != edits {
 		s.Errorf("got %.80q with the original %.80q after %d edits, want %.80q, %.80q and %d", l.Payload, l.OriginalPayload, l.Edits, payload, original, edits)
 	}
@@ -54,10 +55,10 @@ func (s *suite) wantEdited(id, payload, original string, edits uint32) protocol.
 }
 
 // wantCounted checks that the counters of a queue account for exactly n stored messages.
-func (s *suite) wantCounted(q protocol.QueueInfo, n uint64) {
+func (s *suite) wantCounted(q wire.QueueInfo, n uint64) {
 	s.Helper()
 	c := q.Counters
-	equal(s, "messages according to the counters", c[protocol.CountPublished]-c[protocol.CountAcknowledged]-c[protocol.CountDiscarded], n)
+	equal(s, "messages according to the counters", c[wire.CountPublished]-c[wire.CountAcknowledged]-c[wire.CountDiscarded], n)
 }
 
 // edit checks that repeated edits keep a dead letter's ID, headers, failure, history and original
@@ -66,10 +67,10 @@ func (s *suite) edit() {
 	const original, patched = `{ "sku": "<a>", "n": 12345678901234567890 }`, `{"sku":"<a>","n":12345678901234567890,"ok":true}`
 	w := s.worker(s.on("r"))
 	id := s.rejectOne(w, 1, []byte(original), trickyHeaders...)
-	patch := protocol.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"add","path":"/ok","value":true}]`), DryRun: true, Actor: "ada"}
+	patch := wire.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"add","path":"/ok","value":true}]`), DryRun: true, Actor: "ada"}
 	equal(s, "dry run", string(s.editDeadLetter(patch).Payload), patched)
-	s.wantEditError(protocol.CodeInvalidArgs, protocol.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"remove","path":"/sku"},{"op":"remove","path":"/x"}]`)})
-	s.wantEditError(protocol.CodePayloadTooLarge, protocol.DLQEditRequest{MessageID: id, Payload: make([]byte, protocol.DefaultMaxPayload+1)})
+	s.wantEditError(protocol.CodeInvalidArgs, wire.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"remove","path":"/sku"},{"op":"remove","path":"/x"}]`)})
+	s.wantEditError(protocol.CodePayloadTooLarge, wire.DLQEditRequest{MessageID: id, Payload: make([]byte, protocol.DefaultMaxPayload+1)})
 	before := s.wantEdited(id, original, "", 0)
 
 	patch.DryRun = false
@@ -79,8 +80,8 @@ func (s *suite) edit() {
 	if !reflect.DeepEqual(after, before) {
 		s.Errorf("the edit changed other fields:\ngot  %+v\nwant %+v", after, before)
 	}
-	s.wantEditError(protocol.CodeConflict, protocol.DLQEditRequest{MessageID: id, Payload: []byte("late"), IfEdits: new(uint32(0))})
-	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: []byte{}, IfEdits: new(uint32(1)), Redrive: true, Actor: "ada"})
+	s.wantEditError(protocol.CodeConflict, wire.DLQEditRequest{MessageID: id, Payload: []byte("late"), IfEdits: new(uint32(0))})
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: []byte{}, IfEdits: new(uint32(1)), Redrive: true, Actor: "ada"})
 	d := w.next()
 	equal(s, "message id", d.id(), id)
 	s.checkUnchanged("redriven", d.Data, d.Header, nil)
@@ -88,10 +89,10 @@ func (s *suite) edit() {
 	s.awaitEmpty("r", 1)
 	s.wantEdited(id, "", original, 2)
 
-	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: []byte{0xff, 0}, Actor: "ada"})
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: []byte{0xff, 0}, Actor: "ada"})
 	s.wantEdited(id, "\xff\x00", original, 3)
 	equal(s, "history", s.eventKinds(id), "attempt dead_lettered edited edited redriven attempt dead_lettered edited") //nolint:dupword // one event for each edit
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 	d = w.next()
 	equal(s, "payload", string(d.Data), "\xff\x00")
 	d.end(protocol.Acknowledged)
@@ -103,12 +104,12 @@ func (s *suite) edit() {
 func (s *suite) eventKinds(id string) string {
 	s.Helper()
 	var kinds []string
-	for _, h := range mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("dlq"), protocol.HistoryRequest{MessageID: id}).Histories {
+	for _, h := range mustRequest[wire.HistoryReply](s, wire.HistorySubject("dlq"), wire.HistoryRequest{MessageID: id}).Histories {
 		if h.Dest != "" || !h.EndedAt.IsZero() {
 			continue
 		}
 		for _, e := range h.Events {
-			if kinds = append(kinds, e.Kind); e.Kind == protocol.EventEdited && e.Actor == "" {
+			if kinds = append(kinds, e.Kind); e.Kind == wire.EventEdited && e.Actor == "" {
 				s.Errorf("the event %+v has no actor", e)
 			}
 		}
@@ -123,7 +124,7 @@ func (s *suite) editLargest() {
 	fixed := slices.Concat([]byte("fixed"), original[9:])
 	w := s.worker(s.on("r"))
 	id := s.rejectOne(w, 1, original)
-	s.editDeadLetter(protocol.DLQEditRequest{MessageID: id, Payload: fixed, Redrive: true})
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: fixed, Redrive: true})
 	d := w.next()
 	equal(s, "the delivery is the edited payload", bytes.Equal(d.Data, fixed), true)
 	d.end(protocol.Rejected)
@@ -136,19 +137,19 @@ func (s *suite) editLargest() {
 func (s *suite) editConcurrently() {
 	w := s.worker(s.on("r"))
 	id := s.rejectOne(w, 1, []byte(`[]`))
-	appendOne := protocol.DLQEditRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Patch: []byte(`[{"op":"add","path":"/-","value":1}]`)}
+	appendOne := wire.DLQEditRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Patch: []byte(`[{"op":"add","path":"/-","value":1}]`)}
 	errs := make([]error, 8)
 	var editing sync.WaitGroup
 	start := func(errs []error) {
 		for i := range errs {
-			editing.Go(func() { _, errs[i] = request[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, appendOne) })
+			editing.Go(func() { _, errs[i] = request[protocol.DeadLetter](s, wire.OpDLQEdit.Subject, appendOne) })
 		}
 	}
 	start(errs[:4])
 	editing.Wait()
 	s.wantEdited(id, "[1,1,1,1]", "[]", 4)
 	start(errs[4:])
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id, Queue: appendOne.Queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id, Queue: appendOne.Queue}), 1)
 	editing.Wait()
 	succeeded := 0
 	for _, err := range errs {
@@ -162,7 +163,7 @@ func (s *suite) editConcurrently() {
 	equal(s, "edits in the delivery", bytes.Count(d.Data, []byte("1")), succeeded)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 2)
 	s.wantCounted(q, 0)
 }
 
@@ -186,7 +187,7 @@ func (s *suite) editSubscriber() {
 		return q.BlockedGroups == 1 && q.Dead == 1 && q.InHandover == 0
 	})
 
-	edit := protocol.DLQEditRequest{MessageID: id, Payload: []byte(fixed)}
+	edit := wire.DLQEditRequest{MessageID: id, Payload: []byte(fixed)}
 	if text := s.wantEditError(protocol.CodeInvalidArgs, edit); !strings.Contains(text, strictQueue) || !strings.Contains(text, otherQueue) {
 		s.Errorf("got %q, want the names of both queues", text)
 	}
@@ -196,9 +197,9 @@ func (s *suite) editSubscriber() {
 	select {
 	case d := <-strict.deliveries:
 		s.Fatalf("the blocked group delivered %s", d.Data)
-	case <-time.After(3 * protocol.LoadInterval):
+	case <-time.After(3 * wire.LoadInterval):
 	}
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 2)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 2)
 	for _, want := range []struct {
 		w       *worker
 		payload string
@@ -222,12 +223,12 @@ func (s *suite) editJob() {
 	d := w.next()
 	d.end(protocol.Rejected)
 	s.awaitDone(1)
-	s.wantEditError(protocol.CodeInvalidArgs, protocol.DLQEditRequest{MessageID: d.id(), Payload: []byte("no JSON")})
-	edited := s.editDeadLetter(protocol.DLQEditRequest{MessageID: d.id(), Payload: []byte(`{"to":"ada"}`)})
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: d.id()}), 1)
+	s.wantEditError(protocol.CodeInvalidArgs, wire.DLQEditRequest{MessageID: d.id(), Payload: []byte("no JSON")})
+	edited := s.editDeadLetter(wire.DLQEditRequest{MessageID: d.id(), Payload: []byte(`{"to":"ada"}`)})
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: d.id()}), 1)
 	s.wantImport([]protocol.DeadLetter{edited}, 1, 0)
 	s.wantEdited(d.id(), `{"to":"ada"}`, `{"to":""}`, 1)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: d.id()}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: d.id()}), 1)
 	d = w.next()
 	equal(s, "job", string(d.Data), `{"to":"ada"}`)
 	d.end(protocol.Acknowledged)
@@ -259,7 +260,7 @@ func (s *suite) importDeadLetters() {
 	exported := s.awaitDeadLetters("r", 3)
 	s.wantImport(exported, 0, 3)
 	for _, l := range exported[:2] {
-		equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
+		equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
 	}
 	s.wantImport(slices.Concat(exported, exported), 2, 4)
 	s.wantImport(exported, 0, 3)
@@ -267,7 +268,7 @@ func (s *suite) importDeadLetters() {
 		s.Errorf("after the import:\ngot  %+v\nwant %+v", got, exported)
 	}
 	for i, l := range exported {
-		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: l.MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
 		d := w.next()
 		equal(s, "message id", d.id(), l.MessageID)
 		s.checkUnchanged("imported", d.Data, d.Header, payloads[i])
@@ -279,9 +280,9 @@ func (s *suite) importDeadLetters() {
 // awaitExpired waits until route "r" has counted at least the given number of expired dead letters, and
 // then until it holds only the remaining ones. The router counts an expiry after the remote broker has
 // removed the dead letters, so the depth changes before the counters do.
-func (s *suite) awaitExpired(expired uint64, remaining int64) protocol.QueueInfo {
+func (s *suite) awaitExpired(expired uint64, remaining int64) wire.QueueInfo {
 	s.Helper()
-	s.await("r", "the expiry to be counted", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountExpired] >= expired })
+	s.await("r", "the expiry to be counted", func(q wire.QueueInfo) bool { return q.Counters[wire.CountExpired] >= expired })
 	return s.awaitEmpty("r", remaining)
 }
 
@@ -290,8 +291,8 @@ func (s *suite) awaitExpired(expired uint64, remaining int64) protocol.QueueInfo
 func (s *suite) deadLetterRetention() {
 	configure := func(limits string) {
 		s.Helper()
-		change := protocol.ConfigEdit{Change: fmt.Appendf(nil, `{"dead_letters":%s}`, limits)}
-		if _, err := mesh.Request[protocol.ConfigEditReply](s.callContext(), s.serviceConn(), protocol.OpConfigEdit.Subject, change); err != nil {
+		change := wire.ConfigEdit{Change: fmt.Appendf(nil, `{"dead_letters":%s}`, limits)}
+		if _, err := mesh.Request[wire.ConfigEditReply](s.callContext(), s.serviceConn(), wire.OpConfigEdit.Subject, change); err != nil {
 			s.Fatal(err)
 		}
 	}
@@ -312,16 +313,16 @@ func (s *suite) deadLetterRetention() {
 	equal(s, "after the expiry", string(d.Data), "blocked")
 	d.end(protocol.Acknowledged)
 	left := s.awaitExpired(1, 2)
-	equal(s, "expired by size", left.Counters[protocol.CountExpired], 1)
+	equal(s, "expired by size", left.Counters[wire.CountExpired], 1)
 	s.wantCounted(left, 2)
 	equal(s, "oldest that is kept", s.awaitDeadLetters("r", 2)[0].MessageID, ids[1])
-	equal(s, "expired by age", s.awaitEmpty("old", 1).Counters[protocol.CountExpired], 1)
+	equal(s, "expired by age", s.awaitEmpty("old", 1).Counters[wire.CountExpired], 1)
 	equal(s, "kept", s.awaitDeadLetters("old", 1)[0].MessageID, recent.MessageID)
 
 	if s.Capabilities.ExternalProducers { // the imported dead letters were not on the broker
 		configure(`{"max_bytes":null,"max_age_ms":1}`)
 		left = s.awaitExpired(3, 0)
-		equal(s, "expired by age on the broker", left.Counters[protocol.CountExpired], 3)
+		equal(s, "expired by age on the broker", left.Counters[wire.CountExpired], 3)
 		s.wantCounted(left, 0)
 	}
 	configure(`null`)

@@ -3,21 +3,23 @@ package brokertest
 import (
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // close closes an execution (one run of a pipeline), so that its queues reject publishes. If purge
 // is set, its messages are discarded too.
-func (s *suite) close(execution string, purge bool) protocol.Execution {
+func (s *suite) close(execution string, purge bool) wire.Execution {
 	s.Helper()
-	return mustRequest[protocol.Execution](s, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	return mustRequest[wire.Execution](s, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
 // expectClosed checks that a publish to a route fails with EXECUTION_CLOSED.
 func (s *suite) expectClosed(execution, route string, headers ...string) {
 	s.Helper()
-	_, refused := s.tryPublish(protocol.PublishQueueSubject(execution, route), []byte("late"), pairs(headers))
+	_, refused := s.tryPublish(clientwire.PublishQueueSubject(execution, route), []byte("late"), pairs(headers))
 	if refused == nil || refused.Code != protocol.CodeExecutionClosed {
 		s.Errorf("publishing to %s of %s: got %v, want %s", route, execution, refused, protocol.CodeExecutionClosed)
 	}
@@ -29,10 +31,10 @@ func (s *suite) awaitDeleted(execution string) {
 	s.Helper()
 	for _, subject := range queueSubjects {
 		s.eventually("no queue of "+execution+" on "+subject, func() bool {
-			return len(s.queues(subject, protocol.QueuesRequest{Execution: execution})) == 0
+			return len(s.queues(subject, wire.QueuesRequest{Execution: execution})) == 0
 		})
 	}
-	subscriptions := mustRequest[protocol.SubscriptionsPage](s, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: execution})
+	subscriptions := mustRequest[wire.SubscriptionsPage](s, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: execution})
 	equal(s, "subscriptions", len(subscriptions.Subscriptions), 0)
 }
 
@@ -52,7 +54,7 @@ func (s *suite) executionClosed() {
 	deadLetter := s.awaitDeadLetters("dead", 1)[0]
 
 	closed := s.close(s.execution, false)
-	if closed.State != protocol.ExecutionClosed || closed.Remaining < 3 {
+	if closed.State != wire.ExecutionClosed || closed.Remaining < 3 {
 		s.Errorf("closing an execution with three messages: got %+v", closed)
 	}
 	s.expectClosed(s.execution, "r")
@@ -65,15 +67,15 @@ func (s *suite) executionClosed() {
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 
-	for _, q := range []protocol.DLQOpRequest{{MessageID: deadLetter.MessageID}, {Queue: deadLetter.Queue}} {
-		_, err := request[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, q)
+	for _, q := range []wire.DLQOpRequest{{MessageID: deadLetter.MessageID}, {Queue: deadLetter.Queue}} {
+		_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, q)
 		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
 			s.Errorf("redriving %+v: got %v, want %s", q, err, protocol.CodeExecutionClosed)
 		}
 	}
 	equal(s, "dead letters", len(s.deadLetters(s.execution, "dead")), 1)
-	equal(s, "discarded", mustRequest[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: deadLetter.Queue}).Count, 1)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
+	equal(s, "discarded", mustRequest[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: deadLetter.Queue}).Count, 1)
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 	s.expectClosed(s.execution, "r")
 }
@@ -87,7 +89,7 @@ func (s *suite) executionPurged() {
 	w := s.worker(spec)
 	s.publish("r", []byte("waits"))
 	w.next().end(protocol.Failed)
-	s.await("r", "the retry to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 })
+	s.await("r", "the retry to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
 	s.publish("r", nil, protocol.HeaderDelayMs, "3600000")
 	s.publish("r", []byte("dead"))
 	w.next().end(protocol.Rejected)
@@ -100,7 +102,7 @@ func (s *suite) executionPurged() {
 	purged := s.close(s.execution, true)
 	equal(s, "left", purged.Remaining, 0)
 	running.end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == protocol.ExecutionDeleted })
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == wire.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 	s.expectClosed(s.execution, "r")
 	s.consistently("no delivery after the purge", func() bool { return len(w.deliveries) == 0 })
@@ -114,14 +116,14 @@ func (s *suite) executionReopened() {
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 	s.close(s.execution, false)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
-	mustRequest[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
+	mustRequest[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
 	s.publish("r", []byte("after"))
 	d := w.next()
 	equal(s, "message", string(d.Data), "after")
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
-	_, err := request[protocol.Empty](s, protocol.OpExecutionReopen.Subject, protocol.ExecutionReopenRequest{Execution: s.execution})
+	_, err := request[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
 	equal(s, "reopened twice", protocol.CodeOf(err), protocol.CodeNotFound)
 }
 
@@ -135,7 +137,7 @@ func (s *suite) executionSimilarIDs() {
 	}
 	for _, bad := range []string{"*", ">", "", ".", id + "/r", id + ".r", id + "*", id + ".>", "a b", longestExecutionID + "x", "/queue/" + id, "ä"} {
 		for _, purge := range []bool{false, true} {
-			_, err := request[protocol.Execution](s, protocol.OpExecutionClose.Subject, protocol.ExecutionCloseRequest{Execution: bad, Purge: purge})
+			_, err := request[wire.Execution](s, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: bad, Purge: purge})
 			if protocol.CodeOf(err) != protocol.CodeInvalidName {
 				s.Errorf("closing %q: got %v, want %s", bad, err, protocol.CodeInvalidName)
 			}
@@ -160,7 +162,7 @@ func (s *suite) closedOverRestart() {
 	s.expectClosed(s.execution, "new")
 	s.expectClosed(s.execution+"p", "r")
 	s.worker(s.on("r")).next().end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == protocol.ExecutionDeleted })
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
 	s.awaitDeleted(s.execution + "p")
 }
@@ -174,8 +176,8 @@ func (s *suite) deadLettersByExecution() {
 		s.awaitDeadLetters(route, 1)
 	}
 	other := s.execution + "-other"
-	equal(s, "listed for another execution", s.listDeadLetters(protocol.DLQListRequest{Execution: other}).Total, 0)
-	equal(s, "discarded for another execution", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Execution: other}), 0)
-	equal(s, "listed", len(s.listDeadLetters(protocol.DLQListRequest{Execution: s.execution}).DeadLetters), 2)
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Execution: s.execution}), 2)
+	equal(s, "listed for another execution", s.listDeadLetters(wire.DLQListRequest{Execution: other}).Total, 0)
+	equal(s, "discarded for another execution", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Execution: other}), 0)
+	equal(s, "listed", len(s.listDeadLetters(wire.DLQListRequest{Execution: s.execution}).DeadLetters), 2)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Execution: s.execution}), 2)
 }

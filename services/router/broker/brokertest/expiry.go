@@ -7,17 +7,19 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // awaitUnstartedExpiry waits until n messages of a queue have expired and the queue is empty.
 func (s *suite) awaitUnstartedExpiry(queue string, n uint64) {
 	s.Helper()
-	s.eventually("the expiry in "+queue, func() bool { return s.queueNamed(queue).Counters[protocol.CountExpiredUnstarted] >= n })
+	s.eventually("the expiry in "+queue, func() bool { return s.queueNamed(queue).Counters[wire.CountExpiredUnstarted] >= n })
 	q := s.settled(queue, 0)
-	equal(s, "expired in "+queue, q.Counters[protocol.CountExpiredUnstarted], n)
-	equal(s, "discarded from "+queue, q.Counters[protocol.CountDiscarded], n)
+	equal(s, "expired in "+queue, q.Counters[wire.CountExpiredUnstarted], n)
+	equal(s, "discarded from "+queue, q.Counters[wire.CountDiscarded], n)
 }
 
 // expiryOfEveryKind checks that an expired message is skipped and counted in a FIFO queue, an observer's
@@ -26,7 +28,7 @@ func (s *suite) expiryOfEveryKind() {
 	topic := s.topic()
 	s.define(`{}`)
 	workers := []*worker{s.worker(s.fifo("r")), s.worker(observe(topic, "a")), s.jobWorker("f")}
-	subjects := []string{protocol.PublishQueueSubject(s.execution, "r"), protocol.PublishTopicSubject(topic), protocol.PublishJobSubject(s.execution, s.execution)}
+	subjects := []string{clientwire.PublishQueueSubject(s.execution, "r"), clientwire.PublishTopicSubject(topic), clientwire.PublishJobSubject(s.execution, s.execution)}
 	queues := []string{scope.ScopedName(s.execution, "r"), s.observerQueue(topic, "a"), scope.JobsQueue(s.execution)}
 	publish := func(i int, payload string, headers ...string) string {
 		if queues[i] == scope.JobsQueue(s.execution) {
@@ -46,19 +48,19 @@ func (s *suite) expiryOfEveryKind() {
 		s.awaitUnstartedExpiry(queues[i], 1)
 	}
 	s.eventually("the expiry in the history", func() bool {
-		q := protocol.HistoryRequest{MessageID: ids[0]}
+		q := wire.HistoryRequest{MessageID: ids[0]}
 		return slices.ContainsFunc(slices.Concat(
-			mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), q).Histories,
-			mustRequest[protocol.BrokerHistory](s, s.shardSubject("r", protocol.VerbBrokerHistory), q).Histories,
-		), func(h protocol.History) bool {
-			return len(h.Events) == 1 && h.Events[0].Kind == protocol.EventExpired && h.ExpiresAt.UnixMilli() == 1000
+			mustRequest[wire.HistoryReply](s, wire.HistorySubject("router"), q).Histories,
+			mustRequest[wire.BrokerHistory](s, s.shardSubject("r", wire.VerbBrokerHistory), q).Histories,
+		), func(h wire.History) bool {
+			return len(h.Events) == 1 && h.Events[0].Kind == wire.EventExpired && h.ExpiresAt.UnixMilli() == 1000
 		})
 	})
 
 	due := time.Now().Add(time.Hour).UnixMilli()
 	id := publish(0, "3", protocol.HeaderDeliverAt, strconv.FormatInt(due, 10), protocol.HeaderTTL, "1")
 	s.eventually("the release", func() bool {
-		reply, err := request[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: id})
+		reply, err := request[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id})
 		return err == nil && reply.Count == 1
 	})
 	d := workers[0].next()
@@ -84,7 +86,7 @@ func (s *suite) expirySparesStarted() {
 		expiry := strconv.FormatInt(time.Now().Add(wait).UnixMilli(), 10)
 		s.publish(route, []byte("started"), protocol.HeaderExpiresAt, expiry)
 		s.publish(route, []byte("waiting"), protocol.HeaderExpiresAt, expiry)
-		q := s.await(route, "an expiry", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountExpiredUnstarted] > 0 })
+		q := s.await(route, "an expiry", func(q wire.QueueInfo) bool { return q.Counters[wire.CountExpiredUnstarted] > 0 })
 		if q.InFlight == 0 {
 			return false // the machine was too slow to start the first message
 		}
@@ -93,7 +95,7 @@ func (s *suite) expirySparesStarted() {
 		equal(s, "retried message", string(retry.Data), "started")
 		retry.end(protocol.Failed)
 		s.awaitDeadLetters(route, 1)
-		mustRequest[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue})
+		mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queue})
 		w.expectInOrder("started")
 		s.awaitUnstartedExpiry(queue, 1)
 		return true

@@ -5,8 +5,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -40,7 +42,7 @@ func (s *suite) externalMessages() {
 func (s *suite) checkExternalMessage(route string, headers map[string]any, body []byte) {
 	s.Helper()
 	w := s.worker(s.on(route))
-	s.await(route, "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await(route, "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	s.Put(s.T, scope.ScopedName(s.execution, route), headers, body)
 	id := ""
 	for attempt := 1; attempt <= protocol.DefaultMaxRetries; attempt++ {
@@ -59,7 +61,7 @@ func (s *suite) checkExternalMessage(route string, headers map[string]any, body 
 	deadLetter := s.awaitDeadLetters(route, 1)[0]
 	equal(s, route+": attempts", deadLetter.Attempts, protocol.DefaultMaxRetries)
 	equal(s, route+": message id", deadLetter.MessageID, id)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty(route, 0)
 }
@@ -87,14 +89,14 @@ func (s *suite) externalWithCopiedHeaders() {
 
 // checkTrackedSeparately writes external messages to a queue. It checks that each fails twice,
 // becomes its own dead letter and is handled after a redrive.
-func (s *suite) checkTrackedSeparately(spec protocol.SubscriptionSpec, headers map[string]any, bodies ...string) {
+func (s *suite) checkTrackedSeparately(spec clientwire.SubscriptionSpec, headers map[string]any, bodies ...string) {
 	s.Helper()
 	if !s.Capabilities.ExternalProducers {
 		return
 	}
 	spec.MaxRetries = 2
 	w := s.worker(spec)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	for _, body := range bodies {
 		s.Put(s.T, scope.ScopedName(s.execution, "r"), headers, []byte(body))
 	}
@@ -108,7 +110,7 @@ func (s *suite) checkTrackedSeparately(spec protocol.SubscriptionSpec, headers m
 	for i := range deadLetters {
 		equal(s, "attempts of a dead letter", attempts[deadLetters[i].MessageID], "12")
 	}
-	equal(s, "redriven", int(s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")})), len(bodies))
+	equal(s, "redriven", int(s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")})), len(bodies))
 	for range bodies {
 		w.next().end(protocol.Acknowledged)
 	}
@@ -124,10 +126,10 @@ func (s *suite) externalLargeDelayed() {
 	spec := s.on("r")
 	spec.Concurrency, spec.BackoffMs = new(1), time.Hour.Milliseconds()
 	w := s.worker(spec)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	s.Put(s.T, scope.ScopedName(s.execution, "r"), nil, make([]byte, 5*protocol.DefaultMaxPayload/2))
 	w.next().end(protocol.Failed)
 	s.publish("r", []byte("fresh"))
 	w.next().end(protocol.Acknowledged)
-	s.await("r", "the message to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.Ready+q.InFlight == 0 })
+	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.Ready+q.InFlight == 0 })
 }

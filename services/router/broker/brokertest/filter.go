@@ -6,19 +6,21 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // filtered returns the subscription of an observer (a topic subscriber with its own durable queue)
 // with a filter.
-func filtered(topic, id, filter string) protocol.SubscriptionSpec {
+func filtered(topic, id, filter string) clientwire.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.Filters = json.RawMessage(filter)
 	return spec
 }
 
 // tuned returns an observer subscription whose queue options are the JSON object config.
-func tuned(topic, id, config string) protocol.SubscriptionSpec {
+func tuned(topic, id, config string) clientwire.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.QueueConfig = json.RawMessage(config)
 	return spec
@@ -31,10 +33,10 @@ func (s *suite) expectCounters(queue string, published, acknowledged, filtered u
 	q := s.settled(queue, 0)
 	s.eventually("the counters of "+queue, func() bool {
 		q = s.queueNamed(queue)
-		return q.Counters[protocol.CountPublished] == published && q.Counters[protocol.CountFiltered] == filtered &&
-			q.Counters[protocol.CountAcknowledged] == acknowledged
+		return q.Counters[wire.CountPublished] == published && q.Counters[wire.CountFiltered] == filtered &&
+			q.Counters[wire.CountAcknowledged] == acknowledged
 	})
-	for _, counter := range []string{protocol.CountRetried, protocol.CountDeadLettered, protocol.CountFailed} {
+	for _, counter := range []string{wire.CountRetried, wire.CountDeadLettered, wire.CountFailed} {
 		equal(s, counter, q.Counters[counter], 0)
 	}
 }
@@ -127,9 +129,9 @@ func (s *suite) filtersRetry() {
 		d.end(protocol.Failed)
 	}
 	q := s.settled(s.observerQueue(topic, "a"), 1)
-	equal(s, "filtered", q.Counters[protocol.CountFiltered], 1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
+	equal(s, "filtered", q.Counters[wire.CountFiltered], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 3)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 3)
 }
 
 // filtersOfGroup checks that each message goes to a group member whose filter matches, and is
@@ -210,7 +212,7 @@ func (s *suite) filtersOfMany() {
 	topic := s.topic()
 	const members = 70
 	one := 1
-	specs := make([]protocol.SubscriptionSpec, members)
+	specs := make([]clientwire.SubscriptionSpec, members)
 	for i := range specs {
 		specs[i] = filtered(topic, "@g", fmt.Sprintf(`{"input.n":{"$eq":%d}}`, i))
 		specs[i].Ref, specs[i].Concurrency = strconv.Itoa(i), &one
@@ -336,7 +338,7 @@ func (s *suite) groupFieldKept() {
 	equal(s, "after the dead letter", string(again.Data), `{"g":"a","n":1}`)
 	queue := s.observerQueue(topic, "a")
 	s.eventually("the dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("the redriven message", func() bool { return s.queueNamed(queue).Ready == 1 })
 	s.consistently("the redriven message waits for its group", func() bool { return len(w.deliveries) == 0 })
 	again.end(protocol.Acknowledged)
@@ -436,8 +438,8 @@ func (s *suite) visibility() {
 	second.end(protocol.Acknowledged)
 	first.end(protocol.Acknowledged) // too late to count
 	q := s.settled(groupQueue(topic, "g"), 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 1)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 1)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 1)
 }
 
 // pausedObserver checks that an observer with concurrency 0 receives nothing until the value is

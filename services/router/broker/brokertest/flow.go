@@ -11,8 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -33,8 +35,8 @@ func (s *suite) freshFlow() {
 	for range 100 {
 		s.publish("r", []byte("fresh"))
 	}
-	q := s.await("r", "fresh messages to be handled", func(q protocol.QueueInfo) bool {
-		return q.Counters[protocol.CountAcknowledged] == 100 && q.Delayed == 8
+	q := s.await("r", "fresh messages to be handled", func(q wire.QueueInfo) bool {
+		return q.Counters[wire.CountAcknowledged] == 100 && q.Delayed == 8
 	})
 	equal(s, "dead", q.Dead, 0)
 }
@@ -69,7 +71,7 @@ func (s *suite) isolation() {
 	for range rounds {
 		for _, execution := range ids {
 			for _, scenario := range scenarios {
-				all = append(all, &nats.Msg{Subject: protocol.PublishQueueSubject(execution, "tasks"), Data: []byte(execution + "|" + scenario)})
+				all = append(all, &nats.Msg{Subject: clientwire.PublishQueueSubject(execution, "tasks"), Data: []byte(execution + "|" + scenario)})
 			}
 		}
 	}
@@ -84,12 +86,12 @@ func (s *suite) isolation() {
 	}
 	for _, execution := range ids { // one at a time, to detect a redrive that affects another execution
 		queue := scope.ScopedName(execution, "tasks")
-		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 2*rounds)
+		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queue}), 2*rounds)
 		q := s.settled(queue, rounds)
-		equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 3*rounds)
-		equal(s, "failed", q.Counters[protocol.CountFailed], rounds)
-		equal(s, "rejected", q.Counters[protocol.CountRejected], 3*rounds)
-		equal(s, "published", q.Counters[protocol.CountPublished], rounds*uint64(len(scenarios)))
+		equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 3*rounds)
+		equal(s, "failed", q.Counters[wire.CountFailed], rounds)
+		equal(s, "rejected", q.Counters[wire.CountRejected], 3*rounds)
+		equal(s, "published", q.Counters[wire.CountPublished], rounds*uint64(len(scenarios)))
 	}
 	equal(s, "messages that crossed", crossed.Load(), 0)
 }
@@ -145,7 +147,7 @@ func (s *suite) paused() {
 	spec := s.on("r")
 	spec.Concurrency = new(0)
 	w := s.worker(spec)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("x"))
 	s.consistently("nothing delivered", func() bool { return len(w.deliveries) == 0 })
 	spec.Concurrency = new(1)
@@ -163,7 +165,7 @@ func (s *suite) fairness() {
 	for range 10 {
 		s.publish("few", []byte("x"))
 	}
-	specs := []protocol.SubscriptionSpec{s.on("many"), s.on("few")}
+	specs := []clientwire.SubscriptionSpec{s.on("many"), s.on("few")}
 	for i := range specs {
 		specs[i].Concurrency = new(1)
 	}
@@ -190,14 +192,14 @@ func (s *suite) fairness() {
 // publishAsync publishes without waiting for the acknowledgment.
 func (s *suite) publishAsync(route string) {
 	s.Helper()
-	if err := s.producer.nc.Publish(s.producer.subject(protocol.PublishQueueSubject(s.execution, route)), []byte("x")); err != nil {
+	if err := s.producer.nc.Publish(s.producer.subject(clientwire.PublishQueueSubject(s.execution, route)), []byte("x")); err != nil {
 		s.Fatal(err)
 	}
 }
 
 func (s *suite) awaitPublished(route string, n uint64) {
 	s.Helper()
-	s.await(route, "publishes to be stored", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountPublished] == n })
+	s.await(route, "publishes to be stored", func(q wire.QueueInfo) bool { return q.Counters[wire.CountPublished] == n })
 }
 
 // order checks that a queue with concurrency 1 delivers in publish order and that a requeued
@@ -239,7 +241,7 @@ func (s *suite) checkAttemptsSurviveRestarts(route string, wait time.Duration) b
 		if attempt == 3 {
 			break
 		}
-		if !s.awaitBeforeDelivery(w, route, "the retry to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 }) {
+		if !s.awaitBeforeDelivery(w, route, "the retry to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 }) {
 			return false
 		}
 		s.Restart(s.T)
@@ -251,7 +253,7 @@ func (s *suite) checkAttemptsSurviveRestarts(route string, wait time.Duration) b
 	}
 	deadLetter := s.awaitDeadLetters(route, 1)[0]
 	equal(s, "attempts", deadLetter.Attempts, 3)
-	equal(s, "failed", s.awaitEmpty(route, 1).Counters[protocol.CountFailed], 3)
+	equal(s, "failed", s.awaitEmpty(route, 1).Counters[wire.CountFailed], 3)
 	return true
 }
 
@@ -264,7 +266,7 @@ func (s *suite) backlogOverRestart() {
 	w := s.worker(s.on("r"))
 	w.each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 50)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 50)
 }
 
 // acknowledgedOverRestart checks that acknowledged messages are not redelivered after a restart.
@@ -277,10 +279,10 @@ func (s *suite) acknowledgedOverRestart() {
 	}
 	s.awaitEmpty("r", 0)
 	s.Restart(s.T)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("the last"))
-	s.await("r", "the last message to be handled", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == n+1 })
-	equal(s, "delivered", s.awaitEmpty("r", 0).Counters[protocol.CountDelivered], n+1)
+	s.await("r", "the last message to be handled", func(q wire.QueueInfo) bool { return q.Counters[wire.CountAcknowledged] == n+1 })
+	equal(s, "delivered", s.awaitEmpty("r", 0).Counters[wire.CountDelivered], n+1)
 }
 
 // longHandlerOverRestart checks that a delivery in flight during a restart is not repeated to idle
@@ -296,7 +298,7 @@ func (s *suite) longHandlerOverRestart() {
 	for range 1 + idle {
 		s.worker(s.on("r")).forwardTo(all)
 	}
-	s.await("r", "the consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 1+idle })
+	s.await("r", "the consumers", func(q wire.QueueInfo) bool { return q.Consumers == 1+idle })
 	s.publish("r", []byte("long"))
 	long := s.next(all)
 	s.Restart(s.T)
@@ -304,12 +306,12 @@ func (s *suite) longHandlerOverRestart() {
 	fresh := s.next(all)
 	equal(s, "message", string(fresh.Data), "fresh")
 	fresh.end(protocol.Acknowledged)
-	s.await("r", "the delivery to be in flight again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
+	s.await("r", "the delivery to be in flight again", func(q wire.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
 	s.consistently("no duplicate delivery", func() bool { return len(all) == 0 })
 	long.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 2)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 2)
 	equal(s, "extra deliveries", len(all), 0)
 }
 
@@ -318,7 +320,7 @@ func (s *suite) longHandlerOverRestart() {
 func (s *suite) slowBacklog() {
 	const jobs, duration = 60, 10 * time.Millisecond
 	s.define(`{"concurrency": 2}`)
-	s.publishBacklog(Backlog{Messages: jobs}, protocol.PublishJobSubject(s.execution, s.execution), func(int) nats.Header { return jobHeader("f") })
+	s.publishBacklog(Backlog{Messages: jobs}, clientwire.PublishJobSubject(s.execution, s.execution), func(int) nats.Header { return jobHeader("f") })
 	w, runs := s.jobWorker("f"), make(map[int]bool)
 	pace := time.NewTicker(duration)
 	defer pace.Stop()
@@ -336,10 +338,10 @@ func (s *suite) slowBacklog() {
 // are more queues than shards, so some share a shard's connection.
 func (s *suite) manyQueues() {
 	const queues = 24
-	specs, all := make([]protocol.SubscriptionSpec, queues), make([]*nats.Msg, queues)
+	specs, all := make([]clientwire.SubscriptionSpec, queues), make([]*nats.Msg, queues)
 	for i := range queues {
 		route := "r" + strconv.Itoa(i)
-		specs[i], all[i] = s.on(route), &nats.Msg{Subject: protocol.PublishQueueSubject(s.execution, route), Data: []byte(route)}
+		specs[i], all[i] = s.on(route), &nats.Msg{Subject: clientwire.PublishQueueSubject(s.execution, route), Data: []byte(route)}
 	}
 	s.publishAll(all)
 	w, running := s.worker(specs...), make(map[string]delivery)

@@ -10,8 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Each case uses its execution ID as the name of its queue and as the namespace of its functions.
@@ -23,13 +25,13 @@ func (s *suite) define(config string) protocol.DefineReply {
 	if s.hasFixedDelay() {
 		whole = withoutDelay(whole)
 	}
-	return registryRequest[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
+	return registryRequest[protocol.DefineReply](s, clientwire.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
 }
 
 // tryDefine defines a queue and returns the error, if any.
 func (s *suite) tryDefine(queue, config string) *protocol.Error {
 	s.Helper()
-	_, err := request[protocol.DefineReply](s, protocol.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
+	_, err := request[protocol.DefineReply](s, clientwire.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
 	if err != nil {
 		return protocol.AsError(err)
 	}
@@ -41,7 +43,7 @@ func (s *suite) jobWorker(functions ...string) *worker {
 	s.Helper()
 	w := s.unregistered()
 	for _, f := range functions {
-		w.functions = append(w.functions, protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: f}})
+		w.functions = append(w.functions, clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: f}})
 	}
 	w.register()
 	return w
@@ -50,7 +52,7 @@ func (s *suite) jobWorker(functions ...string) *worker {
 // enqueue publishes a job to the test's queue.
 func (s *suite) enqueue(function, data string) protocol.PublishAck {
 	s.Helper()
-	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader(function))
+	ack, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader(function))
 	if refused != nil {
 		s.Fatalf("enqueueing for %s: %v", function, refused)
 	}
@@ -62,18 +64,18 @@ func jobHeader(function string) nats.Header {
 }
 
 // callEnqueue submits a job by calling the mesh's built-in enqueue function.
-func (s *suite) callEnqueue(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
+func (s *suite) callEnqueue(q wire.EnqueueRequest) (wire.EnqueueReply, error) {
 	s.Helper()
-	return request[protocol.EnqueueReply](s, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
+	return request[wire.EnqueueReply](s, clientwire.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
 }
 
-func (s *suite) jobs() protocol.QueueInfo {
+func (s *suite) jobs() wire.QueueInfo {
 	s.Helper()
 	return s.queueNamed(scope.JobsQueue(s.execution))
 }
 
 // awaitDone waits until all jobs of the test's queue are done or dead.
-func (s *suite) awaitDone(dead int64) protocol.QueueInfo {
+func (s *suite) awaitDone(dead int64) wire.QueueInfo {
 	s.Helper()
 	return s.settled(scope.JobsQueue(s.execution), dead)
 }
@@ -94,7 +96,7 @@ func (s *suite) jobRuns() {
 	equal(s, "time limit", d.Header.Get(protocol.HeaderTimeout), strconv.Itoa(protocol.DefaultTimeoutMs))
 	d.end(protocol.Acknowledged)
 	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
-	reply, err := s.callEnqueue(protocol.EnqueueRequest{
+	reply, err := s.callEnqueue(wire.EnqueueRequest{
 		Queue: s.execution, Namespace: s.execution, FunctionID: "text::upper", Data: json.RawMessage(`[1,null]`), ReceiptID: "r-1", Traceparent: parent, Baggage: "tenant=7",
 	})
 	if err != nil || reply.ReceiptID != "r-1" {
@@ -112,7 +114,7 @@ func (s *suite) jobRuns() {
 	equal(s, "receipt", again.Header.Get(protocol.HeaderReceipt), "r-1")
 	again.end(protocol.Acknowledged)
 	q := s.awaitDone(0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 2)
 }
 
 // jobDefined checks that a definition reports whether it changed the queue and warns about ignored
@@ -144,22 +146,22 @@ func (s *suite) jobDefined() {
 			s.Errorf("queue name %q: got %v, want %s", name, refused, code)
 		}
 	}
-	equal(s, "policy", mustRequest[protocol.QueueOptions](s, protocol.OpPolicy.Subject, protocol.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
-	page := mustRequest[protocol.DefinitionsPage](s, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{Queue: s.execution})
-	want := protocol.DefaultQueueDefinition()
+	equal(s, "policy", mustRequest[protocol.QueueOptions](s, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
+	page := mustRequest[wire.DefinitionsPage](s, wire.OpDefinitions.Subject, wire.DefinitionsRequest{Queue: s.execution})
+	want := wire.DefaultQueueDefinition()
 	want.MaxRetries, want.MaxPriority = 4, 5
 	if len(page.Queues) != 1 || page.Queues[0].Options != want.QueueOptions {
 		s.Errorf("got definition %+v, want %+v", page.Queues, want)
 	}
-	all := mustRequest[protocol.DefinitionsPage](s, protocol.OpDefinitions.Subject, protocol.DefinitionsRequest{})
-	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
+	all := mustRequest[wire.DefinitionsPage](s, wire.OpDefinitions.Subject, wire.DefinitionsRequest{})
+	if !slices.ContainsFunc(all.Queues, func(q wire.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
 		s.Errorf("the default queue is not listed")
 	}
 }
 
 // jobRefused checks that invalid jobs are rejected and not stored.
 func (s *suite) jobRefused() {
-	subject := protocol.PublishJobSubject(s.execution, s.execution)
+	subject := clientwire.PublishJobSubject(s.execution, s.execution)
 	_, refused := s.tryPublish(subject, nil, jobHeader("f"))
 	if refused == nil || refused.Code != protocol.CodeNotFound || !strings.Contains(refused.Message, "queue define") {
 		s.Errorf("undefined queue: got %v, want NOT_FOUND", refused)
@@ -172,7 +174,7 @@ func (s *suite) jobRefused() {
 	}{
 		"no function":        {nats.Header{}, `{"session": "a"}`, protocol.CodeInvalidArgs},
 		"a bad function":     {jobHeader("a b"), `{"session": "a"}`, protocol.CodeInvalidName},
-		"an own function":    {jobHeader(protocol.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
+		"an own function":    {jobHeader(clientwire.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
 		"a reserved name":    {nats.Header{protocol.HeaderFunction: {"f"}, "Waybill-Epoch": {"1"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
 		"a namespace header": {nats.Header{protocol.HeaderFunction: {"f"}, protocol.HeaderNamespace: {"other"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
 		"no group":           {jobHeader("f"), `{}`, protocol.CodeInvalidArgs},
@@ -185,7 +187,7 @@ func (s *suite) jobRefused() {
 			s.Errorf("%s: %v, want %s", what, refused, one.code)
 		}
 	}
-	for what, q := range map[string]protocol.EnqueueRequest{
+	for what, q := range map[string]wire.EnqueueRequest{
 		"no queue":    {FunctionID: "f"},
 		"no function": {Queue: s.execution},
 		"no group":    {Queue: s.execution, FunctionID: "f", Data: json.RawMessage(`{}`)},
@@ -195,7 +197,7 @@ func (s *suite) jobRefused() {
 			s.Errorf("enqueue call with %s: got %v, want INVALID_ARGS", what, err)
 		}
 	}
-	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
+	if _, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
 		s.Errorf("job headers in a queue publish: got %v, want RESERVED_HEADER", refused)
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
@@ -210,7 +212,7 @@ func (s *suite) jobRefused() {
 func (s *suite) jobIsJSON() {
 	s.define(`{}`)
 	for _, data := range []string{"{", "a", "1 2", "\"\xff\""} {
-		if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
+		if _, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%q: %v", data, refused)
 		}
 	}
@@ -253,7 +255,7 @@ func (s *suite) jobWaits() {
 		d.end(protocol.Acknowledged)
 	}
 	equal(s, "jobs", len(came), n)
-	equal(s, "delivered", s.awaitDone(0).Counters[protocol.CountDelivered], 2*n)
+	equal(s, "delivered", s.awaitDone(0).Counters[wire.CountDelivered], 2*n)
 }
 
 // jobConcurrency checks the queue's concurrency limit across all workers and functions, a change of
@@ -286,7 +288,7 @@ func (s *suite) jobConcurrency() {
 	}
 	s.awaitDone(0)
 	one := s.unregistered()
-	one.functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: "h"}, Concurrency: 1}}
+	one.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: "h"}, Concurrency: 1}}
 	one.register()
 	s.enqueue("h", "1")
 	s.enqueue("h", "2")
@@ -347,11 +349,11 @@ func (s *suite) jobTimeout() {
 	equal(s, "attempt", w.next().attempt(), 2)
 	late.end(protocol.Acknowledged) // this attempt has already timed out
 	q := s.awaitDone(1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 2)
-	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.JobsQueue(s.execution)})
+	equal(s, "failed", q.Counters[wire.CountFailed], 2)
+	page := s.listDeadLetters(wire.DLQListRequest{Queue: scope.JobsQueue(s.execution)})
 	equal(s, "reason", page.DeadLetters[0].Reason, protocol.ReasonTimeout)
 	s.define(`{"max_retries": 1, "timeout_ms": null}`)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.JobsQueue(s.execution)}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: scope.JobsQueue(s.execution)}), 1)
 	d := w.next()
 	equal(s, "attempt", d.attempt(), 1)
 	equal(s, "function", d.Header.Get(protocol.HeaderFunction), "f")
@@ -376,7 +378,7 @@ func (s *suite) jobRetryLimit() {
 		d.end(protocol.Failed)
 	}
 	q := s.awaitDone(1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
+	equal(s, "failed", q.Counters[wire.CountFailed], 3)
 }
 
 // jobPriority checks that jobs run in descending order of the payload's priority field.
@@ -401,10 +403,10 @@ func (s *suite) jobPriority() {
 func (s *suite) jobNamespaces() {
 	s.define(`{}`)
 	one, other := s.jobWorker("f"), s.unregistered()
-	other.functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution + "-2", ID: "f"}}}
+	other.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution + "-2", ID: "f"}}}
 	other.register()
 	s.enqueue("f", "1")
-	if _, err := s.callEnqueue(protocol.EnqueueRequest{Queue: s.execution, Namespace: s.execution + "-2", FunctionID: "f", Data: json.RawMessage("2")}); err != nil {
+	if _, err := s.callEnqueue(wire.EnqueueRequest{Queue: s.execution, Namespace: s.execution + "-2", FunctionID: "f", Data: json.RawMessage("2")}); err != nil {
 		s.Fatal(err)
 	}
 	for want, w := range map[string]*worker{"1": one, "2": other} {
@@ -420,7 +422,7 @@ func (s *suite) jobNamespaces() {
 func (s *suite) jobQueueRemoved() {
 	s.define(`{}`)
 	s.enqueue("f", "{}")
-	_, err := request[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution})
+	_, err := request[wire.QueueRemoveReply](s, wire.OpQueueRemove.Subject, wire.QueueRemoveRequest{Queue: s.execution})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
 		s.Errorf("removing a queue with a job: %v, want CONFLICT", err)
 	}
@@ -428,13 +430,13 @@ func (s *suite) jobQueueRemoved() {
 	if refused == nil || refused.Code != protocol.CodeConflict || !strings.Contains(refused.Message, "message_group_field") {
 		s.Errorf("adding message groups to a non-empty queue: got %v, want CONFLICT", refused)
 	}
-	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
+	removed := mustRequest[wire.QueueRemoveReply](s, wire.OpQueueRemove.Subject, wire.QueueRemoveRequest{Queue: s.execution, Purge: true})
 	equal(s, "removed", removed.Removed, true)
 	equal(s, "discarded", removed.Discarded, 1)
-	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
+	if _, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
 		s.Errorf("job for a removed queue: got %v, want NOT_FOUND", refused)
 	}
-	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.OpQueueRemove.Subject, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)
+	equal(s, "removed again", mustRequest[wire.QueueRemoveReply](s, wire.OpQueueRemove.Subject, wire.QueueRemoveRequest{Queue: s.execution}).Removed, false)
 	s.define(`{"max_priority": 3}`)
 	w := s.jobWorker("f")
 	s.enqueue("f", "1")

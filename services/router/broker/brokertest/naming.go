@@ -6,8 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // similarRoutes are names that could collide with each other, or with a broker's internal queues,
@@ -22,7 +24,7 @@ func (s *suite) names() {
 	for _, route := range similarRoutes {
 		s.publish(route, []byte(route))
 	}
-	specs := make([]protocol.SubscriptionSpec, 0, len(similarRoutes))
+	specs := make([]clientwire.SubscriptionSpec, 0, len(similarRoutes))
 	for _, route := range similarRoutes {
 		spec := s.on(route)
 		spec.MaxRetries = 2
@@ -77,11 +79,11 @@ func (s *suite) longNames() {
 	for _, length := range []int{100, scope.MaxName} {
 		route := strings.Repeat("r", length)
 		if limit := s.Capabilities.MaxName; limit > 0 && len(execution)+length > limit {
-			_, refused := s.tryPublish(protocol.PublishQueueSubject(execution, route), nil, nats.Header{})
+			_, refused := s.tryPublish(clientwire.PublishQueueSubject(execution, route), nil, nats.Header{})
 			if refused == nil || refused.Code != protocol.CodeInvalidName {
 				s.Errorf("name of %d bytes with a limit of %d: got %v, want INVALID_NAME", len(execution)+length, limit, refused)
 			}
-			equal(s, "stored", s.queue(execution, route).Counters[protocol.CountPublished], 0)
+			equal(s, "stored", s.queue(execution, route).Counters[wire.CountPublished], 0)
 			continue
 		}
 		spec := s.on(route)
@@ -91,7 +93,7 @@ func (s *suite) longNames() {
 		w.next().end(protocol.Failed)
 		w.next().end(protocol.Failed)
 		s.eventually("the dead letter", func() bool { return len(s.deadLetters(execution, route)) == 1 })
-		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: id}), 1)
+		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 		w.next().end(protocol.Acknowledged)
 	}
 }

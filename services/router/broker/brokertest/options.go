@@ -1,8 +1,10 @@
 package brokertest
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // expectSerial acknowledges the payloads in order and checks that the first is delivered alone.
@@ -20,12 +22,12 @@ func (s *suite) expectSerial(w *worker, maxRetries string, payloads ...string) {
 }
 
 // visit registers a short-lived second subscriber of route r and waits until the router has seen it come and go.
-func (s *suite) visit(spec protocol.SubscriptionSpec) {
+func (s *suite) visit(spec clientwire.SubscriptionSpec) {
 	s.Helper()
 	visitor := s.worker(spec)
-	s.await("r", "two consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 2 })
+	s.await("r", "two consumers", func(q wire.QueueInfo) bool { return q.Consumers == 2 })
 	visitor.deregister()
-	s.await("r", "one consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "one consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 }
 
 func (s *suite) unsetKeepsFIFO() {
@@ -46,7 +48,7 @@ func (s *suite) optionsSurviveRestart() {
 	spec.MaxRetries = 7
 	s.visit(spec)
 	s.Restart(s.T)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	for _, payload := range []string{"A", "B", "C"} {
 		s.publish("r", []byte(payload))
 	}
@@ -61,8 +63,8 @@ func (s *suite) optionsRemovedWithObserver() {
 	w := s.worker(observe(topic, "@g"))
 	equal(s, "inherited type", s.queueNamed(queue).Type, protocol.TypeFIFO)
 	w.leave(queue)
-	mustRequest[protocol.ObserverRemoveReply](s, protocol.OpObserverRemove.Subject, protocol.ObserverRemoveRequest{Queue: queue})
-	s.worker(protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: topic, Group: "g"})
+	mustRequest[wire.ObserverRemoveReply](s, wire.OpObserverRemove.Subject, wire.ObserverRemoveRequest{Queue: queue})
+	s.worker(clientwire.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: topic, Group: "g"})
 	equal(s, "type after removal", s.queueNamed(queue).Type, "")
 }
 
@@ -118,7 +120,7 @@ func (s *suite) retentionCountsMissed() {
 	})
 	miss := func(payload string, total uint64) {
 		equal(s, "listeners", s.publishTopic(topic, []byte(payload)).Listeners, 1)
-		s.eventually("the missed counter", func() bool { return s.queueNamed(expired).Counters[protocol.CountMissed] == total })
+		s.eventually("the missed counter", func() bool { return s.queueNamed(expired).Counters[wire.CountMissed] == total })
 	}
 	miss("first", 1)
 	s.Restart(s.T)
@@ -131,9 +133,9 @@ func (s *suite) retentionCountsMissed() {
 	}
 	s.publishTopic(topic, []byte("back"))
 	for queue, want := range map[string]uint64{expired: 2, kept.Queue: 4} {
-		s.eventually("the acknowledgements", func() bool { return s.queueNamed(queue).Counters[protocol.CountAcknowledged] >= want })
+		s.eventually("the acknowledgements", func() bool { return s.queueNamed(queue).Counters[wire.CountAcknowledged] >= want })
 		q := s.settled(queue, 0)
-		equal(s, "acknowledged by "+queue, q.Counters[protocol.CountAcknowledged], want)
-		equal(s, "missed by "+queue, q.Counters[protocol.CountMissed], 4-want)
+		equal(s, "acknowledged by "+queue, q.Counters[wire.CountAcknowledged], want)
+		equal(s, "missed by "+queue, q.Counters[wire.CountMissed], 4-want)
 	}
 }

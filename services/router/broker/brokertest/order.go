@@ -9,14 +9,16 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
 
 // fifo returns a FIFO subscription to a route.
-func (s *suite) fifo(route string) protocol.SubscriptionSpec {
+func (s *suite) fifo(route string) clientwire.SubscriptionSpec {
 	spec := s.on(route)
 	spec.Type = protocol.TypeFIFO
 	return spec
@@ -41,7 +43,7 @@ func (s *suite) checkFIFOHolds(route string, wait time.Duration) bool {
 	s.consistently("one at a time", func() bool { return len(w.deliveries) == 0 })
 	began := time.Now()
 	d.end(protocol.Failed)
-	seen := s.awaitBeforeDelivery(w, route, "the group to be held", func(q protocol.QueueInfo) bool {
+	seen := s.awaitBeforeDelivery(w, route, "the group to be held", func(q wire.QueueInfo) bool {
 		return q.Type == protocol.TypeFIFO && q.HeldGroups == 1 && q.Delayed == 0
 	})
 	d = w.next()
@@ -58,8 +60,8 @@ func (s *suite) checkFIFOHolds(route string, wait time.Duration) bool {
 	}
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty(route, 0)
-	equal(s, "retried", q.Counters[protocol.CountRetried], 1)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 3)
+	equal(s, "retried", q.Counters[wire.CountRetried], 1)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 3)
 	return seen
 }
 
@@ -86,7 +88,7 @@ func (s *suite) fifoGroups() {
 	}
 	s.consistently("the others wait", func() bool { return len(w.deliveries) == 0 })
 	busy.end(protocol.Acknowledged)
-	s.await("r", "only the held group to remain", func(q protocol.QueueInfo) bool { return q.Groups == 1 && q.HeldGroups == 1 && q.Ready == 21 })
+	s.await("r", "only the held group to remain", func(q wire.QueueInfo) bool { return q.Groups == 1 && q.HeldGroups == 1 && q.Ready == 21 })
 }
 
 // fifoKeepsPlace checks that a requeued or retried message stays first in its group, and that the
@@ -111,7 +113,7 @@ func (s *suite) fifoKeepsPlace() {
 			continue
 		}
 		s.awaitDeadLetters("r", 2)
-		equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: s.deadLetters(s.execution, "r")[0].MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: s.deadLetters(s.execution, "r")[0].MessageID}), 1)
 		s.consistently("the redriven message goes last", func() bool { return len(w.deliveries) == 0 })
 		d.end(protocol.Acknowledged)
 	}
@@ -136,7 +138,7 @@ func (s *suite) fifoWorkerChurn() {
 			d.end(protocol.Acknowledged)
 			i++
 		}
-		s.await("r", "the worker's messages to be acknowledged", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == uint64(i) })
+		s.await("r", "the worker's messages to be acknowledged", func(q wire.QueueInfo) bool { return q.Counters[wire.CountAcknowledged] == uint64(i) })
 		w.deregister()
 	}
 	s.awaitEmpty("r", 0)
@@ -196,7 +198,7 @@ func either(a, b *worker) delivery {
 func (w *worker) dropDelivery(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_, token, _ := protocol.SplitOutcome(d.Reply)
+	_, token, _ := clientwire.SplitOutcome(d.Reply)
 	delete(w.running, token)
 }
 
@@ -253,7 +255,7 @@ func (s *suite) fifoObserved() {
 		"one": s.observerQueue(topic, "one"), "@several": groupQueue(topic, "several"), "plain": s.observerQueue(topic, "plain"),
 	} {
 		q := s.settled(queue, 0)
-		equal(s, "acknowledged by "+id, q.Counters[protocol.CountAcknowledged], groups*each)
+		equal(s, "acknowledged by "+id, q.Counters[wire.CountAcknowledged], groups*each)
 		for g := range groups {
 			if c := checkers[id]; c != nil {
 				equal(s, "handled in order by "+id, c.done(strconv.Itoa(g)), each)
@@ -282,14 +284,14 @@ func (s *suite) fifoObservedBlocks() {
 	queue := s.observerQueue(topic, "strict")
 	s.eventually("the group to be blocked", func() bool { return s.queueNamed(queue).BlockedGroups == 1 && s.queueNamed(queue).Dead == 1 })
 	s.consistently("the group waits", func() bool { return len(blocked.deliveries) == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Topic: topic}), 1)
 	for _, name := range []string{"A", "B"} {
 		d := blocked.next()
 		equal(s, "message", string(d.Data), name)
 		d.end(protocol.Acknowledged)
 	}
 	s.settled(queue, 0)
-	equal(s, "delivered to the other", s.settled(s.observerQueue(topic, "other"), 0).Counters[protocol.CountDelivered], 2)
+	equal(s, "delivered to the other", s.settled(s.observerQueue(topic, "other"), 0).Counters[wire.CountDelivered], 2)
 }
 
 // blocked checks the block policy: a dead letter stops only its own message group, until it is
@@ -311,7 +313,7 @@ func (s *suite) blocked() {
 	}
 	block := func() string {
 		s.Helper()
-		s.await("r", "the group to be blocked", func(q protocol.QueueInfo) bool { return q.BlockedGroups == 1 && q.Dead == 1 })
+		s.await("r", "the group to be blocked", func(q wire.QueueInfo) bool { return q.BlockedGroups == 1 && q.Dead == 1 })
 		s.publish("r", []byte("free"), protocol.HeaderGroup, "another")
 		expect("free", protocol.Acknowledged)
 		s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
@@ -320,14 +322,14 @@ func (s *suite) blocked() {
 	publish("A", "B", "C")
 	expect("A", protocol.Rejected)
 	deadLetter := block()
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("A", protocol.Rejected) // dead-lettered again
 	equal(s, "the same dead letter", block(), deadLetter)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("A", protocol.Acknowledged) // the redriven message goes first
 	expect("B", protocol.Rejected)
 	deadLetter = block()
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("C", protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "blocked groups", q.BlockedGroups, 0)
@@ -353,7 +355,7 @@ func (s *suite) diverted() {
 		equal(s, "message", string(d.Data), "0")
 		d.end(protocol.Rejected)
 	}
-	s.await("r", "dead letters", func(q protocol.QueueInfo) bool { return q.Dead == 50 && q.InHandover == 0 })
+	s.await("r", "dead letters", func(q wire.QueueInfo) bool { return q.Dead == 50 && q.InHandover == 0 })
 	all := s.deadLetters(s.execution, "r")
 	equal(s, "dead letters", len(all), 50)
 	for i, deadLetter := range all {
@@ -366,8 +368,8 @@ func (s *suite) diverted() {
 	equal(s, "message", string(d.Data), "after")
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 50)
-	equal(s, "dead-lettered", q.Counters[protocol.CountDeadLettered], 50)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
+	equal(s, "dead-lettered", q.Counters[wire.CountDeadLettered], 50)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 3)
 }
 
 // blockedOverRestart checks that a blocked group stays blocked across restarts, including while its
@@ -381,13 +383,13 @@ func (s *suite) blockedOverRestart() {
 	w.next().end(protocol.Rejected)
 	deadLetter := s.awaitDeadLetters("r", 1)[0].MessageID
 	s.Restart(s.T)
-	s.await("r", "the group to be blocked", func(q protocol.QueueInfo) bool { return q.BlockedGroups == 1 && q.Consumers == 1 })
+	s.await("r", "the group to be blocked", func(q wire.QueueInfo) bool { return q.BlockedGroups == 1 && q.Consumers == 1 })
 	s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: deadLetter}), 1)
 	d := w.next()
 	equal(s, "message", string(d.Data), "A")
 	s.Restart(s.T)
-	s.await("r", "the redriven message to be in flight again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+	s.await("r", "the redriven message to be in flight again", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
 	if !s.Capabilities.SurvivesFailover {
 		d = w.next()
 		equal(s, "message again", string(d.Data), "A")
@@ -420,7 +422,7 @@ func (s *suite) fifoRandom() {
 		}
 	}
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], groups*each)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], groups*each)
 	c.stop()
 	handlers.Wait()
 	for g := range groups {
@@ -513,7 +515,7 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 		first[d.Header.Get(protocol.HeaderGroup)] = d
 	}
 	first["held"].end(protocol.Failed)
-	if !s.awaitBeforeDelivery(w, route, "the group to be held", func(q protocol.QueueInfo) bool { return q.HeldGroups == 1 }) {
+	if !s.awaitBeforeDelivery(w, route, "the group to be held", func(q wire.QueueInfo) bool { return q.HeldGroups == 1 }) {
 		return false
 	}
 	s.Restart(s.T)
@@ -538,8 +540,8 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 		d.end(protocol.Acknowledged)
 	}
 	q := s.awaitEmpty(route, 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 5)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 6)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 5)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 6)
 	return true
 }
 
@@ -556,7 +558,7 @@ func (s *suite) checkGroupsRedelivered(w *worker, route string, earlier delivery
 	}
 	equal(s, "the group in backoff", fmt.Sprint(got["held"]), "[A2 B1]")
 	equal(s, "the group in flight", fmt.Sprint(got["runs"]), "[A1 B1 C1]")
-	equal(s, "acknowledged", s.awaitEmpty(route, 0).Counters[protocol.CountAcknowledged], 5)
+	equal(s, "acknowledged", s.awaitEmpty(route, 0).Counters[wire.CountAcknowledged], 5)
 }
 
 // priority checks that higher priorities are delivered first, that equal priorities keep publish
@@ -612,11 +614,11 @@ func (s *suite) priorityAfterBacklog() {
 	}
 	// The request goes to the shard, because the registry accepts a subscription unchecked if the shard
 	// is slow to reply. The shard counts a publish before it confirms it, so broker counts may lag.
-	nc, subject := s.serviceConn(), s.shardSubject("r", protocol.VerbValidate)
-	q := protocol.ValidateRequest{Subscriptions: []protocol.Subscription{{Queue: scope.ScopedName(s.execution, "r"), QueueOptions: protocol.QueueOptions{MaxPriority: spec.MaxPriority}}}}
+	nc, subject := s.serviceConn(), s.shardSubject("r", wire.VerbValidate)
+	q := wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: scope.ScopedName(s.execution, "r"), QueueOptions: protocol.QueueOptions{MaxPriority: spec.MaxPriority}}}}
 	var err error
 	s.eventually("a reply on "+subject, func() bool {
-		_, err = mesh.Request[protocol.ValidateReply](s.callContext(), nc, subject, q)
+		_, err = mesh.Request[wire.ValidateReply](s.callContext(), nc, subject, q)
 		return protocol.CodeOf(err) != protocol.CodeUnavailable && protocol.CodeOf(err) != protocol.CodeTimeout
 	})
 	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "before the first publish") {
@@ -646,7 +648,7 @@ func (s *suite) withoutPriorities() {
 // priorityIgnored checks that priorities are ignored by a queue without max_priority and by a FIFO
 // queue, whose worker gets a warning.
 func (s *suite) priorityIgnored() {
-	for _, spec := range []protocol.SubscriptionSpec{s.on("plain"), s.fifo("fifo")} {
+	for _, spec := range []clientwire.SubscriptionSpec{s.on("plain"), s.fifo("fifo")} {
 		s.publish(spec.Route, []byte("low"), protocol.HeaderPriority, "1")
 		s.publish(spec.Route, []byte("high"), protocol.HeaderPriority, "9")
 		spec.Concurrency = new(1)
@@ -672,15 +674,15 @@ func (s *suite) orderRefused() {
 		{protocol.HeaderPriority, "256"}, {protocol.HeaderPriority, "-1"}, {protocol.HeaderPriority, "high"}, {protocol.HeaderPriority, ""},
 		{protocol.HeaderGroup, "a", "waybill-group", "b"}, {protocol.HeaderPriority, "1", "WAYBILL-PRIORITY", "1"},
 	} {
-		_, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("x"), pairs(headers))
+		_, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), []byte("x"), pairs(headers))
 		if refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%q: %v", headers, refused)
 		}
 	}
-	for _, change := range []func(*protocol.SubscriptionSpec){
-		func(p *protocol.SubscriptionSpec) { p.Type = "lifo" },
-		func(p *protocol.SubscriptionSpec) { p.Type, p.OnDeadLetter = protocol.TypeFIFO, "explode" },
-		func(p *protocol.SubscriptionSpec) { p.OnDeadLetter = protocol.DeadLetterBlock },
+	for _, change := range []func(*clientwire.SubscriptionSpec){
+		func(p *clientwire.SubscriptionSpec) { p.Type = "lifo" },
+		func(p *clientwire.SubscriptionSpec) { p.Type, p.OnDeadLetter = protocol.TypeFIFO, "explode" },
+		func(p *clientwire.SubscriptionSpec) { p.OnDeadLetter = protocol.DeadLetterBlock },
 	} {
 		spec := s.on("r")
 		change(&spec)
@@ -688,7 +690,7 @@ func (s *suite) orderRefused() {
 			s.Errorf("%+v: %v", spec, refused)
 		}
 	}
-	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+	equal(s, "stored", s.queue(s.execution, "r").Counters[wire.CountPublished], 0)
 }
 
 // priorityBound checks that requesting more priorities than the broker supports causes a warning.

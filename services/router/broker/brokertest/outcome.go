@@ -7,8 +7,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // oneConsumer checks that each message goes to exactly one of its queue's consumers.
@@ -25,8 +27,8 @@ func (s *suite) oneConsumer() {
 		s.publish("r", []byte("x"))
 	}
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], n)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], n)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], n)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], n)
 	seen := map[string]bool{}
 	for range n {
 		id := <-handled
@@ -42,11 +44,11 @@ func (s *suite) acknowledged() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	d := w.next()
-	s.await("r", "a delivery in flight", func(q protocol.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
+	s.await("r", "a delivery in flight", func(q wire.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
 }
 
 // plainReplies checks that replies without an outcome header are interpreted as success or as NATS
@@ -55,7 +57,7 @@ func (s *suite) plainReplies() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	w.next().reply(&nats.Msg{Data: []byte("a result")})
-	equal(s, "acknowledged", s.awaitEmpty("r", 0).Counters[protocol.CountAcknowledged], 1)
+	equal(s, "acknowledged", s.awaitEmpty("r", 0).Counters[wire.CountAcknowledged], 1)
 
 	s.publish("r", []byte("y"))
 	for range 3 {
@@ -82,10 +84,10 @@ func (s *suite) failed() {
 	equal(s, "attempts", deadLetter.Attempts, 3)
 	equal(s, "reason", deadLetter.Reason, protocol.ReasonFailed)
 	q := s.awaitEmpty("r", 1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
-	equal(s, "retried", q.Counters[protocol.CountRetried], 2)
-	equal(s, "dead-lettered", q.Counters[protocol.CountDeadLettered], 1)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
+	equal(s, "failed", q.Counters[wire.CountFailed], 3)
+	equal(s, "retried", q.Counters[wire.CountRetried], 2)
+	equal(s, "dead-lettered", q.Counters[wire.CountDeadLettered], 1)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 3)
 }
 
 // retryLimit checks that max_retries is the total number of attempts.
@@ -102,7 +104,7 @@ func (s *suite) retryLimit() {
 			d.end(protocol.Failed)
 		}
 		equal(s, "attempts", s.awaitDeadLetters(route, 1)[0].Attempts, uint32(n))
-		equal(s, "delivered", s.awaitEmpty(route, 1).Counters[protocol.CountDelivered], uint64(n))
+		equal(s, "delivered", s.awaitEmpty(route, 1).Counters[wire.CountDelivered], uint64(n))
 	}
 }
 
@@ -135,7 +137,7 @@ func (s *suite) retryAfter() {
 	const requested = 400 * time.Millisecond
 	fifo := s.on("fifo")
 	fifo.Type = protocol.TypeFIFO
-	for _, spec := range []protocol.SubscriptionSpec{s.on("r"), fifo} {
+	for _, spec := range []clientwire.SubscriptionSpec{s.on("r"), fifo} {
 		spec.BackoffMs = 1
 		w := s.worker(spec)
 		s.publish(spec.Route, []byte("x"))
@@ -165,9 +167,9 @@ func (s *suite) rejected() {
 	equal(s, "attempts", deadLetter.Attempts, 1)
 	equal(s, "payload", string(deadLetter.Payload), "bad")
 	q := s.awaitEmpty("r", 1)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
-	equal(s, "rejected", q.Counters[protocol.CountRejected], 1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
+	equal(s, "rejected", q.Counters[wire.CountRejected], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
 }
 
 // incomplete checks that a non-final or unknown outcome causes a redelivery without consuming an
@@ -185,8 +187,8 @@ func (s *suite) incomplete() {
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], uint64(len(outcomes)))
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	equal(s, "incomplete", q.Counters[wire.CountIncomplete], uint64(len(outcomes)))
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
 }
 
 // reservedOutcomes checks that a worker cannot report an oversized outcome or one that only the
@@ -203,9 +205,9 @@ func (s *suite) reservedOutcomes() {
 		d.end(protocol.Acknowledged)
 	}
 	q := s.awaitEmpty("r", 0)
-	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], uint64(len(outcomes)))
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 0)
+	equal(s, "incomplete", q.Counters[wire.CountIncomplete], uint64(len(outcomes)))
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
+	equal(s, "worker_lost", q.Counters[wire.CountWorkerLost], 0)
 }
 
 // incompleteBackoff checks that a message whose worker keeps replying with a non-final outcome is
@@ -240,8 +242,8 @@ func (s *suite) cancelled() {
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], 0)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
+	equal(s, "incomplete", q.Counters[wire.CountIncomplete], 0)
 }
 
 // timeout checks that a delivery without a timely outcome fails and that its late outcome is
@@ -260,23 +262,23 @@ func (s *suite) timeout() {
 		s.Errorf("the second attempt arrived %v after the publish, before the first timed out", waited)
 	}
 	first.end(protocol.Acknowledged)
-	s.await("r", "a superseded outcome", func(q protocol.QueueInfo) bool { return q.InFlight == 1 || q.Dead == 1 })
+	s.await("r", "a superseded outcome", func(q wire.QueueInfo) bool { return q.InFlight == 1 || q.Dead == 1 })
 	deadLetter := s.awaitDeadLetters("r", 1)[0] // the second attempt also times out
 	equal(s, "reason", deadLetter.Reason, protocol.ReasonTimeout)
 	equal(s, "attempts", deadLetter.Attempts, 2)
 	q := s.awaitEmpty("r", 1)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 2)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 0)
+	equal(s, "failed", q.Counters[wire.CountFailed], 2)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 0)
 }
 
 // noResponders checks that a message stays queued, without consuming an attempt, until a registered
 // worker subscribes to its delivery subject.
 func (s *suite) noResponders() {
 	w := s.unregistered()
-	r := mustRequest[protocol.RegisterReply](s, protocol.SubjectRegister, protocol.RegisterRequest{
-		WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{s.on("r")},
+	r := mustRequest[clientwire.RegisterReply](s, clientwire.SubjectRegister, clientwire.RegisterRequest{
+		WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: []clientwire.SubscriptionSpec{s.on("r")},
 	})
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("x"))
 	s.consistently("no delivery before the subscription", func() bool { return len(w.deliveries) == 0 })
 	w.listen(r.Subscriptions[0])
@@ -284,9 +286,9 @@ func (s *suite) noResponders() {
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 0)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
+	equal(s, "worker_lost", q.Counters[wire.CountWorkerLost], 0)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
 }
 
 // lateListener checks that messages published before any worker subscribes are later delivered in
@@ -318,8 +320,8 @@ func (s *suite) workerLost() {
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 1)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
+	equal(s, "worker_lost", q.Counters[wire.CountWorkerLost], 1)
 }
 
 // firstOutcome checks that only the first outcome of a delivery counts and that an outcome with a
@@ -328,9 +330,9 @@ func (s *suite) firstOutcome() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	d := w.next()
-	forged := bytes.Repeat([]byte("A"), len(d.Reply)-len(protocol.SubjectOutcome)-len("router-00."))
-	shard, _, _ := protocol.SplitOutcome(d.Reply)
-	if err := w.nc.Publish(protocol.SubjectOutcome+shard+"."+string(forged), nil); err != nil {
+	forged := bytes.Repeat([]byte("A"), len(d.Reply)-len(clientwire.SubjectOutcome)-len("router-00."))
+	shard, _, _ := clientwire.SplitOutcome(d.Reply)
+	if err := w.nc.Publish(clientwire.SubjectOutcome+shard+"."+string(forged), nil); err != nil {
 		s.Fatal(err)
 	}
 	d.end(protocol.Rejected)
@@ -338,6 +340,6 @@ func (s *suite) firstOutcome() {
 	d.end(protocol.Failed)
 	s.awaitDeadLetters("r", 1)
 	q := s.awaitEmpty("r", 1)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
-	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 0)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
+	equal(s, "acknowledged", q.Counters[wire.CountAcknowledged], 0)
 }

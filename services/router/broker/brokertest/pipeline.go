@@ -10,8 +10,9 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // pipelinedOrder checks that a batch is delivered in publish order to a queue, a durable topic
@@ -65,7 +66,7 @@ func (s *suite) publishStamps() {
 }
 
 func (s *suite) checkStamps(route string, inFrame bool) {
-	info := mustRequest[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
+	info := mustRequest[clientwire.ShardInfo](s, clientwire.SubjectShardInfo, protocol.Empty{})
 	queue := scope.ScopedName(s.execution, route)
 	producer := s.producer.nc.NewInbox()
 	replies, err := s.producer.nc.SubscribeSync(producer + ".>")
@@ -91,11 +92,11 @@ func (s *suite) checkStamps(route string, inFrame bool) {
 		{name: "wrong shard", shardOffset: 1, want: protocol.CodeInvalidArgs},
 		{name: "malformed stamp", sequence: 8, previous: 8, want: protocol.CodeInvalidArgs},
 	} {
-		stamp := protocol.PublishStamp{
-			Producer: producer, Sequence: step.sequence, Previous: step.previous, ExpiresMs: time.Now().Add(protocol.PublishTTL + step.skew).UnixMilli(),
+		stamp := clientwire.PublishStamp{
+			Producer: producer, Sequence: step.sequence, Previous: step.previous, ExpiresMs: time.Now().Add(clientwire.PublishTTL + step.skew).UnixMilli(),
 		}
-		shard := (protocol.ShardOf(queue, info.Shards) + step.shardOffset) % info.Shards
-		subject := s.producer.subject(protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, route)))
+		shard := (clientwire.ShardOf(queue, info.Shards) + step.shardOffset) % info.Shards
+		subject := s.producer.subject(clientwire.ShardSubject(shard, clientwire.PublishQueueSubject(s.execution, route)))
 		msg := &nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}
 		if inFrame {
 			data := frame.AppendPublish(nil, msg.Reply[len(producer)+1:], msg.Header, nil)

@@ -10,8 +10,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // publishAck checks the acknowledgment of a stored publish, and that the JetStream client can
@@ -30,14 +32,14 @@ func (s *suite) publishAck() {
 	}
 	w := s.worker(s.on("r"))
 	equal(s, "message id", w.next().id(), ack.MessageID)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	equal(s, "listeners", s.publish("r", []byte("two")).Listeners, 1)
 
 	js, err := jetstream.New(s.producer.nc)
 	if err != nil {
 		s.Fatal(err)
 	}
-	got, err := js.Publish(s.callContext(), s.producer.subject(protocol.PublishQueueSubject(s.execution, "r")), []byte("three"))
+	got, err := js.Publish(s.callContext(), s.producer.subject(clientwire.PublishQueueSubject(s.execution, "r")), []byte("three"))
 	if err != nil {
 		s.Fatalf("publishing with the JetStream client: %v", err)
 	}
@@ -48,7 +50,7 @@ func (s *suite) publishAck() {
 
 // publishRefused checks that invalid publishes fail with the right code and store nothing.
 func (s *suite) publishRefused() {
-	to := protocol.PublishQueueSubject
+	to := clientwire.PublishQueueSubject
 	w := s.worker(s.on("r"))
 	for _, c := range []struct {
 		what, subject string
@@ -63,7 +65,7 @@ func (s *suite) publishRefused() {
 		{"execution not ASCII", to("ä", "r"), nil, nil, protocol.CodeInvalidName},
 		{"route *", to(s.execution, "*"), nil, nil, protocol.CodeInvalidName},
 		{"route with >", to(s.execution, "r.>"), nil, nil, protocol.CodeInvalidName},
-		{"no route", protocol.SubjectPublishQueue + s.execution, nil, nil, protocol.CodeInvalidName},
+		{"no route", clientwire.SubjectPublishQueue + s.execution, nil, nil, protocol.CodeInvalidName},
 		{"route .dlq", to(s.execution, "r.dlq"), nil, nil, protocol.CodeInvalidName},
 		{"route .retry", to(s.execution, "r.retry.1000"), nil, nil, protocol.CodeInvalidName},
 		{"another execution's", to(s.execution, "/queue/other/r"), nil, nil, protocol.CodeInvalidName},
@@ -82,7 +84,7 @@ func (s *suite) publishRefused() {
 	d := w.next()
 	equal(s, "payload", string(d.Data), "good")
 	d.end(protocol.Acknowledged)
-	equal(s, "published", s.awaitEmpty("r", 0).Counters[protocol.CountPublished], 1)
+	equal(s, "published", s.awaitEmpty("r", 0).Counters[wire.CountPublished], 1)
 }
 
 // reservedHeaderNames are headers that a broker or the mesh would interpret.
@@ -97,7 +99,7 @@ var reservedHeaderNames = []string{
 
 // reservedHeaders checks that reserved headers are rejected in any letter case.
 func (s *suite) reservedHeaders() {
-	subject := protocol.PublishQueueSubject(s.execution, "r")
+	subject := clientwire.PublishQueueSubject(s.execution, "r")
 	for _, name := range reservedHeaderNames {
 		for _, variant := range []string{name, strings.ToLower(name), strings.ToUpper(name), mixed(name)} {
 			_, refused := s.tryPublish(subject, []byte("x"), nats.Header{variant: {"all"}})
@@ -106,7 +108,7 @@ func (s *suite) reservedHeaders() {
 			}
 		}
 	}
-	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+	equal(s, "stored", s.queue(s.execution, "r").Counters[wire.CountPublished], 0)
 }
 
 // mixed alternates the case of letters.
@@ -142,8 +144,8 @@ func (s *suite) dedup() {
 	equal(s, "attempt", d.attempt(), 2)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "published", q.Counters[protocol.CountPublished], 1)
-	equal(s, "deduplicated", q.Counters[protocol.CountDeduplicated], 1)
+	equal(s, "published", q.Counters[wire.CountPublished], 1)
+	equal(s, "deduplicated", q.Counters[wire.CountDeduplicated], 1)
 	s.dedupAtOnce()
 }
 
@@ -184,7 +186,7 @@ func (s *suite) publishAtOnce(route string, bodies [][]byte, headers nats.Header
 	s.Helper()
 	all := make([]*nats.Msg, len(bodies))
 	for i, body := range bodies {
-		all[i] = &nats.Msg{Subject: protocol.PublishQueueSubject(s.execution, route), Header: headers, Data: body}
+		all[i] = &nats.Msg{Subject: clientwire.PublishQueueSubject(s.execution, route), Header: headers, Data: body}
 	}
 	return s.publishAll(all)
 }
@@ -232,7 +234,7 @@ func (s *suite) routeForms() {
 		equal(s, "payload", string(d.Data), form)
 		d.end(protocol.Acknowledged)
 	}
-	pages := mustRequest[protocol.SubscriptionsPage](s, protocol.OpSubscription.Subject, protocol.SubscriptionsRequest{Execution: s.execution})
+	pages := mustRequest[wire.SubscriptionsPage](s, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: s.execution})
 	if len(pages.Subscriptions) != 1 || pages.Subscriptions[0].Queue != "/queue/"+s.execution+"/scraping.tasks" {
 		body, err := json.Marshal(pages)
 		s.Errorf("subscriptions: %s (%v)", body, err)

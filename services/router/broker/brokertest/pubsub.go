@@ -6,7 +6,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // pubSubCases are the parallel cases for a non-durable broker that supports only topics.
@@ -42,7 +44,7 @@ func RunPubSub(t *testing.T, target Target) {
 
 // pubSubObserver returns the subscription of an observer (a named topic subscriber with its own
 // queue) without a backoff, for a broker that does not retry.
-func pubSubObserver(topic, id string) protocol.SubscriptionSpec {
+func pubSubObserver(topic, id string) clientwire.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.BackoffMs = 0
 	return spec
@@ -57,29 +59,29 @@ func (s *suite) unsupported(what string, refused *protocol.Error) {
 
 // queuesRefused checks that execution queues and named queues are rejected with UNSUPPORTED.
 func (s *suite) queuesRefused() {
-	_, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("x"), nil)
+	_, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), []byte("x"), nil)
 	s.unsupported("a publish", refused)
 	s.unsupported("a subscription", s.unregistered().tryRegister(s.on("r")))
 	s.unsupported("a definition", s.tryDefine(s.execution, `{}`))
-	_, refused = s.tryPublish(protocol.PublishJobSubject(s.execution, protocol.DefaultQueue), []byte("{}"), jobHeader("f"))
+	_, refused = s.tryPublish(clientwire.PublishJobSubject(s.execution, protocol.DefaultQueue), []byte("{}"), jobHeader("f"))
 	s.unsupported("a job", refused)
-	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+	equal(s, "stored", s.queue(s.execution, "r").Counters[wire.CountPublished], 0)
 }
 
 // topicCapabilities checks that unsupported subscription and publish options are rejected.
 func (s *suite) topicCapabilities() {
 	topic := s.topic()
-	for what, change := range map[string]func(*protocol.SubscriptionSpec){
-		"fifo":    func(p *protocol.SubscriptionSpec) { p.Type = protocol.TypeFIFO },
-		"retries": func(p *protocol.SubscriptionSpec) { p.MaxRetries = 5 },
-		"backoff": func(p *protocol.SubscriptionSpec) { p.BackoffMs = 77 },
-		"delay":   func(p *protocol.SubscriptionSpec) { *p = tuned(topic, "late", `{"delaySeconds":1}`) },
+	for what, change := range map[string]func(*clientwire.SubscriptionSpec){
+		"fifo":    func(p *clientwire.SubscriptionSpec) { p.Type = protocol.TypeFIFO },
+		"retries": func(p *clientwire.SubscriptionSpec) { p.MaxRetries = 5 },
+		"backoff": func(p *clientwire.SubscriptionSpec) { p.BackoffMs = 77 },
+		"delay":   func(p *clientwire.SubscriptionSpec) { *p = tuned(topic, "late", `{"delaySeconds":1}`) },
 	} {
 		spec := pubSubObserver(topic, what)
 		change(&spec)
 		s.unsupported(what, s.unregistered().tryRegister(spec))
 	}
-	_, refused := s.tryPublish(protocol.PublishTopicSubject(topic), nil, nats.Header{protocol.HeaderDelayMs: {"400"}})
+	_, refused := s.tryPublish(clientwire.PublishTopicSubject(topic), nil, nats.Header{protocol.HeaderDelayMs: {"400"}})
 	s.unsupported("a scheduled publish", refused)
 }
 
@@ -156,11 +158,11 @@ func (s *suite) topicSingleAttempt() {
 	q := s.settled(s.observerQueue(topic, "a"), 0)
 	s.eventually("the counters", func() bool {
 		q = s.queueNamed(s.observerQueue(topic, "a"))
-		return q.Counters[protocol.CountDiscarded] == 2
+		return q.Counters[wire.CountDiscarded] == 2
 	})
 	for counter, want := range map[string]uint64{
-		protocol.CountPublished: 2, protocol.CountDelivered: 2, protocol.CountFailed: 1, protocol.CountRejected: 1,
-		protocol.CountRetried: 0, protocol.CountDeadLettered: 0, protocol.CountDropped: 0,
+		wire.CountPublished: 2, wire.CountDelivered: 2, wire.CountFailed: 1, wire.CountRejected: 1,
+		wire.CountRetried: 0, wire.CountDeadLettered: 0, wire.CountDropped: 0,
 	} {
 		equal(s, counter, q.Counters[counter], want)
 	}
@@ -179,13 +181,13 @@ func (s *suite) topicNoDLQ() {
 	s.worker(pubSubObserver(topic, "a"))
 	letter := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000000", Queue: s.observerQueue(topic, "a")}
 	for what, err := range map[string]error{
-		"list":    expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Topic: topic}),
-		"of one":  expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}),
-		"unknown": expectError[protocol.DLQPage](s, protocol.OpDLQList.Subject, protocol.DLQListRequest{Topic: s.topic()}),
-		"redrive": expectError[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}),
-		"edit":    expectError[protocol.DeadLetter](s, protocol.OpDLQEdit.Subject, protocol.DLQEditRequest{MessageID: letter.MessageID, Queue: letter.Queue, Payload: []byte("x")}),
-		"import":  mustRequest[protocol.DLQImportReply](s, protocol.OpDLQImport.Subject, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{letter}}).Refusal,
-		"discard": expectError[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
+		"list":    expectError[wire.DLQPage](s, wire.OpDLQList.Subject, wire.DLQListRequest{Topic: topic}),
+		"of one":  expectError[wire.DLQPage](s, wire.OpDLQList.Subject, wire.DLQListRequest{Queue: s.observerQueue(topic, "a")}),
+		"unknown": expectError[wire.DLQPage](s, wire.OpDLQList.Subject, wire.DLQListRequest{Topic: s.topic()}),
+		"redrive": expectError[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Topic: topic}),
+		"edit":    expectError[protocol.DeadLetter](s, wire.OpDLQEdit.Subject, wire.DLQEditRequest{MessageID: letter.MessageID, Queue: letter.Queue, Payload: []byte("x")}),
+		"import":  mustRequest[wire.DLQImportReply](s, wire.OpDLQImport.Subject, wire.DLQImportRequest{DeadLetters: []protocol.DeadLetter{letter}}).Refusal,
+		"discard": expectError[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
 	} {
 		s.unsupported(what, protocol.AsError(err))
 	}
@@ -236,7 +238,7 @@ func (s *suite) topicAfterRestart() {
 func (s *suite) awaitDeliveryResumes(topic string, w *worker) {
 	s.Helper()
 	s.eventually("delivery to resume", func() bool {
-		if _, refused := s.tryPublish(protocol.PublishTopicSubject(topic), []byte("x"), nil); refused != nil {
+		if _, refused := s.tryPublish(clientwire.PublishTopicSubject(topic), []byte("x"), nil); refused != nil {
 			return false
 		}
 		select {

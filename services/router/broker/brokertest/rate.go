@@ -6,8 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // rateLimitSpansWorkers checks that a queue's limit applies to all of its workers together, and that a retry
@@ -38,7 +40,7 @@ func (s *suite) rateLimitSpansWorkers() {
 // changed and removed.
 func (s *suite) rateLimitOfEveryKind() {
 	topic := s.topic()
-	subscribe := func(w *worker, spec protocol.SubscriptionSpec) func(protocol.RateLimit) {
+	subscribe := func(w *worker, spec clientwire.SubscriptionSpec) func(protocol.RateLimit) {
 		return func(limit protocol.RateLimit) {
 			spec.RateLimit = limit
 			w.register(spec)
@@ -81,8 +83,8 @@ func (s *suite) pastLimitedGroups(b Backlog) {
 	spec := s.fifo("r")
 	spec.GroupRateLimit = "1/1h"
 	w := s.worker(spec)
-	s.await("r", "the limit", func(q protocol.QueueInfo) bool { return q.GroupRateLimit == spec.GroupRateLimit })
-	s.publishBacklog(b, protocol.PublishQueueSubject(s.execution, "r"), func(n int) nats.Header {
+	s.await("r", "the limit", func(q wire.QueueInfo) bool { return q.GroupRateLimit == spec.GroupRateLimit })
+	s.publishBacklog(b, clientwire.PublishQueueSubject(s.execution, "r"), func(n int) nats.Header {
 		return nats.Header{protocol.HeaderGroup: {strconv.Itoa(n % blockedGroupCount)}}
 	})
 	done := make(map[int]bool)
@@ -104,7 +106,7 @@ func (s *suite) pastLimitedGroups(b Backlog) {
 func (s *suite) rateLimitRefused() {
 	invalid, unordered, listener := s.on("r"), s.on("r"), listenTo(s.topic())
 	invalid.RateLimit, unordered.GroupRateLimit, listener.RateLimit = "fast", "1/1s", "1/1s"
-	for _, spec := range []protocol.SubscriptionSpec{invalid, unordered, listener} {
+	for _, spec := range []clientwire.SubscriptionSpec{invalid, unordered, listener} {
 		if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%+v: got %v, want INVALID_ARGS", spec, refused)
 		}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -40,7 +40,7 @@ type Target struct {
 	// AddUser creates a user and returns its login and TLS options. It is nil if the mesh has no
 	// authentication. Otherwise each case publishes as a producer and consumes as a worker, both
 	// restricted to the case's names where possible, and sends its other requests as an operator.
-	AddUser func(t *testing.T, name string, role protocol.Role, restrictions protocol.Restrictions) natsauth.Options
+	AddUser func(t *testing.T, name string, role wire.Role, restrictions wire.Restrictions) natsauth.Options
 }
 
 type testCase struct {

@@ -6,8 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // scheduled checks that a scheduled message is not delivered early, gets all of its attempts, and
@@ -66,7 +68,7 @@ func (s *suite) scheduledPast() {
 // scheduleRefused checks that malformed or too distant times are rejected and nothing is stored.
 func (s *suite) scheduleRefused() {
 	ahead := time.Now().Add(protocol.MaxSchedule + time.Hour)
-	subject := protocol.PublishQueueSubject(s.execution, "r")
+	subject := clientwire.PublishQueueSubject(s.execution, "r")
 	for _, h := range []nats.Header{
 		{protocol.HeaderDelayMs: {"-1"}}, {protocol.HeaderDelayMs: {"+5"}}, {protocol.HeaderDeliverAt: {"+1"}}, {protocol.HeaderDelayMs: {"1.5"}}, {protocol.HeaderDelayMs: {"5s"}}, {protocol.HeaderDelayMs: {""}},
 		{protocol.HeaderDelayMs: {"9223372036854775807"}}, {protocol.HeaderDelayMs: {"9999999999999999999"}},
@@ -79,7 +81,7 @@ func (s *suite) scheduleRefused() {
 			s.Errorf("%v: got %v, want %s", h, refused, protocol.CodeInvalidArgs)
 		}
 	}
-	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+	equal(s, "stored", s.queue(s.execution, "r").Counters[wire.CountPublished], 0)
 }
 
 // scheduledAdmin checks that scheduled messages can be listed, released and canceled.
@@ -92,21 +94,21 @@ func (s *suite) scheduledAdmin() {
 	first := s.publish("r", []byte("1"), protocol.HeaderDelayMs, "3600000", protocol.HeaderDedup, "once")
 	equal(s, "duplicate", s.publish("r", []byte("1"), protocol.HeaderDelayMs, "3600000", protocol.HeaderDedup, "once").Duplicate, true)
 	s.publish("r", []byte("2"), protocol.HeaderDelayMs, strconv.FormatInt((10*365*24*time.Hour).Milliseconds(), 10))
-	s.await("r", "both to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover == 0 })
-	list := mustRequest[protocol.DelayedPage](s, protocol.OpDelayedList.Subject, protocol.DelayedListRequest{Queue: queue})
-	if len(list.Messages) != 2 || list.Messages[0].MessageID != first.MessageID || list.Messages[0].Reason != protocol.DelayScheduled || list.Messages[0].Attempt != 1 {
+	s.await("r", "both to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover == 0 })
+	list := mustRequest[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue})
+	if len(list.Messages) != 2 || list.Messages[0].MessageID != first.MessageID || list.Messages[0].Reason != wire.DelayScheduled || list.Messages[0].Attempt != 1 {
 		s.Fatalf("got %+v, want the 2 scheduled messages", list)
 	}
 	w := s.worker(s.on("r"))
-	equal(s, "released", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: first.MessageID}).Count, 1)
+	equal(s, "released", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: first.MessageID}).Count, 1)
 	d := w.next()
 	equal(s, "message", d.id(), first.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
-	equal(s, "cancelled", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}).Count, 1)
+	equal(s, "cancelled", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}).Count, 1)
 	q := s.awaitEmpty("r", 0)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 1)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], 1)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
 }
 
 // scheduledOverRestart checks that a restart neither loses a scheduled message nor delivers it

@@ -13,10 +13,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -54,9 +56,9 @@ func (s *suite) logQueuesOnFailure() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	requested := []protocol.QueuesRequest{{Execution: s.execution}, {Queue: scope.JobsQueue(s.execution)}}
+	requested := []wire.QueuesRequest{{Execution: s.execution}, {Queue: scope.JobsQueue(s.execution)}}
 	for _, topic := range s.topics {
-		requested = append(requested, protocol.QueuesRequest{Topic: topic})
+		requested = append(requested, wire.QueuesRequest{Topic: topic})
 	}
 	for _, q := range requested {
 		for _, subject := range queueSubjects {
@@ -83,7 +85,7 @@ func (s *suite) publish(route string, data []byte, headers ...string) protocol.P
 
 func (s *suite) publishTo(execution, route string, data []byte, headers ...string) protocol.PublishAck {
 	s.Helper()
-	ack, refused := s.tryPublish(protocol.PublishQueueSubject(execution, route), data, pairs(headers))
+	ack, refused := s.tryPublish(clientwire.PublishQueueSubject(execution, route), data, pairs(headers))
 	if refused != nil {
 		s.Fatalf("publishing to %s of %s: %v", route, execution, refused)
 	}
@@ -151,16 +153,16 @@ func registryRequest[R any](s *suite, subject string, q any) (r R) {
 }
 
 // queue returns the state of a queue, summed over all services.
-func (s *suite) queue(execution, route string) protocol.QueueInfo {
+func (s *suite) queue(execution, route string) wire.QueueInfo {
 	s.Helper()
 	return s.queueNamed(scope.ScopedName(execution, route))
 }
 
-func (s *suite) queueNamed(name string) protocol.QueueInfo {
+func (s *suite) queueNamed(name string) wire.QueueInfo {
 	s.Helper()
-	sum := protocol.QueueInfo{Queue: name, Counters: map[string]uint64{}}
+	sum := wire.QueueInfo{Queue: name, Counters: map[string]uint64{}}
 	for _, subject := range queueSubjects {
-		for _, q := range s.queues(subject, protocol.QueuesRequest{Queue: name}) {
+		for _, q := range s.queues(subject, wire.QueuesRequest{Queue: name}) {
 			add(&sum, q)
 		}
 	}
@@ -168,13 +170,13 @@ func (s *suite) queueNamed(name string) protocol.QueueInfo {
 }
 
 // queueSubjects are the queue-listing subjects of the router, retry and dlq services.
-var queueSubjects = []string{protocol.OpQueues.Subject, protocol.OpDelayedQueues.Subject, protocol.OpDLQQueues.Subject}
+var queueSubjects = []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject}
 
 // queues lists a service's queues. It retries while the service or one of its shards is
 // unavailable.
-func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.QueueInfo {
+func (s *suite) queues(subject string, q wire.QueuesRequest) []wire.QueueInfo {
 	s.Helper()
-	var pages []protocol.QueuesPage
+	var pages []wire.QueuesPage
 	s.eventually("a reply on "+subject, func() bool {
 		ctx, cancel := context.WithTimeout(s.Context(), requestTimeout)
 		defer cancel()
@@ -185,7 +187,7 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 		}
 		return err == nil && coverAllShards(pages)
 	})
-	var queues []protocol.QueueInfo
+	var queues []wire.QueueInfo
 	for _, page := range pages {
 		queues = append(queues, page.Queues...)
 	}
@@ -193,15 +195,15 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 }
 
 // coverAllShards reports whether the replies cover each of their service's shards exactly once.
-func coverAllShards(pages []protocol.QueuesPage) bool {
+func coverAllShards(pages []wire.QueuesPage) bool {
 	shards := 0
 	for _, page := range pages {
 		shards += len(page.Shards)
 	}
-	return protocol.AllShards(pages) && shards == pages[0].Total
+	return wire.AllShards(pages) && shards == pages[0].Total
 }
 
-func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
+func add(sum *wire.QueueInfo, q wire.QueueInfo) {
 	sum.Topic = q.Topic
 	if !q.DetachedAt.IsZero() {
 		sum.DetachedAt, sum.Receiving, sum.RetainedUntil, sum.Retention = q.DetachedAt, q.Receiving, q.RetainedUntil, q.Retention
@@ -228,9 +230,9 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 }
 
 // await waits until the route's queue satisfies f.
-func (s *suite) await(route, what string, f func(q protocol.QueueInfo) bool) protocol.QueueInfo {
+func (s *suite) await(route, what string, f func(q wire.QueueInfo) bool) wire.QueueInfo {
 	s.Helper()
-	var q protocol.QueueInfo
+	var q wire.QueueInfo
 	s.eventually(what, func() bool {
 		q = s.queue(s.execution, route)
 		return f(q)
@@ -240,7 +242,7 @@ func (s *suite) await(route, what string, f func(q protocol.QueueInfo) bool) pro
 
 // wantReady checks that a queue has n ready messages. The builtin broker must report them
 // immediately; a remote broker's count may lag behind its confirmations.
-func (s *suite) wantReady(queue string, n int64) protocol.QueueInfo {
+func (s *suite) wantReady(queue string, n int64) wire.QueueInfo {
 	s.Helper()
 	q := s.queueNamed(queue)
 	if s.Capabilities.ExternalProducers {
@@ -254,7 +256,7 @@ func (s *suite) wantReady(queue string, n int64) protocol.QueueInfo {
 }
 
 // awaitEmpty waits until a route has the given number of dead letters and no other messages.
-func (s *suite) awaitEmpty(route string, dead int64) protocol.QueueInfo {
+func (s *suite) awaitEmpty(route string, dead int64) wire.QueueInfo {
 	s.Helper()
 	return s.settled(scope.ScopedName(s.execution, route), dead)
 }
@@ -262,9 +264,9 @@ func (s *suite) awaitEmpty(route string, dead int64) protocol.QueueInfo {
 // settled waits until a queue has the given number of dead letters and no other messages. The
 // services are polled in turn and could miss a message that is moving from one to another, so two
 // consecutive polls must have equal counters.
-func (s *suite) settled(queue string, dead int64) protocol.QueueInfo {
+func (s *suite) settled(queue string, dead int64) wire.QueueInfo {
 	s.Helper()
-	var before, now protocol.QueueInfo
+	var before, now wire.QueueInfo
 	s.eventually(fmt.Sprintf("%s to be empty except for %d dead letters", queue, dead), func() bool {
 		before, now = now, s.queueNamed(queue)
 		return now.Ready+now.InFlight+now.Delayed+now.InHandover == 0 && now.PartialReason == "" && now.Dead == dead && maps.Equal(before.Counters, now.Counters)
@@ -273,10 +275,10 @@ func (s *suite) settled(queue string, dead int64) protocol.QueueInfo {
 }
 
 // listDeadLetters lists dead letters. It retries while a broker is unavailable.
-func (s *suite) listDeadLetters(q protocol.DLQListRequest) (page protocol.DLQPage) {
+func (s *suite) listDeadLetters(q wire.DLQListRequest) (page wire.DLQPage) {
 	s.Helper()
 	s.eventually(fmt.Sprintf("the brokers to be available for dead letter request %+v", q), func() bool {
-		page = mustRequest[protocol.DLQPage](s, protocol.OpDLQList.Subject, q)
+		page = mustRequest[wire.DLQPage](s, wire.OpDLQList.Subject, q)
 		return len(page.UnavailableBrokers) == 0
 	})
 	return page
@@ -285,10 +287,10 @@ func (s *suite) listDeadLetters(q protocol.DLQListRequest) (page protocol.DLQPag
 // deadLetters returns the dead letters of a route, including their payloads.
 func (s *suite) deadLetters(execution, route string) []protocol.DeadLetter {
 	s.Helper()
-	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.ScopedName(execution, route)})
+	page := s.listDeadLetters(wire.DLQListRequest{Queue: scope.ScopedName(execution, route)})
 	whole := make([]protocol.DeadLetter, 0, len(page.DeadLetters))
 	for _, l := range page.DeadLetters {
-		whole = append(whole, mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: l.MessageID}))
+		whole = append(whole, mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: l.MessageID}))
 	}
 	return whole
 }
@@ -296,7 +298,7 @@ func (s *suite) deadLetters(execution, route string) []protocol.DeadLetter {
 // awaitDeadLetters waits for n dead letters.
 func (s *suite) awaitDeadLetters(route string, n int) []protocol.DeadLetter {
 	s.Helper()
-	s.await(route, "dead letters", func(q protocol.QueueInfo) bool { return q.Dead >= int64(n) })
+	s.await(route, "dead letters", func(q wire.QueueInfo) bool { return q.Dead >= int64(n) })
 	deadLetters := s.deadLetters(s.execution, route)
 	if len(deadLetters) != n {
 		s.Fatalf("%d dead letters, want %d", len(deadLetters), n)
@@ -337,7 +339,7 @@ func (s *suite) retryWithLongerWait(what string, first time.Duration, try func(r
 
 // awaitBeforeDelivery waits until a queue satisfies f or w receives a delivery. It reports whether
 // f was satisfied.
-func (s *suite) awaitBeforeDelivery(w *worker, route, what string, f func(q protocol.QueueInfo) bool) (seen bool) {
+func (s *suite) awaitBeforeDelivery(w *worker, route, what string, f func(q wire.QueueInfo) bool) (seen bool) {
 	s.Helper()
 	s.eventually(what, func() bool {
 		seen = f(s.queue(s.execution, route))

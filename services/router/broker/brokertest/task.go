@@ -3,17 +3,18 @@ package brokertest
 import (
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // awaitTask waits until a task has completed.
-func (s *suite) awaitTask(t protocol.Task) protocol.Task {
+func (s *suite) awaitTask(t wire.Task) wire.Task {
 	s.Helper()
 	s.eventually("the task to end", func() bool {
-		t = mustRequest[protocol.Task](s, protocol.OpTaskShow.Subject, protocol.TaskRequest{ID: t.ID})
-		return t.State != protocol.TaskRunning
+		t = mustRequest[wire.Task](s, wire.OpTaskShow.Subject, wire.TaskRequest{ID: t.ID})
+		return t.State != wire.TaskRunning
 	})
-	if t.State != protocol.TaskCompleted {
+	if t.State != wire.TaskCompleted {
 		s.Fatalf("got %+v, want a completed task", t)
 	}
 	return t
@@ -38,24 +39,24 @@ func (in *incident) wantRedriven(want ...int) {
 
 // selectiveTasks checks that tasks affect only the oldest selected dead letters, up to their limit,
 // and that overlapping tasks redrive each one once.
-func (in *incident) selectiveTasks(all protocol.DLQSelector) {
+func (in *incident) selectiveTasks(all wire.DLQSelector) {
 	s := in.s
-	start := func(subject, errorText string, limit int64) protocol.Task {
-		q := protocol.TaskStartRequest{Selector: all, Limit: limit}
+	start := func(subject, errorText string, limit int64) wire.Task {
+		q := wire.TaskStartRequest{Selector: all, Limit: limit}
 		q.Selector.Error = errorText
-		return mustRequest[protocol.Task](s, subject, q)
+		return mustRequest[wire.Task](s, subject, q)
 	}
-	equal(s, "redriven", s.awaitTask(start(protocol.OpTaskRedrive.Subject, "HTTP 429", 2)).Done, 2)
+	equal(s, "redriven", s.awaitTask(start(wire.OpTaskRedrive.Subject, "HTTP 429", 2)).Done, 2)
 	in.wantRedriven(0, 3)
-	equal(s, "discarded", s.awaitTask(start(protocol.OpTaskDiscard.Subject, "HTTP 503", 2)).Done, 2)
+	equal(s, "discarded", s.awaitTask(start(wire.OpTaskDiscard.Subject, "HTTP 503", 2)).Done, 2)
 	in.wantFound(all, 4, 5, 6, 7, 8, 9, 10, 11)
 
-	first, second := start(protocol.OpTaskRedrive.Subject, "HTTP 503", 6), start(protocol.OpTaskRedrive.Subject, "HTTP 503", 6)
+	first, second := start(wire.OpTaskRedrive.Subject, "HTTP 503", 6), start(wire.OpTaskRedrive.Subject, "HTTP 503", 6)
 	equal(s, "redriven by two tasks", s.awaitTask(first).Done+s.awaitTask(second).Done, 6)
 	in.wantRedriven(4, 5, 7, 8, 10, 11)
 	q := s.settled(in.queue, 2)
-	equal(s, "redriven counter", q.Counters[protocol.CountRedriven], 8)
-	equal(s, "discarded counter", q.Counters[protocol.CountDiscarded], 2)
-	equal(s, "acknowledged counter", q.Counters[protocol.CountAcknowledged], 8)
+	equal(s, "redriven counter", q.Counters[wire.CountRedriven], 8)
+	equal(s, "discarded counter", q.Counters[wire.CountDiscarded], 2)
+	equal(s, "acknowledged counter", q.Counters[wire.CountAcknowledged], 8)
 	in.wantFound(all, 6, 9)
 }

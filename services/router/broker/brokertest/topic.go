@@ -13,8 +13,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // topic returns a new, unique topic name.
@@ -33,8 +35,8 @@ func (s *suite) topicPrefix() string { return "topic." + s.execution + "." }
 // Cases hold deliveries while they publish or restart the mesh, which can outlast the default
 // observer timeout of 30 s on a loaded machine. The subscription therefore uses the suite's
 // timeout, and cases that test delivery timeouts set their own.
-func observe(topic, id string) protocol.SubscriptionSpec {
-	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}
+func observe(topic, id string) clientwire.SubscriptionSpec {
+	spec := clientwire.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}
 	spec.TimeoutMs = testTimeout.Milliseconds()
 	if id != "" && id[0] == '@' {
 		spec.ObserverID, spec.Group = "", id[1:]
@@ -42,8 +44,8 @@ func observe(topic, id string) protocol.SubscriptionSpec {
 	return spec
 }
 
-func listenTo(topic string) protocol.SubscriptionSpec {
-	return protocol.SubscriptionSpec{Ref: topic, Kind: protocol.KindListen, Topic: topic}
+func listenTo(topic string) clientwire.SubscriptionSpec {
+	return clientwire.SubscriptionSpec{Ref: topic, Kind: protocol.KindListen, Topic: topic}
 }
 
 // observerQueue returns the name of an observer's queue. The mesh prefixes the id with the name of
@@ -60,7 +62,7 @@ func groupQueue(topic, group string) string { return topic + "::@" + group }
 // publishTopic publishes to a topic and expects it to be stored.
 func (s *suite) publishTopic(topic string, data []byte, headers ...string) protocol.PublishAck {
 	s.Helper()
-	ack, refused := s.tryPublish(protocol.PublishTopicSubject(topic), data, pairs(headers))
+	ack, refused := s.tryPublish(clientwire.PublishTopicSubject(topic), data, pairs(headers))
 	if refused != nil {
 		s.Fatalf("publishing to the topic %s: %v", topic, refused)
 	}
@@ -68,13 +70,13 @@ func (s *suite) publishTopic(topic string, data []byte, headers ...string) proto
 }
 
 // rejectedSubscriptions registers specs and returns the subscriptions that the registry rejected.
-func (w *worker) rejectedSubscriptions(specs ...protocol.SubscriptionSpec) []protocol.RefusedSubscription {
+func (w *worker) rejectedSubscriptions(specs ...clientwire.SubscriptionSpec) []clientwire.RefusedSubscription {
 	w.s.Helper()
 	w.mu.Lock()
 	w.revision++
-	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.dropFastBackoff(specs)}
+	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.dropFastBackoff(specs)}
 	w.mu.Unlock()
-	return registryRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req).Refused
+	return registryRequest[clientwire.RegisterReply](w.s, clientwire.SubjectRegister, req).Refused
 }
 
 // topicCopies checks that every subscriber of a topic receives exactly one identical copy of a
@@ -94,7 +96,7 @@ func (s *suite) topicCopies() {
 	}
 	for _, id := range []string{"one", "three"} {
 		q := s.settled(s.observerQueue(topic, id), 0)
-		equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
+		equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
 		equal(s, "topic", q.Topic, topic)
 	}
 }
@@ -116,16 +118,16 @@ func (s *suite) topicNoSubscribers() {
 // topicRefused checks that invalid topic publishes and subscriptions are rejected.
 func (s *suite) topicRefused() {
 	for _, topic := range []string{"*", "a.>", "a::b", "a.dlq", "observer:x", "ä"} {
-		_, refused := s.tryPublish(protocol.SubjectPublishTopic+topic, nil, nil)
+		_, refused := s.tryPublish(clientwire.SubjectPublishTopic+topic, nil, nil)
 		if refused == nil || refused.Code != protocol.CodeInvalidName {
 			s.Errorf("publishing to %q: %v", topic, refused)
 		}
 	}
-	_, refused := s.tryPublish(protocol.PublishTopicSubject("t"), nil, nats.Header{"x-delivery-attempt": {"1"}})
+	_, refused := s.tryPublish(clientwire.PublishTopicSubject("t"), nil, nats.Header{"x-delivery-attempt": {"1"}})
 	if refused == nil || refused.Code != protocol.CodeReservedHeader {
 		s.Errorf("a reserved header: %v", refused)
 	}
-	for what, spec := range map[string]protocol.SubscriptionSpec{
+	for what, spec := range map[string]clientwire.SubscriptionSpec{
 		"topic":       observe("a b", "x"),
 		"id":          observe("t", "x::y"),
 		"group":       observe("t", "@a b"),
@@ -138,8 +140,8 @@ func (s *suite) topicRefused() {
 		"a listeners": {Ref: "r", Kind: protocol.KindListen, Topic: "t", ObserverID: "x"},
 	} {
 		w := s.unregistered()
-		_, err := request[protocol.RegisterReply](s, protocol.SubjectRegister,
-			protocol.RegisterRequest{WorkerID: w.id, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}})
+		_, err := request[clientwire.RegisterReply](s, clientwire.SubjectRegister,
+			clientwire.RegisterRequest{WorkerID: w.id, Revision: 1, Subscriptions: []clientwire.SubscriptionSpec{spec}})
 		if code := protocol.CodeOf(err); code != protocol.CodeInvalidName && code != protocol.CodeInvalidArgs {
 			s.Errorf("%s: %v", what, err)
 		}
@@ -178,7 +180,7 @@ func (s *suite) observerRetries() {
 		d.end(protocol.Failed)
 	}
 	fine.next().end(protocol.Acknowledged)
-	equal(s, "delivered", s.settled(s.observerQueue(topic, "fine"), 0).Counters[protocol.CountDelivered], 1)
+	equal(s, "delivered", s.settled(s.observerQueue(topic, "fine"), 0).Counters[wire.CountDelivered], 1)
 	s.settled(s.observerQueue(topic, "one"), 1)
 	s.settled(s.observerQueue(topic, "four"), 1)
 }
@@ -214,7 +216,7 @@ func (s *suite) observerReturns() {
 	}
 	equal(s, "payloads", strings.Join(found, " "), "1 2 3 4 5")
 	q := s.settled(s.observerQueue(topic, "a"), 0)
-	equal(s, "delivered", q.Counters[protocol.CountDelivered], 6)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], 6)
 	equal(s, "attached", q.DetachedAt.IsZero(), true)
 }
 
@@ -226,12 +228,12 @@ func (s *suite) observerRemoved() {
 		w.register(observe(topic, "b"))
 		s.publishTopic(topic, []byte("x"))
 		d := w.next()
-		equal(s, "subject", d.Subject, protocol.DeliverSubject(cmp.Or(s.consumer.name, protocol.LocalUser), w.ids[topic+"/b"]))
+		equal(s, "subject", d.Subject, wire.DeliverSubject(cmp.Or(s.consumer.name, protocol.LocalUser), w.ids[topic+"/b"]))
 		d.end(protocol.Acknowledged)
 		w.deregister()
 		s.publishTopic(topic, []byte("y"))
 		equal(s, "deliveries", len(w.deliveries), 0)
-		equal(s, "delivered to the observer that was removed", s.wantReady(s.observerQueue(topic, "a"), 2).Counters[protocol.CountDelivered], 0)
+		equal(s, "delivered to the observer that was removed", s.wantReady(s.observerQueue(topic, "a"), 2).Counters[wire.CountDelivered], 0)
 	}
 }
 
@@ -252,7 +254,7 @@ func (s *suite) observerConflict() {
 	first.kill()
 	prober := s.serviceConn()
 	s.eventually("the server to notice", func() bool {
-		_, err := prober.Request(first.subject(protocol.VerbProbe), nil, minPollInterval)
+		_, err := prober.Request(first.subject(clientwire.VerbProbe), nil, minPollInterval)
 		return errors.Is(err, nats.ErrNoResponders)
 	})
 	same.register(observe(topic, "a"))
@@ -289,7 +291,7 @@ func (s *suite) group() {
 		s.publishTopic(topic, []byte("x"))
 		single.next().end(protocol.Acknowledged)
 	}
-	equal(s, "acknowledged", s.settled(groupQueue(topic, "g"), 0).Counters[protocol.CountAcknowledged], 80)
+	equal(s, "acknowledged", s.settled(groupQueue(topic, "g"), 0).Counters[wire.CountAcknowledged], 80)
 }
 
 // groupMemberKilled checks that a killed member's in-flight messages go to other members without
@@ -314,8 +316,8 @@ func (s *suite) groupMemberKilled() {
 		d.end(protocol.Acknowledged)
 	}
 	q := s.settled(groupQueue(topic, "g"), 0)
-	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 10)
+	equal(s, "failed", q.Counters[wire.CountFailed], 0)
+	equal(s, "worker_lost", q.Counters[wire.CountWorkerLost], 10)
 }
 
 // listener checks that a listener (a topic subscriber that receives messages only while connected)
@@ -337,7 +339,7 @@ func (s *suite) listener() {
 	}
 	var deadLetters []protocol.DeadLetter
 	s.eventually("three dead letters", func() bool {
-		deadLetters = s.listDeadLetters(protocol.DLQListRequest{Topic: topic}).DeadLetters
+		deadLetters = s.listDeadLetters(wire.DLQListRequest{Topic: topic}).DeadLetters
 		return len(deadLetters) == 3
 	})
 	whose := map[string]protocol.Reason{}
@@ -367,14 +369,14 @@ func (s *suite) listenerGone() {
 	w.next().end(protocol.Failed)
 	s.eventually("a dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
 	w.next() // in flight when the listener leaves
-	before := s.counter(protocol.CountDiscarded)
+	before := s.counter(wire.CountDiscarded)
 	w.deregister()
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 0)
-	s.eventually("the listener's messages to be discarded", func() bool { return s.counter(protocol.CountDiscarded) >= before+4 })
-	s.eventually("the listener's queue to be deleted", func() bool { return s.queueNamed(queue).Counters[protocol.CountPublished] == 0 })
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
+	s.eventually("the listener's messages to be discarded", func() bool { return s.counter(wire.CountDiscarded) >= before+4 })
+	s.eventually("the listener's queue to be deleted", func() bool { return s.queueNamed(queue).Counters[wire.CountPublished] == 0 })
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("a dead letter again", func() bool {
-		deadLetters := s.listDeadLetters(protocol.DLQListRequest{Queue: queue}).DeadLetters
+		deadLetters := s.listDeadLetters(wire.DLQListRequest{Queue: queue}).DeadLetters
 		return len(deadLetters) == 1 && deadLetters[0].Reason == protocol.ReasonListenerGone && deadLetters[0].Generation == 1
 	})
 }
@@ -382,7 +384,7 @@ func (s *suite) listenerGone() {
 // counter returns the sum of a counter over the whole mesh.
 func (s *suite) counter(name string) (n uint64) {
 	s.Helper()
-	all, err := meshtest.Gather[protocol.Stats](s.callContext(), s.operator.nc, protocol.OpStats.Subject, protocol.Empty{}, 0)
+	all, err := meshtest.Gather[wire.Stats](s.callContext(), s.operator.nc, wire.OpStats.Subject, protocol.Empty{}, 0)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -400,7 +402,7 @@ func (s *suite) fanOut() {
 		observers = 50
 	}
 	topic, payload := s.topic(), bytes.Repeat([]byte{0, 1, 254, 255}, 1000)
-	specs := make([]protocol.SubscriptionSpec, observers)
+	specs := make([]clientwire.SubscriptionSpec, observers)
 	for i := range specs {
 		specs[i] = observe(topic, fmt.Sprint("o", i))
 	}
@@ -426,7 +428,7 @@ func (s *suite) fanOut() {
 	})
 	for i := range observers {
 		q := s.settled(s.observerQueue(topic, fmt.Sprint("o", i)), 0)
-		equal(s, "delivered", q.Counters[protocol.CountDelivered], messages)
+		equal(s, "delivered", q.Counters[wire.CountDelivered], messages)
 	}
 }
 
@@ -439,24 +441,24 @@ func (s *suite) topicDeadLetters() {
 	a.next().end(protocol.Rejected)
 	b.next().end(protocol.Rejected)
 	fine.next().end(protocol.Acknowledged)
-	list := func(r protocol.DLQListRequest) int64 {
+	list := func(r wire.DLQListRequest) int64 {
 		return s.listDeadLetters(r).Total
 	}
-	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
-	equal(s, "of one", list(protocol.DLQListRequest{Queue: s.observerQueue(topic, "a")}), 1)
-	equal(s, "of another topic", list(protocol.DLQListRequest{Topic: topic + ".x"}), 0)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: s.observerQueue(topic, "a")}), 1)
+	s.eventually("two dead letters", func() bool { return list(wire.DLQListRequest{Topic: topic}) == 2 })
+	equal(s, "of one", list(wire.DLQListRequest{Queue: s.observerQueue(topic, "a")}), 1)
+	equal(s, "of another topic", list(wire.DLQListRequest{Topic: topic + ".x"}), 0)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: s.observerQueue(topic, "a")}), 1)
 	d := a.next()
 	equal(s, "message id", d.id(), ack.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Rejected)
-	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Topic: topic}), 2)
+	s.eventually("two dead letters", func() bool { return list(wire.DLQListRequest{Topic: topic}) == 2 })
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Topic: topic}), 2)
 	a.next().end(protocol.Acknowledged)
 	b.next().end(protocol.Acknowledged)
 	s.settled(s.observerQueue(topic, "a"), 0)
 	s.settled(s.observerQueue(topic, "b"), 0)
-	equal(s, "delivered to the other", s.queueNamed(s.observerQueue(topic, "fine")).Counters[protocol.CountDelivered], 1)
+	equal(s, "delivered to the other", s.queueNamed(s.observerQueue(topic, "fine")).Counters[wire.CountDelivered], 1)
 }
 
 // topicOverRestart checks that observers and their backlogs survive a restart, as does a listener

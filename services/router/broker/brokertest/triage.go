@@ -9,9 +9,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // incidentSize is the number of dead letters in an incident.
@@ -57,34 +59,34 @@ func (s *suite) routeIncident(route string) *incident {
 
 // forEachQueueKind runs test on an execution queue, a named queue and a topic subscriber's queue. It
 // passes a selector for the widest scope that contains only that queue.
-func forEachQueueKind(test func(in *incident, all protocol.DLQSelector)) func(*suite) {
+func forEachQueueKind(test func(in *incident, all wire.DLQSelector)) func(*suite) {
 	return func(s *suite) {
-		test(s.routeIncident("r"), protocol.DLQSelector{Execution: s.execution})
+		test(s.routeIncident("r"), wire.DLQSelector{Execution: s.execution})
 
 		s.define(`{}`)
 		jobs := s.newIncident(scope.JobsQueue(s.execution), s.jobWorker("f"), func(data []byte, headers ...string) protocol.PublishAck {
-			ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), data, pairs(append(headers, protocol.HeaderFunction, "f")))
+			ack, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), data, pairs(append(headers, protocol.HeaderFunction, "f")))
 			if refused != nil {
 				s.Fatalf("enqueueing: %v", refused)
 			}
 			return ack
 		})
-		test(jobs, protocol.DLQSelector{Queue: jobs.queue})
+		test(jobs, wire.DLQSelector{Queue: jobs.queue})
 
 		topic := s.topic()
 		observer := s.worker(observe(topic, "a"))
 		test(s.newIncident(s.observerQueue(topic, "a"), observer, func(data []byte, headers ...string) protocol.PublishAck {
 			return s.publishTopic(topic, data, headers...)
-		}), protocol.DLQSelector{Topic: topic})
+		}), wire.DLQSelector{Topic: topic})
 	}
 }
 
 // search returns the dead letters of all pages. It starts again if a broker is unavailable.
-func (s *suite) search(q protocol.DLQSearchRequest) (all []protocol.DeadLetter) {
+func (s *suite) search(q wire.DLQSearchRequest) (all []protocol.DeadLetter) {
 	s.Helper()
 	s.eventually("the brokers to be available for a search", func() bool {
 		for all, q.After = nil, ""; ; {
-			page := mustRequest[protocol.DLQSearchPage](s, protocol.OpDLQSearch.Subject, q)
+			page := mustRequest[wire.DLQSearchPage](s, wire.OpDLQSearch.Subject, q)
 			if q.Limit > 0 && len(page.DeadLetters) > q.Limit {
 				s.Errorf("got a page of %d dead letters, want at most %d", len(page.DeadLetters), q.Limit)
 			}
@@ -97,11 +99,11 @@ func (s *suite) search(q protocol.DLQSearchRequest) (all []protocol.DeadLetter) 
 }
 
 // causes returns the causes of all selected dead letters. It starts again if a broker is unavailable.
-func (s *suite) causes(selector protocol.DLQSelector) (reply protocol.DLQCausesReply) {
+func (s *suite) causes(selector wire.DLQSelector) (reply wire.DLQCausesReply) {
 	s.Helper()
 	s.eventually("the brokers to be available for grouping", func() bool {
-		reply, _ = triage.CollectCauses(s.Context(), protocol.DLQCausesRequest{Selector: selector}, func(_ context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
-			return mustRequest[protocol.DLQCausesReply](s, protocol.OpDLQCauses.Subject, q), nil
+		reply, _ = triage.CollectCauses(s.Context(), wire.DLQCausesRequest{Selector: selector}, func(_ context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
+			return mustRequest[wire.DLQCausesReply](s, wire.OpDLQCauses.Subject, q), nil
 		})
 		return len(reply.UnavailableBrokers) == 0
 	})
@@ -110,11 +112,11 @@ func (s *suite) causes(selector protocol.DLQSelector) (reply protocol.DLQCausesR
 
 // wantFound checks that a selector finds exactly the messages with the given numbers, and returns them
 // by number.
-func (in *incident) wantFound(selector protocol.DLQSelector, want ...int) map[int]protocol.DeadLetter {
+func (in *incident) wantFound(selector wire.DLQSelector, want ...int) map[int]protocol.DeadLetter {
 	in.s.Helper()
 	var got []int
 	found := map[int]protocol.DeadLetter{}
-	for _, l := range in.s.search(protocol.DLQSearchRequest{Selector: selector, Limit: 5}) {
+	for _, l := range in.s.search(wire.DLQSearchRequest{Selector: selector, Limit: 5}) {
 		n := slices.Index(in.ids, l.MessageID)
 		got, found[n] = append(got, n), l
 		if l.Queue != in.queue || l.Cause == "" || l.Payload != nil {
@@ -129,7 +131,7 @@ func (in *incident) wantFound(selector protocol.DLQSelector, want ...int) map[in
 }
 
 // selectors checks causes, and a search with each kind of selector.
-func (in *incident) selectors(all protocol.DLQSelector) {
+func (in *incident) selectors(all wire.DLQSelector) {
 	s := in.s
 	letters := in.wantFound(all, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
 	reply := s.causes(all)
@@ -141,23 +143,23 @@ func (in *incident) selectors(all protocol.DLQSelector) {
 		!slices.Equal(throttled.Queues, []string{in.queue}) || throttled.Sample.Cause != letters[0].Cause {
 		s.Errorf("got %+v, want the cause of the messages 0 to 9 of %s", throttled, in.queue)
 	}
-	with := func(change func(*protocol.DLQSelector)) protocol.DLQSelector {
+	with := func(change func(*wire.DLQSelector)) wire.DLQSelector {
 		selector := all
 		change(&selector)
 		return selector
 	}
-	in.wantFound(protocol.DLQSelector{MessageIDs: []string{in.ids[7], in.ids[2]}}, 2, 7)
-	in.wantFound(protocol.DLQSelector{Queue: in.queue, Cause: throttled.ID}, 0, 3, 6, 9)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Error = "http 429" }), 0, 3, 6, 9)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Search = "order-1." }), 1)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Search, q.Cause = "tenant-1", throttled.ID }), 3, 9)
-	in.wantFound(with(func(q *protocol.DLQSelector) {
+	in.wantFound(wire.DLQSelector{MessageIDs: []string{in.ids[7], in.ids[2]}}, 2, 7)
+	in.wantFound(wire.DLQSelector{Queue: in.queue, Cause: throttled.ID}, 0, 3, 6, 9)
+	in.wantFound(with(func(q *wire.DLQSelector) { q.Error = "http 429" }), 0, 3, 6, 9)
+	in.wantFound(with(func(q *wire.DLQSelector) { q.Search = "order-1." }), 1)
+	in.wantFound(with(func(q *wire.DLQSelector) { q.Search, q.Cause = "tenant-1", throttled.ID }), 3, 9)
+	in.wantFound(with(func(q *wire.DLQSelector) {
 		q.Filter = json.RawMessage(`{"input.n": {"$gte": 7}, "metadata.headers.x-tenant": {"$eq": "tenant-0"}}`)
 	}), 8, 10)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Error = "no such error" }))
+	in.wantFound(with(func(q *wire.DLQSelector) { q.Error = "no such error" }))
 	since, until := letters[timedMessage].LastFailure, letters[timedMessage].LastFailure.Add(time.Nanosecond)
-	in.wantFound(with(func(q *protocol.DLQSelector) { q.Since, q.Until = since, until }), timedMessage)
-	equal(s, "total of one tenant", s.causes(with(func(q *protocol.DLQSelector) { q.Search = "tenant-0" })).Total, incidentSize/2)
+	in.wantFound(with(func(q *wire.DLQSelector) { q.Since, q.Until = since, until }), timedMessage)
+	equal(s, "total of one tenant", s.causes(with(func(q *wire.DLQSelector) { q.Search = "tenant-0" })).Total, incidentSize/2)
 	s.settled(in.queue, incidentSize)
 }
 
@@ -176,9 +178,9 @@ func (s *suite) exportPages() {
 	for r := range routes {
 		s.awaitEmpty(strconv.Itoa(r), count/routes)
 	}
-	q := protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Execution: s.execution}, Limit: 1, Full: true}
-	mustRequest[protocol.DLQSearchPage](s, protocol.OpDLQSearch.Subject, q)
-	listed := s.listDeadLetters(protocol.DLQListRequest{Execution: s.execution})
+	q := wire.DLQSearchRequest{Selector: wire.DLQSelector{Execution: s.execution}, Limit: 1, Full: true}
+	mustRequest[wire.DLQSearchPage](s, wire.OpDLQSearch.Subject, q)
+	listed := s.listDeadLetters(wire.DLQListRequest{Execution: s.execution})
 	equal(s, "total during a search", listed.Total, count)
 	equal(s, "listed during a search", len(listed.DeadLetters), count)
 	for _, q.Unordered = range []bool{false, true} {

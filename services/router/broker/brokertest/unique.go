@@ -7,8 +7,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const anHour = "3600000" // milliseconds
@@ -49,12 +51,12 @@ func (s *suite) replaceKeyed(old, data string, headers ...string) string {
 
 func (s *suite) awaitOnlyDelayed() {
 	s.Helper()
-	s.await("r", "one delayed message", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.Ready+q.InFlight+q.InHandover == 0 })
+	s.await("r", "one delayed message", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.Ready+q.InFlight+q.InHandover == 0 })
 }
 
 func (s *suite) releaseDelayed(id string) {
 	s.Helper()
-	equal(s, "released", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedRelease.Subject, protocol.DelayedOpRequest{MessageID: id}).Count, 1)
+	equal(s, "released", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id}).Count, 1)
 }
 
 // slowRetryWorker returns a worker of the route "r" whose retries wait for an hour.
@@ -89,8 +91,8 @@ func (s *suite) uniqueHeldWhilePending() {
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 	s.takeKey("acknowledged")
-	s.await("r", "the counters", func(q protocol.QueueInfo) bool {
-		return q.Counters[protocol.CountPublished] == 2 && q.Counters[protocol.CountDeduplicated] == 4
+	s.await("r", "the counters", func(q wire.QueueInfo) bool {
+		return q.Counters[wire.CountPublished] == 2 && q.Counters[wire.CountDeduplicated] == 4
 	})
 }
 
@@ -101,15 +103,15 @@ func (s *suite) uniqueReleased() {
 	}
 	queue := scope.ScopedName(s.execution, "r")
 	s.takeKey("first", protocol.HeaderDelayMs, anHour)
-	equal(s, "cancelled", mustRequest[protocol.DelayedOpReply](s, protocol.OpDelayedCancel.Subject, protocol.DelayedOpRequest{Queue: queue}).Count, 1)
+	equal(s, "cancelled", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}).Count, 1)
 	s.takeKey("cancelled while delayed", protocol.HeaderTTL, "1")
-	s.await("r", "the expiry", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountExpiredUnstarted] == 1 })
+	s.await("r", "the expiry", func(q wire.QueueInfo) bool { return q.Counters[wire.CountExpiredUnstarted] == 1 })
 	s.takeKey("expired")
-	equal(s, "purged", mustRequest[protocol.QueuePurgeReply](s, protocol.OpQueuePurge.Subject, protocol.QueuePurgeRequest{Queue: queue}).Ready, 1)
+	equal(s, "purged", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: queue}).Ready, 1)
 	id := s.takeKey("purged")
 	w := s.worker(s.on("r"))
 	w.next()
-	equal(s, "cancelled", mustRequest[protocol.CancelReply](s, protocol.OpCancel.Subject, protocol.CancelRequest{MessageID: id, Queue: queue}).Running, 1)
+	equal(s, "cancelled", mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: id, Queue: queue}).Running, 1)
 	s.takeKey("cancelled while running")
 	w.next().end(protocol.Rejected)
 	s.awaitEmpty("r", 1)
@@ -121,19 +123,19 @@ func (s *suite) uniqueRedrive() {
 	if !s.Capabilities.UniqueKeys {
 		return
 	}
-	w, all := s.worker(s.on("r")), protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}
+	w, all := s.worker(s.on("r")), wire.DLQOpRequest{Queue: scope.ScopedName(s.execution, "r")}
 	ids := make([]string, 5)
 	for i := range ids {
 		ids[i] = s.takeKey("dead-lettered")
 		w.next().end(protocol.Rejected)
 		s.awaitEmpty("r", int64(i+1))
 	}
-	exported := mustRequest[protocol.DeadLetter](s, protocol.OpDLQShow.Subject, protocol.DLQShowRequest{MessageID: ids[1]})
-	mustRequest[protocol.DLQOpReply](s, protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{MessageID: ids[1]})
-	mustRequest[protocol.DLQImportReply](s, protocol.OpDLQImport.Subject, protocol.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
+	exported := mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: ids[1]})
+	mustRequest[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: ids[1]})
+	mustRequest[wire.DLQImportReply](s, wire.OpDLQImport.Subject, wire.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
 	for i, id := range ids[:2] {
 		dead := int64(len(ids) - i - 1)
-		reply := mustRequest[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, all)
+		reply := mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, all)
 		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused, reply.KeyHeld}, [...]int64{1, dead, dead})
 		d := w.next()
 		s.wantKeyHeld("redriven", id)
@@ -141,7 +143,7 @@ func (s *suite) uniqueRedrive() {
 		s.awaitEmpty("r", dead)
 	}
 	newer := s.takeKey("newer", protocol.HeaderDelayMs, anHour)
-	_, err := request[protocol.DLQOpReply](s, protocol.OpDLQRedrive.Subject, all)
+	_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, all)
 	equal(s, "code", protocol.CodeOf(err), protocol.CodeConflict)
 	s.wantKeyHeld("after a refused redrive", newer)
 }
@@ -167,10 +169,10 @@ func (s *suite) uniqueReplace() {
 	running.end(protocol.Failed)
 	w.expectInOrder("5")
 	q := s.awaitEmpty("r", 0)
-	equal(s, "replaced", q.Counters[protocol.CountReplaced], 4)
-	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 4)
-	found := mustRequest[protocol.HistoryReply](s, protocol.HistorySubject("router"), protocol.HistoryRequest{MessageID: first}).Histories
-	isReplaced := func(e protocol.HistoryEvent) bool { return e.Kind == protocol.EventReplaced && e.ReplacedBy == second }
+	equal(s, "replaced", q.Counters[wire.CountReplaced], 4)
+	equal(s, "discarded", q.Counters[wire.CountDiscarded], 4)
+	found := mustRequest[wire.HistoryReply](s, wire.HistorySubject("router"), wire.HistoryRequest{MessageID: first}).Histories
+	isReplaced := func(e wire.HistoryEvent) bool { return e.Kind == wire.EventReplaced && e.ReplacedBy == second }
 	if len(found) != 1 || found[0].UniqueKey != "k" || found[0].WorkerID != "" || !slices.ContainsFunc(found[0].Events, isReplaced) {
 		s.Errorf("got the histories %+v, want one with the key k that was replaced by %s", found, second)
 	}
@@ -182,7 +184,7 @@ func (s *suite) uniqueScope() {
 		return
 	}
 	s.define(`{}`)
-	job := protocol.PublishJobSubject(s.execution, s.execution)
+	job := clientwire.PublishJobSubject(s.execution, s.execution)
 	for _, held := range []bool{false, true} {
 		for _, route := range []string{"a", "b"} {
 			equal(s, "key held in "+route, s.publish(route, nil, protocol.HeaderUniqueKey, "k").KeyHeld, held)
@@ -193,7 +195,7 @@ func (s *suite) uniqueScope() {
 			equal(s, "key held for "+function, ack.KeyHeld, held)
 		}
 	}
-	_, refused := s.tryPublish(protocol.PublishTopicSubject(s.topic()), nil, nats.Header{protocol.HeaderUniqueKey: {"k"}})
+	_, refused := s.tryPublish(clientwire.PublishTopicSubject(s.topic()), nil, nats.Header{protocol.HeaderUniqueKey: {"k"}})
 	if refused == nil || refused.Code != protocol.CodeInvalidArgs {
 		s.Errorf("a topic: got %v, want %s", refused, protocol.CodeInvalidArgs)
 	}
@@ -207,7 +209,7 @@ func (s *suite) uniqueScope() {
 		{nats.Header{protocol.HeaderUniqueKey: {strings.Repeat("k", protocol.MaxUniqueKey+1)}}, protocol.CodeLimitExceeded},
 		{nats.Header{strings.ToLower(protocol.HeaderUniqueKey): {"k"}}, protocol.CodeReservedHeader},
 	} {
-		if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, c.header); refused == nil || refused.Code != c.want {
+		if _, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), nil, c.header); refused == nil || refused.Code != c.want {
 			s.Errorf("%v: got %v, want %s", c.header, refused, c.want)
 		}
 	}
@@ -225,13 +227,13 @@ func (s *suite) uniqueOverRestart() {
 	running := w.next()
 	second := s.replaceKeyed(first, "2")
 	s.Restart(s.T)
-	s.await("r", "the running message to be recovered", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
-	s.await("later", "the scheduled message", func(q protocol.QueueInfo) bool { return q.Delayed == 1 && q.Ready == 0 })
+	s.await("r", "the running message to be recovered", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
+	s.await("later", "the scheduled message", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.Ready == 0 })
 	equal(s, "holder", s.publish("later", nil, protocol.HeaderUniqueKey, "k").MessageID, scheduled)
 	s.wantKeyHeld("after a restart", second)
 	s.publish("r", []byte("other"))
 	w.expectInOrder("other")
 	running.end(protocol.Acknowledged)
 	w.expectInOrder("2")
-	equal(s, "acknowledged", s.awaitEmpty("r", 0).Counters[protocol.CountAcknowledged], 3)
+	equal(s, "acknowledged", s.awaitEmpty("r", 0).Counters[wire.CountAcknowledged], 3)
 }

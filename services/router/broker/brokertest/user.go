@@ -10,9 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // user is an identity with which a case connects.
@@ -23,7 +24,7 @@ type user struct {
 }
 
 // subject returns the form of a plain subject that the user must publish to.
-func (u user) subject(plain string) string { return protocol.UserSubject(u.name, plain) }
+func (u user) subject(plain string) string { return clientwire.UserSubject(u.name, plain) }
 
 // users are the identities of one case. On a mesh without authentication, they share one connection.
 type users struct {
@@ -51,9 +52,9 @@ func (s *suite) logIn(caseName string) {
 		s.users = users{producer: shared, consumer: shared, operator: shared}
 		return
 	}
-	var own protocol.Restrictions
+	var own wire.Restrictions
 	if !slices.Contains(unrestrictedCases, caseName) {
-		own = protocol.Restrictions{
+		own = wire.Restrictions{
 			Executions: []string{s.execution, s.execution + "b", s.execution + "p", pad(s.execution)}, // some cases need a second execution
 			Topics:     []string{s.topicPrefix() + ">"},
 			Queues:     []string{s.execution},
@@ -61,18 +62,18 @@ func (s *suite) logIn(caseName string) {
 		}
 	}
 	s.users = users{
-		producer: s.newUser(protocol.RoleProducer, own),
-		consumer: s.newUser(protocol.RoleWorker, own),
-		operator: s.newUser(protocol.RoleOperator, protocol.Restrictions{}),
+		producer: s.newUser(wire.RoleProducer, own),
+		consumer: s.newUser(wire.RoleWorker, own),
+		operator: s.newUser(wire.RoleOperator, wire.Restrictions{}),
 	}
 }
 
 // newUser creates and connects a user with a random name. It requires Target.AddUser.
-func (s *suite) newUser(role protocol.Role, restrictions protocol.Restrictions) user {
+func (s *suite) newUser(role wire.Role, restrictions wire.Restrictions) user {
 	s.Helper()
 	name := string(role) + "-" + strings.ToLower(rand.Text()[:12])
 	u := user{auth: s.AddUser(s.T, name, role, restrictions)}
-	if role != protocol.RoleService {
+	if role != wire.RoleService {
 		u.name = name
 	}
 	u.nc = s.connect(u)
@@ -83,9 +84,9 @@ func (s *suite) newUser(role protocol.Role, restrictions protocol.Restrictions) 
 func (s *suite) userFor(subject string) user {
 	rule, _ := access.RuleFor(subject)
 	switch {
-	case access.Includes(protocol.RoleProducer, rule.Role):
+	case access.Includes(wire.RoleProducer, rule.Role):
 		return s.producer
-	case access.Includes(protocol.RoleWorker, rule.Role):
+	case access.Includes(wire.RoleWorker, rule.Role):
 		return s.consumer
 	default:
 		return s.operator
@@ -98,7 +99,7 @@ func (s *suite) serviceConn() *nats.Conn {
 	if s.AddUser == nil {
 		return s.operator.nc
 	}
-	return s.newUser(protocol.RoleService, protocol.Restrictions{}).nc
+	return s.newUser(wire.RoleService, wire.Restrictions{}).nc
 }
 
 // connect opens a connection of u that is closed when the case ends.
@@ -110,7 +111,7 @@ func (s *suite) connect(u user) *nats.Conn {
 	}
 	options = append(options, nats.Timeout(testTimeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
 	if u.name != "" {
-		options = append(options, nats.CustomInboxPrefix(protocol.InboxPrefix+u.name), nats.ErrorHandler(s.onAsyncError))
+		options = append(options, nats.CustomInboxPrefix(clientwire.InboxPrefix+u.name), nats.ErrorHandler(s.onAsyncError))
 	}
 	nc, err := nats.Connect(s.URL, append(options, s.NATS...)...)
 	if err != nil {

@@ -8,20 +8,22 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func (s *suite) status() protocol.ExecutionStatus {
 	s.Helper()
-	return registryRequest[protocol.ExecutionStatus](s, protocol.SubjectExecutionStatus+s.execution, protocol.Empty{})
+	return registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, protocol.Empty{})
 }
 
 // pollStatus requests the status until the execution has finished or ctx ends.
 func (s *suite) pollStatus(ctx context.Context) (status protocol.ExecutionStatus) {
 	for !status.Finished && ctx.Err() == nil {
-		if next, err := mesh.Request[protocol.ExecutionStatus](ctx, s.producer.nc, protocol.SubjectExecutionStatus+s.execution, protocol.Empty{}); err == nil {
+		if next, err := mesh.Request[protocol.ExecutionStatus](ctx, s.producer.nc, clientwire.SubjectExecutionStatus+s.execution, protocol.Empty{}); err == nil {
 			status = next
 		}
 	}
@@ -56,7 +58,7 @@ func (s *suite) awaitWarning(text string) {
 func (s *suite) waitNeverEarly() {
 	const routes, stages, retried, rejected = 3, 18, 1, 10
 	route := func(stage int) string { return fmt.Sprint("r", stage%routes) }
-	var specs []protocol.SubscriptionSpec
+	var specs []clientwire.SubscriptionSpec
 	for stage := range routes {
 		specs = append(specs, s.on(route(stage)))
 	}
@@ -85,14 +87,14 @@ func (s *suite) waitNeverEarly() {
 	s.publish(route(0), []byte("0"))
 	finish(rejected, 1)
 	redriven.Store(true)
-	equal(s, "redriven", s.deadLetterOp(protocol.OpDLQRedrive.Subject, protocol.DLQOpRequest{Queue: scope.ScopedName(s.execution, route(rejected))}), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Queue: scope.ScopedName(s.execution, route(rejected))}), 1)
 	finish(stages, 0)
 }
 
 // waitExplainsBlocked checks the status of an execution that is unused, blocked, finished and deleted.
 func (s *suite) waitExplainsBlocked() {
 	s.eventually("an unused execution to be unknown", func() bool {
-		status, err := request[protocol.ExecutionStatus](s, protocol.SubjectExecutionStatus+s.execution, protocol.Empty{})
+		status, err := request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, protocol.Empty{})
 		equal(s, "finished before the first publish", status.Finished, false)
 		return protocol.CodeOf(err) == protocol.CodeNotFound
 	})
@@ -103,19 +105,19 @@ func (s *suite) waitExplainsBlocked() {
 	queue, spec := scope.ScopedName(s.execution, "r"), s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterBlock
 	w := s.worker(spec)
-	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
-	s.setPaused(protocol.OpQueuePause.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	s.publishNumbered(2, protocol.HeaderGroup, "g")
 	s.awaitWarning(queue + " is paused")
-	s.setPaused(protocol.OpQueueResume.Subject, protocol.QueuePauseRequest{Queue: queue}, 1)
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	w.next().end(protocol.Rejected)
 	s.awaitWarning("blocked by a dead letter")
 	s.awaitDeadLetters("r", 1)
-	equal(s, "discarded", s.deadLetterOp(protocol.OpDLQDiscard.Subject, protocol.DLQOpRequest{Queue: queue}), 1)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: queue}), 1)
 	w.next().end(protocol.Rejected)
 	equal(s, "dead letters of the queue", s.awaitFinished(1).DeadByQueue[queue], 1)
 
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == protocol.ExecutionDeleted })
+	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == wire.ExecutionDeleted })
 	s.awaitFinished(0)
 }
 

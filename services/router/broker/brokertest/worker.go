@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -29,10 +30,10 @@ type worker struct {
 	mu           sync.Mutex
 	revision     uint64
 	subs         map[string]bool // deliver subjects
-	specs        []protocol.SubscriptionSpec
-	functions    []protocol.DeclaredFunction // the functions whose jobs it runs
-	running      map[string]bool             // by delivery token
-	finished     map[string]*nats.Msg        // the first reply, by delivery token
+	specs        []clientwire.SubscriptionSpec
+	functions    []clientwire.DeclaredFunction // the functions whose jobs it runs
+	running      map[string]bool               // by delivery token
+	finished     map[string]*nats.Msg          // the first reply, by delivery token
 	ids          map[string]string
 	warnings     []string
 	retryAfterMs int64 // the retry delay requested with each failure, unless 0
@@ -47,7 +48,7 @@ type delivery struct {
 	arrived time.Time
 }
 
-func (s *suite) worker(specs ...protocol.SubscriptionSpec) *worker {
+func (s *suite) worker(specs ...clientwire.SubscriptionSpec) *worker {
 	s.Helper()
 	w := s.unregistered()
 	w.register(specs...)
@@ -56,8 +57,8 @@ func (s *suite) worker(specs ...protocol.SubscriptionSpec) *worker {
 
 // on returns a subscription to a route of the test's execution, with a 1 ms backoff where the
 // broker supports it.
-func (s *suite) on(route string) protocol.SubscriptionSpec {
-	return s.dropFastBackoff([]protocol.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}})[0]
+func (s *suite) on(route string) clientwire.SubscriptionSpec {
+	return s.dropFastBackoff([]clientwire.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}})[0]
 }
 
 // unregistered returns a connected worker that has not registered yet.
@@ -71,8 +72,8 @@ func (s *suite) unregistered() *worker {
 		stopped: make(chan struct{}),
 	}
 	w.stop = sync.OnceFunc(func() { close(w.stopped) })
-	w.subscribe(w.subject(protocol.VerbProbe), func(m *nats.Msg) { w.respond(m, nil) })
-	w.subscribe(w.subject(protocol.VerbInFlight), w.reportInFlight)
+	w.subscribe(w.subject(clientwire.VerbProbe), func(m *nats.Msg) { w.respond(m, nil) })
+	w.subscribe(w.subject(clientwire.VerbInFlight), w.reportInFlight)
 	var beating sync.WaitGroup
 	beating.Go(w.runKeepalive)
 	s.Cleanup(func() {
@@ -84,7 +85,7 @@ func (s *suite) unregistered() *worker {
 
 // subject returns the subject on which the worker serves a verb.
 func (w *worker) subject(verb string) string {
-	return protocol.WorkerSubject(protocol.QualifyWorker(w.s.consumer.name, w.id), verb)
+	return clientwire.WorkerSubject(clientwire.QualifyWorker(w.s.consumer.name, w.id), verb)
 }
 
 func (w *worker) subscribe(subject string, h nats.MsgHandler) {
@@ -101,20 +102,20 @@ func (w *worker) respond(m *nats.Msg, response []byte) {
 }
 
 // register declares the worker's subscriptions and subscribes to their delivery subjects.
-func (w *worker) register(specs ...protocol.SubscriptionSpec) {
+func (w *worker) register(specs ...clientwire.SubscriptionSpec) {
 	w.s.Helper()
 	w.mu.Lock()
 	w.specs = w.adaptBackoff(specs)
 	w.revision++
 	req := w.registration()
 	w.mu.Unlock()
-	r := registryRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
+	r := registryRequest[clientwire.RegisterReply](w.s, clientwire.SubjectRegister, req)
 	w.warnings = r.Warnings
 	for _, sub := range r.Subscriptions {
 		w.listen(sub)
 	}
 	for _, f := range r.Functions {
-		w.listen(protocol.RegisteredSubscription{Ref: f.ID, Deliver: f.Deliver})
+		w.listen(clientwire.RegisteredSubscription{Ref: f.ID, Deliver: f.Deliver})
 	}
 	if err := w.nc.Flush(); err != nil {
 		w.s.Fatalf("subscribing: %v", err)
@@ -123,7 +124,7 @@ func (w *worker) register(specs ...protocol.SubscriptionSpec) {
 
 // adaptBackoff removes backoff settings from specs if the broker supports only a fixed delay. The
 // worker then requests the delay with each failure. The caller must hold w.mu.
-func (w *worker) adaptBackoff(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
+func (w *worker) adaptBackoff(specs []clientwire.SubscriptionSpec) []clientwire.SubscriptionSpec {
 	if !w.s.hasFixedDelay() {
 		return specs
 	}
@@ -142,7 +143,7 @@ func (w *worker) adaptBackoff(specs []protocol.SubscriptionSpec) []protocol.Subs
 
 // dropFastBackoff returns a copy of specs, without the 1 ms backoff if the broker supports only a
 // fixed delay.
-func (s *suite) dropFastBackoff(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
+func (s *suite) dropFastBackoff(specs []clientwire.SubscriptionSpec) []clientwire.SubscriptionSpec {
 	all := slices.Clone(specs)
 	for i := range all {
 		if s.hasFixedDelay() && all[i].BackoffMs == 1 {
@@ -161,23 +162,23 @@ var ownDelay = regexp.MustCompile(`, ?"(backoffDelayMs|backoff_ms)": ?\d+`)
 func withoutDelay(config []byte) []byte { return ownDelay.ReplaceAll(config, nil) }
 
 // registration returns the worker's registration request. The caller must hold w.mu.
-func (w *worker) registration() protocol.RegisterRequest {
-	return protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.functions, Jobs: len(w.functions) > 0}
+func (w *worker) registration() clientwire.RegisterRequest {
+	return clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.functions, Jobs: len(w.functions) > 0}
 }
 
 // tryRegister sends a registration and returns its error. It retries UNAVAILABLE.
-func (w *worker) tryRegister(specs ...protocol.SubscriptionSpec) (refused *protocol.Error) {
+func (w *worker) tryRegister(specs ...clientwire.SubscriptionSpec) (refused *protocol.Error) {
 	w.s.Helper()
-	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.dropFastBackoff(specs)}
+	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.dropFastBackoff(specs)}
 	w.s.eventually("a reply to the registration", func() bool {
-		_, err := request[protocol.RegisterReply](w.s, protocol.SubjectRegister, req)
+		_, err := request[clientwire.RegisterReply](w.s, clientwire.SubjectRegister, req)
 		refused = protocol.AsError(err)
 		return protocol.CodeOf(err) != protocol.CodeUnavailable
 	})
 	return refused
 }
 
-func (w *worker) listen(sub protocol.RegisteredSubscription) {
+func (w *worker) listen(sub clientwire.RegisteredSubscription) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ids[sub.Ref] = sub.ID
@@ -191,7 +192,7 @@ func (w *worker) listen(sub protocol.RegisteredSubscription) {
 // finished delivery it resends the outcome, which may have been lost.
 func (w *worker) onDelivery(m *nats.Msg) {
 	w.mu.Lock()
-	_, token, ok := protocol.SplitOutcome(m.Reply)
+	_, token, ok := clientwire.SplitOutcome(m.Reply)
 	previous, runs := w.finished[token], w.running[token]
 	if previous == nil {
 		w.running[token] = true
@@ -209,7 +210,7 @@ func (w *worker) onDelivery(m *nats.Msg) {
 
 func (w *worker) reportInFlight(m *nats.Msg) {
 	w.mu.Lock()
-	var c protocol.InFlightReport
+	var c clientwire.InFlightReport
 	for token := range w.running {
 		c.Running = append(c.Running, token)
 	}
@@ -242,16 +243,16 @@ func (w *worker) runKeepalive() {
 
 func (w *worker) keepalive(inbox string) {
 	w.mu.Lock()
-	body, err := json.Marshal(protocol.Keepalive{Revision: w.revision, InFlight: len(w.running)})
+	body, err := json.Marshal(clientwire.Keepalive{Revision: w.revision, InFlight: len(w.running)})
 	w.mu.Unlock()
 	if err == nil && w.nc.IsConnected() {
-		_ = w.nc.PublishRequest(w.s.consumer.subject(protocol.SubjectKeepalive+w.id), inbox, body) // on failure, the next keepalive serves as the retry
+		_ = w.nc.PublishRequest(w.s.consumer.subject(clientwire.SubjectKeepalive+w.id), inbox, body) // on failure, the next keepalive serves as the retry
 	}
 }
 
 // onKeepaliveReply registers again if the registry does not know the worker.
 func (w *worker) onKeepaliveReply(m *nats.Msg) {
-	var r protocol.KeepaliveReply
+	var r clientwire.KeepaliveReply
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &r) != nil || r.Known {
 		return
 	}
@@ -259,7 +260,7 @@ func (w *worker) onKeepaliveReply(m *nats.Msg) {
 	body, err := json.Marshal(w.registration())
 	w.mu.Unlock()
 	if err == nil {
-		_ = w.nc.Publish(w.s.consumer.subject(protocol.SubjectRegister), body) // the next keepalive triggers a retry
+		_ = w.nc.Publish(w.s.consumer.subject(clientwire.SubjectRegister), body) // the next keepalive triggers a retry
 	}
 }
 
@@ -295,7 +296,7 @@ func (w *worker) kill() {
 func (w *worker) deregister() {
 	w.s.Helper()
 	w.stop()
-	registryRequest[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.id})
+	registryRequest[protocol.Empty](w.s, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: w.id})
 }
 
 // leave deregisters the only consumer of queue and waits until the router has removed it. The registry
@@ -357,7 +358,7 @@ func (d delivery) endWith(o protocol.Outcome, text string) {
 // reply sends an arbitrary reply message.
 func (d delivery) reply(m *nats.Msg) {
 	d.w.mu.Lock()
-	_, token, _ := protocol.SplitOutcome(d.Reply)
+	_, token, _ := clientwire.SplitOutcome(d.Reply)
 	delete(d.w.running, token)
 	m.Subject = d.Reply
 	if d.w.finished[token] == nil {

@@ -4,8 +4,10 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // crashQueue is a queue whose worker the test crashes repeatedly.
@@ -28,7 +30,7 @@ func (s *suite) crashQueues() []*crashQueue {
 			publish: func(data string) { s.publishTopic(spec.Topic, []byte(data)) },
 		}
 	}
-	route := func(spec protocol.SubscriptionSpec) *crashQueue {
+	route := func(spec clientwire.SubscriptionSpec) *crashQueue {
 		return &crashQueue{
 			name: scope.ScopedName(s.execution, spec.Route), start: func() *worker { return s.worker(spec) },
 			publish: func(data string) { s.publish(spec.Route, []byte(data), protocol.HeaderGroup, data) },
@@ -68,7 +70,7 @@ func (s *suite) poisonMessage() {
 			q.publish(numberedPayload(n))
 		}
 	}
-	for range protocol.SuspectThreshold {
+	for range wire.SuspectThreshold {
 		for _, q := range queues {
 			for range messages {
 				q.worker.next()
@@ -84,7 +86,7 @@ func (s *suite) poisonMessage() {
 			s.Fatalf("%s: delivered %s while a suspect was in flight, want the new message %s", q.name, got, want)
 		}
 		d.end(protocol.Acknowledged)
-		s.eventually("the acknowledgement", func() bool { return s.queueNamed(q.name).Counters[protocol.CountAcknowledged] == 1 })
+		s.eventually("the acknowledgement", func() bool { return s.queueNamed(q.name).Counters[wire.CountAcknowledged] == 1 })
 		q.crash()
 	}
 	for _, q := range queues {
@@ -94,7 +96,7 @@ func (s *suite) poisonMessage() {
 			d.end(protocol.Acknowledged)
 		}
 		s.expectCounters(q.name, messages+1, messages+1, 0)
-		equal(s, q.name+": deliveries with a lost worker", s.queueNamed(q.name).Counters[protocol.CountWorkerLost], messages*protocol.SuspectThreshold+1)
+		equal(s, q.name+": deliveries with a lost worker", s.queueNamed(q.name).Counters[wire.CountWorkerLost], messages*wire.SuspectThreshold+1)
 	}
 }
 
@@ -102,10 +104,10 @@ func (s *suite) poisonMessage() {
 // request until the reply is conclusive.
 func (s *suite) isAssigned(d delivery, w *worker) bool {
 	s.Helper()
-	shard, token, _ := protocol.SplitOutcome(d.Reply)
-	var reply protocol.RevalidateReply
+	shard, token, _ := clientwire.SplitOutcome(d.Reply)
+	var reply clientwire.RevalidateReply
 	s.eventually("a revalidation result", func() bool {
-		reply = mustRequest[protocol.RevalidateReply](s, protocol.SubjectRevalidate+shard, protocol.RevalidateRequest{WorkerID: w.id, Tokens: []string{token}})
+		reply = mustRequest[clientwire.RevalidateReply](s, clientwire.SubjectRevalidate+shard, clientwire.RevalidateRequest{WorkerID: w.id, Tokens: []string{token}})
 		return len(reply.Valid)+len(reply.Revoked) > 0
 	})
 	return slices.Contains(reply.Valid, token)

@@ -1,10 +1,11 @@
 package builtin
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -36,7 +37,7 @@ func (s *Store) Publish(p broker.Publish) error {
 	if p.Dedup != "" {
 		d := dedupKey(&p)
 		dedup = &d
-		if protocol.IsGeneratedDedupID(p.Dedup) && s.ledger.IsDedupNearlyFull() && !s.ledger.IsDuplicate(d) {
+		if clientwire.IsGeneratedDedupID(p.Dedup) && s.ledger.IsDedupNearlyFull() && !s.ledger.IsDuplicate(d) {
 			return broker.ErrDedupReserved
 		}
 	}

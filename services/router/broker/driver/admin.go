@@ -3,7 +3,7 @@ package driver
 import (
 	"context"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

@@ -6,7 +6,8 @@ import (
 	"log/slog"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/secretref"
+	"github.com/waybill-mq/waybill/internal/security/secretref"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
@@ -30,8 +31,8 @@ func All() []driver.Adapter {
 // WithSecrets returns a function like New that first resolves the secret references in the broker's
 // URLs, and lets the driver resolve them again for each login. dir is the directory of secret
 // files, or empty if there is none.
-func WithSecrets(dir string) func(protocol.PlacedBroker, *slog.Logger) (broker.Remote, error) {
-	return func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
+func WithSecrets(dir string) func(wire.PlacedBroker, *slog.Logger) (broker.Remote, error) {
+	return func(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 		resolve := func() (json.RawMessage, error) { return config.ResolveSecrets(b.Adapter, secretref.ForBrokers(dir)) }
 		options, err := resolve()
 		if err != nil {
@@ -47,7 +48,7 @@ func WithSecrets(dir string) func(protocol.PlacedBroker, *slog.Logger) (broker.R
 
 // New creates the broker for b's adapter without connecting to it. It returns UNSUPPORTED if this
 // build does not have that adapter.
-func New(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
+func New(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 	return newBroker(config.DriverName(b.Adapter), driver.Config{ID: b.ID, Name: b.Name, Options: b.Adapter.Config, Logger: log})
 }
 

@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 )
 
 // adapterOf returns the checked configuration of an adapter that is written in YAML.
-func adapterOf(t *testing.T, text string) protocol.Adapter {
+func adapterOf(t *testing.T, text string) wire.Adapter {
 	t.Helper()
 	file, err := config.Parse("mesh.yaml", []byte("adapter: "+text), nil)
 	if err != nil {
@@ -39,7 +40,7 @@ func TestNew_AppliesOptions(t *testing.T) {
 		"{name: pulsar, config: {negative_ack_redelivery_delay_ms: 5}}":   {delay: driver.DelayFixed, retryDelay: 5 * time.Millisecond},
 		"{name: redis}": {delay: driver.DelayNone},
 	} {
-		b, err := drivers.New(protocol.PlacedBroker{ID: "id", Name: "name", Adapter: adapterOf(t, text)}, slog.New(slog.DiscardHandler))
+		b, err := drivers.New(wire.PlacedBroker{ID: "id", Name: "name", Adapter: adapterOf(t, text)}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
@@ -59,7 +60,7 @@ func TestNew_SelectsCustomDriverByName(t *testing.T) {
 	if got, err := config.BrokerLocation(adapter); got != "other://host:1/path (other)" {
 		t.Errorf("got location %q, %v, want the URL without credentials and query", got, err)
 	}
-	_, err := drivers.New(protocol.PlacedBroker{Adapter: adapter}, nil)
+	_, err := drivers.New(wire.PlacedBroker{Adapter: adapter}, nil)
 	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), `adapter "other"`) {
 		t.Errorf("got %v, want UNSUPPORTED for the driver other", err)
 	}

@@ -7,7 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/certs/certstest"
+	"github.com/waybill-mq/waybill/internal/security/certs/certstest"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 )
@@ -41,7 +42,7 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		{"redis", "redis_url: 'redis://h?password=S3cret'", "parameter password"},
 		{"redis", "redis_url: 'redis://h?pool_size=S3cret'", "invalid redis_url"},
 	} {
-		b, err := drivers.New(protocol.PlacedBroker{ID: "id", Adapter: adapterOf(t, "{name: "+c.kind+", config: {"+c.options+"}}")}, slog.New(slog.DiscardHandler))
+		b, err := drivers.New(wire.PlacedBroker{ID: "id", Adapter: adapterOf(t, "{name: "+c.kind+", config: {"+c.options+"}}")}, slog.New(slog.DiscardHandler))
 		if err == nil {
 			b.Close(t.Context())
 		}
@@ -60,7 +61,7 @@ func TestNew_WarnsOfUnusedTuningParameters(t *testing.T) {
 		"read_timeout":       "{name: redis, config: {redis_url: 'redis://h?read_timeout=1'}}",
 	} {
 		var log strings.Builder
-		b, err := drivers.New(protocol.PlacedBroker{ID: "id", Adapter: adapterOf(t, adapter)}, slog.New(slog.NewTextHandler(&log, nil)))
+		b, err := drivers.New(wire.PlacedBroker{ID: "id", Adapter: adapterOf(t, adapter)}, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 

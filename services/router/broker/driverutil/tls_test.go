@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/certs/certstest"
+	"github.com/waybill-mq/waybill/internal/security/certs/certstest"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )

@@ -10,8 +10,9 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -104,7 +105,7 @@ func decodeExternal(from pulsar.Message, all map[string]string, m *message.Messa
 		m.Group = order
 		driverutil.AddHeader(m, HeaderKey, key)
 	}
-	protocol.SanitizeTrace(m.Headers)
+	clientwire.SanitizeTrace(m.Headers)
 }
 
 // externalID derives an external message's ID from its Pulsar message ID, publish time, producer

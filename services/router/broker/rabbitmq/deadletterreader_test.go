@@ -5,7 +5,7 @@ package rabbitmq
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 

@@ -15,9 +15,10 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -192,7 +193,7 @@ func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own
 			driverutil.AddHeader(m, name, value)
 		}
 	}
-	protocol.SanitizeTrace(m.Headers)
+	clientwire.SanitizeTrace(m.Headers)
 	return m, meta, false
 }
 
@@ -222,7 +223,7 @@ func readMeta(h amqp.Table, meta *message.Meta) {
 // addJobHeaders copies the function and namespace of an external message to m, if they are
 // valid for a job.
 func addJobHeaders(m *message.Message, h amqp.Table) {
-	f := protocol.FunctionSpec{ID: headerString(h[protocol.HeaderFunction]), Namespace: cmp.Or(headerString(h[protocol.HeaderNamespace]), protocol.DefaultNamespace)}
+	f := clientwire.FunctionSpec{ID: headerString(h[protocol.HeaderFunction]), Namespace: cmp.Or(headerString(h[protocol.HeaderNamespace]), protocol.DefaultNamespace)}
 	if scope.CheckFunction(f.ID) != nil || scope.CheckNamespace(f.Namespace) != nil || f.IsReserved() {
 		return
 	}

@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 )
 
 // maxExactDelays is the number of holding queues after which a queue's new retry delays are rounded.

@@ -3,7 +3,7 @@ package remote
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 

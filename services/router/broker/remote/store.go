@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"

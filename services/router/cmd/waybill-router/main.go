@@ -10,7 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/services/router"
 )
 

@@ -8,14 +8,15 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -105,7 +106,7 @@ type fakeShard struct {
 	ReportShard
 
 	err          error
-	infos        []protocol.QueueInfo
+	infos        []wire.QueueInfo
 	queues       []brokerpool.Queue
 	totals       Totals
 	ops          []adminOp
@@ -121,10 +122,10 @@ func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
 }
-func (s *fakeShard) Histories(context.Context, protocol.MessageID) ([]protocol.History, error) {
+func (s *fakeShard) Histories(context.Context, protocol.MessageID) ([]wire.History, error) {
 	return nil, s.err
 }
-func (s *fakeShard) ListQueues(context.Context, protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+func (s *fakeShard) ListQueues(context.Context, wire.QueuesRequest) ([]wire.QueueInfo, error) {
 	return s.infos, s.err
 }
 
@@ -138,7 +139,7 @@ func (s *fakeShard) BeginAdminOp(string) func(ledger.Counter, int64, bool) {
 	}
 }
 
-func (s *fakeShard) CheckDrained(_ context.Context, info *protocol.BrokerInfo) error {
+func (s *fakeShard) CheckDrained(_ context.Context, info *wire.BrokerInfo) error {
 	for range s.unreconciled {
 		info.UnreconciledQueues++
 	}
@@ -157,17 +158,17 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{shard: &fakeShard{infos: []protocol.QueueInfo{{Queue: "c"}, {Queue: "a", Ready: 1}, {Queue: "b"}}}, up: &fakeRemote{
+	f := &fixture{shard: &fakeShard{infos: []wire.QueueInfo{{Queue: "c"}, {Queue: "a", Ready: 1}, {Queue: "b"}}}, up: &fakeRemote{
 		dead:    map[string][]driver.StoredMessage{"a": {stored(1, 30), stored(2, 10)}, "b": {stored(3, 20)}},
 		delayed: map[string][]driver.StoredMessage{"a": {stored(4, 30)}, "b": {stored(5, 10), stored(6, 40)}},
 	}}
 	remotes := map[string]*fakeRemote{"up": f.up, "down": {down: true}}
 	pool := brokerpool.New(brokerpool.Options{
 		OnChange:  func(*brokerpool.Placement) {},
-		NewBroker: func(b protocol.PlacedBroker, _ *slog.Logger) (broker.Remote, error) { return remotes[b.ID], nil },
+		NewBroker: func(b wire.PlacedBroker, _ *slog.Logger) (broker.Remote, error) { return remotes[b.ID], nil },
 	})
-	brokers := []protocol.PlacedBroker{{ID: "up", Name: "up", State: protocol.BrokerDraining}, {ID: "down", Name: "down", State: protocol.BrokerActive}}
-	if err := pool.Open(t.Context(), protocol.Placement{Adapter: "builtin", Brokers: brokers}); err != nil {
+	brokers := []wire.PlacedBroker{{ID: "up", Name: "up", State: wire.BrokerDraining}, {ID: "down", Name: "down", State: wire.BrokerActive}}
+	if err := pool.Open(t.Context(), wire.Placement{Adapter: "builtin", Brokers: brokers}); err != nil {
 		t.Fatal(err)
 	}
 	up, down := pool.Current().Connected[0], pool.Current().Connected[1]
@@ -179,7 +180,7 @@ func newFixture(t *testing.T) *fixture {
 		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
 		HeldShards: func(context.Context) []ReportShard { return f.Shards() },
 		ShardCount: func() int { return 4 },
-		Process:    func() ProcessStats { return ProcessStats{Load: protocol.Load{Messages: 100}, Refused: 7} },
+		Process:    func() ProcessStats { return ProcessStats{Load: wire.Load{Messages: 100}, Refused: 7} },
 	}
 	return f
 }
@@ -193,7 +194,7 @@ func idOf(number byte) string { return protocol.MessageID{number}.String() }
 
 func TestSearchDirect_MergesQueuesInTheirOwnOrder(t *testing.T) {
 	f := newFixture(t)
-	q := protocol.DLQSearchRequest{Limit: 10}
+	q := wire.DLQSearchRequest{Limit: 10}
 	for _, want := range [][]string{{idOf(3), idOf(1), idOf(2)}, {idOf(1), idOf(2)}} {
 		page, err := f.searchDirect(t.Context(), q)
 		var got []string
@@ -213,7 +214,7 @@ func TestSearchDirect_CachedLookupSearchesOnlyKnownLocations(t *testing.T) {
 		cachedOnly bool
 		want       int
 	}{{true, 0}, {false, 1}, {true, 1}} {
-		page, err := f.searchDirect(t.Context(), protocol.DLQSearchRequest{Selector: protocol.DLQSelector{MessageIDs: []string{idOf(3)}}, Limit: 1, Recent: step.cachedOnly})
+		page, err := f.searchDirect(t.Context(), wire.DLQSearchRequest{Selector: wire.DLQSelector{MessageIDs: []string{idOf(3)}}, Limit: 1, Recent: step.cachedOnly})
 		if err != nil || len(page.DeadLetters) != step.want {
 			t.Errorf("step %d: got %d dead letters and %v, want %d", i, len(page.DeadLetters), err, step.want)
 		}
@@ -223,7 +224,7 @@ func TestSearchDirect_CachedLookupSearchesOnlyKnownLocations(t *testing.T) {
 func TestSearchDirect_TruncatesOversizedPayload(t *testing.T) {
 	f := newFixture(t)
 	f.up.dead["b"][0].Message.Body = make([]byte, 1<<20)
-	page, err := f.searchDirect(t.Context(), protocol.DLQSearchRequest{Selector: protocol.DLQSelector{Queue: "b"}, Limit: 1, Full: true})
+	page, err := f.searchDirect(t.Context(), wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: "b"}, Limit: 1, Full: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,9 +252,9 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 		f.up.opErr = c.err
 		var err error
 		if c.action == opRedrive || c.action == opDiscard {
-			_, err = (&Triage{Messages: f.Messages}).Apply(t.Context(), protocol.DLQApplyRequest{Action: c.action, Selector: protocol.DLQSelector{Queue: "b"}, Limit: 1})
+			_, err = (&Triage{Messages: f.Messages}).Apply(t.Context(), wire.DLQApplyRequest{Action: c.action, Selector: wire.DLQSelector{Queue: "b"}, Limit: 1})
 		} else {
-			q := protocol.BrokerDelayedOpRequest{Action: c.action}
+			q := wire.BrokerDelayedOpRequest{Action: c.action}
 			q.Queue = "b"
 			_, err = f.ApplyDelayedOp(t.Context(), q)
 		}
@@ -266,7 +267,7 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 func TestListDelayed_ReturnsEarliestFirst(t *testing.T) {
 	f := newFixture(t)
 	for limit, want := range map[int][]string{2: {idOf(5), idOf(4)}, 0: nil, -1: nil} {
-		page, err := f.ListDelayed(t.Context(), protocol.DelayedListRequest{Limit: limit})
+		page, err := f.ListDelayed(t.Context(), wire.DelayedListRequest{Limit: limit})
 		var got []string
 		for _, m := range page.Messages {
 			got = append(got, m.MessageID)
@@ -280,8 +281,8 @@ func TestListDelayed_ReturnsEarliestFirst(t *testing.T) {
 func TestHistory_ReportsQueuesThatCannotBeSearched(t *testing.T) {
 	f := newFixture(t)
 	f.up.ready, f.shard.queues[1].Consumed, f.shard.queues[2].Consumed = 1, true, true
-	for number, want := range map[byte]string{3: protocol.StateDead, 4: protocol.StateDelayed} {
-		got, err := f.History(t.Context(), protocol.HistoryRequest{MessageID: idOf(number)})
+	for number, want := range map[byte]string{3: wire.StateDead, 4: wire.StateDelayed} {
+		got, err := f.History(t.Context(), wire.HistoryRequest{MessageID: idOf(number)})
 		if err != nil || len(got.Histories) != 1 || got.Histories[0].State != want || len(got.UncheckedQueues) != 2 || len(got.UnavailableBrokers) != 1 {
 			t.Errorf("got %+v and %v, want one %s message, two unchecked queues and one unavailable broker", got, err, want)
 		}
@@ -291,18 +292,18 @@ func TestHistory_ReportsQueuesThatCannotBeSearched(t *testing.T) {
 func TestListQueues_AddsRemoteDepthsAndMarksPartialCounts(t *testing.T) {
 	f := newFixture(t)
 	f.up.ready = 5
-	page, err := f.ListQueues(t.Context(), protocol.QueuesRequest{})
+	page, err := f.ListQueues(t.Context(), wire.QueuesRequest{})
 	if err != nil || len(page.Queues) != 3 || page.More || len(page.Shards) != 1 || page.Total != 4 {
 		t.Fatalf("got %+v and %v, want 3 queues from 1 of 4 shards", page, err)
 	}
 	if a, c := page.Queues[0], page.Queues[2]; a.Ready != 6 || a.Dead != 2 || a.Delayed != 1 || a.PartialReason != "" || c.PartialReason == "" {
 		t.Errorf("got %+v and %+v, want 6 ready, 2 dead and 1 delayed in a, and a partial count for c", a, c)
 	}
-	if page, err = f.ListQueues(t.Context(), protocol.QueuesRequest{Limit: 2}); err != nil || len(page.Queues) != 2 || !page.More {
+	if page, err = f.ListQueues(t.Context(), wire.QueuesRequest{Limit: 2}); err != nil || len(page.Queues) != 2 || !page.More {
 		t.Errorf("limit 2: got %+v and %v, want 2 queues and more", page, err)
 	}
 	f.shard.err = errDown // has the same code as publish.ErrShardMoving
-	if _, err = f.ListQueues(t.Context(), protocol.QueuesRequest{}); err == nil {
+	if _, err = f.ListQueues(t.Context(), wire.QueuesRequest{}); err == nil {
 		t.Error("failing shard: got nil, want an error")
 	}
 }
@@ -311,9 +312,9 @@ func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
 	f := newFixture(t)
 	f.shard.unreconciled = 1
 	f.Shards = func() []ReportShard { return []ReportShard{f.shard} }
-	list := func(id string) protocol.BrokerInfo {
+	list := func(id string) wire.BrokerInfo {
 		t.Helper()
-		page, err := f.ListBrokers(t.Context(), protocol.BrokersRequest{ID: id, Count: true})
+		page, err := f.ListBrokers(t.Context(), wire.BrokersRequest{ID: id, Count: true})
 		if err != nil || len(page.Brokers) != 1 {
 			t.Fatalf("got %+v and %v, want broker %s", page, err, id)
 		}
@@ -334,7 +335,7 @@ func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
 // closingShard closes after its first query.
 type closingShard struct{ *fakeShard }
 
-func (s closingShard) ListQueues(ctx context.Context, q protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+func (s closingShard) ListQueues(ctx context.Context, q wire.QueuesRequest) ([]wire.QueueInfo, error) {
 	defer func() { s.err = publish.ErrShardMoving }()
 	return s.fakeShard.ListQueues(ctx, q)
 }
@@ -348,14 +349,14 @@ func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
 	for name, held := range map[string]func(*fakeShard) []ReportShard{
 		"lease not held": func(*fakeShard) []ReportShard { return nil },
 		"closing shard": func(s *fakeShard) []ReportShard {
-			return []ReportShard{closingShard{&fakeShard{infos: []protocol.QueueInfo{{Queue: "/queue/e/r"}}, queues: s.queues}}}
+			return []ReportShard{closingShard{&fakeShard{infos: []wire.QueueInfo{{Queue: "/queue/e/r"}}, queues: s.queues}}}
 		},
 	} {
 		f := newFixture(t)
 		f.HeldShards = func(context.Context) []ReportShard { return held(f.shard) }
-		queues, errQueues := f.ListQueues(t.Context(), protocol.QueuesRequest{})
-		executions, errExecutions := f.ListExecutions(t.Context(), protocol.ExecutionsRequest{})
-		brokers, errBrokers := f.ListBrokers(t.Context(), protocol.BrokersRequest{Count: true})
+		queues, errQueues := f.ListQueues(t.Context(), wire.QueuesRequest{})
+		executions, errExecutions := f.ListExecutions(t.Context(), wire.ExecutionsRequest{})
+		brokers, errBrokers := f.ListBrokers(t.Context(), wire.BrokersRequest{Count: true})
 		if err := errors.Join(errQueues, errExecutions, errBrokers); err != nil {
 			t.Fatal(err)
 		}

@@ -4,18 +4,19 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // ListBrokers returns the state of each broker and, if q.Count is set, its message counts. It
 // covers only the shards whose leases this router holds.
-func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
+func (r *Reports) ListBrokers(ctx context.Context, q wire.BrokersRequest) (wire.BrokersPage, error) {
 	s := &survey{r.HeldShards(ctx)}
 	p := r.Pool.Current()
-	page := protocol.BrokersPage{Instance: r.Instance, Revision: p.Revision, Brokers: []protocol.BrokerInfo{}}
+	page := wire.BrokersPage{Instance: r.Instance, Revision: p.Revision, Brokers: []wire.BrokerInfo{}}
 	remote, err := collect(s, func(shard ReportShard) ([]brokerpool.Queue, error) { return shard.RemoteQueues(ctx, anyQueue) })
 	if err != nil {
 		return page, err
@@ -38,7 +39,7 @@ func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 		if q.Count && (info.UnavailableReason == "" || p.IsReachable(b.ID)) {
 			countBrokerMessages(ctx, &info, remote)
 		}
-		if info.Counted && b.State == protocol.BrokerDraining && info.Stored() == 0 {
+		if info.Counted && b.State == wire.BrokerDraining && info.Stored() == 0 {
 			s.checkDrained(ctx, &info)
 		}
 		page.Brokers = append(page.Brokers, info)
@@ -49,12 +50,12 @@ func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 
 // builtinInfo describes the builtin broker. It has no message counts, because other services also
 // store builtin messages.
-func builtinInfo(p *brokerpool.Placement) protocol.BrokerInfo {
-	return protocol.BrokerInfo{ID: builtin.Name, Name: builtin.Name, Kind: builtin.Name, State: protocol.BrokerActive, Routes: p.RoutesTo(builtin.Name)}
+func builtinInfo(p *brokerpool.Placement) wire.BrokerInfo {
+	return wire.BrokerInfo{ID: builtin.Name, Name: builtin.Name, Kind: builtin.Name, State: wire.BrokerActive, Routes: p.RoutesTo(builtin.Name)}
 }
 
 // countBrokerMessages queries the depth of each queue on a broker and adds the results to info.
-func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]brokerpool.Queue) {
+func countBrokerMessages(ctx context.Context, info *wire.BrokerInfo, shards [][]brokerpool.Queue) {
 	queues := slices.DeleteFunc(slices.Concat(shards...), func(rq brokerpool.Queue) bool { return rq.ID != info.ID })
 	err := brokerpool.QueryDepths(ctx, queues, func(rq *brokerpool.Queue, depth driver.Depth, err error) error {
 		info.Queues++
@@ -72,7 +73,7 @@ func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards 
 
 // checkDrained adds to info the queues whose message counters indicate that the broker still holds
 // messages, although it reports none.
-func (s *survey) checkDrained(ctx context.Context, info *protocol.BrokerInfo) {
+func (s *survey) checkDrained(ctx context.Context, info *wire.BrokerInfo) {
 	for _, shard := range s.shards {
 		if shard.CheckDrained(ctx, info) != nil {
 			info.Counted = false

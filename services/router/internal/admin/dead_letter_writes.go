@@ -5,12 +5,13 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // WriteShard is the shard whose dead letters are edited or imported.
@@ -87,7 +88,7 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 // Transfer moves a dead letter from a remote broker to the dlq service. The service stores it during
 // the visit, so no other operation can take the broker's copy meanwhile. A failure can leave both
 // copies, and a repeated request then removes the broker's.
-func (w *DeadLetterWrites) Transfer(ctx context.Context, q protocol.DeadLetterRef) (reply protocol.DLQOpReply, err error) {
+func (w *DeadLetterWrites) Transfer(ctx context.Context, q wire.DeadLetterRef) (reply wire.DLQOpReply, err error) {
 	id, err := parseMessageID("dead letter", q.MessageID)
 	if err != nil || id == (protocol.MessageID{}) || q.Queue == "" {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "a dead letter transfer needs a queue and a message id")

@@ -9,14 +9,15 @@ import (
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // Operations on dead letters.
@@ -29,7 +30,7 @@ const (
 const maxDirect = 10_000
 
 // searchDirect serves a direct search. Its cursor is the number of dead letters on earlier pages.
-func (a *Messages) searchDirect(ctx context.Context, q protocol.DLQSearchRequest) (page triage.Page, err error) {
+func (a *Messages) searchDirect(ctx context.Context, q wire.DLQSearchRequest) (page triage.Page, err error) {
 	skip, err := strconv.Atoi(cmp.Or(q.After, "0"))
 	if err != nil || skip < 0 {
 		return page, triage.InvalidCursorError(q.After)
@@ -70,7 +71,7 @@ func (a *Messages) searchDirect(ctx context.Context, q protocol.DLQSearchRequest
 // readHead returns the first n matching dead letters of a queue, and the number of all its dead letters. The times
 // in the items' cursors never decrease, so that sorting keeps the queue's order: a dead letter can be written some
 // time after its failure.
-func readHead(ctx context.Context, rq *brokerpool.Queue, q *protocol.DLQSearchRequest, n int) (items []searchItem, total int64, err error) {
+func readHead(ctx context.Context, rq *brokerpool.Queue, q *wire.DLQSearchRequest, n int) (items []searchItem, total int64, err error) {
 	id := onlyID(q.Selector)
 	if q.Recent && !rq.DeadLetterLocations.Has(id, rq.QueueName) {
 		return nil, 0, nil
@@ -91,7 +92,7 @@ func readHead(ctx context.Context, rq *brokerpool.Queue, q *protocol.DLQSearchRe
 }
 
 // onlyID returns the message id of a valid selector that has exactly one, and otherwise the zero id.
-func onlyID(s protocol.DLQSelector) (id protocol.MessageID) {
+func onlyID(s wire.DLQSelector) (id protocol.MessageID) {
 	if len(s.MessageIDs) == 1 {
 		id, _ = uuid.Parse(s.MessageIDs[0])
 	}

@@ -6,11 +6,12 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // visitStoring calls f for the matching remote queues on brokers that store messages. It returns the brokers that
@@ -30,21 +31,21 @@ func storesNoMessages(rq brokerpool.Queue) bool { return rq.Capabilities().Topic
 
 // ListDelayed returns a page of the delayed messages on remote brokers. A broker that cannot
 // list them contributes only to the total.
-func (a *Messages) ListDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
-	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
+func (a *Messages) ListDelayed(ctx context.Context, q wire.DelayedListRequest) (wire.DelayedPage, error) {
+	page := wire.DelayedPage{Messages: []wire.DelayedMessage{}}
 	unavailable, err := a.visitStoring(ctx, q.Queue, q.Topic, q.Execution, func(rq *brokerpool.Queue) error { return appendDelayed(ctx, rq, q.Limit, &page) })
 	if err != nil {
 		return page, err
 	}
 	page.UnavailableBrokers = unavailable
-	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
+	slices.SortFunc(page.Messages, func(a, b wire.DelayedMessage) int {
 		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 	})
 	page.Messages = shardhost.TrimToPage(page.Messages[:min(len(page.Messages), max(q.Limit, 0))])
 	return page, nil
 }
 
-func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *protocol.DelayedPage) error {
+func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *wire.DelayedPage) error {
 	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	page.Total += depth.Delayed
 	if err != nil || depth.Delayed == 0 || limit <= 0 {
@@ -61,7 +62,7 @@ func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *p
 }
 
 // ApplyDelayedOp releases or cancels delayed messages on remote brokers.
-func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedOpRequest) (reply protocol.DelayedOpReply, err error) {
+func (a *Messages) ApplyDelayedOp(ctx context.Context, q wire.BrokerDelayedOpRequest) (reply wire.DelayedOpReply, err error) {
 	if err := shardhost.CheckDelayedOp(q.Action); err != nil {
 		return reply, err
 	}
@@ -102,8 +103,8 @@ func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp
 
 // History returns the recorded events of a message. It searches the remote brokers and the
 // unsettled messages that the shard has received from them.
-func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
-	reply := protocol.BrokerHistory{Histories: []protocol.History{}}
+func (a *Messages) History(ctx context.Context, q wire.HistoryRequest) (wire.BrokerHistory, error) {
+	reply := wire.BrokerHistory{Histories: []wire.History{}}
 	id, err := parseMessageID("message", q.MessageID)
 	if err != nil || id == (protocol.MessageID{}) {
 		return reply, err
@@ -119,7 +120,7 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 
 // findOnBroker searches a remote queue's dead, delayed and ready messages for id and adds the
 // results to reply.
-func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, reply *protocol.BrokerHistory) error {
+func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, reply *wire.BrokerHistory) error {
 	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	if err != nil {
 		return err
@@ -134,13 +135,13 @@ func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id pr
 	}
 	if depth.Dead > 0 && rq.Capabilities().DeadLetters {
 		found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, 1, id)
-		if err := add(protocol.StateDead, found, err); err != nil {
+		if err := add(wire.StateDead, found, err); err != nil {
 			return err
 		}
 	}
 	if depth.Delayed > 0 {
 		found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, id)
-		if err := add(protocol.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		if err := add(wire.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
 	}
@@ -149,7 +150,7 @@ func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id pr
 	}
 	if !rq.Consumed {
 		if found, err := rq.FindReady(ctx, rq.QueueName, id); !errors.Is(err, errors.ErrUnsupported) {
-			return add(protocol.StateReady, found, err)
+			return add(wire.StateReady, found, err)
 		}
 	}
 	reply.UncheckedQueues = append(reply.UncheckedQueues, rq.QueueName+" on "+rq.Name())

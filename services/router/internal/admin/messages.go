@@ -8,11 +8,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // MessageShard is the shard whose remote messages are inspected. Methods that take a context return
@@ -25,7 +26,7 @@ type MessageShard interface {
 	BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error)
 	// Histories returns the histories of a remote message that was canceled or has expired, followed by those
 	// of its unsettled copies that the shard has received.
-	Histories(ctx context.Context, id protocol.MessageID) ([]protocol.History, error)
+	Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error)
 	// MarkReleased durably records that delayed messages on a broker are due now.
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
 	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,

@@ -5,17 +5,18 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // ListQueues returns a page of the queues in this router's shards, with their message counts. If a
 // consumed queue appears empty, it queries again; see emptyQueueAttempts.
-func (r *Reports) ListQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+func (r *Reports) ListQueues(ctx context.Context, q wire.QueuesRequest) (wire.QueuesPage, error) {
 	page, err := r.collectQueues(ctx, q)
 	for attempts := 1; err == nil && attempts < emptyQueueAttempts && r.Pool.HasBrokers() && slices.ContainsFunc(page.Queues, appearsEmpty); attempts++ {
 		if !mesh.Sleep(ctx, emptyQueueRetryDelay) {
@@ -33,15 +34,15 @@ const (
 	emptyQueueRetryDelay = 20 * time.Millisecond
 )
 
-func appearsEmpty(q protocol.QueueInfo) bool {
+func appearsEmpty(q wire.QueueInfo) bool {
 	return q.Consumers > 0 && q.Ready+q.InFlight+q.Delayed == 0 && q.PartialReason == ""
 }
 
-func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+func (r *Reports) collectQueues(ctx context.Context, q wire.QueuesRequest) (wire.QueuesPage, error) {
 	s := &survey{r.HeldShards(ctx)}
-	found, err := collect(s, func(shard ReportShard) ([]protocol.QueueInfo, error) { return shard.ListQueues(ctx, q) })
+	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) { return shard.ListQueues(ctx, q) })
 	if err != nil {
-		return protocol.QueuesPage{}, err
+		return wire.QueuesPage{}, err
 	}
 	page := shardhost.PageOfQueues(slices.Concat(found...), q.Limit)
 	if err := r.addRemoteDepths(ctx, s, page.Queues); err != nil {
@@ -59,11 +60,11 @@ func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (
 
 // addRemoteDepths adds the depths on remote brokers to queues. If a query fails, it records the
 // error in that queue's info.
-func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []protocol.QueueInfo) error {
+func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []wire.QueueInfo) error {
 	if !r.Pool.HasBrokers() || len(queues) == 0 {
 		return nil
 	}
-	at := make(map[string]*protocol.QueueInfo, len(queues))
+	at := make(map[string]*wire.QueueInfo, len(queues))
 	for i := range queues {
 		at[queues[i].Queue] = &queues[i]
 	}
@@ -88,13 +89,13 @@ func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []proto
 }
 
 // ListExecutions returns the message counts of this router's shards by execution.
-func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+func (r *Reports) ListExecutions(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionCountsPage, error) {
 	s := &survey{r.HeldShards(ctx)}
-	found, err := collect(s, func(shard ReportShard) ([]protocol.QueueInfo, error) {
-		return shard.ListQueues(ctx, protocol.QueuesRequest{})
+	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) {
+		return shard.ListQueues(ctx, wire.QueuesRequest{})
 	})
 	if err != nil {
-		return protocol.ExecutionCountsPage{}, err
+		return wire.ExecutionCountsPage{}, err
 	}
 	queues := slices.Concat(found...)
 	page := shardhost.ByExecution(queues, q)
@@ -103,7 +104,7 @@ func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsReque
 		for i := range page.Executions {
 			listed[page.Executions[i].Execution] = true
 		}
-		queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
+		queues = slices.DeleteFunc(queues, func(q wire.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
 		if err := r.addRemoteDepths(ctx, s, queues); err != nil {
 			return page, err
 		}

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -27,7 +29,7 @@ const (
 type ReportShard interface {
 	Name() string
 	// ListQueues describes the queues that match r, without their messages on remote brokers.
-	ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error)
+	ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error)
 	// RemoteQueues returns snapshots of the matching queues on remote brokers.
 	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
 	Totals(ctx context.Context) (Totals, error)
@@ -41,7 +43,7 @@ type ReportShard interface {
 	CheckNames(ctx context.Context, p *brokerpool.Placement) error
 	// CheckDrained adds to info the queues whose message counters indicate that the broker still
 	// holds messages, although it reports none.
-	CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error
+	CheckDrained(ctx context.Context, info *wire.BrokerInfo) error
 	// CheckUnresolved compares counters with broker depths again for the queues that appeared to be
 	// missing messages or whose counters are uncertain.
 	CheckUnresolved(ctx context.Context) error
@@ -74,7 +76,7 @@ type Reports struct {
 
 // ProcessStats holds the statistics of a router as a whole.
 type ProcessStats struct {
-	Load                protocol.Load
+	Load                wire.Load
 	Workers             int
 	Superseded, Refused uint64
 }
@@ -103,8 +105,8 @@ func collect[R any](s *survey, f func(shard ReportShard) (R, error)) ([]R, error
 }
 
 // coverage names the shards of s. Call it after the last query for a reply.
-func (r *Reports) coverage(s *survey) protocol.ShardCoverage {
-	c := protocol.ShardCoverage{Total: r.ShardCount()}
+func (r *Reports) coverage(s *survey) wire.ShardCoverage {
+	c := wire.ShardCoverage{Total: r.ShardCount()}
 	for _, shard := range s.shards {
 		c.Shards = append(c.Shards, shard.Name())
 	}
@@ -112,18 +114,18 @@ func (r *Reports) coverage(s *survey) protocol.ShardCoverage {
 }
 
 // ShardInfo returns the number of router shards and this router's current time.
-func (r *Reports) ShardInfo(context.Context, protocol.Empty) (protocol.ShardInfo, error) {
-	return protocol.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli(), Outage: r.Outage(), Frames: r.AcceptsFrames()}, nil
+func (r *Reports) ShardInfo(context.Context, protocol.Empty) (clientwire.ShardInfo, error) {
+	return clientwire.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli(), Outage: r.Outage(), Frames: r.AcceptsFrames()}, nil
 }
 
 // Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and
 // validates the placement without activating it.
-func (r *Reports) Prepare(ctx context.Context, p protocol.Placement) (protocol.PrepareReply, error) {
+func (r *Reports) Prepare(ctx context.Context, p wire.Placement) (wire.PrepareReply, error) {
 	duplicates, err := r.Pool.Prepare(ctx, p, func(ctx context.Context, built *brokerpool.Placement) error {
 		_, err := collect(&survey{r.Shards()}, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
 		return err
 	})
-	return protocol.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
+	return wire.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
 }
 
 // RunDepthRefresh refreshes the depth cache periodically until ctx ends. It refreshes more often if

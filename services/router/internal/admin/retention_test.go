@@ -3,8 +3,8 @@ package admin
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 

@@ -4,21 +4,22 @@ import (
 	"context"
 	"maps"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // Stats returns the router's counters and gauges, summed over its open shards. It includes those whose
 // leases have expired, so that monitoring continues during an outage.
-func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
+func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, error) {
 	s := &survey{r.Shards()}
 	found, err := collect(s, func(shard ReportShard) (Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
-		return protocol.Stats{}, err
+		return wire.Stats{}, err
 	}
-	sum := Totals{StalledQueues: map[protocol.StallCause]int64{}, Remote: RemoteTotals{Brokers: map[string]protocol.BrokerStats{}}}
+	sum := Totals{StalledQueues: map[wire.StallCause]int64{}, Remote: RemoteTotals{Brokers: map[string]wire.BrokerStats{}}}
 	for i := range found {
 		sum.merge(&found[i])
 	}
@@ -29,7 +30,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	process := r.Process()
 	sum.Counters.All[ledger.Superseded] += process.Superseded
 	sum.Counters.All[ledger.Refused] += process.Refused
-	stats := protocol.Stats{
+	stats := wire.Stats{
 		ShardCoverage: r.coverage(s),
 		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
 		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(), Depths: sum.Depths.ByRoute(),
@@ -49,8 +50,8 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 			"queue_bytes_ratio":        sum.BytesRatio,
 		},
 	}
-	stats.StalledQueues = make(map[protocol.StallCause]int64)
-	for _, cause := range protocol.StallCauses() { // includes zeros, so that each series exists before its first stall
+	stats.StalledQueues = make(map[wire.StallCause]int64)
+	for _, cause := range wire.StallCauses() { // includes zeros, so that each series exists before its first stall
 		stats.StalledQueues[cause] = sum.StalledQueues[cause]
 	}
 	addBrokerGauges(&stats, r.Pool.Current(), &sum.Remote)
@@ -77,12 +78,12 @@ func namedCounters(sum *shardhost.Counts) map[string]uint64 {
 }
 
 // addBrokerGauges adds each broker's availability and cached depths to out.
-func addBrokerGauges(out *protocol.Stats, p *brokerpool.Placement, remote *RemoteTotals) {
+func addBrokerGauges(out *wire.Stats, p *brokerpool.Placement, remote *RemoteTotals) {
 	if len(p.Brokers) == 0 {
 		return
 	}
 	out.Gauges["messages_delayed"], out.Gauges["messages_dead"] = float64(remote.Delayed), float64(remote.Dead)
-	out.Brokers = make(map[string]protocol.BrokerStats, len(p.Brokers))
+	out.Brokers = make(map[string]wire.BrokerStats, len(p.Brokers))
 	for _, b := range p.Brokers {
 		stats := remote.Brokers[b.ID]
 		stats.Up = p.Describe(b).UnavailableReason == ""

@@ -3,8 +3,8 @@ package admin
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // Totals sums the queues of one or more shards.
@@ -19,16 +19,16 @@ type Totals struct {
 	Delayed          int64 // delayed messages that stay in the shard because they have a unique key
 	Remote           RemoteTotals
 	Stalled          time.Duration // the longest time for which the head of a queue has not changed
-	StalledQueues    map[protocol.StallCause]int64
+	StalledQueues    map[wire.StallCause]int64
 	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
 	// uses.
 	MessagesRatio, BytesRatio float64
-	Largest                   protocol.Usage // the largest backlog of a queue or topic
+	Largest                   wire.Usage // the largest backlog of a queue or topic
 }
 
 // AddBacklog records the size u of one backlog, keeping the maximum memory and storage in Largest.
-func (t *Totals) AddBacklog(u protocol.Usage) {
-	t.Largest = protocol.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
+func (t *Totals) AddBacklog(u wire.Usage) {
+	t.Largest = wire.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }
 
 // merge adds the totals of another shard. StalledQueues and Remote.Brokers of t must not be nil.
@@ -55,8 +55,8 @@ type RemoteTotals struct {
 	Live                 int64 // received by the shard and not settled
 	Ready, Delayed, Dead int64
 	Stalled              time.Duration
-	Brokers              map[string]protocol.BrokerStats // by broker id
-	Backlog              map[string]int64                // ready and received messages, by queue
+	Brokers              map[string]wire.BrokerStats // by broker id
+	Backlog              map[string]int64            // ready and received messages, by queue
 }
 
 // merge adds the totals of another shard.

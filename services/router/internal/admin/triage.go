@@ -10,11 +10,12 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 const (
@@ -78,10 +79,10 @@ type scan struct {
 	queues       []brokerpool.Queue // sorted by queueKey
 	unreachable  unreachableBrokers
 	deadline     time.Time
-	failedBefore time.Time // see protocol.DLQApplyRequest
+	failedBefore time.Time // see wire.DLQApplyRequest
 }
 
-func (t *Triage) newScan(ctx context.Context, q protocol.DLQSelector, after string) (s *scan, err error) {
+func (t *Triage) newScan(ctx context.Context, q wire.DLQSelector, after string) (s *scan, err error) {
 	s = &scan{Triage: t, unreachable: pendingBrokers(t.Messages.Placement()), deadline: time.Now().Add(scanBudget)}
 	if s.selector, err = triage.Compile(q); err != nil {
 		return nil, err
@@ -149,12 +150,12 @@ func (s *scan) eachQueue(visit func(rq *brokerpool.Queue, after driver.Position)
 }
 
 // Causes groups the next matching dead letters.
-func (t *Triage) Causes(ctx context.Context, q protocol.DLQCausesRequest) (protocol.DLQCausesReply, error) {
+func (t *Triage) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
 	s, err := t.newScan(ctx, q.Selector, q.After)
 	if err != nil {
-		return protocol.DLQCausesReply{}, err
+		return wire.DLQCausesReply{}, err
 	}
 	var causes triage.Causes
 	next, err := s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
@@ -170,7 +171,7 @@ func (t *Triage) Causes(ctx context.Context, q protocol.DLQCausesRequest) (proto
 
 // Apply redrives or discards the next matching dead letters of one queue. UNAVAILABLE means that it
 // changed none. After TIMEOUT, it may have changed up to q.Limit.
-func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply protocol.DLQApplyReply, err error) {
+func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.DLQApplyReply, err error) {
 	action, valid := map[string]driver.Action{opRedrive: driver.Redrive, opDiscard: driver.Discard}[q.Action]
 	if !valid {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
@@ -222,7 +223,7 @@ func (t *Triage) Apply(ctx context.Context, q protocol.DLQApplyRequest) (reply p
 
 // finish ends an operation that has covered the connected brokers. It fails while another broker is not connected, but
 // only in a batch that has changed nothing.
-func (t *Triage) finish(reply protocol.DLQApplyReply) (protocol.DLQApplyReply, error) {
+func (t *Triage) finish(reply wire.DLQApplyReply) (wire.DLQApplyReply, error) {
 	err := shardhost.BrokersUnavailableError(pendingBrokers(t.Messages.Placement()).messages())
 	if err != nil && reply.Count > 0 {
 		reply.Next, err = scanCursor{}.String(), nil // the other broker's queues can be anywhere in the order
@@ -231,7 +232,7 @@ func (t *Triage) finish(reply protocol.DLQApplyReply) (protocol.DLQApplyReply, e
 }
 
 // Search returns the next matching dead letters.
-func (t *Triage) Search(ctx context.Context, q protocol.DLQSearchRequest) (triage.Page, error) {
+func (t *Triage) Search(ctx context.Context, q wire.DLQSearchRequest) (triage.Page, error) {
 	if q.Direct {
 		return t.Messages.searchDirect(ctx, q)
 	}
@@ -242,7 +243,7 @@ func (t *Triage) Search(ctx context.Context, q protocol.DLQSearchRequest) (triag
 		return triage.Page{}, err
 	}
 	p := &searchPage{scan: s, limit: max(q.Limit, 1), full: q.Full}
-	page := triage.Page{DLQSearchPage: protocol.DLQSearchPage{DeadLetters: []protocol.DeadLetter{}}}
+	page := triage.Page{DLQSearchPage: wire.DLQSearchPage{DeadLetters: []protocol.DeadLetter{}}}
 	if q.Unordered {
 		page.Next, err = p.readInTurn(ctx)
 	} else if err = p.readMerged(ctx); p.end != nil {

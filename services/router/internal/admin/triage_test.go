@@ -6,8 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/triage"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -32,7 +33,7 @@ func TestSearch_ReturnsEachDeadLetterOnceForAnyPageSize(t *testing.T) {
 			f, source := newTriage(t)
 			f.up.perVisit = perVisit
 			var got []string
-			for q, more := (protocol.DLQSearchRequest{Limit: limit, Unordered: unordered}), true; more; more = q.After != "" {
+			for q, more := (wire.DLQSearchRequest{Limit: limit, Unordered: unordered}), true; more; more = q.After != "" {
 				page, err := source.Search(t.Context(), q)
 				if err != nil || len(page.DeadLetters) > limit || len(got) > 9 {
 					t.Fatalf("got %+v and %v after %v, want at most %d dead letters", page, err, got, limit)
@@ -54,17 +55,17 @@ func TestSearch_ReturnsEachDeadLetterOnceForAnyPageSize(t *testing.T) {
 func TestTriage_ReportsUnavailableBroker(t *testing.T) {
 	f := newFixture(t)
 	source := &Triage{Messages: f.Messages}
-	page, err := source.Search(t.Context(), protocol.DLQSearchRequest{Limit: 10})
+	page, err := source.Search(t.Context(), wire.DLQSearchRequest{Limit: 10})
 	if err != nil || len(page.DeadLetters) != 3 || len(page.UnavailableBrokers) != 1 {
 		t.Errorf("Search: got %+v and %v, want 3 dead letters and one unavailable broker", page, err)
 	}
-	causes, err := source.Causes(t.Context(), protocol.DLQCausesRequest{Limit: 10})
+	causes, err := source.Causes(t.Context(), wire.DLQCausesRequest{Limit: 10})
 	if err != nil || causes.Total != 3 || len(causes.UnavailableBrokers) != 1 {
 		t.Errorf("Causes: got %+v and %v, want 3 dead letters and one unavailable broker", causes, err)
 	}
-	q, count := protocol.DLQApplyRequest{Action: triage.Discard, Limit: 10}, int64(0)
+	q, count := wire.DLQApplyRequest{Action: triage.Discard, Limit: 10}, int64(0)
 	for range 3 {
-		var reply protocol.DLQApplyReply
+		var reply wire.DLQApplyReply
 		reply, err = source.Apply(t.Context(), q)
 		q.After, count = reply.Next, count+reply.Count
 	}
@@ -76,7 +77,7 @@ func TestTriage_ReportsUnavailableBroker(t *testing.T) {
 func TestApply_ReportsUncertainBatchAsTimeout(t *testing.T) {
 	f, source := newTriage(t)
 	f.up.opErr = errDown
-	_, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Discard, Limit: 10})
+	_, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Discard, Limit: 10})
 	if want := []adminOp{{ledger.Discarded, 5, true}}; protocol.CodeOf(err) != protocol.CodeTimeout || !slices.Equal(f.shard.ops, want) {
 		t.Errorf("got %v and %v, want TIMEOUT and %v", err, f.shard.ops, want)
 	}
@@ -85,8 +86,8 @@ func TestApply_ReportsUncertainBatchAsTimeout(t *testing.T) {
 func TestApply_RefusesOnlySelectedDeadLettersOfClosedExecution(t *testing.T) {
 	f, source := newTriage(t)
 	f.shard.queues[0].ExecutionClosed = true
-	selector := protocol.DLQSelector{MessageIDs: []string{idOf(1), idOf(4), idOf(7)}}
-	got, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Redrive, Selector: selector, Limit: 1})
+	selector := wire.DLQSelector{MessageIDs: []string{idOf(1), idOf(4), idOf(7)}}
+	got, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Redrive, Selector: selector, Limit: 1})
 	if err != nil || got.Count != 1 || got.Refused != 2 || got.Next == "" {
 		t.Errorf("got %+v and %v, want 1 redriven, 2 refused and a cursor", got, err)
 	}
@@ -94,16 +95,16 @@ func TestApply_RefusesOnlySelectedDeadLettersOfClosedExecution(t *testing.T) {
 
 func TestTriage_RejectsInvalidCursor(t *testing.T) {
 	_, source := newTriage(t)
-	if _, err := source.Causes(t.Context(), protocol.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+	if _, err := source.Causes(t.Context(), wire.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("got %v, want INVALID_ARGS", err)
 	}
 }
 
 func TestApply_ReachesUndatedDeadLettersOnlyWithoutTimeRange(t *testing.T) {
-	for want, selector := range map[int64]protocol.DLQSelector{1: {Until: time.Unix(0, 9)}, 2: {}} {
+	for want, selector := range map[int64]wire.DLQSelector{1: {Until: time.Unix(0, 9)}, 2: {}} {
 		f, source := newTriage(t)
 		f.up.dead = map[string][]driver.StoredMessage{"a": {stored(1, 0), stored(2, 2), stored(5, 5)}}
-		got, err := source.Apply(t.Context(), protocol.DLQApplyRequest{Action: triage.Discard, Selector: selector, Limit: 10, FailedBefore: time.Unix(0, 5)})
+		got, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Discard, Selector: selector, Limit: 10, FailedBefore: time.Unix(0, 5)})
 		if err != nil || got.Count != want {
 			t.Errorf("%+v: got %+v and %v, want %d discarded", selector, got, err, want)
 		}

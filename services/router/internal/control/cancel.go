@@ -11,9 +11,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -97,7 +99,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	if err != nil || len(entries) == 0 {
 		return result, err
 	}
-	signals := make(map[protocol.CancelSignal]string)
+	signals := make(map[clientwire.CancelSignal]string)
 	err = c.Commit(ctx, func() error {
 		for _, e := range entries {
 			c.cancelEntry(e, step.Actor, &result, signals)
@@ -109,7 +111,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	}
 	// Only now is it certain that the next owner of the shard does not wait for these deliveries.
 	for signal, worker := range signals {
-		if err := c.Send(protocol.WorkerSubject(worker, protocol.VerbCancel), "", signal); err != nil {
+		if err := c.Send(clientwire.WorkerSubject(worker, clientwire.VerbCancel), "", signal); err != nil {
 			c.Log.Warn("failed to notify worker of a cancelled message", "worker", worker, "message_id", signal.MessageID, "error", err)
 		}
 	}
@@ -129,7 +131,7 @@ func (c *Canceler) find(step *CancelStep) (all []*broker.Entry) {
 
 // cancelEntry discards e and counts it in result. If e is running, it adds the signal for its worker to
 // signals, with the worker's ID.
-func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResult, signals map[protocol.CancelSignal]string) {
+func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResult, signals map[clientwire.CancelSignal]string) {
 	if c.Stores.Entry(e.Key) != e {
 		result.Moving = true
 		return
@@ -151,7 +153,7 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 		return
 	case worker != nil:
 		result.Running++
-		signals[protocol.CancelSignal{Shard: c.Name, Token: token, MessageID: e.ID.String(), Actor: actor}] = worker.ID
+		signals[clientwire.CancelSignal{Shard: c.Name, Token: token, MessageID: e.ID.String(), Actor: actor}] = worker.ID
 	case state == queue.StatePaused:
 		result.Delayed++
 	default:
@@ -204,7 +206,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	var delayed, ready int64
 	if depth.Delayed > 0 {
 		if !rq.Capabilities().DelayedAdmin {
-			unchecked(protocol.StateDelayed, obstacle(rq, 0, false))
+			unchecked(wire.StateDelayed, obstacle(rq, 0, false))
 		} else if found, err = rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, step.ID); err == nil && len(found) > 0 {
 			end := c.BeginAdminOp(rq.QueueName)
 			delayed, err = rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, driver.AdminOp{ID: step.ID, Actor: step.Actor})
@@ -213,7 +215,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	}
 	if err == nil && delayed == 0 && depth.Ready > 0 {
 		if reason := obstacle(rq, depth.Ready, rq.Capabilities().Cancel != driver.ReadyNever); reason != "" {
-			unchecked(protocol.StateReady, reason)
+			unchecked(wire.StateReady, reason)
 			return nil
 		}
 		ready, err = c.whileIdle(ctx, rq, true, func() (_ int64, err error) {
@@ -253,7 +255,7 @@ func (c *Canceler) makeRoomForHistory() error {
 	}
 	ended := make(map[string]time.Time, len(values))
 	for key, value := range values {
-		var history protocol.History
+		var history wire.History
 		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
 		ended[key] = history.EndedAt
 	}
@@ -268,9 +270,9 @@ func (c *Canceler) makeRoomForHistory() error {
 
 // Histories returns the stored histories of a canceled remote message. It must be called on the shard's
 // goroutine.
-func (c *Canceler) Histories(id protocol.MessageID) (all []protocol.History) {
+func (c *Canceler) Histories(id protocol.MessageID) (all []wire.History) {
 	for _, value := range stores.WithPrefix(c.Ledger, historyKeyPrefix+id.String()) {
-		var history protocol.History
+		var history wire.History
 		if json.Unmarshal(value, &history) == nil {
 			all = append(all, history)
 		}

@@ -8,8 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -21,7 +22,7 @@ func newShard(f *shardtest.Fixture) *Shard {
 	return &Shard{
 		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, UpdateDemand: func(*queue.Queue) {},
 		Commit:     func(_ context.Context, change func() error) error { return change() },
-		ListQueues: func(r protocol.QueuesRequest) []protocol.QueueInfo { return []protocol.QueueInfo{{Queue: r.Queue}} },
+		ListQueues: func(r wire.QueuesRequest) []wire.QueueInfo { return []wire.QueueInfo{{Queue: r.Queue}} },
 	}
 }
 
@@ -29,10 +30,10 @@ func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
 	f := shardtest.New(t)
 	pauses := &Pauses{Shard: newShard(f), Log: f.Log, Ledger: f.Ledger}
 	pauses.Restore()
-	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
 	q.StalledFor(f.Clock.Now)
-	if _, err := pauses.Pause(t.Context(), PauseStep{QueuePauseRequest: protocol.QueuePauseRequest{Queue: "q"}}); err != nil {
+	if _, err := pauses.Pause(t.Context(), PauseStep{QueuePauseRequest: wire.QueuePauseRequest{Queue: "q"}}); err != nil {
 		t.Fatal(err)
 	}
 	f.Advance(time.Hour)
@@ -67,8 +68,8 @@ func TestCanceler_KeepsNewestHistories(t *testing.T) {
 func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 	const maxPayload = 64 << 10
 	for size, want := range map[int]string{100: "3 more=false truncated=false", 30 << 10: "1 more=true truncated=false", 60 << 10: "1 more=true truncated=true"} {
-		m := protocol.ReadyMessage{Payload: make([]byte, size)}
-		page := protocol.PeekPage{Messages: []protocol.ReadyMessage{m, m, m}}
+		m := wire.ReadyMessage{Payload: make([]byte, size)}
+		page := wire.PeekPage{Messages: []wire.ReadyMessage{m, m, m}}
 		if err := trimToReply(&page, maxPayload); err != nil {
 			t.Fatal(err)
 		}
@@ -81,13 +82,13 @@ func TestPeek_TrimsReplyToMaxPayload(t *testing.T) {
 func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	var requests atomic.Int64 // the handover ends with the third request to the retry service
-	meshtest.Respond(t, nc, protocol.OpDelayedCancel.Subject, func(protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+	meshtest.Respond(t, nc, wire.OpDelayedCancel.Subject, func(wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 		if requests.Add(1) < 3 {
-			return protocol.DelayedOpReply{InHandover: 1}, nil
+			return wire.DelayedOpReply{InHandover: 1}, nil
 		}
-		return protocol.DelayedOpReply{}, nil
+		return wire.DelayedOpReply{}, nil
 	})
-	meshtest.Respond(t, nc, protocol.SubjectRouterShard+"*."+VerbCancel, func(CancelStep) (CancelResult, error) {
+	meshtest.Respond(t, nc, wire.SubjectRouterShard+"*."+VerbCancel, func(CancelStep) (CancelResult, error) {
 		if requests.Load() < 3 {
 			return CancelResult{}, nil
 		}

@@ -12,8 +12,9 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -37,26 +38,26 @@ type Coordinator struct {
 // Serve adds the coordinator's endpoints to s.
 func (c *Coordinator) Serve(s *mesh.Service) error {
 	return errors.Join(
-		mesh.Handle(s, protocol.OpQueuePause, c.pauseWith(VerbPause)),
-		mesh.Handle(s, protocol.OpQueueResume, c.pauseWith(VerbResume)),
-		mesh.Handle(s, protocol.OpQueuePurge, c.purge),
-		mesh.Handle(s, protocol.OpQueuePeek, c.peek),
-		mesh.Handle(s, protocol.OpCancel, c.cancel),
+		mesh.Handle(s, wire.OpQueuePause, c.pauseWith(VerbPause)),
+		mesh.Handle(s, wire.OpQueueResume, c.pauseWith(VerbResume)),
+		mesh.Handle(s, wire.OpQueuePurge, c.purge),
+		mesh.Handle(s, wire.OpQueuePeek, c.peek),
+		mesh.Handle(s, wire.OpCancel, c.cancel),
 	)
 }
 
-func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.QueuePauseRequest) (protocol.QueuePauseReply, error) {
-	return func(ctx context.Context, r protocol.QueuePauseRequest) (sum protocol.QueuePauseReply, err error) {
-		selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
+func (c *Coordinator) pauseWith(verb string) func(context.Context, wire.QueuePauseRequest) (wire.QueuePauseReply, error) {
+	return func(ctx context.Context, r wire.QueuePauseRequest) (sum wire.QueuePauseReply, err error) {
+		selector := wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
 		if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor)); err != nil {
 			return sum, err
 		}
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		replies, err := send[protocol.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r})
+		replies, err := send[wire.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r})
 		// No router shard knows a queue whose only messages are imported dead letters.
 		if err == nil && r.Queue != "" && replies[0].Queues == 0 && c.hasDeadLetters(ctx, r.Queue) {
-			replies, err = send[protocol.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r, HasDeadLetters: true})
+			replies, err = send[wire.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r, HasDeadLetters: true})
 		}
 		for _, reply := range replies {
 			sum.Queues, sum.Changed = sum.Queues+reply.Queues, sum.Changed+reply.Changed
@@ -76,19 +77,19 @@ func (c *Coordinator) pauseWith(verb string) func(context.Context, protocol.Queu
 
 // hasDeadLetters reports whether the dlq service replies that it has dead letters of the queue.
 func (c *Coordinator) hasDeadLetters(ctx context.Context, queue string) bool {
-	page, err := mesh.Call(ctx, c.Conn, protocol.OpDLQList, protocol.DLQListRequest{Queue: queue, Limit: 1})
+	page, err := mesh.Call(ctx, c.Conn, wire.OpDLQList, wire.DLQListRequest{Queue: queue, Limit: 1})
 	return err == nil && page.Total > 0
 }
 
-func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (sum protocol.QueuePurgeReply, err error) {
-	selector := protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
+func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum wire.QueuePurgeReply, err error) {
+	selector := wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
 	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor)); err != nil {
 		return sum, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	purgeReady := func() error {
-		replies, err := send[protocol.QueuePurgeReply](ctx, c, selector, VerbPurge, r)
+		replies, err := send[wire.QueuePurgeReply](ctx, c, selector, VerbPurge, r)
 		sum.Queues = 0
 		for _, reply := range replies {
 			sum.Queues, sum.Ready = sum.Queues+reply.Queues, sum.Ready+reply.Ready
@@ -99,8 +100,8 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 		return sum, unknownQueues(selector)
 	}
 	if err == nil && r.Delayed {
-		var delayed protocol.DelayedOpReply
-		delayed, err = mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, protocol.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+		var delayed wire.DelayedOpReply
+		delayed, err = mesh.Call(ctx, c.Conn, wire.OpDelayedCancel, wire.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
 		sum.Delayed = delayed.Count
 	}
 	if err == nil && r.Delayed {
@@ -112,31 +113,31 @@ func (c *Coordinator) purge(ctx context.Context, r protocol.QueuePurgeRequest) (
 	return sum, err
 }
 
-func (c *Coordinator) peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
+func (c *Coordinator) peek(ctx context.Context, r wire.PeekRequest) (wire.PeekPage, error) {
 	if err := checkQueue(r.Queue); err != nil {
-		return protocol.PeekPage{}, err
+		return wire.PeekPage{}, err
 	}
-	if r.Limit < 0 || r.Limit > protocol.MaxPeekLimit {
-		return protocol.PeekPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 1 and %d", r.Limit, protocol.MaxPeekLimit)
+	if r.Limit < 0 || r.Limit > wire.MaxPeekLimit {
+		return wire.PeekPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 1 and %d", r.Limit, wire.MaxPeekLimit)
 	}
-	r.Limit = cmp.Or(r.Limit, protocol.DefaultPeekLimit)
+	r.Limit = cmp.Or(r.Limit, wire.DefaultPeekLimit)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	pages, err := send[protocol.PeekPage](ctx, c, protocol.QueuesRequest{Queue: r.Queue}, VerbPeek, r)
+	pages, err := send[wire.PeekPage](ctx, c, wire.QueuesRequest{Queue: r.Queue}, VerbPeek, r)
 	return pages[0], err
 }
 
-func (c *Coordinator) cancel(ctx context.Context, r protocol.CancelRequest) (protocol.CancelReply, error) {
+func (c *Coordinator) cancel(ctx context.Context, r wire.CancelRequest) (wire.CancelReply, error) {
 	if err := shardhost.CheckActor(r.Actor); err != nil {
-		return protocol.CancelReply{}, err
+		return wire.CancelReply{}, err
 	}
 	id, err := uuid.Parse(r.MessageID)
 	if err != nil || id == uuid.Nil {
-		return protocol.CancelReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message ID %.64q: use the ID returned by a publish", r.MessageID)
+		return wire.CancelReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message ID %.64q: use the ID returned by a publish", r.MessageID)
 	}
 	if r.Queue != "" {
 		if err := checkQueue(r.Queue); err != nil {
-			return protocol.CancelReply{}, err
+			return wire.CancelReply{}, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -144,13 +145,13 @@ func (c *Coordinator) cancel(ctx context.Context, r protocol.CancelRequest) (pro
 	sum, err := c.cancelEverywhere(ctx, CancelStep{ID: id, Queue: r.Queue, Actor: cmp.Or(r.Actor, protocol.LocalUser)})
 	switch {
 	case sum.count() == 0:
-		return protocol.CancelReply{}, cmp.Or(err, notCanceled(id, sum.Unchecked))
+		return wire.CancelReply{}, cmp.Or(err, notCanceled(id, sum.Unchecked))
 	case err != nil:
 		sum.Unchecked = append(sum.Unchecked, Unchecked{Reason: protocol.AsError(err).Message})
 	}
 	// Only the queue of a topic subscriber can hold another copy.
 	others := slices.DeleteFunc(sum.Unchecked, func(u Unchecked) bool { return u.Queue != "" && scope.SubscribedTopic(u.Queue) == "" })
-	return protocol.CancelReply{Ready: sum.Ready, Delayed: sum.Delayed, Running: sum.Running, Unchecked: reasonsOf(others)}, nil
+	return wire.CancelReply{Ready: sum.Ready, Delayed: sum.Delayed, Running: sum.Running, Unchecked: reasonsOf(others)}, nil
 }
 
 // cancelEverywhere searches the router shards, the remote brokers and the retry service. It then searches
@@ -187,9 +188,9 @@ func (c *Coordinator) cancelInShards(ctx context.Context, step CancelStep, sum *
 // cancelDelayedOrDue cancels the message in the retry service, and then in the shards, because it may
 // have become due meanwhile. It repeats both while a copy is in handover in either direction.
 func (c *Coordinator) cancelDelayedOrDue(ctx context.Context, step CancelStep, sum *CancelResult) error {
-	request := protocol.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor}
+	request := wire.DelayedOpRequest{MessageID: step.ID.String(), Queue: step.Queue, Topic: step.Topic, Actor: step.Actor}
 	return repeatWhileMoving(ctx, step.ID, func() (bool, error) {
-		reply, err := mesh.Call(ctx, c.Conn, protocol.OpDelayedCancel, request)
+		reply, err := mesh.Call(ctx, c.Conn, wire.OpDelayedCancel, request)
 		sum.Delayed += reply.Count
 		switch {
 		case err != nil || step.Queue != "" && reply.Count > 0:
@@ -205,7 +206,7 @@ func (c *Coordinator) cancelDelayedOrDue(ctx context.Context, step CancelStep, s
 // sendCancel sends step to the shards once, adds the results to sum, and reports whether a copy is
 // changing its place. It clears step.Brokers, so that a repetition skips the slow search of the brokers.
 func (c *Coordinator) sendCancel(ctx context.Context, step *CancelStep, sum *CancelResult) (moving bool, err error) {
-	results, err := send[CancelResult](ctx, c, protocol.QueuesRequest{Queue: step.Queue, Topic: step.Topic}, VerbCancel, *step)
+	results, err := send[CancelResult](ctx, c, wire.QueuesRequest{Queue: step.Queue, Topic: step.Topic}, VerbCancel, *step)
 	step.Brokers, sum.Moving = false, false
 	for i := range results {
 		sum.add(&results[i])
@@ -253,7 +254,7 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns
 // one reply per shard, which is zero if that request failed, and the first error.
-func send[R any](ctx context.Context, c *Coordinator, selector protocol.QueuesRequest, verb string, request any) ([]R, error) {
+func send[R any](ctx context.Context, c *Coordinator, selector wire.QueuesRequest, verb string, request any) ([]R, error) {
 	shards := shardhost.NewRouterShards(c.ShardCount()).Select(selector.Queue, selector.Topic)
 	return mesh.FanOut(shards, func(shard string) (R, error) { return mesh.RequestOwner[R](ctx, c.Conn, shard, verb, request) })
 }
@@ -263,7 +264,7 @@ func incomplete(err error, progress string, n int64) error {
 	return protocol.Errorf(e.Code, progress+"; repeat the request for the rest: %s", n, e.Message)
 }
 
-func unknownQueues(r protocol.QueuesRequest) error {
+func unknownQueues(r wire.QueuesRequest) error {
 	what := "queue " + r.Queue + " does not exist"
 	switch {
 	case r.Topic != "":
@@ -274,14 +275,14 @@ func unknownQueues(r protocol.QueuesRequest) error {
 	return protocol.Errorf(protocol.CodeNotFound, "%s: run `waybill queue ls` to list the queues", what)
 }
 
-func checkSelector(r protocol.QueuesRequest) error {
+func checkSelector(r wire.QueuesRequest) error {
 	switch r {
-	case protocol.QueuesRequest{}:
-	case protocol.QueuesRequest{Queue: r.Queue}:
+	case wire.QueuesRequest{}:
+	case wire.QueuesRequest{Queue: r.Queue}:
 		return checkQueue(r.Queue)
-	case protocol.QueuesRequest{Topic: r.Topic}:
+	case wire.QueuesRequest{Topic: r.Topic}:
 		return scope.CheckTopic(r.Topic)
-	case protocol.QueuesRequest{Execution: r.Execution}:
+	case wire.QueuesRequest{Execution: r.Execution}:
 		return scope.CheckExecution(r.Execution)
 	}
 	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid selection of queues: set exactly one of queue, topic and execution")

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -22,7 +23,7 @@ type pauseRecord struct {
 
 // PauseStep asks a shard to pause or resume queues.
 type PauseStep struct {
-	protocol.QueuePauseRequest
+	wire.QueuePauseRequest
 
 	// HasDeadLetters reports that Queue exists in the dlq service, so the shard selects it even if it
 	// has no state for it.
@@ -55,19 +56,19 @@ func (p *Pauses) Restore() {
 
 // Pause pauses the selected queues and returns once that is committed. It returns UNSUPPORTED if their
 // broker would drop the messages.
-func (p *Pauses) Pause(ctx context.Context, r PauseStep) (protocol.QueuePauseReply, error) {
+func (p *Pauses) Pause(ctx context.Context, r PauseStep) (wire.QueuePauseReply, error) {
 	return p.apply(ctx, r, true)
 }
 
 // Resume resumes the selected queues and returns once that is committed.
-func (p *Pauses) Resume(ctx context.Context, r PauseStep) (protocol.QueuePauseReply, error) {
+func (p *Pauses) Resume(ctx context.Context, r PauseStep) (wire.QueuePauseReply, error) {
 	return p.apply(ctx, r, false)
 }
 
-func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (protocol.QueuePauseReply, error) {
-	var reply protocol.QueuePauseReply
+func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (wire.QueuePauseReply, error) {
+	var reply wire.QueuePauseReply
 	err := p.Commit(ctx, func() error {
-		selected := p.selectQueues(protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
+		selected := p.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
 		if r.HasDeadLetters {
 			selected = []*queue.Queue{p.Queues.GetOrCreate(r.Queue)}
 		}
@@ -89,7 +90,7 @@ func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (protocol.
 		return nil
 	})
 	if err != nil {
-		return protocol.QueuePauseReply{}, err
+		return wire.QueuePauseReply{}, err
 	}
 	return reply, nil
 }
@@ -125,7 +126,7 @@ func (p *Pauses) Forget(name string) {
 }
 
 // Describe adds the pause of a queue, if it has one, to info.
-func (p *Pauses) Describe(info *protocol.QueueInfo) {
+func (p *Pauses) Describe(info *wire.QueueInfo) {
 	record, paused := p.byQueue[info.Queue]
 	info.Paused, info.PausedAt, info.PausedBy = paused, record.At, record.Actor
 }

@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -29,26 +29,26 @@ type Peeker struct {
 
 // peek is the state of one request. Until pending is 0, only the shard's goroutine may use it.
 type peek struct {
-	page    protocol.PeekPage
+	page    wire.PeekPage
 	exists  bool
 	pending int // messages that are being read from the log
 	remote  []remoteQueue
 }
 
 // Peek returns the first ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
-func (pk *Peeker) Peek(ctx context.Context, r protocol.PeekRequest) (protocol.PeekPage, error) {
-	p := &peek{page: protocol.PeekPage{Queue: r.Queue, Messages: []protocol.ReadyMessage{}}}
+func (pk *Peeker) Peek(ctx context.Context, r wire.PeekRequest) (wire.PeekPage, error) {
+	p := &peek{page: wire.PeekPage{Queue: r.Queue, Messages: []wire.ReadyMessage{}}}
 	err := pk.Exec(ctx, func() { pk.begin(p, r.Limit) })
 	if err == nil {
 		err = pk.Await(ctx, func() bool { return p.pending == 0 })
 	}
 	if err != nil {
-		return protocol.PeekPage{}, err
+		return wire.PeekPage{}, err
 	}
 	if !p.exists {
-		return p.page, unknownQueues(protocol.QueuesRequest{Queue: r.Queue})
+		return p.page, unknownQueues(wire.QueuesRequest{Queue: r.Queue})
 	}
-	p.page.Messages = slices.DeleteFunc(p.page.Messages, func(m protocol.ReadyMessage) bool { return m.MessageID == "" })
+	p.page.Messages = slices.DeleteFunc(p.page.Messages, func(m wire.ReadyMessage) bool { return m.MessageID == "" })
 	for i := 0; i < len(p.remote) && !p.page.More; i++ {
 		if err := pk.appendFromBroker(ctx, &p.remote[i], r.Limit, &p.page); err != nil {
 			return p.page, err
@@ -60,7 +60,7 @@ func (pk *Peeker) Peek(ctx context.Context, r protocol.PeekRequest) (protocol.Pe
 
 // begin selects the messages that the shard holds, and starts reading those that are not in memory.
 func (pk *Peeker) begin(p *peek, limit int) {
-	selected := pk.selectQueues(protocol.QueuesRequest{Queue: p.page.Queue})
+	selected := pk.selectQueues(wire.QueuesRequest{Queue: p.page.Queue})
 	if p.exists = len(selected) > 0; !p.exists {
 		return
 	}
@@ -71,7 +71,7 @@ func (pk *Peeker) begin(p *peek, limit int) {
 			entries, p.page.More = entries[:n], true
 		}
 	}
-	p.page.Paused, p.page.Messages = q.IsPaused(), make([]protocol.ReadyMessage, len(entries))
+	p.page.Paused, p.page.Messages = q.IsPaused(), make([]wire.ReadyMessage, len(entries))
 	p.remote = pk.storingQueues(func(name string) bool { return name == q.Name })
 	for i, e := range entries {
 		meta := broker.Meta{Attempt: e.Attempt, Generation: e.Generation}
@@ -89,7 +89,7 @@ func (pk *Peeker) begin(p *peek, limit int) {
 		pk.Reader.Load(pk.Ledger, entries[i:i+1], func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) {
 			switch {
 			case err != nil:
-				p.page.Messages[i] = protocol.ReadyMessage{MessageID: e.ID.String(), Attempt: e.Attempt, Generation: e.Generation, SizeBytes: int(e.Size), ReadError: err.Error()}
+				p.page.Messages[i] = wire.ReadyMessage{MessageID: e.ID.String(), Attempt: e.Attempt, Generation: e.Generation, SizeBytes: int(e.Size), ReadError: err.Error()}
 			case m != nil: // otherwise the message was settled during the read
 				p.page.Messages[i] = describe(&driver.StoredMessage{Message: m, Meta: meta})
 			}
@@ -124,7 +124,7 @@ func (pk *Peeker) firstReady(q *queue.Queue, n int) []*broker.Entry {
 }
 
 // appendFromBroker adds the ready messages inside a broker to page, or the reason why it cannot.
-func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit int, page *protocol.PeekPage) error {
+func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit int, page *wire.PeekPage) error {
 	depth, err := rq.DepthWithTimeout(ctx)
 	if err != nil || depth.Ready == 0 {
 		return err
@@ -148,9 +148,9 @@ func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit i
 	return err
 }
 
-func describe(stored *driver.StoredMessage) protocol.ReadyMessage {
+func describe(stored *driver.StoredMessage) wire.ReadyMessage {
 	d := brokerpool.DescribeDeadLetter(stored, true)
-	return protocol.ReadyMessage{
+	return wire.ReadyMessage{
 		MessageID: d.MessageID, Attempt: d.Attempts, Generation: d.Generation, PublishedAt: d.PublishedAt, SizeBytes: d.SizeBytes,
 		Group: d.Group, Priority: d.Priority, Headers: d.Headers, HeadersBase64: d.HeadersBase64, Payload: d.Payload,
 		UniqueKey: stored.Meta.UniqueKey().Key, ExpiresAt: shardhost.TimeOf(stored.Message.Expiry()),
@@ -162,7 +162,7 @@ const replyOverhead = 8 << 10
 
 // trimToReply drops the messages that do not fit into a reply of maxBytes. If even the first one is too
 // large, it truncates that message's payload.
-func trimToReply(page *protocol.PeekPage, maxBytes int) error {
+func trimToReply(page *wire.PeekPage, maxBytes int) error {
 	remaining := maxBytes - replyOverhead
 	for i := range page.Messages {
 		m := &page.Messages[i]

@@ -5,8 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -38,15 +39,15 @@ type Purger struct {
 // Purge deletes the ready messages of the selected queues and returns once that is committed. If
 // r.Delayed is set, it also waits for the delayed messages that a broker cannot remove, and deletes
 // them when they are due. The caller deletes all other delayed messages.
-func (pg *Purger) Purge(ctx context.Context, r protocol.QueuePurgeRequest) (protocol.QueuePurgeReply, error) {
+func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.QueuePurgeReply, error) {
 	var selected []*queue.Queue
 	err := pg.Exec(ctx, func() {
-		selected = pg.selectQueues(protocol.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
+		selected = pg.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
 	})
 	if err != nil {
-		return protocol.QueuePurgeReply{}, err
+		return wire.QueuePurgeReply{}, err
 	}
-	reply := protocol.QueuePurgeReply{Queues: len(selected)}
+	reply := wire.QueuePurgeReply{Queues: len(selected)}
 	for _, q := range selected {
 		p := &purge{Purger: pg, delayed: r.Delayed}
 		err := pg.whileHeld(ctx, q.Name, queue.HoldDeliveries, func(held *queue.Queue) error { return p.run(ctx, held) })
@@ -69,7 +70,7 @@ type purge struct {
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	ctx = context.WithoutCancel(ctx) // an abandoned Exec would race on p; every step fails once the shard closes
-	// After a failover, it takes at most protocol.KeepaliveTimeout to learn which messages are still running.
+	// After a failover, it takes at most clientwire.KeepaliveTimeout to learn which messages are still running.
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}

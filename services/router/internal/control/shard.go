@@ -10,23 +10,24 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Verbs that a shard's owner serves under protocol.SubjectRouterShard, for the Coordinator.
+// Verbs that a shard's owner serves under wire.SubjectRouterShard, for the Coordinator.
 const (
-	VerbPause  = "pause"  // PauseStep → protocol.QueuePauseReply
-	VerbResume = "resume" // PauseStep → protocol.QueuePauseReply
-	VerbPurge  = "purge"  // protocol.QueuePurgeRequest → protocol.QueuePurgeReply
-	VerbPeek   = "peek"   // protocol.PeekRequest → protocol.PeekPage
+	VerbPause  = "pause"  // PauseStep → wire.QueuePauseReply
+	VerbResume = "resume" // PauseStep → wire.QueuePauseReply
+	VerbPurge  = "purge"  // wire.QueuePurgeRequest → wire.QueuePurgeReply
+	VerbPeek   = "peek"   // wire.PeekRequest → wire.PeekPage
 	VerbCancel = "cancel" // CancelStep → CancelResult
 )
 
@@ -45,7 +46,7 @@ type Shard struct {
 	// Commit is like Exec, but also waits until the ledger records that f has staged are committed.
 	Commit func(ctx context.Context, f func() error) error
 	// ListQueues describes the queues that match r.
-	ListQueues func(r protocol.QueuesRequest) []protocol.QueueInfo
+	ListQueues func(r wire.QueuesRequest) []wire.QueueInfo
 	// UpdateDemand applies a change of queue.Queue.Demand to the remote brokers.
 	UpdateDemand func(q *queue.Queue)
 	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called, which adds n
@@ -54,7 +55,7 @@ type Shard struct {
 }
 
 // selectQueues returns the existing queues that match r. The default named queue always exists.
-func (s *Shard) selectQueues(r protocol.QueuesRequest) []*queue.Queue {
+func (s *Shard) selectQueues(r wire.QueuesRequest) []*queue.Queue {
 	if r.Queue == scope.JobsQueue(protocol.DefaultQueue) {
 		return []*queue.Queue{s.Queues.GetOrCreate(r.Queue)}
 	}

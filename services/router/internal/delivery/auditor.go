@@ -7,7 +7,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -27,9 +29,9 @@ const (
 )
 
 const (
-	overduePollInterval = int64(protocol.LoadInterval) // between requests to a worker
+	overduePollInterval = int64(wire.LoadInterval) // between requests to a worker
 	// overdueReportMargin is the age at which a delivery has certainly reached its worker.
-	overdueReportMargin = int64(protocol.LoadInterval)
+	overdueReportMargin = int64(wire.LoadInterval)
 )
 
 // Auditor asks workers which deliveries they are running or have completed (an in-flight report)
@@ -47,7 +49,7 @@ type Auditor struct {
 	Outcomes  *Outcomes
 	// Request asks a worker for its report without waiting for the reply. The reply must be passed
 	// to Recovery.HandleReport with the given clock time.
-	Request func(worker string, now int64, q protocol.InFlightRequest) error
+	Request func(worker string, now int64, q clientwire.InFlightRequest) error
 	// WorkerByID returns a registered worker, or nil.
 	WorkerByID func(id string) *workers.Worker
 
@@ -153,7 +155,7 @@ func (au *Auditor) NextDeadline() int64 {
 }
 
 func (au *Auditor) requestReport(w *workers.Worker) {
-	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.WorkerEpoch()}
+	q := clientwire.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.WorkerEpoch()}
 	if err := au.Request(w.ID, au.Clock.Now, q); err != nil {
 		au.Log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
 	}
@@ -163,7 +165,7 @@ func (au *Auditor) requestReport(w *workers.Worker) {
 // deliveries, tracks the running ones, and requeues deliveries that the worker never received. It
 // returns the worker, or nil if the report is invalid or the worker is unknown.
 func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers.Worker {
-	var inFlight protocol.InFlightReport
+	var inFlight clientwire.InFlightReport
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &inFlight) != nil {
 		return nil
 	}

@@ -8,10 +8,11 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -92,16 +93,16 @@ func IsReleasing(e *broker.Entry) bool {
 }
 
 // DecideItem describes the delivery for the retry service. Each call draws a new jitter step.
-func (d *Delivery) DecideItem() protocol.DecideItem {
+func (d *Delivery) DecideItem() wire.DecideItem {
 	p := d.policy().AdjustedForBroker(d.Queue)
-	item := protocol.DecideItem{
+	item := wire.DecideItem{
 		Outcome: d.Outcome, At: d.endedAt, Attempt: d.Entry.Attempt,
 		WorkerLost: d.Entry.Failures().WorkerLost, Incomplete: d.Entry.Failures().Incomplete,
 		MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType, BackoffMaxMs: p.BackoffMaxMs,
 		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs,
 	}
 	if p.BackoffJitter != "" && p.BackoffJitter != protocol.JitterNone {
-		item.BackoffJitter, item.JitterStep = p.BackoffJitter, rand.N[uint8](protocol.JitterSteps)
+		item.BackoffJitter, item.JitterStep = p.BackoffJitter, rand.N[uint8](wire.JitterSteps)
 	}
 	return item
 }
@@ -114,7 +115,7 @@ func (d *Delivery) policy() queue.Policy {
 }
 
 // HistoryEvent returns the history event for the delivery.
-func (d *Delivery) HistoryEvent(v protocol.Decision) message.Event {
+func (d *Delivery) HistoryEvent(v wire.Decision) message.Event {
 	e := message.Event{
 		Kind: message.EventAttempt, At: d.endedAt, Generation: d.Entry.Generation, Attempt: d.Entry.Attempt,
 		Outcome: d.Outcome, Duration: d.duration, Error: d.errorText, Due: v.Due,

@@ -12,9 +12,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -38,7 +40,7 @@ type fixture struct {
 }
 
 // newFixture returns a shard with one worker, whose deliveries time out after a minute.
-func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
+func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.quarantine = Quarantine{Clock: &f.Clock, Queues: &f.Queues, Send: func(string, []byte) error { return nil }}
@@ -60,7 +62,7 @@ func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
 	f.auditor = Auditor{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker, Outcomes: &f.outcomes,
 		WorkerByID: func(string) *workers.Worker { return f.worker },
-		Request: func(string, int64, protocol.InFlightRequest) error {
+		Request: func(string, int64, clientwire.InFlightRequest) error {
 			f.requests++
 			return nil
 		},
@@ -95,7 +97,7 @@ func (f *fixture) tokenOf(e *broker.Entry) string {
 
 func reportOf(t *testing.T, running ...string) *nats.Msg {
 	t.Helper()
-	data, err := json.Marshal(protocol.InFlightReport{Running: running})
+	data, err := json.Marshal(clientwire.InFlightReport{Running: running})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +105,7 @@ func reportOf(t *testing.T, running ...string) *nats.Msg {
 }
 
 func TestOutcomes_OnlyFirstOutcomeCounts(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 2})
+	f := newFixture(t, wire.Subscription{Concurrency: 2})
 	f.Enqueue("q", 0, "good")
 	f.Enqueue("q", 0, "bad")
 	sent := f.dispatch()
@@ -133,7 +135,7 @@ func TestOutcomes_OtherWorkerCannotEndFIFODelivery(t *testing.T) {
 
 func TestOutcomes_EarlierAttemptOrGenerationHasNoEffect(t *testing.T) {
 	for _, advance := range []func(*broker.Entry){func(e *broker.Entry) { e.Attempt++ }, func(e *broker.Entry) { e.Generation++ }, func(e *broker.Entry) { e.ID[15]++ }} {
-		f := newFixture(t, protocol.Subscription{})
+		f := newFixture(t, wire.Subscription{})
 		e := f.Enqueue("q", 0, "m")
 		earlier := &nats.Msg{Reply: f.tokenOf(e)}
 		advance(e)
@@ -146,7 +148,7 @@ func TestOutcomes_EarlierAttemptOrGenerationHasNoEffect(t *testing.T) {
 }
 
 func TestOutcomes_CancellationRedeliversWithNewToken(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	f.Enqueue("q", 0, "m")
 	first := f.dispatch()[0]
 	f.reply(&first, protocol.Cancelled)
@@ -159,7 +161,7 @@ func TestOutcomes_CancellationRedeliversWithNewToken(t *testing.T) {
 }
 
 func TestTracker_PostponesTimeoutAfterProcessStall(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	f.Enqueue("q", 0, "m")
 	f.dispatch()
 	shardtest.Equal(t, "deadline", f.tracker.NextDeadline(), f.Clock.Now+int64(time.Minute))
@@ -189,8 +191,8 @@ func TestTracker_TimedOutFIFODeliveryWaitsForItsHandler(t *testing.T) {
 }
 
 func TestTracker_LostWorkerFailsItsDeliveries(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
-	f.Subscribe("other", protocol.Subscription{Queue: "q"})
+	f := newFixture(t, wire.Subscription{})
+	f.Subscribe("other", wire.Subscription{Queue: "q"})
 	f.Enqueue("q", 0, "a")
 	f.Enqueue("q", 0, "b")
 	f.dispatch()
@@ -201,7 +203,7 @@ func TestTracker_LostWorkerFailsItsDeliveries(t *testing.T) {
 
 func TestSender_RequeuesAfterSendErrorUnlessTooLarge(t *testing.T) {
 	for err, want := range map[error]queue.State{nats.ErrConnectionClosed: queue.StateReady, nats.ErrMaxPayload: queue.StateInFlight} {
-		f := newFixture(t, protocol.Subscription{})
+		f := newFixture(t, wire.Subscription{})
 		e := f.Enqueue("q", 0, "m")
 		f.sendErr = err
 		f.dispatch()
@@ -212,7 +214,7 @@ func TestSender_RequeuesAfterSendErrorUnlessTooLarge(t *testing.T) {
 }
 
 func TestSender_FrameWithoutRespondersIsRequeued(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 2})
+	f := newFixture(t, wire.Subscription{Concurrency: 2})
 	f.Queues.Lookup("q").Consumers[0].FrameSubject = "frames"
 	f.Enqueue("q", 0, "a")
 	f.Enqueue("q", 0, "b")
@@ -232,7 +234,7 @@ func (f *fixture) reportTwice(worker string, report *nats.Msg) {
 
 // The delivery and two requests were buffered during an outage, and the worker reads the requests first.
 func TestAuditor_RechecksOmissionBeforeRequeueing(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	e := f.Enqueue("q", 0, "m")
 	f.dispatch()
 	f.Advance(2 * auditMargin)
@@ -248,7 +250,7 @@ func TestAuditor_RechecksOmissionBeforeRequeueing(t *testing.T) {
 }
 
 func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 3})
+	f := newFixture(t, wire.Subscription{Concurrency: 3})
 	running, lost := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "lost")
 	f.dispatch()
 	f.Advance(auditMargin + 1)
@@ -260,7 +262,7 @@ func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
 }
 
 func TestAuditor_RequestsReportUntilAnsweredAndThenRarely(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	running := f.Enqueue("q", 0, "running")
 	f.dispatch()
 	requestsWithin := func(d time.Duration) int {
@@ -278,7 +280,7 @@ func TestAuditor_RequestsReportUntilAnsweredAndThenRarely(t *testing.T) {
 }
 
 func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 3})
+	f := newFixture(t, wire.Subscription{Concurrency: 3})
 	running, lost := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "lost")
 	f.dispatch()
 	f.Advance(time.Millisecond)
@@ -294,7 +296,7 @@ func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
 }
 
 func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Concurrency: 5})
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
 	f.Queues.Of(running).HoldForRecovery(running)
 	f.Queues.Of(idle).HoldForRecovery(idle)
@@ -312,9 +314,9 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 }
 
 func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Concurrency: 5})
 	for range 2 {
-		f.Enqueue("q", 0, "suspect").SetFailures(&broker.Meta{WorkerLost: protocol.SuspectThreshold})
+		f.Enqueue("q", 0, "suspect").SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
 	}
 	f.Enqueue("q", 0, "healthy")
 	shardtest.Equal(t, "first delivery", string(f.dispatch()[0].Data), "healthy")
@@ -329,7 +331,7 @@ func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
 // A new shard receives the registered workers one by one. A worker that it has not received yet may be
 // running a recovered message.
 func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	f.Queues.Of(e).HoldForRecovery(e)
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
@@ -356,15 +358,15 @@ func (f *fixture) runQuarantine(d time.Duration) (deliveries int) {
 // reservation until that shard has a new owner.
 func TestQuarantine_ReservationOutlastsFailover(t *testing.T) {
 	const longestFailover = 15 * time.Second
-	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Concurrency: 5})
 	f.worker.Suspect.Renew(f.Clock.Now)
-	f.Enqueue("q", 0, "suspect").SetFailures(&broker.Meta{WorkerLost: protocol.SuspectThreshold})
+	f.Enqueue("q", 0, "suspect").SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
 	shardtest.Equal(t, "deliveries during the failover", f.runQuarantine(longestFailover), 0)
 	shardtest.Equal(t, "deliveries after the reservation has expired", f.runQuarantine(longestFailover), 1)
 }
 
 func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Concurrency: 5})
 	var announced []string
 	f.quarantine.Instance, f.quarantine.Send = "a", func(_ string, data []byte) error {
 		announced = append(announced, string(data))
@@ -372,7 +374,7 @@ func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 	}
 	running, waiting := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "waiting")
 	for _, e := range []*broker.Entry{running, waiting} {
-		e.SetFailures(&broker.Meta{WorkerLost: protocol.SuspectThreshold})
+		e.SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
 		f.Queues.Of(e).HoldForRecovery(e)
 	}
 	f.Queues.MarkWorkersLoaded()
@@ -392,14 +394,14 @@ func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
 		protocol.DurabilityMemory: assignmentValid,
 		protocol.DurabilityFsync:  assignmentRevoked,
 	} {
-		f := newFixture(t, protocol.Subscription{})
+		f := newFixture(t, wire.Subscription{})
 		rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker, BuiltinDurability: func(string) string { return durability }}
 		shardtest.Equal(t, durability, rv.assignmentOf(nil, old), want)
 	}
 }
 
 func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	running, waiting := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "waiting")
 	f.dispatch()
 	rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker}
@@ -411,7 +413,7 @@ func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
 // A redrive resets the attempt number, so only the generation (the redrive count) distinguishes the
 // old delivery's token from the new one's.
 func TestOutcomes_EarlierGenerationIsSuperseded(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	e := f.Enqueue("q", 0, "m")
 	stale := nats.Msg{Reply: f.tokenOf(e)}
 	e.Generation++
@@ -426,7 +428,7 @@ func TestOutcomes_EarlierGenerationIsSuperseded(t *testing.T) {
 }
 
 func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	var log bytes.Buffer
 	f.outcomes.Log = slog.New(slog.NewTextHandler(&log, nil))
 	e := f.Enqueue("q", 0, "m")
@@ -437,7 +439,7 @@ func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
 	f.outcomes.Handle(&nats.Msg{Subject: forged, Header: nats.Header{protocol.HeaderStatus: {"503"}}})
 	f.outcomes.Handle(&nats.Msg{Subject: ownFrame})
 	for range 100 {
-		f.outcomes.Handle(&nats.Msg{Subject: protocol.OutcomeFrame, Data: []byte("garbage")})
+		f.outcomes.Handle(&nats.Msg{Subject: clientwire.OutcomeFrame, Data: []byte("garbage")})
 	}
 	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 1)
 	shardtest.Equal(t, "superseded", f.Count("q", ledger.Superseded)+f.outcomes.Superseded.Load(), 0)
@@ -445,7 +447,7 @@ func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
 }
 
 func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	f.Enqueue("q", 0, "m")
 	f.dispatch()
 	f.auditor.WorkerByID = func(id string) *workers.Worker { return &workers.Worker{ID: id} }
@@ -455,7 +457,7 @@ func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
 }
 
 func TestLatencies_MeasureQueueAndHandlerTime(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Concurrency: 4})
+	f := newFixture(t, wire.Subscription{Concurrency: 4})
 	for range 4 {
 		f.Enqueue("q", 0, "m")
 	}
@@ -473,7 +475,7 @@ func TestLatencies_MeasureQueueAndHandlerTime(t *testing.T) {
 }
 
 func TestLatencies_DoNotAllocate(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	e := f.Enqueue("q", 0, "m")
 	m := f.Builtin.Messages[e]
 	m.Headers = map[string][]string{protocol.HeaderTraceparent: {"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}}
@@ -485,7 +487,7 @@ func TestLatencies_DoNotAllocate(t *testing.T) {
 }
 
 func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
 	f.Advance(time.Hour)
 	before := f.Clock.Now - int64(time.Second)
@@ -497,7 +499,7 @@ func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
 }
 
 func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	e := f.NewEntry(f.Builtin, "q", 0, "running")
 	f.Queues.Of(e).HoldForRecovery(e)
 	f.Queues.MarkWorkersLoaded()

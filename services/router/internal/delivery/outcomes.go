@@ -8,9 +8,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -44,7 +45,7 @@ type Outcomes struct {
 // message), or the "no responders" reply of NATS.
 func (oc *Outcomes) Handle(m *nats.Msg) {
 	last := m.Subject[len(oc.OutcomePrefix):]
-	if last == protocol.OutcomeFrame {
+	if last == clientwire.OutcomeFrame {
 		oc.applyFrame(m.Data)
 		return
 	}

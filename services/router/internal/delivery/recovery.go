@@ -5,7 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -33,7 +33,7 @@ type Recovery struct {
 
 // Begin starts the recovery of the queues that hold replayed entries.
 func (rec *Recovery) Begin() {
-	rec.began, rec.deadline = rec.Clock.Now, rec.Clock.Now+int64(protocol.KeepaliveTimeout)
+	rec.began, rec.deadline = rec.Clock.Now, rec.Clock.Now+int64(clientwire.KeepaliveTimeout)
 	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
 	for _, q := range rec.Queues.All() {
 		if q.IsRecovering() {

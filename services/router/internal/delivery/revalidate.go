@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -26,8 +27,8 @@ type Revalidator struct {
 }
 
 // Revalidate reports which of a worker's deliveries are still assigned to it.
-func (rv *Revalidator) Revalidate(r protocol.RevalidateRequest) protocol.RevalidateReply {
-	var reply protocol.RevalidateReply
+func (rv *Revalidator) Revalidate(r clientwire.RevalidateRequest) clientwire.RevalidateReply {
+	var reply clientwire.RevalidateReply
 	if !rv.HoldsLease() || !rv.Queues.WorkersLoaded {
 		return reply // the shard's state may be stale or incomplete
 	}

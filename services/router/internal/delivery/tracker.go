@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -95,7 +95,7 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 func tokenFor(e *broker.Entry, worker uint32) token.Token {
 	return token.Token{
 		Key: e.Key, Message: token.MessageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
-		Redelivery: uint16(e.Failures().WorkerLost + e.Failures().Incomplete), // both are limited to protocol.MaxRedeliveries
+		Redelivery: uint16(e.Failures().WorkerLost + e.Failures().Incomplete), // both are limited to wire.MaxRedeliveries
 	}
 }
 

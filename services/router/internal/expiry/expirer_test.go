@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -73,7 +73,7 @@ func TestTick_RemovesOnlyUnstartedMessages(t *testing.T) {
 	shardtest.Equal(t, "deadline", f.expirer.NextDeadline(), f.Clock.Now+int64(time.Minute))
 	shardtest.Equal(t, "expired early", f.expiredAfter(time.Minute-1), 0)
 	shardtest.Equal(t, "expired", f.expiredAfter(1), 1)
-	f.Subscribe("w", protocol.Subscription{Queue: name, Concurrency: 10})
+	f.Subscribe("w", wire.Subscription{Queue: name, Concurrency: 10})
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "failed>w lost>w redriven>w later>w")
 }
 
@@ -126,7 +126,7 @@ func TestDiscardIfExpired_CoversWhatTheSweepHasNotReached(t *testing.T) {
 		f.publish("expired", time.Second)
 	}
 	shardtest.Equal(t, "expired by one sweep", f.expiredAfter(time.Second), maxPerSweep)
-	f.Subscribe("w", protocol.Subscription{Queue: name})
+	f.Subscribe("w", wire.Subscription{Queue: name})
 	var delivered string
 	f.Dispatch(func(e *broker.Entry, _ *queue.Consumer, m *broker.Message) {
 		if !f.expirer.DiscardIfExpired(e, m) {
@@ -162,7 +162,7 @@ func TestHistories_KeepTheLatestRemoteMessages(t *testing.T) {
 	shardtest.Equal(t, "expired", f.expiredAfter(time.Second), historySlots+1)
 	f.Ledger.Commit()
 	shardtest.Equal(t, "histories of the oldest", len(f.expirer.Histories(entries[0].ID)), 0)
-	if got := f.expirer.Histories(entries[1].ID); len(got) != 1 || len(got[0].Events) != 1 || got[0].Events[0].Kind != protocol.EventExpired {
+	if got := f.expirer.Histories(entries[1].ID); len(got) != 1 || len(got[0].Events) != 1 || got[0].Events[0].Kind != wire.EventExpired {
 		t.Errorf("got %+v, want one history with an expiry", got)
 	}
 }

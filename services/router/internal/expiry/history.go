@@ -6,8 +6,9 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -40,9 +41,9 @@ func (x *Expirer) storeHistory(e *broker.Entry) {
 }
 
 // Histories returns the stored histories of a remote message that has expired.
-func (x *Expirer) Histories(id protocol.MessageID) (all []protocol.History) {
+func (x *Expirer) Histories(id protocol.MessageID) (all []wire.History) {
 	for _, value := range stores.WithPrefix(x.Ledger, historyKeyPrefix) {
-		var history protocol.History
+		var history wire.History
 		if rest, found := bytes.CutPrefix(value, id[:]); found && json.Unmarshal(rest, &history) == nil {
 			all = append(all, history)
 		}

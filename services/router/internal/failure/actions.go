@@ -1,7 +1,8 @@
 package failure
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -24,7 +25,7 @@ type Actions struct {
 
 // Apply carries out the retry service's decision for a failed delivery. The resulting write to the
 // message's store completes asynchronously.
-func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
+func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	e, q, outcome := d.Entry, d.Queue, d.Outcome
 	if q.Hold() == queue.HoldTransfer { // the action may affect e or its successors, which are between two stores
 		ac.applyAfterTransfer(d, v)
@@ -42,23 +43,23 @@ func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Due = v.Attempt, v.WorkerLost, v.Incomplete, v.Due
 	d.LinkSpan(&meta)
 	meta.AddEvent(d.HistoryEvent(v))
-	if q.IsFIFO() && v.Action == protocol.ActionRetryAt {
-		v.Action = protocol.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
+	if q.IsFIFO() && v.Action == wire.ActionRetryAt {
+		v.Action = wire.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
 	}
 	v.Action = ac.supportedAction(e, v.Action)
 	var done bool
 	switch v.Action {
-	case protocol.ActionSettle:
+	case wire.ActionSettle:
 		ac.Tracker.Free(e)
 		ac.Backlog.Settle(e, q, ledger.Discarded)
 		done = true
-	case protocol.ActionHold:
+	case wire.ActionHold:
 		d.RecordFailure(&meta)
 		done = ac.Mover.countIf(ac.Stores.Of(e).Return(e, meta), e, ledger.Retried)
-	case protocol.ActionRetryAt:
+	case wire.ActionRetryAt:
 		d.RecordFailure(&meta)
 		done = ac.Mover.countIf(ac.Mover.delay(e, meta), e, ledger.Retried)
-	case protocol.ActionDeadLetter:
+	case wire.ActionDeadLetter:
 		d.RecordFailure(&meta)
 		meta.Reason, meta.Due = v.Reason, 0
 		done = ac.deadLetterWithPolicy(q, e, meta)
@@ -81,22 +82,22 @@ func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	ac.Queues.MarkDispatchable(q)
 }
 
-func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v protocol.Decision) {
+func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v wire.Decision) {
 	ac.Queues.AfterTransfer(d.Queue, func() { ac.Apply(d, v) })
 }
 
 // supportedAction downgrades an action to one that e's broker supports. Without retries a message
 // is dead-lettered, and without a DLQ it is settled.
-func (ac *Actions) supportedAction(e *broker.Entry, v protocol.RetryAction) protocol.RetryAction {
+func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.RetryAction {
 	r := ac.Stores.RemoteOf(e)
 	if r == nil {
 		return v
 	}
-	if !r.Caps.Retries && (v == protocol.ActionRetryAt || v == protocol.ActionHold) {
-		v = protocol.ActionDeadLetter
+	if !r.Caps.Retries && (v == wire.ActionRetryAt || v == wire.ActionHold) {
+		v = wire.ActionDeadLetter
 	}
-	if !r.Caps.DeadLetters && v == protocol.ActionDeadLetter {
-		v = protocol.ActionSettle
+	if !r.Caps.DeadLetters && v == wire.ActionDeadLetter {
+		v = wire.ActionSettle
 	}
 	return v
 }

@@ -11,17 +11,18 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 const (
 	blockKeyPrefix      = "block/" // followed by the group id and the queue name
-	blockPollInterval   = int64(protocol.LoadInterval)
+	blockPollInterval   = int64(wire.LoadInterval)
 	maxBlocksPerRequest = 1000
 	// unexpectedAbsenceWait is how long a dead letter that the shard has not removed must be missing from
 	// a remote broker before its group resumes. A broker's counts omit the messages that it has sent to a
@@ -230,13 +231,13 @@ func (b *Blocks) Tick() {
 		return
 	}
 	b.queried = b.queried[:0]
-	var q protocol.DLQExistsRequest
+	var q wire.DLQExistsRequest
 	for name, block := range b.byGroup {
 		if block.inShard || block.inHandover || b.checkRemote(name, block) {
 			continue
 		}
 		b.queried = append(b.queried, blockSnapshot{name, block.version})
-		q.DeadLetters = append(q.DeadLetters, protocol.DeadLetterRef{Queue: name.queue, MessageID: block.deadLetterID.String()})
+		q.DeadLetters = append(q.DeadLetters, wire.DeadLetterRef{Queue: name.queue, MessageID: block.deadLetterID.String()})
 		if len(q.DeadLetters) == maxBlocksPerRequest {
 			break // map order is random, so later polls cover the rest
 		}
@@ -245,7 +246,7 @@ func (b *Blocks) Tick() {
 		return
 	}
 	b.requestID++
-	if err := b.Request(protocol.DLQExistsSubject(dlq), strconv.FormatUint(b.requestID, 10), q); err != nil {
+	if err := b.Request(wire.DLQExistsSubject(dlq), strconv.FormatUint(b.requestID, 10), q); err != nil {
 		b.Log.Debug("failed to query the DLQ service for blocking dead letters", "error", err)
 	}
 }
@@ -261,7 +262,7 @@ func (b *Blocks) NextDeadline() int64 {
 // HandleReply unblocks the groups whose dead letters no longer exist. It ignores blocks that have
 // changed since the request.
 func (b *Blocks) HandleReply(requestID uint64, m *nats.Msg) {
-	var reply protocol.DLQExistsReply
+	var reply wire.DLQExistsReply
 	if requestID != b.requestID || m.Header.Get(protocol.HeaderStatus) != "" ||
 		json.Unmarshal(m.Data, &reply) != nil || len(reply.Exists) != len(b.queried) {
 		return

@@ -4,9 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -64,9 +65,9 @@ func TestBlocks_WaitForDeadLetterMissingFromRemoteBroker(t *testing.T) {
 func (f *fixture) pollBlocks(t *testing.T) {
 	t.Helper()
 	for range 2 {
-		f.Advance(protocol.LoadInterval)
+		f.Advance(wire.LoadInterval)
 		f.blocks.Tick()
 		f.RunPosted()
-		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, protocol.DLQExistsReply{Exists: []bool{false}}))
+		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, wire.DLQExistsReply{Exists: []bool{false}}))
 	}
 }

@@ -12,8 +12,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -35,9 +36,9 @@ const (
 )
 
 // supportedActions lists the retry actions that this router can apply.
-var supportedActions = []protocol.RetryAction{
-	protocol.ActionSettle, protocol.ActionRetryAt, protocol.ActionHold,
-	protocol.ActionDeadLetter, protocol.ActionReturn,
+var supportedActions = []wire.RetryAction{
+	wire.ActionSettle, wire.ActionRetryAt, wire.ActionHold,
+	wire.ActionDeadLetter, wire.ActionReturn,
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -62,7 +63,7 @@ type Decider struct {
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
 	// ApplyDecision applies the retry service's decision to a delivery. It is recorded asynchronously.
-	ApplyDecision func(d *delivery.Delivery, v protocol.Decision)
+	ApplyDecision func(d *delivery.Delivery, v wire.Decision)
 
 	queued        []*delivery.Delivery
 	requests      []decideBatch
@@ -132,7 +133,7 @@ func (dc *Decider) sendBatch() {
 	dc.queued = slices.Delete(dc.queued, 0, n)
 	request := q.buildRequest()
 	dc.requests = append(dc.requests, q)
-	if err := dc.Request(protocol.OpDecide.Subject, strconv.FormatUint(q.id, 10), request); err != nil {
+	if err := dc.Request(wire.OpDecide.Subject, strconv.FormatUint(q.id, 10), request); err != nil {
 		dc.retryBatch(len(dc.requests)-1, err.Error())
 	}
 }
@@ -149,9 +150,9 @@ func (dc *Decider) NextDeadline() int64 {
 	return next
 }
 
-func (q *decideBatch) buildRequest() protocol.DecideRequest {
-	r := protocol.DecideRequest{Actions: supportedActions}
-	indexes := make(map[protocol.DecideItem]int)
+func (q *decideBatch) buildRequest() wire.DecideRequest {
+	r := wire.DecideRequest{Actions: supportedActions}
+	indexes := make(map[wire.DecideItem]int)
 	q.itemIndex = make([]int, len(q.deliveries))
 	for i, d := range q.deliveries {
 		item := d.DecideItem()
@@ -198,11 +199,11 @@ func (dc *Decider) HandleReply(requestID uint64, m *nats.Msg) {
 	dc.retryAt, dc.backoff = 0, 0
 }
 
-func parseDecisions(m *nats.Msg, want int) ([]protocol.Decision, error) {
+func parseDecisions(m *nats.Msg, want int) ([]wire.Decision, error) {
 	if m.Header.Get(protocol.HeaderStatus) != "" {
 		return nil, errors.New("no responders")
 	}
-	var reply protocol.DecideReply
+	var reply wire.DecideReply
 	if err := json.Unmarshal(m.Data, &reply); err == nil && len(reply.Items) == want {
 		return reply.Items, nil
 	}

@@ -9,14 +9,15 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -72,9 +73,9 @@ func (f *fixture) fail(w *workers.Worker) {
 	f.decider.Tick()
 }
 
-func (f *fixture) decide(t *testing.T, action protocol.RetryAction) {
+func (f *fixture) decide(t *testing.T, action wire.RetryAction) {
 	t.Helper()
-	f.decider.HandleReply(f.decider.lastRequestID, jsonMsg(t, protocol.DecideReply{Items: []protocol.Decision{{Action: action, Attempt: 2}}}))
+	f.decider.HandleReply(f.decider.lastRequestID, jsonMsg(t, wire.DecideReply{Items: []wire.Decision{{Action: action, Attempt: 2}}}))
 }
 
 func jsonMsg(t *testing.T, v any) *nats.Msg {
@@ -88,18 +89,18 @@ func jsonMsg(t *testing.T, v any) *nats.Msg {
 
 func TestActions_ApplyWhatQueueAndBrokerSupport(t *testing.T) {
 	for name, c := range map[string]struct {
-		sub    protocol.Subscription
+		sub    wire.Subscription
 		caps   driver.Capabilities
-		action protocol.RetryAction
+		action wire.RetryAction
 		want   string
 	}{
-		"retry":             {protocol.Subscription{Queue: "q"}, builtin.Capabilities, protocol.ActionRetryAt, "retry m"},
-		"FIFO retry":        {shardtest.FIFO("q", ""), builtin.Capabilities, protocol.ActionRetryAt, "return m"},
-		"dead letter":       {protocol.Subscription{Queue: "q"}, builtin.Capabilities, protocol.ActionDeadLetter, "dead-letter m"},
-		"unknown action":    {protocol.Subscription{Queue: "q"}, builtin.Capabilities, "future", "return m"},
-		"purged execution":  {protocol.Subscription{Queue: "purged"}, builtin.Capabilities, protocol.ActionRetryAt, "discarded m"},
-		"no retries":        {protocol.Subscription{Queue: "q"}, driver.Capabilities{DeadLetters: true}, protocol.ActionRetryAt, "dead-letter m"},
-		"no retries or DLQ": {protocol.Subscription{Queue: "q"}, driver.Capabilities{}, protocol.ActionRetryAt, "discarded m"},
+		"retry":             {wire.Subscription{Queue: "q"}, builtin.Capabilities, wire.ActionRetryAt, "retry m"},
+		"FIFO retry":        {shardtest.FIFO("q", ""), builtin.Capabilities, wire.ActionRetryAt, "return m"},
+		"dead letter":       {wire.Subscription{Queue: "q"}, builtin.Capabilities, wire.ActionDeadLetter, "dead-letter m"},
+		"unknown action":    {wire.Subscription{Queue: "q"}, builtin.Capabilities, "future", "return m"},
+		"purged execution":  {wire.Subscription{Queue: "purged"}, builtin.Capabilities, wire.ActionRetryAt, "discarded m"},
+		"no retries":        {wire.Subscription{Queue: "q"}, driver.Capabilities{DeadLetters: true}, wire.ActionRetryAt, "dead-letter m"},
+		"no retries or DLQ": {wire.Subscription{Queue: "q"}, driver.Capabilities{}, wire.ActionRetryAt, "discarded m"},
 	} {
 		f, b := newFixture(t), shardtest.NewBroker("b")
 		b.Config.Capabilities = c.caps
@@ -116,19 +117,19 @@ func TestActions_ApplyWhatQueueAndBrokerSupport(t *testing.T) {
 
 func TestDecider_RepeatsTimedOutRequestAndIgnoresLateReply(t *testing.T) {
 	f := newFixture(t)
-	w := f.Subscribe("w", protocol.Subscription{Queue: "q", Concurrency: 2})
+	w := f.Subscribe("w", wire.Subscription{Queue: "q", Concurrency: 2})
 	a := f.Enqueue("q", 0, "a")
 	f.Enqueue("q", 0, "b")
 	f.fail(w)
 	f.Advance(decideTimeout)
 	f.decider.Tick()
-	f.decide(t, protocol.ActionSettle)
+	f.decide(t, wire.ActionSettle)
 	shardtest.Equal(t, "store after a late reply", f.Builtin.Ops(), "")
 	shardtest.Equal(t, "limit while unavailable", f.decider.QueueLimit(), maxDecidingWhileUnavailable)
 	f.Advance(minDecideBackoff)
 	f.decider.Tick()
 	shardtest.Equal(t, "requests", len(f.requests), 2)
-	f.decide(t, protocol.ActionRetryAt) // identical failures share one item
+	f.decide(t, wire.ActionRetryAt) // identical failures share one item
 	shardtest.Equal(t, "store", f.Builtin.Ops(), "retry a, retry b")
 	shardtest.Equal(t, "next attempt", f.Builtin.Metas[a].Attempt, 2)
 	shardtest.Equal(t, "limit", f.decider.QueueLimit(), maxDeciding)
@@ -136,13 +137,13 @@ func TestDecider_RepeatsTimedOutRequestAndIgnoresLateReply(t *testing.T) {
 
 func TestDecider_AcceptsRepliesOfSlowService(t *testing.T) {
 	f := newFixture(t)
-	w := f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	w := f.Subscribe("w", wire.Subscription{Queue: "q"})
 	f.Enqueue("q", 0, "a")
 	f.fail(w)
 	for range 10 {
 		f.Advance(3 * decideTimeout)
 		f.decider.Tick()
-		f.decide(t, protocol.ActionRetryAt)
+		f.decide(t, wire.ActionRetryAt)
 		f.Advance(maxDecideBackoff)
 		f.decider.Tick()
 	}
@@ -154,7 +155,7 @@ func TestBlocks_GroupResumesWhenDeadLetterIsGone(t *testing.T) {
 	w, dead := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock)), f.Enqueue("q", 1, "dead")
 	f.Enqueue("q", 1, "next")
 	f.fail(w)
-	f.decide(t, protocol.ActionDeadLetter)
+	f.decide(t, wire.ActionDeadLetter)
 	f.Queues.Of(dead).MarkFinished(dead)
 	f.blocks.SetLocation(dead, false, false)
 
@@ -169,12 +170,12 @@ func TestBlocks_GroupResumesWhenDeadLetterIsGone(t *testing.T) {
 		exists, redriven bool
 		want             string
 	}{{true, false, ""}, {false, true, ""}, {false, false, "next>w"}} {
-		f.Advance(protocol.LoadInterval)
+		f.Advance(wire.LoadInterval)
 		f.blocks.Tick()
 		if poll.redriven {
 			f.blocks.SetLocation(dead, false, false)
 		}
-		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, protocol.DLQExistsReply{Exists: []bool{poll.exists}}))
+		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, wire.DLQExistsReply{Exists: []bool{poll.exists}}))
 		shardtest.Equal(t, fmt.Sprintf("deliveries after %+v", poll), f.Deliveries(), poll.want)
 	}
 }
@@ -215,7 +216,7 @@ func TestBlocks_WaitForRedrivenMessageDuringMove(t *testing.T) {
 			f.blocks.Tick()
 			f.RunPosted()
 		}
-		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, protocol.DLQExistsReply{Exists: []bool{false}}))
+		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, wire.DLQExistsReply{Exists: []bool{false}}))
 		shardtest.Equal(t, fmt.Sprintf("deliveries with %d ready messages on the broker", poll.ready), f.Deliveries(), poll.want)
 	}
 }
@@ -227,7 +228,7 @@ func TestDiversions_DeadLetterSuccessorsOfTheSameGroup(t *testing.T) {
 	next := f.Enqueue("q", 1, "next")
 	f.fail(w)
 	f.Enqueue("q", 2, "other")
-	f.decide(t, protocol.ActionDeadLetter)
+	f.decide(t, wire.ActionDeadLetter)
 	shardtest.Equal(t, "store", f.Builtin.Ops(), "dead-letter dead, dead-letter next")
 	shardtest.Equal(t, "reason", f.Builtin.Metas[next].Reason, protocol.ReasonDiverted)
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "other>w")

@@ -6,9 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -107,7 +108,7 @@ func (pa *PausedAdmin) Uncommitted() []*broker.Entry {
 
 // describePaused describes e without reading the log. If the body is not cached, the
 // publish time comes from the message id and the size includes the headers.
-func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage {
+func describePaused(store broker.Store, e *broker.Entry) wire.DelayedMessage {
 	m, meta, size := store.Message(e), store.Meta(e), int(e.Size)
 	if m != nil {
 		size = len(m.Body)

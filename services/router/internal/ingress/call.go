@@ -3,9 +3,11 @@ package ingress
 import (
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // This file handles the built-in functions that publish. Each call carries a JSON object and
@@ -19,8 +21,8 @@ type parsedCall struct {
 
 // parsePublishCall decodes a call of the built-in function that publishes JSON data to a topic.
 func parsePublishCall(m *nats.Msg) (parsedCall, error) {
-	var q protocol.DataRequest
-	if err := mesh.ReadInput(protocol.FunctionPublish, m.Data, &q); err != nil {
+	var q wire.DataRequest
+	if err := mesh.ReadInput(clientwire.FunctionPublish, m.Data, &q); err != nil {
 		return parsedCall{}, err
 	}
 	name, err := q.Target()

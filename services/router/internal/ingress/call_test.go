@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestCall_RefusesPublishOptions(t *testing.T) {
@@ -13,7 +14,7 @@ func TestCall_RefusesPublishOptions(t *testing.T) {
 	f := newFixture(t)
 	for _, name := range []string{protocol.HeaderDelayMs, protocol.HeaderTTL, protocol.HeaderUniqueKey} {
 		for _, m := range []*nats.Msg{
-			call(protocol.FunctionPublish, `{"topic": "orders", "data": 1}`),
+			call(clientwire.FunctionPublish, `{"topic": "orders", "data": 1}`),
 			call(protocol.FunctionEnqueue, `{"queue": "jobs", "function_id": "send", "data": {"user": "u"}}`),
 		} {
 			m.Header = nats.Header{name: {"1000"}}

@@ -7,7 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -79,7 +80,7 @@ func (in *Ingress) Run(ctx context.Context) {
 			if t.local.Load() != nil || !t.forwarded.startProbe() {
 				continue
 			}
-			probe := &nats.Msg{Subject: t.subject(protocol.VerbOwner), Reply: in.opts.ProbeInbox + t.name}
+			probe := &nats.Msg{Subject: t.subject(wire.VerbOwner), Reply: in.opts.ProbeInbox + t.name}
 			if err := in.opts.Conn.PublishMsg(probe); err != nil {
 				in.opts.Log.Debug("failed to probe shard owner", "shard", t.name, "error", err)
 			}
@@ -112,7 +113,7 @@ func (in *Ingress) failForwarded(t *target) {
 // implies that the shard's other endpoints are served, so subscribe to this one last.
 func (in *Ingress) ProbeEndpoint(index int) Endpoint {
 	t := in.allTargets()[index]
-	return Endpoint{"owner", t.subject(protocol.VerbOwner), func(m *nats.Msg) {
+	return Endpoint{"owner", t.subject(wire.VerbOwner), func(m *nats.Msg) {
 		if err := in.opts.Conn.PublishMsg(&nats.Msg{Subject: m.Reply}); err != nil {
 			in.opts.Log.Debug("failed to reply to owner probe", "shard", t.name, "error", err)
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
-	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
 
 var errInvalidFrame = protocol.Errorf(protocol.CodeInvalidArgs,

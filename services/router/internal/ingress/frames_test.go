@@ -7,13 +7,14 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 const frameReply = "_INBOX_alice.p.frame-1"
 
 func toShard(reply string, data []byte) *nats.Msg {
-	return &nats.Msg{Subject: protocol.ShardSubject(0, protocol.PublishQueueSubject("run", "step")), Reply: reply, Data: data}
+	return &nats.Msg{Subject: clientwire.ShardSubject(0, clientwire.PublishQueueSubject("run", "step")), Reply: reply, Data: data}
 }
 
 func TestFrame_HandlesEachPublishSeparately(t *testing.T) {
@@ -34,7 +35,7 @@ func TestFrame_HandlesEachPublishSeparately(t *testing.T) {
 	if string(first.Message.Body) != "one" || first.Dedup != "once" || first.Reply != "_INBOX_alice.p.1-0-99.a" || first.Message.Publisher != "alice" {
 		t.Errorf("got %+v, want the first publish, from alice", first)
 	}
-	if want := (protocol.PublishStamp{Producer: "_INBOX_alice.p", Sequence: 3, Previous: 2, ExpiresMs: 99}); third.Stamp != want || third.Dedup != "" {
+	if want := (clientwire.PublishStamp{Producer: "_INBOX_alice.p", Sequence: 3, Previous: 2, ExpiresMs: 99}); third.Stamp != want || third.Dedup != "" {
 		t.Errorf("got stamp %+v and id %q, want %+v and none", third.Stamp, third.Dedup, want)
 	}
 	if !first.InFrame || !third.InFrame || plain.InFrame {

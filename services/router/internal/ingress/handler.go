@@ -8,8 +8,9 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -37,7 +38,7 @@ type handler struct {
 // handlePublish submits a publish to its shard, forwards it to the shard's owner, or replies with
 // an error.
 func (h *handler) handlePublish(m *nats.Msg) {
-	if err := h.admitPublish(m, h.lookupRoute(m.Subject[len(h.prefix):]), protocol.PublishStamp{}); err != nil {
+	if err := h.admitPublish(m, h.lookupRoute(m.Subject[len(h.prefix):]), clientwire.PublishStamp{}); err != nil {
 		h.opts.Replier.RefusePublish(m.Reply, err)
 	}
 }
@@ -46,7 +47,7 @@ func (h *handler) handlePublish(m *nats.Msg) {
 // subject carries a stamp: the producer's id and a sequence number that keeps its publishes in
 // order.
 func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats.Msg) {
-	stamp, err := protocol.ParsePublishStamp(m.Reply)
+	stamp, err := clientwire.ParsePublishStamp(m.Reply)
 	if err = cmp.Or(r.err, err); err == nil && r.target != t {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "wrong shard in subject %q; the message was not stored: publish it to shard %d", m.Subject, r.target.index)
 	}
@@ -63,7 +64,7 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats
 	}
 }
 
-func (h *handler) admitPublish(m *nats.Msg, r *route, stamp protocol.PublishStamp) error {
+func (h *handler) admitPublish(m *nats.Msg, r *route, stamp clientwire.PublishStamp) error {
 	return h.admit(m, r, func(p *request, maxPayload PayloadLimit) error {
 		p.Stamp, p.InFrame = stamp, h.inFrame
 		if r.NamedQueue != "" {

@@ -7,9 +7,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -29,7 +31,7 @@ type Shard interface {
 	Submit(r *publish.Request) error
 	// RecordRejection records the producer's sequence number of a publish that was refused with
 	// err, so that the producer's next publish does not appear to be out of order.
-	RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error)
+	RecordRejection(to *publish.Route, stamp clientwire.PublishStamp, err error)
 	// StorageFull reports whether the shard cannot commit because its storage is full.
 	StorageFull() bool
 }
@@ -68,7 +70,7 @@ type target struct {
 
 // subject returns the subject for sending verb to the shard's owner.
 func (t *target) subject(verb string) string {
-	return protocol.SubjectRouterShard + t.name + "." + verb
+	return wire.SubjectRouterShard + t.name + "." + verb
 }
 
 // Endpoint is a subscription that the router must serve. Calls of Handle must not overlap.
@@ -118,11 +120,11 @@ func (in *Ingress) Draining() bool { return in.draining.Load() }
 func (in *Ingress) PublicEndpoints() []Endpoint {
 	newHandler := func(prefix, verb string) *handler { return in.newHandler(prefix, verb, true) }
 	return []Endpoint{
-		{"publish-queue", protocol.SubjectPublishQueue + ">", newHandler(protocol.SubjectPublishQueue, verbQueue).handlePublish},
-		{"publish-topic", protocol.SubjectPublishTopic + ">", newHandler(protocol.SubjectPublishTopic, verbTopic).handlePublish},
-		{"publish-job", protocol.SubjectPublishJob + ">", newHandler(protocol.SubjectPublishJob, verbJob).handlePublish},
-		{"enqueue", protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), newHandler("", verbEnqueue).handleCalls(parseEnqueueCall)},
-		{"publish-data", protocol.FunctionSubject("*", protocol.FunctionPublish), newHandler("", verbData).handleCalls(parsePublishCall)},
+		{"publish-queue", clientwire.SubjectPublishQueue + ">", newHandler(clientwire.SubjectPublishQueue, verbQueue).handlePublish},
+		{"publish-topic", clientwire.SubjectPublishTopic + ">", newHandler(clientwire.SubjectPublishTopic, verbTopic).handlePublish},
+		{"publish-job", clientwire.SubjectPublishJob + ">", newHandler(clientwire.SubjectPublishJob, verbJob).handlePublish},
+		{"enqueue", clientwire.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), newHandler("", verbEnqueue).handleCalls(parseEnqueueCall)},
+		{"publish-data", clientwire.FunctionSubject("*", clientwire.FunctionPublish), newHandler("", verbData).handleCalls(parsePublishCall)},
 	}
 }
 
@@ -136,7 +138,7 @@ func (in *Ingress) ShardEndpoints(index int, shard Shard) []Endpoint {
 		return Endpoint{name, h.prefix + ">", h.handlePublish}
 	}
 	stamped := func(name, plainSubject, verb string) Endpoint {
-		h := in.newHandler(protocol.ShardSubject(index, plainSubject), verb, false)
+		h := in.newHandler(clientwire.ShardSubject(index, plainSubject), verb, false)
 		return Endpoint{name, h.prefix + ">", func(m *nats.Msg) { h.handleShardMessage(t, shard, m) }}
 	}
 	all := []Endpoint{
@@ -145,9 +147,9 @@ func (in *Ingress) ShardEndpoints(index int, shard Shard) []Endpoint {
 		forwarded("job", verbJob),
 		{"enqueue", t.subject(verbEnqueue), in.newHandler("", verbEnqueue, false).handleCalls(parseEnqueueCall)},
 		{"data", t.subject(verbData), in.newHandler("", verbData, false).handleCalls(parsePublishCall)},
-		stamped("shard-queue", protocol.SubjectPublishQueue, verbQueue),
-		stamped("shard-topic", protocol.SubjectPublishTopic, verbTopic),
-		stamped("shard-job", protocol.SubjectPublishJob, verbJob),
+		stamped("shard-queue", clientwire.SubjectPublishQueue, verbQueue),
+		stamped("shard-topic", clientwire.SubjectPublishTopic, verbTopic),
+		stamped("shard-job", clientwire.SubjectPublishJob, verbJob),
 	}
 	for i, e := range all {
 		var gate leaseGate

@@ -14,9 +14,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -73,7 +74,7 @@ func (f *fixture) Submit(r *publish.Request) error {
 	return f.submitErr
 }
 
-func (f *fixture) RecordRejection(_ *publish.Route, stamp protocol.PublishStamp, _ error) {
+func (f *fixture) RecordRejection(_ *publish.Route, stamp clientwire.PublishStamp, _ error) {
 	f.rejected = append(f.rejected, stamp.Sequence)
 }
 
@@ -113,11 +114,11 @@ func (f *fixture) expectRefusal(reply string, want protocol.Code) {
 }
 
 func toQueue(header nats.Header) *nats.Msg {
-	return &nats.Msg{Subject: protocol.PublishQueueSubject("run", "step"), Header: header, Data: []byte("body")}
+	return &nats.Msg{Subject: clientwire.PublishQueueSubject("run", "step"), Header: header, Data: []byte("body")}
 }
 
 func toJobs(queue, function, data string) *nats.Msg {
-	return &nats.Msg{Subject: protocol.PublishJobSubject("billing", queue), Header: nats.Header{protocol.HeaderFunction: {function}}, Data: []byte(data)}
+	return &nats.Msg{Subject: clientwire.PublishJobSubject("billing", queue), Header: nats.Header{protocol.HeaderFunction: {function}}, Data: []byte(data)}
 }
 
 func withHeader(m *nats.Msg, name string) *nats.Msg {
@@ -126,7 +127,7 @@ func withHeader(m *nats.Msg, name string) *nats.Msg {
 }
 
 func call(function, data string) *nats.Msg {
-	return &nats.Msg{Subject: protocol.FunctionSubject(protocol.DefaultNamespace, function), Data: []byte(data)}
+	return &nats.Msg{Subject: clientwire.FunctionSubject(protocol.DefaultNamespace, function), Data: []byte(data)}
 }
 
 func TestPublish_MovesControlHeadersIntoRequest(t *testing.T) {
@@ -150,20 +151,20 @@ func TestPublish_RefusesInvalidInput(t *testing.T) {
 		msg  *nats.Msg
 		want protocol.Code
 	}{
-		"no route":                   {&nats.Msg{Subject: protocol.SubjectPublishQueue + "run"}, protocol.CodeInvalidName},
-		"too large":                  {&nats.Msg{Subject: protocol.SubjectPublishTopic + "t", Data: make([]byte, testMaxPayload+1)}, protocol.CodePayloadTooLarge},
+		"no route":                   {&nats.Msg{Subject: clientwire.SubjectPublishQueue + "run"}, protocol.CodeInvalidName},
+		"too large":                  {&nats.Msg{Subject: clientwire.SubjectPublishTopic + "t", Data: make([]byte, testMaxPayload+1)}, protocol.CodePayloadTooLarge},
 		"empty id":                   {toQueue(nats.Header{protocol.HeaderDedup: {""}}), protocol.CodeInvalidArgs},
-		"job without function":       {&nats.Msg{Subject: protocol.PublishJobSubject("billing", "jobs")}, protocol.CodeInvalidArgs},
-		"job without namespace":      {&nats.Msg{Subject: protocol.SubjectPublishJob + "jobs"}, protocol.CodeInvalidName},
-		"job with invalid namespace": {&nats.Msg{Subject: protocol.PublishJobSubject("a$b", "jobs")}, protocol.CodeInvalidName},
+		"job without function":       {&nats.Msg{Subject: clientwire.PublishJobSubject("billing", "jobs")}, protocol.CodeInvalidArgs},
+		"job without namespace":      {&nats.Msg{Subject: clientwire.SubjectPublishJob + "jobs"}, protocol.CodeInvalidName},
+		"job with invalid namespace": {&nats.Msg{Subject: clientwire.PublishJobSubject("a$b", "jobs")}, protocol.CodeInvalidName},
 		"job with namespace header":  {withHeader(toJobs("jobs", "f", `{"user":1}`), protocol.HeaderNamespace), protocol.CodeReservedHeader},
 		"job with lowercase header":  {withHeader(toJobs("jobs", "f", `{"user":1}`), "waybill-namespace"), protocol.CodeReservedHeader},
-		"job for built-in function":  {toJobs("jobs", protocol.FunctionRedrive, `{"user":1}`), protocol.CodeForbidden},
+		"job for built-in function":  {toJobs("jobs", clientwire.FunctionRedrive, `{"user":1}`), protocol.CodeForbidden},
 		"job in undefined queue":     {toJobs("other", "f", `{"user":1}`), protocol.CodeNotFound},
 		"job that is not JSON":       {toJobs("jobs", "f", `{"user":1`), protocol.CodeInvalidArgs},
 		"job without group":          {toJobs("jobs", "f", `{}`), protocol.CodeInvalidArgs},
 		"enqueue without function":   {call(protocol.FunctionEnqueue, `{"queue":"jobs"}`), protocol.CodeInvalidArgs},
-		"publish call without data":  {call(protocol.FunctionPublish, `{"topic":"t"}`), protocol.CodeInvalidArgs},
+		"publish call without data":  {call(clientwire.FunctionPublish, `{"topic":"t"}`), protocol.CodeInvalidArgs},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -215,7 +216,7 @@ func TestPublish_RefusedWhileShardCannotAccept(t *testing.T) {
 
 func stamped(sequence uint64, header nats.Header) *nats.Msg {
 	m := toQueue(header)
-	m.Subject = protocol.ShardSubject(0, m.Subject)
+	m.Subject = clientwire.ShardSubject(0, m.Subject)
 	m.Reply = fmt.Sprintf("producer.%d-0-1.id", sequence)
 	return m
 }
@@ -248,8 +249,8 @@ func TestStampedPublish_DroppedSilentlyWithoutLease(t *testing.T) {
 
 func TestForward_ReachesOwnerAtMostOnce(t *testing.T) {
 	for _, m := range []*nats.Msg{
-		toQueue(nil), {Subject: protocol.SubjectPublishTopic + "t"}, toJobs("jobs", "f", `{"user":1}`),
-		call(protocol.FunctionEnqueue, `{"queue":"jobs","function_id":"f","data":{"user":1}}`), call(protocol.FunctionPublish, `{"topic":"t","data":1}`),
+		toQueue(nil), {Subject: clientwire.SubjectPublishTopic + "t"}, toJobs("jobs", "f", `{"user":1}`),
+		call(protocol.FunctionEnqueue, `{"queue":"jobs","function_id":"f","data":{"user":1}}`), call(clientwire.FunctionPublish, `{"topic":"t","data":1}`),
 	} {
 		other, owner := newFixture(t), newFixture(t)
 		other.detach()
@@ -267,7 +268,7 @@ func TestForward_ReachesOwnerAtMostOnce(t *testing.T) {
 func TestForward_RefusesNATSTracingHeaders(t *testing.T) {
 	f := newFixture(t)
 	f.detach()
-	for _, m := range []*nats.Msg{toQueue(nil), call(protocol.FunctionPublish, `{"topic":"t","data":1}`)} {
+	for _, m := range []*nats.Msg{toQueue(nil), call(clientwire.FunctionPublish, `{"topic":"t","data":1}`)} {
 		m.Header = nats.Header{"Nats-Trace-Dest": {"$KV.WAYBILL_users.user.admin"}}
 		f.receive(m)
 		f.expectRefusal("reply", protocol.CodeReservedHeader)

@@ -5,11 +5,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -21,7 +23,7 @@ import (
 // only from the subject, where NATS permissions can restrict it.
 func (p *request) extractJobHeaders(h nats.Header, namespace []string) error {
 	if _, set := h[protocol.HeaderNamespace]; set {
-		return protocol.Errorf(protocol.CodeReservedHeader, "header %q is reserved: remove it and publish to %s<namespace>.<queue>", protocol.HeaderNamespace, protocol.SubjectPublishJob)
+		return protocol.Errorf(protocol.CodeReservedHeader, "header %q is reserved: remove it and publish to %s<namespace>.<queue>", protocol.HeaderNamespace, clientwire.SubjectPublishJob)
 	}
 	p.jobHeaders = &jobHeaders{function: popHeader(h, protocol.HeaderFunction), namespace: namespace, receipt: popHeader(h, protocol.HeaderReceipt)}
 	return p.validate()
@@ -46,7 +48,7 @@ func (j *jobHeaders) validate() error {
 	if err := scope.CheckFunction(j.function[0]); err != nil {
 		return err
 	}
-	f := protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: j.function[0]}
+	f := clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: j.function[0]}
 	if len(j.namespace) > 0 {
 		f.Namespace = j.namespace[0]
 		if err := scope.CheckNamespace(f.Namespace); err != nil {
@@ -105,7 +107,7 @@ func (p *request) setJobOrdering(d *protocol.QueueOptions, document *filter.Docu
 
 // parseEnqueueCall decodes a call of protocol.FunctionEnqueue.
 func parseEnqueueCall(m *nats.Msg) (parsedCall, error) {
-	var q protocol.EnqueueRequest
+	var q wire.EnqueueRequest
 	if err := mesh.ReadInput(protocol.FunctionEnqueue, m.Data, &q); err != nil {
 		return parsedCall{}, err
 	}
@@ -117,7 +119,7 @@ func parseEnqueueCall(m *nats.Msg) (parsedCall, error) {
 
 // fillFromEnqueue builds the message of an enqueue call. Trace context in the request body takes
 // precedence over the call's headers.
-func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload PayloadLimit) error {
+func (p *request) fillFromEnqueue(q *wire.EnqueueRequest, m *nats.Msg, maxPayload PayloadLimit) error {
 	j := &jobHeaders{function: []string{q.FunctionID}}
 	if q.Namespace != "" {
 		j.namespace = []string{q.Namespace}

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
 )
 
 const leasePollInterval = 10 * time.Millisecond

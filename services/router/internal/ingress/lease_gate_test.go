@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
 )
 
 func TestLeaseGate_WaitsForRenewal(t *testing.T) {

@@ -9,8 +9,10 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -59,7 +61,7 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 		return err
 	}
 	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
-	p.Message.Publisher = protocol.PublisherOf(m.Reply)
+	p.Message.Publisher = clientwire.PublisherOf(m.Reply)
 	return nil
 }
 
@@ -80,14 +82,14 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 	if err := protocol.CheckHeaders(h); err != nil {
 		return err
 	}
-	due, err := protocol.ExtractSchedule(h, now)
+	due, err := wire.ExtractSchedule(h, now)
 	if err != nil {
 		return err
 	}
-	if p.Message.Group, p.Message.Priority, err = protocol.ExtractOrdering(h); err != nil {
+	if p.Message.Group, p.Message.Priority, err = wire.ExtractOrdering(h); err != nil {
 		return err
 	}
-	expiry, err := protocol.ExtractExpiry(h, now, due)
+	expiry, err := wire.ExtractExpiry(h, now, due)
 	if err != nil {
 		return err
 	}
@@ -105,7 +107,7 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 			delete(h, name)
 		}
 	}
-	protocol.SanitizeTrace(h)
+	clientwire.SanitizeTrace(h)
 	if len(h) > 0 {
 		p.Message.Headers = h
 	}

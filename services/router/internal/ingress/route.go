@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -48,7 +49,7 @@ func (h *handler) lookupRoute(rest string) *route {
 func (in *Ingress) resolveQueue(rest string) *route {
 	execution, name, found := strings.Cut(rest, ".")
 	if !found {
-		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route (the queue's name within the pipeline run): publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route (the queue's name within the pipeline run): publish to %s<execution>.<route>", clientwire.SubjectPublishQueue)}
 	}
 	if err := cmp.Or(scope.CheckExecution(execution), scope.CheckReserved(execution)); err != nil {
 		return &route{err: err}
@@ -73,7 +74,7 @@ func (in *Ingress) resolveTopic(rest string) *route {
 func (in *Ingress) resolveJob(rest string) *route {
 	namespace, queue, found := strings.Cut(rest, ".")
 	if !found {
-		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject needs a namespace and a queue: publish to %s<namespace>.<queue>", protocol.SubjectPublishJob)}
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject needs a namespace and a queue: publish to %s<namespace>.<queue>", clientwire.SubjectPublishJob)}
 	}
 	if err := scope.CheckNamespace(namespace); err != nil {
 		return &route{err: err}

@@ -5,13 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
@@ -30,11 +31,11 @@ func newInspector(f *shardtest.Fixture) *Inspector {
 func TestListQueues_OmitsUnusedQueues(t *testing.T) {
 	f := shardtest.New(t)
 	f.Queues.GetOrCreate("unused")
-	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	f.Enqueue("q", 0, "a")
 	f.Enqueue("q", 0, "b")
 	f.Deliveries()
-	infos := newInspector(f).ListQueues(protocol.QueuesRequest{})
+	infos := newInspector(f).ListQueues(wire.QueuesRequest{})
 	if len(infos) != 1 || infos[0].Ready != 1 || infos[0].InFlight != 1 || infos[0].Consumers != 1 {
 		t.Errorf("got %+v, want one queue with a ready message, one in flight and a consumer", infos)
 	}
@@ -53,11 +54,11 @@ func TestDescribeQueue_ReportsRouteOptionsWithoutQueueState(t *testing.T) {
 
 func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 	oldest := func(f *shardtest.Fixture) int64 {
-		return newInspector(f).ListQueues(protocol.QueuesRequest{Queue: "q"})[0].OldestReadyMs
+		return newInspector(f).ListQueues(wire.QueuesRequest{Queue: "q"})[0].OldestReadyMs
 	}
 	t.Run("in flight", func(t *testing.T) {
 		f := shardtest.New(t)
-		f.Subscribe("w", protocol.Subscription{Queue: "q"})
+		f.Subscribe("w", wire.Subscription{Queue: "q"})
 		f.Enqueue("q", 0, "a")
 		f.Advance(time.Minute)
 		shardtest.Equal(t, "age before the delivery", oldest(f), 60_000)
@@ -66,9 +67,9 @@ func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 	})
 	t.Run("behind a higher priority", func(t *testing.T) {
 		f := shardtest.New(t)
-		options := protocol.StoredOptions{UpdatedAt: time.Unix(1, 0)}
+		options := wire.StoredOptions{UpdatedAt: time.Unix(1, 0)}
 		options.MaxPriority = 9
-		f.Subscribe("w", protocol.Subscription{Queue: "q", Stored: options})
+		f.Subscribe("w", wire.Subscription{Queue: "q", Stored: options})
 		f.Enqueue("q", 0, "low")
 		f.Advance(time.Minute)
 		high := f.NewEntry(f.Builtin, "q", 0, "high")
@@ -110,7 +111,7 @@ func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 func TestTotals_SumDepthsOverExecutions(t *testing.T) {
 	f := shardtest.New(t)
 	f.Queues.GetOrCreate("unused")
-	f.Subscribe("w", protocol.Subscription{Queue: "/queue/a/parse"})
+	f.Subscribe("w", wire.Subscription{Queue: "/queue/a/parse"})
 	for _, name := range []string{"/queue/a/parse", "/queue/b/parse", "/queue/a/parse"} {
 		f.Enqueue(name, 0, "m")
 		f.Advance(time.Second)
@@ -118,7 +119,7 @@ func TestTotals_SumDepthsOverExecutions(t *testing.T) {
 	f.Deliveries()
 	got := newInspector(f).Totals().Depths
 	shardtest.Equal(t, "routes", len(got), 1)
-	shardtest.Equal(t, "depth", got["parse"], protocol.RouteDepth{Ready: 2, InFlight: 1, Consumers: 1, OldestReadyMs: 2000})
+	shardtest.Equal(t, "depth", got["parse"], wire.RouteDepth{Ready: 2, InFlight: 1, Consumers: 1, OldestReadyMs: 2000})
 }
 
 func TestDescribeEntry_ReportsState(t *testing.T) {
@@ -127,7 +128,7 @@ func TestDescribeEntry_ReportsState(t *testing.T) {
 	f.Backlog.Pause(paused)
 	decided.Decided = true
 	for key, want := range map[ledger.Key]string{
-		paused.Key: protocol.StatePaused, decided.Key: protocol.StateInHandover, f.Enqueue("q", 0, "").Key: protocol.StateReady, 99: "",
+		paused.Key: wire.StatePaused, decided.Key: wire.StateInHandover, f.Enqueue("q", 0, "").Key: wire.StateReady, 99: "",
 	} {
 		shardtest.Equal(t, "state", newInspector(f).DescribeEntry(key).State, want)
 	}
@@ -149,10 +150,10 @@ func TestValidate_AppliesBrokerCapabilities(t *testing.T) {
 	f, b := shardtest.New(t), shardtest.NewBroker("b")
 	b.Config.Capabilities.FIFO, b.Config.Capabilities.Retries = false, false
 	f.UseBroker(b)
-	sub := protocol.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}
-	_, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+	sub := wire.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}
+	_, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 	shardtest.Equal(t, "error", protocol.CodeOf(err), protocol.CodeUnsupported)
-	reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}, Effective: true})
+	reply, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}, Effective: true})
 	shardtest.Equal(t, "error for the effective policy", err, nil)
 	shardtest.Equal(t, "effective attempts", reply.Effective[0].MaxRetries, 1)
 	shardtest.Equal(t, "queue was created", f.Queues.Lookup("q") != nil, false)
@@ -189,8 +190,8 @@ func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 			for range c.writtenOff {
 				f.Queues.Count(q, ledger.WrittenOff)
 			}
-			sub := protocol.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 9}}
-			reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+			sub := wire.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 9}}
+			reply, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 			shardtest.Equal(t, "error", protocol.CodeOf(err), c.code)
 			shardtest.Equal(t, "warnings", len(reply.Warnings), c.warnings)
 			if err != nil {

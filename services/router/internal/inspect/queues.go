@@ -6,14 +6,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -40,25 +41,25 @@ type Inspector struct {
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
 	// DescribePause adds the time and the actor of a paused queue to info.
-	DescribePause func(info *protocol.QueueInfo)
+	DescribePause func(info *wire.QueueInfo)
 }
 
 // ListQueues describes the shard's queues that match r.
-func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
-	return slices.DeleteFunc(in.listByName(r), func(q protocol.QueueInfo) bool { return r.Paused && !q.Paused || r.Stalled && q.Stall == nil })
+func (in *Inspector) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
+	return slices.DeleteFunc(in.listByName(r), func(q wire.QueueInfo) bool { return r.Paused && !q.Paused || r.Stalled && q.Stall == nil })
 }
 
-func (in *Inspector) listByName(r protocol.QueuesRequest) []protocol.QueueInfo {
+func (in *Inspector) listByName(r wire.QueuesRequest) []wire.QueueInfo {
 	if r.Queue != "" {
 		if at := in.Ledger.Queue(r.Queue); at != nil {
-			return []protocol.QueueInfo{in.withPolicy(in.describeQueue(at))}
+			return []wire.QueueInfo{in.withPolicy(in.describeQueue(at))}
 		}
 		if q := in.Queues.Lookup(r.Queue); q != nil && (in.isListed(q) || in.Stores.IsOnRemote(r.Queue)) {
-			return []protocol.QueueInfo{in.withPolicy(in.info(q))}
+			return []wire.QueueInfo{in.withPolicy(in.info(q))}
 		}
 		return nil
 	}
-	var infos []protocol.QueueInfo
+	var infos []wire.QueueInfo
 	for at := range in.Ledger.Queues() {
 		if shardhost.MatchesRequest(at.Name, &r) {
 			infos = append(infos, in.describeQueue(at))
@@ -74,9 +75,9 @@ func (in *Inspector) listByName(r protocol.QueuesRequest) []protocol.QueueInfo {
 
 // withPolicy returns info with the options that a new subscription would inherit.
 // Listeners have no such options.
-func (in *Inspector) withPolicy(info protocol.QueueInfo) protocol.QueueInfo {
+func (in *Inspector) withPolicy(info wire.QueueInfo) wire.QueueInfo {
 	if name, _ := scope.ParseSubscriber(info.Queue); name.Kind != scope.KindListener {
-		info.Effective = new(in.effectivePolicy(&protocol.Subscription{Queue: info.Queue}))
+		info.Effective = new(in.effectivePolicy(&wire.Subscription{Queue: info.Queue}))
 	}
 	return info
 }
@@ -88,7 +89,7 @@ func (in *Inspector) isListed(q *queue.Queue) bool {
 }
 
 // describeQueue describes a ledger queue, even if the shard has no state for it yet.
-func (in *Inspector) describeQueue(at *ledger.Queue) protocol.QueueInfo {
+func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 	if q := in.Queues.Lookup(at.Name); q != nil {
 		q.Link(at)
 		return in.info(q)
@@ -104,8 +105,8 @@ func (in *Inspector) describeQueue(at *ledger.Queue) protocol.QueueInfo {
 }
 
 // info describes the queue for listings.
-func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
-	i := protocol.QueueInfo{
+func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
+	i := wire.QueueInfo{
 		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), InHandover: q.InHandover(), Consumers: len(q.Consumers),
 		RateLimits: q.Limiter.Limits(),
 	}
@@ -145,15 +146,15 @@ func (in *Inspector) oldestReady(q *queue.Queue) time.Duration {
 }
 
 // DescribeEntry returns the delivery state of the message with the given key.
-func (in *Inspector) DescribeEntry(key ledger.Key) protocol.EntryState {
+func (in *Inspector) DescribeEntry(key ledger.Key) wire.EntryState {
 	e := in.Stores.Entry(key)
 	if e == nil {
-		return protocol.EntryState{}
+		return wire.EntryState{}
 	}
-	state := protocol.EntryState{State: entryStateNames[queue.StateOf(e)], Requeued: in.Tracker.Requeues(e), Consumers: len(in.Queues.Of(e).Consumers)}
+	state := wire.EntryState{State: entryStateNames[queue.StateOf(e)], Requeued: in.Tracker.Requeues(e), Consumers: len(in.Queues.Of(e).Consumers)}
 	if at, ok := delivery.DeliveryOf(e); ok {
 		if delivery.HandlerFinished(e) {
-			state.State = protocol.StateDeciding
+			state.State = wire.StateDeciding
 		}
 		if at.Consumer != nil {
 			state.Worker, state.WorkerID = at.Consumer.Worker.Name, at.Consumer.Worker.ID
@@ -163,18 +164,18 @@ func (in *Inspector) DescribeEntry(key ledger.Key) protocol.EntryState {
 	if queue.StateOf(e) == queue.StatePaused {
 		state.Due = time.Unix(0, e.Due).UTC()
 		if e.Unique {
-			state.State = protocol.StateDelayed
+			state.State = wire.StateDelayed
 		}
 	}
 	if e.Decided {
-		state.State = protocol.StateInHandover
+		state.State = wire.StateInHandover
 	}
 	return state
 }
 
 var entryStateNames = map[queue.State]string{
-	queue.StateReady: protocol.StateReady, queue.StatePrefetched: protocol.StateReady, queue.StateInFlight: protocol.StateInFlight,
-	queue.StateLoading: protocol.StateReady, queue.StateRecovering: protocol.StateRecovering, queue.StatePaused: protocol.StatePaused,
-	queue.StateSettled: protocol.StateEnded, queue.StateUnreadable: protocol.StateUnreadable, queue.StateOrphaned: protocol.StateDeciding,
-	queue.StateAwaitingKey: protocol.StateAwaitingKey,
+	queue.StateReady: wire.StateReady, queue.StatePrefetched: wire.StateReady, queue.StateInFlight: wire.StateInFlight,
+	queue.StateLoading: wire.StateReady, queue.StateRecovering: wire.StateRecovering, queue.StatePaused: wire.StatePaused,
+	queue.StateSettled: wire.StateEnded, queue.StateUnreadable: wire.StateUnreadable, queue.StateOrphaned: wire.StateDeciding,
+	queue.StateAwaitingKey: wire.StateAwaitingKey,
 }

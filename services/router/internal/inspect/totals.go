@@ -3,15 +3,15 @@ package inspect
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -29,7 +29,7 @@ func (in *Inspector) Totals() admin.Totals {
 		in.addQueueTotals(&t, in.Queues.Lookup(at.Name), at.Live)
 	}
 	for topic := range in.Bindings.Topics() {
-		var held protocol.Usage
+		var held wire.Usage
 		for _, q := range topic.Queues {
 			held = held.Add(ledger.EstimateUsage(q.StoredSize())).Add(in.Limits.Tracker.Reported(q.Name))
 		}
@@ -50,7 +50,7 @@ func (in *Inspector) depths() shardhost.Depths {
 		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
-		d := protocol.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(len(q.Consumers))}
+		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(len(q.Consumers))}
 		if q.IsPaused() {
 			d.PausedQueues, d.PausedReady = 1, d.Ready
 		} else {
@@ -64,7 +64,7 @@ func (in *Inspector) depths() shardhost.Depths {
 		}
 		for name := range r.Store.Queues() {
 			sample := in.DepthCache.Get(r.ID, name)
-			d := protocol.RouteDepth{Ready: sample.Ready, Delayed: sample.Delayed, Dead: sample.Dead}
+			d := wire.RouteDepth{Ready: sample.Ready, Delayed: sample.Delayed, Dead: sample.Dead}
 			if in.isPaused(name) {
 				d.PausedReady = d.Ready
 			}
@@ -94,7 +94,7 @@ func (in *Inspector) addQueueTotals(t *admin.Totals, q *queue.Queue, live int64)
 
 // sumRemoteTotals sums the cached depths of the shard's remote queues.
 func (in *Inspector) sumRemoteTotals() admin.RemoteTotals {
-	t := admin.RemoteTotals{Brokers: map[string]protocol.BrokerStats{}, Backlog: map[string]int64{}}
+	t := admin.RemoteTotals{Brokers: map[string]wire.BrokerStats{}, Backlog: map[string]int64{}}
 	for _, r := range in.Stores.Remotes {
 		for queueName := range r.Store.Queues() {
 			if reconcile.CountsInStats(queueName) {

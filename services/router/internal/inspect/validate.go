@@ -4,19 +4,20 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Validate checks that the broker of each subscription's queue supports the requested options. If
 // r.Effective is set, it returns the effective policies instead.
-func (in *Inspector) Validate(r protocol.ValidateRequest) (reply protocol.ValidateReply, err error) {
+func (in *Inspector) Validate(r wire.ValidateRequest) (reply wire.ValidateReply, err error) {
 	for i := 0; i < len(r.Subscriptions) && err == nil; i++ {
 		if r.Effective {
 			reply.Effective = append(reply.Effective, in.effectivePolicy(&r.Subscriptions[i]))
@@ -29,7 +30,7 @@ func (in *Inspector) Validate(r protocol.ValidateRequest) (reply protocol.Valida
 
 // validateSubscription returns an error if the broker of sub's queue does not support sub. It adds
 // warnings about ignored options to reply.
-func (in *Inspector) validateSubscription(sub *protocol.Subscription, reply *protocol.ValidateReply) error {
+func (in *Inspector) validateSubscription(sub *wire.Subscription, reply *wire.ValidateReply) error {
 	if route, ok := scope.RouteOfAllExecutions(sub.Queue); ok && sub.MaxPriority > 0 {
 		reply.Warnings = append(reply.Warnings, in.routePriorityWarnings(route, sub)...)
 	}
@@ -55,7 +56,7 @@ const priorityRemedy = "to create a queue with priorities, start a subscriber wi
 
 // lacksPriorities returns the max_priority with which q exists on r, and reports whether sub requests a higher one
 // that would apply under the options o.
-func lacksPriorities(r *stores.Remote, q *queue.Queue, o protocol.QueueOptions, sub *protocol.Subscription) (limit uint8, lacks bool) {
+func lacksPriorities(r *stores.Remote, q *queue.Queue, o protocol.QueueOptions, sub *wire.Subscription) (limit uint8, lacks bool) {
 	limit, declared := r.Store.MaxPriority(q.Name)
 	return limit, sub.MaxPriority > limit && declared && r.Caps.Priorities && !queue.ResolvePolicy(o, q.Defaults()).FIFO
 }
@@ -63,7 +64,7 @@ func lacksPriorities(r *stores.Remote, q *queue.Queue, o protocol.QueueOptions, 
 // routePriorityWarnings is like checkLatePriorities for the shard's queues of a route in all executions. It never
 // refuses sub, because the backlog of one execution would lock the worker out of all of them. The warnings name no
 // queue, so that the registry can merge those of all shards.
-func (in *Inspector) routePriorityWarnings(route string, sub *protocol.Subscription) (warnings []string) {
+func (in *Inspector) routePriorityWarnings(route string, sub *wire.Subscription) (warnings []string) {
 	for _, r := range in.Stores.Remotes {
 		for name := range r.Store.Queues() {
 			if queue.RouteOf(name) != route {
@@ -89,7 +90,7 @@ func (in *Inspector) routePriorityWarnings(route string, sub *protocol.Subscript
 // already has without them. The router can sort only the messages that it has prefetched, so enabling
 // priorities behind a longer backlog is refused. Once they are enabled, further subscribers are
 // accepted, or a backlog would lock out the workers that must drain it.
-func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *protocol.Subscription, reply *protocol.ValidateReply) error {
+func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *wire.Subscription, reply *wire.ValidateReply) error {
 	limit, late := lacksPriorities(r, q, q.Options.Merge(sub.QueueOptions), sub)
 	if !late {
 		return nil
@@ -118,7 +119,7 @@ func (in *Inspector) remoteBacklog(r *stores.Remote, name string) int64 {
 }
 
 // checkSubscription returns an error if the broker does not support sub's options or queue name.
-func checkSubscription(r *stores.Remote, sub *protocol.Subscription) error {
+func checkSubscription(r *stores.Remote, sub *wire.Subscription) error {
 	err := broker.CheckSupport(r.Info(), broker.RequiredFeatures(sub)...)
 	if err == nil {
 		name := sub.Queue
@@ -135,7 +136,7 @@ func checkSubscription(r *stores.Remote, sub *protocol.Subscription) error {
 }
 
 // subscriptionWarnings returns warnings about the options of sub that the broker ignores or limits.
-func subscriptionWarnings(r *stores.Remote, sub *protocol.Subscription) (warnings []string) {
+func subscriptionWarnings(r *stores.Remote, sub *wire.Subscription) (warnings []string) {
 	if broker.IgnoresBackoffType(r.Caps, sub) {
 		warnings = append(warnings, fmt.Sprintf("backoff_type %s on %s has no effect: broker %s does not support custom retry delays; omit it, or use a broker that does (see `waybill broker capabilities`)",
 			sub.BackoffType, sub.Queue, r.Name()))
@@ -150,14 +151,14 @@ func subscriptionWarnings(r *stores.Remote, sub *protocol.Subscription) (warning
 }
 
 // effectivePolicy returns the options that apply to sub on its queue's broker.
-func (in *Inspector) effectivePolicy(sub *protocol.Subscription) protocol.EffectivePolicy {
+func (in *Inspector) effectivePolicy(sub *wire.Subscription) wire.EffectivePolicy {
 	q := in.Queues.GetOrTemporary(sub.Queue)
 	own := q.OwnOptions().Newer(sub.Stored)
 	if q.Jobs != nil && q.Jobs.Definition != nil {
 		own.QueueOptions = *q.Jobs.Definition
 	}
 	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults())
-	e := protocol.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
+	e := wire.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
 	e.TimeoutMs = q.TimeoutMs(p)
 	if sub.ConcurrencyDefault {
 		e.Concurrency = q.Defaults().Concurrency

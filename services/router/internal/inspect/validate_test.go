@@ -4,7 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -12,8 +13,8 @@ import (
 )
 
 // validate returns the warnings about sub, one per line, and the code of the refusal.
-func validate(f *shardtest.Fixture, sub protocol.Subscription) (warnings string, code protocol.Code) {
-	reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+func validate(f *shardtest.Fixture, sub wire.Subscription) (warnings string, code protocol.Code) {
+	reply, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 	return strings.Join(reply.Warnings, "\n"), protocol.CodeOf(err)
 }
 
@@ -35,7 +36,7 @@ func TestValidate_ReportsObserverBackoffThatBrokerCannotApply(t *testing.T) {
 		f, b := shardtest.New(t), shardtest.NewBroker("remote")
 		b.Config.Capabilities.Delay = c.delay
 		f.UseBroker(b)
-		warnings, code := validate(f, protocol.Subscription{Queue: "orders::observer:a", QueueOptions: c.tuning})
+		warnings, code := validate(f, wire.Subscription{Queue: "orders::observer:a", QueueOptions: c.tuning})
 		shardtest.Equal(t, name+": warning", strings.Contains(warnings, "backoff_type"), c.warns)
 		shardtest.Equal(t, name+": code", code, c.code)
 	}
@@ -60,7 +61,7 @@ func TestValidate_WarnsOfExistingQueuesInAllExecutions(t *testing.T) {
 		f.UseBroker(b)
 		b.Store.Declared["/queue/a/r"], b.Store.Declared["/queue/b/r"] = true, true
 		f.Ledger.Count("/queue/a/r", ledger.Published, c.backlog)
-		warnings, code := validate(f, protocol.Subscription{Queue: "/queue/*/" + c.route, QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 5}})
+		warnings, code := validate(f, wire.Subscription{Queue: "/queue/*/" + c.route, QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 5}})
 		shardtest.Equal(t, name+": warnings", strings.Count(warnings, "applies only among"), c.want)
 		shardtest.Equal(t, name+": code", code, "")
 	}

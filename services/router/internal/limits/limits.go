@@ -5,7 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -52,7 +53,7 @@ func NewEnforcer(l Limits, memoryLimit int64, ownLoad func() (messages, bytes in
 }
 
 // RecordPeer records the load report of another instance.
-func (e *Enforcer) RecordPeer(load protocol.Load) {
+func (e *Enforcer) RecordPeer(load wire.Load) {
 	e.peers.record(load)
 	e.Tracker.Report(load)
 }
@@ -90,7 +91,7 @@ const spareRatio = 0.5
 
 // CheckSpare returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of size bytes
 // in total from a remote broker. The queue holds queueBytes in its ledger, and has the usage held.
-func (e *Enforcer) CheckSpare(held protocol.Usage, queueBytes, n, size int64) error {
+func (e *Enforcer) CheckSpare(held wire.Usage, queueBytes, n, size int64) error {
 	messages, bytes := e.meshLoad()
 	memory, storage := e.Tracker.Ratios(held)
 	for _, limit := range []struct {
@@ -112,7 +113,7 @@ func (e *Enforcer) CheckSpare(held protocol.Usage, queueBytes, n, size int64) er
 
 // Gauges returns the used fractions of the mesh-wide limits and the available disk space, by gauge
 // name. largest is the largest backlog of a queue or topic.
-func (e *Enforcer) Gauges(largest protocol.Usage) map[string]float64 {
+func (e *Enforcer) Gauges(largest wire.Usage) map[string]float64 {
 	messages, bytes := e.meshLoad()
 	gauges := map[string]float64{
 		"total_messages_ratio": Ratio(messages, e.Limits.TotalMessages), "total_bytes_ratio": Ratio(bytes, e.Limits.TotalBytes),
@@ -139,7 +140,7 @@ type peerLoads struct {
 }
 
 type peerLoad struct {
-	load       protocol.Load
+	load       wire.Load
 	receivedAt time.Time
 }
 
@@ -147,7 +148,7 @@ type peerLoad struct {
 // instances have taken over its shards and report their load.
 const peerLoadTTL = 15 * time.Second
 
-func (p *peerLoads) record(load protocol.Load) {
+func (p *peerLoads) record(load wire.Load) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.loads == nil {

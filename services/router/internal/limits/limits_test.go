@@ -8,8 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,13 +43,13 @@ func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
 				t.Errorf("%d messages of %d bytes: got %v, want refused = %t", messages, size, err, refused)
 			}
 		}
-		e.RecordPeer(protocol.Load{Service: "dlq", Instance: "a", Messages: 9, Bytes: 90})
-		e.RecordPeer(protocol.Load{Service: "dlq", Instance: "a", Messages: 3, Bytes: 30})
-		e.RecordPeer(protocol.Load{Service: "retry", Instance: "a", Messages: 3, Bytes: 30})
+		e.RecordPeer(wire.Load{Service: "dlq", Instance: "a", Messages: 9, Bytes: 90})
+		e.RecordPeer(wire.Load{Service: "dlq", Instance: "a", Messages: 3, Bytes: 30})
+		e.RecordPeer(wire.Load{Service: "retry", Instance: "a", Messages: 3, Bytes: 30})
 		expect(2, 20, false)
 		expect(3, 20, true)
 		expect(2, 21, true)
-		if got := e.Gauges(protocol.Usage{})["total_bytes_ratio"]; got != 0.8 {
+		if got := e.Gauges(wire.Usage{})["total_bytes_ratio"]; got != 0.8 {
 			t.Errorf("got total_bytes_ratio %v, want 0.8", got)
 		}
 		<-time.After(peerLoadTTL + 1)
@@ -60,16 +61,16 @@ func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
 type storageFixture struct {
 	*StorageMonitor
 
-	space      protocol.DiskSpace
+	space      wire.DiskSpace
 	err        error
 	stream     lease.StreamStorage
 	durability string
 }
 
 func newStorageFixture(declaredSync string) *storageFixture {
-	f := &storageFixture{space: protocol.DiskSpace{Free: 1 << 30, Total: 1 << 30}}
+	f := &storageFixture{space: wire.DiskSpace{Free: 1 << 30, Total: 1 << 30}}
 	f.StorageMonitor = NewStorageMonitor(NewEnforcer(Limits{}, 1<<30, nil), StorageOptions{
-		Measure:       func(context.Context) (protocol.DiskSpace, error) { return f.space, f.err },
+		Measure:       func(context.Context) (wire.DiskSpace, error) { return f.space, f.err },
 		Stream:        func() lease.StreamStorage { return f.stream },
 		SetDurability: func(d string) { f.durability = d },
 		DeclaredSync:  declaredSync, Log: slog.New(slog.DiscardHandler),
@@ -125,12 +126,12 @@ func TestStorageMonitor_ReportsDurability(t *testing.T) {
 func TestCheckSpare_LeavesHalfOfEachLimit(t *testing.T) {
 	for _, l := range []Limits{{QueueBytes: 100}, {TotalMessages: 100}, {TotalBytes: 100}} {
 		e := NewEnforcer(l, 0, func() (int64, int64) { return 40, 40 })
-		if fits, exceeds := e.CheckSpare(protocol.Usage{}, 40, 10, 10), e.CheckSpare(protocol.Usage{}, 40, 11, 11); fits != nil || !isRefusal(exceeds) {
+		if fits, exceeds := e.CheckSpare(wire.Usage{}, 40, 10, 10), e.CheckSpare(wire.Usage{}, 40, 11, 11); fits != nil || !isRefusal(exceeds) {
 			t.Errorf("%+v: got %v and %v, want only the second to be refused", l, fits, exceeds)
 		}
 	}
 	e := NewEnforcer(Limits{}, 1<<20, func() (int64, int64) { return 0, 0 })
-	if err := e.CheckSpare(protocol.Usage{Memory: 1 << 20}, 0, 1, 1); !isRefusal(err) {
+	if err := e.CheckSpare(wire.Usage{Memory: 1 << 20}, 0, 1, 1); !isRefusal(err) {
 		t.Errorf("above half of the memory quota: got %v, want a refusal", err)
 	}
 }

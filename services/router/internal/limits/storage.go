@@ -8,10 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -40,7 +41,7 @@ func (s *storageReserve) admit(size int64) error {
 // StorageOptions configures a StorageMonitor. The function fields and Log are required.
 type StorageOptions struct {
 	// Measure returns the size and free space of the storage.
-	Measure func(context.Context) (protocol.DiskSpace, error)
+	Measure func(context.Context) (wire.DiskSpace, error)
 	// Stream describes the stream that holds the router's ledgers.
 	Stream func() lease.StreamStorage
 	// SetDurability receives the durability of a commit after each poll.
@@ -98,7 +99,7 @@ func (m *StorageMonitor) poll(ctx context.Context) {
 	m.opts.SetDurability(streamDurability(m.opts.Stream(), cmp.Or(m.sync, m.opts.DeclaredSync)))
 }
 
-func (m *StorageMonitor) apply(measured protocol.DiskSpace) {
+func (m *StorageMonitor) apply(measured wire.DiskSpace) {
 	if measured.Sync != m.sync && measured.Sync == protocol.DurabilityInterval && m.opts.DeclaredSync != "" {
 		m.opts.Log.Warn("ignoring --durability fsync: NATS reports that it syncs at an interval")
 	}

@@ -9,15 +9,16 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/progress"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -32,7 +33,7 @@ type Reporter struct {
 	Ledger     Ledger
 	Stores     *stores.Set
 	Queues     *queue.Table
-	ListQueues func(protocol.QueuesRequest) []protocol.QueueInfo
+	ListQueues func(wire.QueuesRequest) []wire.QueueInfo
 	Expect     func(queue string) reconcile.Expectation
 	// Exec runs f on the shard's goroutine and waits for it.
 	Exec func(ctx context.Context, f func()) error
@@ -40,7 +41,7 @@ type Reporter struct {
 
 // queueState is a snapshot of one queue, to which readDepths adds the counts of its remote brokers.
 type queueState struct {
-	protocol.QueueInfo
+	wire.QueueInfo
 
 	brokers  []brokerpool.Queue
 	expected reconcile.Expectation // unset if the shard itself holds messages of the queue
@@ -77,13 +78,13 @@ func (rp *Reporter) Report(ctx context.Context, q progress.Request) (progress.Re
 func (rp *Reporter) snapshot(execution string) (progress.Report, map[string]*queueState) {
 	matches := func(name string) bool { return shardhost.InExecution(name, execution) }
 	report, queues := progress.Report{Epoch: rp.Ledger.Epoch()}, map[string]*queueState{}
-	listed := rp.ListQueues(protocol.QueuesRequest{Execution: execution})
+	listed := rp.ListQueues(wire.QueuesRequest{Execution: execution})
 	for i := range listed {
 		queues[listed[i].Queue] = &queueState{QueueInfo: listed[i]}
 	}
 	for _, rq := range slices.Backward(rp.Stores.RemoteQueues(matches)) {
 		if queues[rq.QueueName] == nil {
-			queues[rq.QueueName] = &queueState{QueueInfo: protocol.QueueInfo{Queue: rq.QueueName}}
+			queues[rq.QueueName] = &queueState{QueueInfo: wire.QueueInfo{Queue: rq.QueueName}}
 		}
 		// A reconfigured broker has two connections for a while, of which the last is current.
 		if state := queues[rq.QueueName]; !slices.ContainsFunc(state.brokers, func(other brokerpool.Queue) bool { return other.ID == rq.ID }) {

@@ -7,14 +7,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/progress"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/progress"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -26,7 +26,7 @@ type fixture struct {
 
 	broker   *shardtest.Broker
 	accounts *reconcile.Accounts
-	listed   []protocol.QueueInfo // the queues whose messages the shard holds
+	listed   []wire.QueueInfo // the queues whose messages the shard holds
 	report   func() *progress.Report
 }
 
@@ -43,7 +43,7 @@ func newFixture(t *testing.T) *fixture {
 	f.accounts.Open()
 	reporter := Reporter{
 		Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Expect: f.accounts.Expect, Exec: exec,
-		ListQueues: func(protocol.QueuesRequest) []protocol.QueueInfo { return f.listed },
+		ListQueues: func(wire.QueuesRequest) []wire.QueueInfo { return f.listed },
 	}
 	f.report = func() *progress.Report {
 		r, err := reporter.Report(t.Context(), progress.Request{Execution: "e"})
@@ -78,7 +78,7 @@ func TestReport_CountsMessagesThatBrokerOmits(t *testing.T) {
 
 func TestReport_CountsMessagesDelayedInShard(t *testing.T) {
 	f := newFixture(t)
-	f.listed = []protocol.QueueInfo{{Queue: name, Delayed: 1}, {Queue: "/queue/e/builtin", Delayed: 2}}
+	f.listed = []wire.QueueInfo{{Queue: name, Delayed: 1}, {Queue: "/queue/e/builtin", Delayed: 2}}
 	r := f.report()
 	shardtest.Equal(t, "delayed", r.Delayed, 3)
 	shardtest.Equal(t, "idle", r.IsIdle(), false)

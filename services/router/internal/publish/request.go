@@ -8,11 +8,12 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // Errors with which a router refuses a publish or a request to a shard.
@@ -33,8 +34,8 @@ type Request struct {
 	Size    int64      // bytes of headers and body
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
 
-	Stamp     protocol.PublishStamp // producer id and sequence number; zero unless sent directly to the shard
-	Rejection error                 // set if the publish was already refused; the shard only records its sequence number
+	Stamp     clientwire.PublishStamp // producer id and sequence number; zero unless sent directly to the shard
+	Rejection error                   // set if the publish was already refused; the shard only records its sequence number
 
 	InFrame   bool   // the publish arrived in a frame, so its receipt may be sent in one
 	IsCall    bool   // the publish is a function call and needs a function reply

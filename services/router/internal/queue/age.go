@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/latency"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 

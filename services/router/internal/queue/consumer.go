@@ -6,14 +6,14 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Consumer is a shard's dispatch state for one subscription.
 type Consumer struct {
-	protocol.Subscription
+	wire.Subscription
 	Source   *Queue
 	Worker   *workers.Worker
 	InFlight int
@@ -57,14 +57,14 @@ const (
 	maxConsumerBackoff = time.Second
 )
 
-func newConsumer(q *Queue, w *workers.Worker, s protocol.Subscription) *Consumer {
+func newConsumer(q *Queue, w *workers.Worker, s wire.Subscription) *Consumer {
 	c := &Consumer{Source: q, Worker: w, window: q.table.windowOf(w)}
 	c.update(s)
 	return c
 }
 
 // update applies a new version of the subscription.
-func (c *Consumer) update(s protocol.Subscription) {
+func (c *Consumer) update(s wire.Subscription) {
 	c.setFilter(&s)
 	c.Subscription = s
 	c.applyDefaults()

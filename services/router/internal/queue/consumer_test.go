@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -19,7 +20,7 @@ func testQueue() *Queue {
 }
 
 func testConsumer(n int) *Consumer {
-	return newConsumer(testQueue(), &workers.Worker{ID: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(testQueue(), &workers.Worker{ID: "w"}, wire.Subscription{ID: "s", Concurrency: n})
 }
 
 func TestConsumer_BacksOffExponentially(t *testing.T) {
@@ -102,8 +103,8 @@ func TestQueue_StaysSmall(t *testing.T) {
 }
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
-	adapter := protocol.Adapter{Name: "rabbitmq", Config: []byte(`{"queue_mode": "fifo", "max_attempts": 5}`)}
-	remote, err := drivers.New(protocol.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
+	adapter := wire.Adapter{Name: "rabbitmq", Config: []byte(`{"queue_mode": "fifo", "max_attempts": 5}`)}
+	remote, err := drivers.New(wire.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +112,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	if p := ResolvePolicy(noOptions.QueueOptions, defaults); !p.FIFO || !p.Serial.Value || p.MaxRetries != 5 {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}
-	explicit := protocol.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}}
+	explicit := wire.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}}
 	if p := ResolvePolicy(explicit.QueueOptions, defaults); p.FIFO || p.QueueOptions != defaultPolicy.Merge(explicit.QueueOptions) {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}

@@ -3,7 +3,7 @@ package queue
 import (
 	"slices"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -27,7 +27,7 @@ type Consumers struct {
 
 // Sync replaces w's consumers in the shard with those in subs. frames is the worker's subject for
 // batched deliveries, or empty if it accepts none.
-func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []protocol.Subscription) {
+func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscription) {
 	previous := cs.byWorker[w]
 	now := make(map[string]*Consumer, len(subs))
 	for _, sub := range subs {
@@ -82,7 +82,7 @@ func (cs *Consumers) ApplySettings() {
 // deliveries if w has unsubscribed, or if q is a job queue, in which w has a separate consumer for
 // each function.
 func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
-	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name}
+	sub := wire.Subscription{Worker: w.ID, Queue: q.Name}
 	if q.Jobs != nil {
 		sub = q.Jobs.subscription(w, "", "", 0)
 	}

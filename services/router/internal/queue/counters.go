@@ -1,7 +1,7 @@
 package queue
 
 import (
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -19,7 +19,7 @@ import (
 
 // setFilter compiles the subscription's filter. If the filter uses syntax from a newer version, the
 // consumer matches every message, so that none is dropped, but receives no deliveries.
-func (c *Consumer) setFilter(s *protocol.Subscription) {
+func (c *Consumer) setFilter(s *wire.Subscription) {
 	if c.filter != nil && bytes.Equal(s.Filters, c.Filters) {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -25,14 +26,14 @@ type JobRouter struct {
 	UpdateDemand func(q *Queue)
 
 	jobWorkers        map[*workers.Worker]workers.JobWorker
-	workersByFunction map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction
+	workersByFunction map[clientwire.FunctionSpec]map[*workers.Worker]*clientwire.ServedFunction
 	unserved          unservedJobs
 }
 
 // Open prepares the router for use.
 func (jr *JobRouter) Open() {
 	jr.jobWorkers = make(map[*workers.Worker]workers.JobWorker)
-	jr.workersByFunction = make(map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction)
+	jr.workersByFunction = make(map[clientwire.FunctionSpec]map[*workers.Worker]*clientwire.ServedFunction)
 }
 
 // ApplyDefinition applies a named queue's definition: its concurrency, retry and ordering options.
@@ -76,7 +77,7 @@ func (jr *JobRouter) EnsureDefined(q *Queue) error {
 func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 	w, previous := current.Worker, jr.jobWorkers[current.Worker]
 	for _, f := range previous.Functions {
-		kept := previous.SameQueues(&current) && slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec })
+		kept := previous.SameQueues(&current) && slices.ContainsFunc(current.Functions, func(x clientwire.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec })
 		if !kept && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
 			jr.removeWorker(w, jr.Namespace.Key(f.FunctionSpec))
 		}
@@ -92,7 +93,7 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 		}
 		key := jr.Namespace.Key(f.FunctionSpec)
 		if jr.workersByFunction[key] == nil {
-			jr.workersByFunction[key] = make(map[*workers.Worker]*protocol.ServedFunction)
+			jr.workersByFunction[key] = make(map[*workers.Worker]*clientwire.ServedFunction)
 		}
 		jr.workersByFunction[key][w] = f
 		for _, q := range jr.Queues.namedQueues {
@@ -112,7 +113,7 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 // hasWorkers reports whether any worker may receive jobs from the named queue q.
 func (jr *JobRouter) hasWorkers(q *Queue) bool {
 	for _, jw := range jr.jobWorkers {
-		accepts := func(f protocol.ServedFunction) bool { return jr.Namespace.Accepts(&jw, f.FunctionSpec) }
+		accepts := func(f clientwire.ServedFunction) bool { return jr.Namespace.Accepts(&jw, f.FunctionSpec) }
 		if jw.Permits(q.Jobs.Name) && slices.ContainsFunc(jw.Functions, accepts) {
 			return true
 		}
@@ -149,7 +150,7 @@ func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
 }
 
 // removeWorker stops delivering jobs for f to w. Its in-flight jobs continue.
-func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
+func (jr *JobRouter) removeWorker(w *workers.Worker, f clientwire.FunctionSpec) {
 	delete(jr.workersByFunction[f], w)
 	if len(jr.workersByFunction[f]) == 0 {
 		delete(jr.workersByFunction, f)
@@ -170,7 +171,7 @@ func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
 
 // addWorker adds w as a consumer of the jobs in fq, which all call the function f, or updates its
 // existing consumer. It does nothing if w's access restrictions exclude the queue.
-func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f *protocol.ServedFunction) {
+func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f *clientwire.ServedFunction) {
 	jw := jr.jobWorkers[w]
 	if !jw.Permits(q.Jobs.Name) {
 		return
@@ -195,7 +196,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 
 // functionQueueFor returns the part of q that holds the waiting jobs and the consumers of function
 // f, creating it for the first job.
-func (jr *JobRouter) functionQueueFor(q *Queue, f protocol.FunctionSpec) *functionQueue {
+func (jr *JobRouter) functionQueueFor(q *Queue, f clientwire.FunctionSpec) *functionQueue {
 	fq := q.Jobs.byFunction[f]
 	if fq == nil {
 		fq = new(functionQueue)

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -18,7 +20,7 @@ import (
 type JobState struct {
 	Name       string
 	Definition *protocol.QueueOptions // nil if not received yet or removed
-	byFunction map[protocol.FunctionSpec]*functionQueue
+	byFunction map[clientwire.FunctionSpec]*functionQueue
 	active     []*functionQueue // the function queues that have both jobs and consumers
 	hasWorkers bool             // some worker may receive jobs from this queue; valid while Definition is set
 }
@@ -36,8 +38,8 @@ type functionQueue struct {
 const maxDeferredJobs = 1024
 
 // FunctionOf returns the function that a job names.
-func FunctionOf(m *broker.Message) protocol.FunctionSpec {
-	return protocol.FunctionSpec{
+func FunctionOf(m *broker.Message) clientwire.FunctionSpec {
+	return clientwire.FunctionSpec{
 		Namespace: cmp.Or(headerOf(m, protocol.HeaderNamespace), protocol.DefaultNamespace),
 		ID:        headerOf(m, protocol.HeaderFunction),
 	}
@@ -51,7 +53,7 @@ func headerOf(m *broker.Message, name string) string {
 }
 
 // placeholderDefinition is used until a queue's definition arrives.
-var placeholderDefinition = protocol.DefaultQueueDefinition().QueueOptions
+var placeholderDefinition = wire.DefaultQueueDefinition().QueueOptions
 
 // maxUnservedListed is the maximum number of functions without a worker that Unserved returns.
 const maxUnservedListed = 100
@@ -71,12 +73,12 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 
 // subscription builds the subscription through which w receives the queue's jobs for one function. If
 // concurrency is not positive, the queue's concurrency applies.
-func (j *JobState) subscription(w *workers.Worker, id, deliver string, concurrency int) protocol.Subscription {
+func (j *JobState) subscription(w *workers.Worker, id, deliver string, concurrency int) wire.Subscription {
 	d := cmp.Or(j.Definition, &placeholderDefinition)
 	if concurrency <= 0 {
 		concurrency = d.QueueConcurrency
 	}
-	return protocol.Subscription{
+	return wire.Subscription{
 		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.Name), Deliver: deliver,
 		Concurrency: concurrency, QueueOptions: *d,
 	}
@@ -149,14 +151,14 @@ func (j *JobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
 }
 
 // Unserved returns the functions that have jobs but no worker, by descending number of jobs.
-func (j *JobState) Unserved() []protocol.UnservedFunction {
-	var all []protocol.UnservedFunction
+func (j *JobState) Unserved() []wire.UnservedFunction {
+	var all []wire.UnservedFunction
 	for f, fq := range j.byFunction {
 		if fq.Len() > 0 && len(fq.Consumers) == 0 {
-			all = append(all, protocol.UnservedFunction{FunctionSpec: f, Jobs: int64(fq.Len()), Lookups: fq.lookups})
+			all = append(all, wire.UnservedFunction{FunctionSpec: f, Jobs: int64(fq.Len()), Lookups: fq.lookups})
 		}
 	}
-	slices.SortFunc(all, func(a, b protocol.UnservedFunction) int {
+	slices.SortFunc(all, func(a, b wire.UnservedFunction) int {
 		return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.ID, b.ID))
 	})
 	return all[:min(len(all), maxUnservedListed)]

@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"encoding/json"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -119,13 +120,13 @@ func (q *Queue) setPolicy(p Policy) {
 const optionsKeyPrefix = "options/"
 
 // noOptions is shared by all queues on which no subscriber has set an option.
-var noOptions protocol.StoredOptions
+var noOptions wire.StoredOptions
 
 // HasOptions reports whether a subscriber has set an option of the queue.
 func (q *Queue) HasOptions() bool { return q.OwnOptions() != &noOptions }
 
 // adoptOptions replaces and persists the queue's options if o is newer.
-func (tb *Table) adoptOptions(q *Queue, o protocol.StoredOptions) {
+func (tb *Table) adoptOptions(q *Queue, o wire.StoredOptions) {
 	if !o.UpdatedAt.After(q.OwnOptions().UpdatedAt) {
 		return
 	}
@@ -135,7 +136,7 @@ func (tb *Table) adoptOptions(q *Queue, o protocol.StoredOptions) {
 
 // SetOptions applies the options that an operator has set for a queue, or for a route in all executions, unless the
 // shard has newer ones.
-func (tb *Table) SetOptions(name string, o protocol.StoredOptions) {
+func (tb *Table) SetOptions(name string, o wire.StoredOptions) {
 	if route, ok := scope.RouteOfAllExecutions(name); ok {
 		tb.Routes.adoptOptions(route, o)
 		for _, q := range tb.byName {
@@ -177,7 +178,7 @@ func (tb *Table) persistOptions(q *Queue) {
 	if q.Kind == scope.KindListener { // a non-durable queue has one subscriber, which always carries the current options
 		return
 	}
-	var own *protocol.StoredOptions
+	var own *wire.StoredOptions
 	if q.HasOptions() {
 		own = q.OwnOptions()
 	}
@@ -192,7 +193,7 @@ func (tb *Table) RestoreOptions() []*Queue {
 	tb.Routes.restoreOptions()
 	var restored []*Queue
 	for name, value := range stores.WithPrefix(tb.Ledger, optionsKeyPrefix) {
-		var o protocol.StoredOptions
+		var o wire.StoredOptions
 		if err := json.Unmarshal(value, &o); err != nil {
 			tb.Log.Error("failed to read queue options", "queue", name, "error", err)
 			continue

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -43,9 +43,9 @@ type Queue struct {
 	groups fifoGroups
 
 	filtering lazy[filterState]
-	Jobs      *JobState               // nil unless this is a job queue
-	Options   *protocol.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
-	Policy    *Policy                 // shared between queues; replaced, never modified
+	Jobs      *JobState           // nil unless this is a job queue
+	Options   *wire.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
+	Policy    *Policy             // shared between queues; replaced, never modified
 
 	Limiter *RateLimiter // nil unless the queue has a rate limit
 

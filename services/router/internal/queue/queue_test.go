@@ -6,9 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -17,9 +19,9 @@ import (
 
 func TestSelector_AlternatesQueuesAndConsumers(t *testing.T) {
 	f := shardtest.New(t)
-	f.Subscribe("w1", protocol.Subscription{Queue: "a", Concurrency: 2})
-	f.Subscribe("w2", protocol.Subscription{Queue: "a"})
-	f.Subscribe("w3", protocol.Subscription{Queue: "b", Concurrency: 9})
+	f.Subscribe("w1", wire.Subscription{Queue: "a", Concurrency: 2})
+	f.Subscribe("w2", wire.Subscription{Queue: "a"})
+	f.Subscribe("w3", wire.Subscription{Queue: "b", Concurrency: 9})
 	for _, body := range []string{"a1", "a2", "a3", "a4", "b1", "b2"} {
 		f.Enqueue(body[:1], 0, body)
 	}
@@ -89,7 +91,7 @@ func TestFIFO_GroupWaitsForRecovery(t *testing.T) {
 func TestSelector_DefersForBusyFilterAndSettlesUnmatched(t *testing.T) {
 	f := shardtest.New(t)
 	for _, id := range []string{"1", "2"} {
-		sub := protocol.Subscription{Queue: "q"}
+		sub := wire.Subscription{Queue: "q"}
 		sub.Filters = []byte(`{"input.k":{"$eq":` + id + `}}`)
 		f.Subscribe("w"+id, sub)
 	}
@@ -109,11 +111,11 @@ func TestSelector_DefersForBusyFilterAndSettlesUnmatched(t *testing.T) {
 func TestJobRouter_JobWithoutWorkerDoesNotBlockOthers(t *testing.T) {
 	f := shardtest.New(t)
 	serve := func(function string) {
-		served := protocol.ServedFunction{Deliver: "deliver." + function}
-		served.FunctionSpec = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}
-		f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w" + function}, Functions: []protocol.ServedFunction{served}})
+		served := clientwire.ServedFunction{Deliver: "deliver." + function}
+		served.FunctionSpec = clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}
+		f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w" + function}, Functions: []clientwire.ServedFunction{served}})
 	}
-	f.Jobs.ApplyDefinition("jobs", new(protocol.DefaultQueueDefinition().QueueOptions))
+	f.Jobs.ApplyDefinition("jobs", new(wire.DefaultQueueDefinition().QueueOptions))
 	for _, function := range []string{"a", "b"} {
 		e := f.Enqueue(scope.JobsQueue("jobs"), 0, function)
 		f.Builtin.Messages[e].Headers = map[string][]string{protocol.HeaderFunction: {function}}
@@ -127,7 +129,7 @@ func TestJobRouter_JobWithoutWorkerDoesNotBlockOthers(t *testing.T) {
 
 func TestBacklog_LoadsBodiesAndSkipsUnreadable(t *testing.T) {
 	f := shardtest.New(t)
-	f.Subscribe("w", protocol.Subscription{Queue: "q", Concurrency: 2})
+	f.Subscribe("w", wire.Subscription{Queue: "q", Concurrency: 2})
 	corrupt, intact := f.Enqueue("q", 0, "corrupt"), f.Enqueue("q", 0, "intact")
 	body := f.Builtin.Messages[intact]
 	clear(f.Builtin.Messages)
@@ -141,7 +143,7 @@ func TestBacklog_LoadsBodiesAndSkipsUnreadable(t *testing.T) {
 
 func TestBacklog_ResumesEntriesWhenDue(t *testing.T) {
 	f := shardtest.New(t)
-	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	e.Due = f.Clock.Wall + int64(time.Second)
 	f.Backlog.Pause(e)
@@ -170,7 +172,7 @@ func TestTable_OptionsSurviveFailoverUntilQueueIsRemoved(t *testing.T) {
 
 func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
 	f := shardtest.New(t)
-	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	running, q := f.Enqueue("q", 1, "running"), f.Queues.Lookup("q")
 	f.Enqueue("q", 1, "same")
 	f.Enqueue("q", 2, "other")
@@ -184,17 +186,17 @@ func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
 
 func TestJobRouter_RestrictedWorkerGetsOnlyPermittedQueues(t *testing.T) {
 	f := shardtest.New(t)
-	served := protocol.ServedFunction{Deliver: "deliver.f"}
-	served.FunctionSpec = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}
+	served := clientwire.ServedFunction{Deliver: "deliver.f"}
+	served.FunctionSpec = clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}
 	w := &workers.Worker{ID: "w"}
 	permit := func(queues ...string) {
 		f.Jobs.SyncWorker(workers.JobWorker{
-			Worker: w, Functions: []protocol.ServedFunction{served},
-			Restrictions: protocol.Restrictions{Queues: queues, Namespaces: []string{protocol.DefaultNamespace}},
+			Worker: w, Functions: []clientwire.ServedFunction{served},
+			Restrictions: wire.Restrictions{Queues: queues, Namespaces: []string{protocol.DefaultNamespace}},
 		})
 	}
 	enqueue := func(name string) {
-		f.Jobs.ApplyDefinition(name, new(protocol.DefaultQueueDefinition().QueueOptions))
+		f.Jobs.ApplyDefinition(name, new(wire.DefaultQueueDefinition().QueueOptions))
 		e := f.Enqueue(scope.JobsQueue(name), 0, name)
 		f.Builtin.Messages[e].Headers = map[string][]string{protocol.HeaderFunction: {"f"}}
 	}
@@ -215,7 +217,7 @@ func TestBacklog_LimitsBytesBeingLoaded(t *testing.T) {
 	f := shardtest.New(t)
 	var entries []*broker.Entry
 	for _, name := range []string{"a", "b"} {
-		f.Subscribe(name, protocol.Subscription{Queue: name})
+		f.Subscribe(name, wire.Subscription{Queue: name})
 		e := f.Enqueue(name, 0, name)
 		e.Size = 32 << 20
 		entries = append(entries, e)

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -53,11 +54,11 @@ type RateLimiter struct {
 }
 
 // Limits returns the limits that l enforces.
-func (l *RateLimiter) Limits() protocol.RateLimits {
+func (l *RateLimiter) Limits() wire.RateLimits {
 	if l == nil {
-		return protocol.RateLimits{}
+		return wire.RateLimits{}
 	}
-	return protocol.RateLimits{RateLimit: l.queue.limit, GroupRateLimit: l.group.limit}
+	return wire.RateLimits{RateLimit: l.queue.limit, GroupRateLimit: l.group.limit}
 }
 
 // updateLimiter replaces q.Limiter if the limits of q.Policy have changed. A wait that has begun continues,

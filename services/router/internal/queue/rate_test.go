@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -161,7 +162,7 @@ func TestRateLimit_ChangeShortensWaitButGrantsNoExtraDelivery(t *testing.T) {
 		shardtest.Equal(t, "one new interval later", f.deliveriesAfter(2*time.Second), "2")
 		set(protocol.RateLimitNone)
 		shardtest.Equal(t, "without a limit", f.deliveriesAfter(0), "3 4")
-		shardtest.Equal(t, "limits", f.Queues.Lookup("q").Limiter.Limits(), protocol.RateLimits{})
+		shardtest.Equal(t, "limits", f.Queues.Lookup("q").Limiter.Limits(), wire.RateLimits{})
 		shardtest.Equal(t, "deadline", f.Queues.NextRateDeadline(), clock.Never)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -22,14 +22,14 @@ const (
 
 // routeOptions is the stored form of a route's options.
 type routeOptions struct {
-	protocol.StoredOptions
+	wire.StoredOptions
 	// UnusedSince is when the shard first had neither a subscription to all executions nor a queue for the
 	// route, in Unix nanoseconds, or 0.
 	UnusedSince int64 `json:"unused_since,omitempty"`
 }
 
 // adoptOptions marks a route as used, and replaces its options if o is newer.
-func (rs *Routes) adoptOptions(route string, o protocol.StoredOptions) {
+func (rs *Routes) adoptOptions(route string, o wire.StoredOptions) {
 	if stored := rs.options[route]; o.UpdatedAt.After(stored.UpdatedAt) || stored.UnusedSince != 0 {
 		rs.storeOptions(route, &routeOptions{StoredOptions: stored.Newer(o)})
 	}
@@ -100,7 +100,7 @@ func (rs *Routes) restoreOptions() {
 
 // WithRouteOptions returns the options of the named queue, given those that its own subscribers have set.
 // An option that they have left unset comes from the subscriptions to its route in all executions.
-func (tb *Table) WithRouteOptions(name string, own *protocol.StoredOptions) *protocol.StoredOptions {
+func (tb *Table) WithRouteOptions(name string, own *wire.StoredOptions) *wire.StoredOptions {
 	if len(tb.Routes.options) == 0 {
 		return own
 	}
@@ -108,12 +108,12 @@ func (tb *Table) WithRouteOptions(name string, own *protocol.StoredOptions) *pro
 	if !found {
 		return own
 	}
-	return &protocol.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
+	return &wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
 }
 
 // OwnOptions returns the options that the subscribers of this queue alone have set. The caller must not
 // modify them.
-func (q *Queue) OwnOptions() *protocol.StoredOptions {
+func (q *Queue) OwnOptions() *wire.StoredOptions {
 	if q.table != nil && q.table.Routes.ownOptions[q] != nil {
 		return q.table.Routes.ownOptions[q]
 	}
@@ -121,7 +121,7 @@ func (q *Queue) OwnOptions() *protocol.StoredOptions {
 }
 
 // setOwnOptions recomputes q.Options, and the consumers' settings that depend on it.
-func (q *Queue) setOwnOptions(own *protocol.StoredOptions) {
+func (q *Queue) setOwnOptions(own *wire.StoredOptions) {
 	if q.Options = q.table.WithRouteOptions(q.Name, own); q.Options != own {
 		q.table.Routes.ownOptions[q] = own
 	}

@@ -5,7 +5,8 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -22,7 +23,7 @@ type Routes struct {
 
 	table      *Table
 	options    map[string]routeOptions                           // by route; see Table.WithRouteOptions
-	ownOptions map[*Queue]*protocol.StoredOptions                // of the queues whose route has options
+	ownOptions map[*Queue]*wire.StoredOptions                    // of the queues whose route has options
 	byRoute    map[string]map[*routeSubscription]struct{}        // without empty sets
 	byWorker   map[*workers.Worker]map[string]*routeSubscription // by subscription id
 	created    []*Queue                                          // new queues that ServeNewQueues has not seen
@@ -35,14 +36,14 @@ type routeSubscription struct {
 	workers.RouteSubscription
 	worker       *workers.Worker
 	frameSubject string
-	restrictions protocol.Restrictions
+	restrictions wire.Restrictions
 	account      *workers.SlotAccount
 	removed      bool
 }
 
 func (rs *Routes) open(tb *Table) {
 	rs.table, rs.options = tb, make(map[string]routeOptions)
-	rs.ownOptions = make(map[*Queue]*protocol.StoredOptions)
+	rs.ownOptions = make(map[*Queue]*wire.StoredOptions)
 	rs.byRoute = make(map[string]map[*routeSubscription]struct{})
 	rs.byWorker = make(map[*workers.Worker]map[string]*routeSubscription)
 }

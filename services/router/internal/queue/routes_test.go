@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -26,10 +27,10 @@ func newRouteShard(t *testing.T) *routeShard {
 }
 
 // allExecutions returns a worker that serves the route "r" in all executions.
-func allExecutions(concurrency int, options protocol.StoredOptions) workers.RouteWorker {
+func allExecutions(concurrency int, options wire.StoredOptions) workers.RouteWorker {
 	slots := new(workers.Slots)
 	slots.SetLimit(concurrency)
-	sub := protocol.Subscription{ID: "all", Execution: scope.AllExecutions, Route: "r", Concurrency: concurrency, Stored: options}
+	sub := wire.Subscription{ID: "all", Execution: scope.AllExecutions, Route: "r", Concurrency: concurrency, Stored: options}
 	return workers.RouteWorker{
 		Worker: &workers.Worker{ID: "all"}, Subscriptions: map[string]workers.RouteSubscription{"all": {Subscription: sub, Slots: slots}},
 	}
@@ -69,7 +70,7 @@ func (s *routeShard) finish() {
 
 func TestRoutes_ExecutionsTakeTurnsAcrossShards(t *testing.T) {
 	t.Parallel()
-	a, b, w := newRouteShard(t), newRouteShard(t), allExecutions(1, protocol.StoredOptions{})
+	a, b, w := newRouteShard(t), newRouteShard(t), allExecutions(1, wire.StoredOptions{})
 	a.enqueue("big", 100)
 	a.Queues.Routes.SyncWorker(w)
 	b.Queues.Routes.SyncWorker(w)
@@ -91,7 +92,7 @@ func TestRoutes_UnusedSlotPassesOn(t *testing.T) {
 		"paused queue": func(s *routeShard) { s.Queues.Lookup("/queue/blocked/r").SetPaused(true) },
 		"closed shard": func(s *routeShard) { s.Queues.Routes.Close() },
 	} {
-		a, b, w := newRouteShard(t), newRouteShard(t), allExecutions(1, protocol.StoredOptions{})
+		a, b, w := newRouteShard(t), newRouteShard(t), allExecutions(1, wire.StoredOptions{})
 		a.Queues.Routes.SyncWorker(w)
 		b.Queues.Routes.SyncWorker(w)
 		a.enqueue("first", 2)
@@ -105,7 +106,7 @@ func TestRoutes_UnusedSlotPassesOn(t *testing.T) {
 
 func TestRoutes_ServesOnlyPermittedExecutionsOfItsRoute(t *testing.T) {
 	t.Parallel()
-	s, w := newRouteShard(t), allExecutions(10, protocol.StoredOptions{})
+	s, w := newRouteShard(t), allExecutions(10, wire.StoredOptions{})
 	diagnostic := scope.DiagnosisPrefix + "1"
 	w.Restrictions.Executions = []string{"mine", diagnostic}
 	s.enqueue("other", 1)
@@ -124,10 +125,10 @@ func TestRoutes_ServesOnlyPermittedExecutionsOfItsRoute(t *testing.T) {
 func TestRoutes_QueueOptionsOverrideRouteOptions(t *testing.T) {
 	t.Parallel()
 	s := newRouteShard(t)
-	route := protocol.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO, MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)}
+	route := wire.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO, MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)}
 	w := allExecutions(1, route)
 	s.Queues.Routes.SyncWorker(w)
-	s.Subscribe("own", protocol.Subscription{Queue: "/queue/e1/r", Stored: protocol.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 9}, UpdatedAt: time.Unix(2, 0)}})
+	s.Subscribe("own", wire.Subscription{Queue: "/queue/e1/r", Stored: wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 9}, UpdatedAt: time.Unix(2, 0)}})
 	s.Queues.Routes.SyncWorker(workers.RouteWorker{Worker: w.Worker})
 	s.enqueue("e2", 1)
 	check := func(s *routeShard) {
@@ -151,14 +152,14 @@ func TestRoutes_QueueOptionsOverrideRouteOptions(t *testing.T) {
 // RabbitMQ cannot add priorities to a queue after the first demand has declared it.
 func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 	t.Parallel()
-	priorities := protocol.StoredOptions{QueueOptions: protocol.QueueOptions{MaxPriority: 5}, UpdatedAt: time.Unix(1, 0)}
-	for name, options := range map[string]struct{ route, own protocol.StoredOptions }{"route": {route: priorities}, "queue": {own: priorities}} {
+	priorities := wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxPriority: 5}, UpdatedAt: time.Unix(1, 0)}
+	for name, options := range map[string]struct{ route, own wire.StoredOptions }{"route": {route: priorities}, "queue": {own: priorities}} {
 		s := newRouteShard(t)
 		var demands []broker.Demand
 		record := func(q *queue.Queue) { demands = append(demands, q.Demand()) }
 		s.Queues.Routes.UpdateDemand, s.Consumers.UpdateDemand = record, record
 		s.Queues.Routes.SyncWorker(allExecutions(1, options.route))
-		s.Subscribe("own", protocol.Subscription{Queue: "/queue/e/r", Stored: options.own})
+		s.Subscribe("own", wire.Subscription{Queue: "/queue/e/r", Stored: options.own})
 		shardtest.Equal(t, "max priority set for the "+name, demands[0].MaxPriority, 5)
 	}
 }
@@ -166,7 +167,7 @@ func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 	t.Parallel()
 	const day, name = 24 * time.Hour, "/queue/e/r"
-	s, w := newRouteShard(t), allExecutions(1, protocol.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)})
+	s, w := newRouteShard(t), allExecutions(1, wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)})
 	s.Queues.MarkWorkersLoaded()
 	hasOptionsAfter := func(d time.Duration) bool {
 		s.Advance(time.Hour)

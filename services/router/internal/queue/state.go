@@ -3,8 +3,8 @@ package queue
 import (
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -70,4 +70,4 @@ func IsScheduled(e *broker.Entry) bool { return e.Failures() == ledger.Failures{
 
 // IsSuspect reports whether so many workers were lost while handling e that it may be crashing
 // them.
-func IsSuspect(e *broker.Entry) bool { return e.Failures().WorkerLost >= protocol.SuspectThreshold }
+func IsSuspect(e *broker.Entry) bool { return e.Failures().WorkerLost >= wire.SuspectThreshold }

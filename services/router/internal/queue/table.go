@@ -7,12 +7,13 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -41,7 +42,7 @@ type Table struct {
 	Latencies *latency.Recorder
 	// Settings returns the deployment-wide configuration, such as the default delivery timeout of
 	// topic subscribers.
-	Settings func() protocol.Settings
+	Settings func() wire.Settings
 	// Warn sends a line of text to a worker's log.
 	Warn func(w *workers.Worker, text string)
 	// OnCreated is called for each new queue.
@@ -98,7 +99,7 @@ func (tb *Table) newQueue(name string) *Queue {
 		q.Topic, q.Kind = n.Topic, n.Kind
 	}
 	if named, ok := scope.NamedQueue(name); ok {
-		q.Jobs = &JobState{Name: named, byFunction: make(map[protocol.FunctionSpec]*functionQueue)}
+		q.Jobs = &JobState{Name: named, byFunction: make(map[clientwire.FunctionSpec]*functionQueue)}
 	}
 	q.store = tb.Stores.ForQueue(q.Name, q.Kind)
 	return q

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -36,7 +37,7 @@ type window struct {
 
 // windowOf returns the window of a worker's user, or nil if the worker has no user.
 func (tb *Table) windowOf(w *workers.Worker) *window {
-	user, _ := protocol.SplitWorker(w.ID)
+	user, _ := clientwire.SplitWorker(w.ID)
 	if user == protocol.LocalUser {
 		return nil
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -15,7 +15,7 @@ func TestWindow_DelaysOnlyItsUserAndHoldsWastedBytes(t *testing.T) {
 	f := shardtest.New(t)
 	entries := map[string]*broker.Entry{}
 	for _, name := range []string{"a/1", "a/2", "a/3", "b/1"} { // each names a queue and a worker of the user a or b
-		f.Subscribe(name, protocol.Subscription{Queue: name}).WindowBytes.Store(1000)
+		f.Subscribe(name, wire.Subscription{Queue: name}).WindowBytes.Store(1000)
 		entries[name] = f.Enqueue(name, 0, name)
 		entries[name].Size = 1000
 	}

@@ -3,7 +3,7 @@ package ready
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/testseed"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
 
 func TestMain(m *testing.M) {

@@ -10,18 +10,19 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -71,7 +72,7 @@ func (f *fixture) newEnv() *Env {
 	env.Brokers = brokerpool.New(brokerpool.Options{
 		Conn: f.conn, Log: log, OnChange: func(*brokerpool.Placement) {}, WantedRevision: func() uint64 { return 0 },
 	})
-	f.must(env.Brokers.Open(f.t.Context(), protocol.Placement{Adapter: protocol.BrokerBuiltin}))
+	f.must(env.Brokers.Open(f.t.Context(), wire.Placement{Adapter: protocol.BrokerBuiltin}))
 	view := workers.NewView(workers.Options{
 		Conn: f.conn, Log: log, Clock: env.Clock, Instance: env.Instance, Inbox: env.WorkerInbox,
 		ShardCount: func() int { return 1 }, OnSettings: func() {},
@@ -151,7 +152,7 @@ func (f *fixture) publish(queue, body string) (id protocol.MessageID, reply stri
 func (f *fixture) subscribe(queue string) *nats.Subscription {
 	f.t.Helper()
 	deliveries := f.newInbox()
-	f.SyncConsumers(&workers.Worker{ID: "w", Name: "w"}, "", []protocol.Subscription{{
+	f.SyncConsumers(&workers.Worker{ID: "w", Name: "w"}, "", []wire.Subscription{{
 		ID: "s", Worker: "w", Queue: queue, Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{TimeoutMs: longTimeout.Milliseconds()},
 	}})
 	return deliveries
@@ -172,7 +173,7 @@ type counts struct {
 
 func (f *fixture) wantCounts(when, queue string, want counts) {
 	f.t.Helper()
-	infos, err := f.ListQueues(meshtest.Context(f.t), protocol.QueuesRequest{Queue: queue})
+	infos, err := f.ListQueues(meshtest.Context(f.t), wire.QueuesRequest{Queue: queue})
 	f.must(err)
 	if len(infos) != 1 {
 		f.t.Fatalf("%s: got %d queues named %s, want 1", when, len(infos), queue)

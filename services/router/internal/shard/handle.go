@@ -9,12 +9,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -50,17 +52,17 @@ type Handle struct {
 	env           *Env
 	shard         *shard
 	running       *ledger.Running[event]
-	started       atomic.Bool                               // running is set
-	opened        chan struct{}                             // closed once running is set or opening has failed
-	replyBytes    atomic.Int64                              // see throttleReplies
-	publishers    atomic.Pointer[map[uint32]protocol.Usage] // see LargestPublishers
+	started       atomic.Bool                           // running is set
+	opened        chan struct{}                         // closed once running is set or opening has failed
+	replyBytes    atomic.Int64                          // see throttleReplies
+	publishers    atomic.Pointer[map[uint32]wire.Usage] // see LargestPublishers
 }
 
 // NewHandle returns the handle of a shard that is not open yet. If draining is set, the shard
 // neither accepts publishes nor dispatches.
 func NewHandle(env *Env, name string, index int, draining bool) *Handle {
 	o := &Handle{
-		name: name, index: index, outcomePrefix: protocol.SubjectOutcome + name + ".", opensDraining: draining,
+		name: name, index: index, outcomePrefix: clientwire.SubjectOutcome + name + ".", opensDraining: draining,
 		env: env, opened: make(chan struct{}),
 	}
 	o.shard = &shard{env: env, handle: o}
@@ -162,7 +164,7 @@ func (o *Handle) reserve(to *publish.Route, size int64) bool {
 //
 // The record waits behind the destination's held publishes, so an overloaded shard drops it to bound its
 // memory. A publish that names the missing number as its predecessor is then refused with UNAVAILABLE.
-func (o *Handle) RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error) {
+func (o *Handle) RecordRejection(to *publish.Route, stamp clientwire.PublishStamp, err error) {
 	if o.reserve(to, 0) {
 		o.running.Send(&staging.Publication{Request: publish.Request{Route: to, Stamp: stamp, Rejection: err}})
 	}
@@ -190,11 +192,11 @@ func (o *Handle) Load() (messages, bytes int64) {
 }
 
 // Usage returns the memory and storage that the shard uses.
-func (o *Handle) Usage() protocol.Usage { return o.shard.admission.Usage.Usage() }
+func (o *Handle) Usage() wire.Usage { return o.shard.admission.Usage.Usage() }
 
 // LargestPublishers returns the usage of the shard's largest publishers, or nil on a mesh without
 // authentication. If the shard is busy, it returns the previous result instead of delaying a load report.
-func (o *Handle) LargestPublishers() map[uint32]protocol.Usage {
+func (o *Handle) LargestPublishers() map[uint32]wire.Usage {
 	if !o.env.Limits.PerUser {
 		return nil
 	}
@@ -213,7 +215,7 @@ func (o *Handle) Unsettled() int64 { return o.shard.tracker.UnsettledCount() }
 
 // SyncConsumers replaces w's consumers in the shard with those in subs. frameSubject receives
 // batched deliveries, and is empty if the worker accepts none.
-func (o *Handle) SyncConsumers(w *workers.Worker, frameSubject string, subs []protocol.Subscription) {
+func (o *Handle) SyncConsumers(w *workers.Worker, frameSubject string, subs []wire.Subscription) {
 	o.send(funcEvent(func(sh *shard) { sh.consumers.Sync(w, frameSubject, subs) }))
 }
 
@@ -256,7 +258,7 @@ func (o *Handle) SettingsChanged() {
 // SyncWorker applies a worker record from the registry. It replies once the shard has applied the
 // record and persisted the worker's bindings.
 func (o *Handle) SyncWorker(m *nats.Msg) {
-	var changed protocol.WorkerChanged
+	var changed wire.WorkerChanged
 	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
 		o.env.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker record: %v", err))
 		return
@@ -274,13 +276,13 @@ func (o *Handle) SyncWorker(m *nats.Msg) {
 
 // Define applies a change to a named queue's definition and replies once the shard has
 // applied it.
-func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
+func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.ShardDefineReply, error) {
 	if err := scope.CheckQueue(q.Queue); err != nil {
-		return protocol.ShardDefineReply{}, err
+		return wire.ShardDefineReply{}, err
 	}
 	if q.Options != nil {
 		if err := q.Options.Validate(protocol.KindWork); err != nil {
-			return protocol.ShardDefineReply{}, err
+			return wire.ShardDefineReply{}, err
 		}
 	}
 	if !q.Check {
@@ -288,10 +290,10 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	}
 	if q.Options == nil {
 		if err := o.awaitTransfer(ctx, scope.JobsQueue(q.Queue)); err != nil {
-			return protocol.ShardDefineReply{}, err
+			return wire.ShardDefineReply{}, err
 		}
 	}
-	reply, err := queryShard(ctx, o, func(sh *shard) protocol.ShardDefineReply { return sh.countOrPurgeJobs(&q) })
+	reply, err := queryShard(ctx, o, func(sh *shard) wire.ShardDefineReply { return sh.countOrPurgeJobs(&q) })
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
@@ -302,7 +304,7 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 }
 
 // SetOptions applies the options of a route or an observer's queue. It returns once they are committed.
-func (o *Handle) SetOptions(ctx context.Context, q protocol.SetOptionsRequest) (protocol.Empty, error) {
+func (o *Handle) SetOptions(ctx context.Context, q wire.SetOptionsRequest) (protocol.Empty, error) {
 	return protocol.Empty{}, o.commit(ctx, func() error {
 		o.shard.queues.SetOptions(q.Queue, q.Options)
 		return nil
@@ -311,12 +313,12 @@ func (o *Handle) SetOptions(ctx context.Context, q protocol.SetOptionsRequest) (
 
 // Revalidate reports which of a worker's deliveries are still assigned to it. The worker must
 // belong to the requesting user.
-func (o *Handle) Revalidate(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
+func (o *Handle) Revalidate(ctx context.Context, r clientwire.RevalidateRequest) (clientwire.RevalidateReply, error) {
 	var err error
 	if r.WorkerID, err = access.WorkerID(mesh.UserOf(ctx), r.WorkerID); err != nil {
-		return protocol.RevalidateReply{}, err
+		return clientwire.RevalidateReply{}, err
 	}
-	return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return sh.revalidator.Revalidate(r) })
+	return queryShard(ctx, o, func(sh *shard) clientwire.RevalidateReply { return sh.revalidator.Revalidate(r) })
 }
 
 // exec runs f on the shard's goroutine and waits for it.
@@ -357,7 +359,7 @@ func (o *Handle) HandleReport(r workers.Reply, m *nats.Msg) {
 
 // Configure applies the mesh settings. It returns once the shard uses them and the mapping of
 // queues to brokers that they refer to.
-func (o *Handle) Configure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
+func (o *Handle) Configure(ctx context.Context, settings wire.Settings) (protocol.Empty, error) {
 	o.env.Settings.Apply(&settings)
 	if err := o.env.Brokers.Sync(ctx, settings.PlacementRevision); err != nil {
 		return protocol.Empty{}, err
@@ -370,22 +372,22 @@ func (o *Handle) Configure(ctx context.Context, settings protocol.Settings) (pro
 
 // Validate checks that the broker of each subscription's queue supports the requested
 // options. If q.Effective is set, it returns the effective policies instead.
-func (o *Handle) Validate(ctx context.Context, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
-	return callShard(ctx, o, func(sh *shard, done func(protocol.ValidateReply, error)) { done(sh.inspector.Validate(q)) })
+func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.ValidateReply, error) {
+	return callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) { done(sh.inspector.Validate(q)) })
 }
 
 // SetExecutionState applies a change of an execution's state and replies with its remaining
 // messages.
-func (o *Handle) SetExecutionState(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
-	reply, err := callShard(ctx, o, func(sh *shard, done func(protocol.CloseReply, error)) {
-		if err := sh.tombstones.Apply(q, func(r protocol.CloseReply) { done(r, nil) }); err != nil {
-			done(protocol.CloseReply{}, err)
+func (o *Handle) SetExecutionState(ctx context.Context, q wire.CloseRequest) (wire.CloseReply, error) {
+	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.CloseReply, error)) {
+		if err := sh.tombstones.Apply(q, func(r wire.CloseReply) { done(r, nil) }); err != nil {
+			done(wire.CloseReply{}, err)
 			return
 		}
-		if q.State == protocol.ExecutionOpen {
+		if q.State == wire.ExecutionOpen {
 			sh.queues.Routes.OnReopened(q.Execution)
 		}
-		if q.State == protocol.ExecutionPurged && len(sh.stores.Remotes) > 0 {
+		if q.State == wire.ExecutionPurged && len(sh.stores.Remotes) > 0 {
 			sh.Purge(q.Execution) // remote brokers may have messages even if the ledger has none
 		}
 	})

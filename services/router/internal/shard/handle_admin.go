@@ -6,14 +6,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -68,15 +69,15 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, protocol.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
+	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, wire.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
 		shardhost.DLQStoreRequest{DeadLetters: [][]byte{shardhost.EncodeDeadLetter(m.Message, &m.Meta)}, FromBroker: true})
 	return reply.Stored > 0, err
 }
 
 // Histories returns the histories of a remote message that was canceled or has expired, followed by those
 // of its unsettled copies that the shard has received.
-func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]protocol.History, error) {
-	return queryShard(ctx, o, func(sh *shard) []protocol.History {
+func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error) {
+	return queryShard(ctx, o, func(sh *shard) []wire.History {
 		return slices.Concat(sh.controls.Canceler.Histories(id), sh.expirer.Histories(id), sh.stores.LiveHistories(id))
 	})
 }
@@ -113,8 +114,8 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 }
 
 // ListQueues describes the queues that match r. It does not query remote brokers.
-func (o *Handle) ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
-	return queryShard(ctx, o, func(sh *shard) []protocol.QueueInfo { return sh.inspector.ListQueues(r) })
+func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error) {
+	return queryShard(ctx, o, func(sh *shard) []wire.QueueInfo { return sh.inspector.ListQueues(r) })
 }
 
 // Totals returns the sums of the counters and depths of the shard's queues.
@@ -153,24 +154,24 @@ func (o *Handle) CheckUnresolved(ctx context.Context) error {
 
 // CheckDrained adds to info the queues whose message counters indicate that the broker still holds
 // messages, although it reports none.
-func (o *Handle) CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error {
+func (o *Handle) CheckDrained(ctx context.Context, info *wire.BrokerInfo) error {
 	return o.shard.accounts.CheckDrained(ctx, info)
 }
 
 // Audit compares the shard's counters with the messages in its ledger and on remote brokers.
-func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
+func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (wire.LedgerAudit, error) {
 	return o.shard.accounts.Audit(ctx)
 }
 
 // AcceptLoss writes off the messages that are known or suspected to be lost from remote brokers. It
 // returns once that is committed.
-func (o *Handle) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
-	return callShard(ctx, o, func(sh *shard, done func(protocol.AcceptLossReply, error)) { sh.accounts.AcceptLosses(q, done) })
+func (o *Handle) AcceptLoss(ctx context.Context, q wire.AcceptLossRequest) (wire.AcceptLossReply, error) {
+	return callShard(ctx, o, func(sh *shard, done func(wire.AcceptLossReply, error)) { sh.accounts.AcceptLosses(q, done) })
 }
 
 // EntryState returns the delivery state of a message.
-func (o *Handle) EntryState(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
-	return queryShard(ctx, o, func(sh *shard) protocol.EntryState { return sh.inspector.DescribeEntry(ledger.Key(q.Key)) })
+func (o *Handle) EntryState(ctx context.Context, q wire.EntryRequest) (wire.EntryState, error) {
+	return queryShard(ctx, o, func(sh *shard) wire.EntryState { return sh.inspector.DescribeEntry(ledger.Key(q.Key)) })
 }
 
 // ListPaused returns a page of the delayed messages that the shard holds itself.
@@ -198,12 +199,12 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 
 // DeleteQueue deletes the queue of an observer (a durable topic subscriber) at an operator's
 // request. It returns once the deletion is committed.
-func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
+func (o *Handle) DeleteQueue(ctx context.Context, r wire.DeleteQueueRequest) (wire.DeleteQueueReply, error) {
 	remote, err := o.stableDepths(ctx, func(name string) bool { return name == r.Queue })
 	if err != nil {
-		return protocol.DeleteQueueReply{}, err
+		return wire.DeleteQueueReply{}, err
 	}
-	reply, err := callShard(ctx, o, func(sh *shard, done func(protocol.DeleteQueueReply, error)) {
+	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.DeleteQueueReply, error)) {
 		reply, err := sh.bindings.DeleteObserverQueue(r.Queue)
 		if err == nil {
 			sh.controls.Pauses.Forget(r.Queue)

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/services/router/internal/control"
-	"github.com/waybill-mq/waybill/services/router/internal/move"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/move"
 	"github.com/waybill-mq/waybill/services/router/internal/progress"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )

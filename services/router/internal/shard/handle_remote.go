@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // snapshotRemoteQueues returns snapshots of the shard's matching remote queues.
@@ -96,7 +97,7 @@ func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int
 
 // addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
 // counted twice, which only delays finalizing the execution.
-func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
+func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply *wire.CloseReply) error {
 	if !o.env.Brokers.HasBrokers() {
 		return nil
 	}
@@ -118,7 +119,7 @@ func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply
 
 // countOrPurgeRemoteJobs adds a job queue's jobs on remote brokers to reply, and deletes the remote
 // queue if q requests a purge.
-func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
+func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *wire.ShardDefineRequest, reply *wire.ShardDefineReply) error {
 	if !o.env.Brokers.HasBrokers() {
 		return nil
 	}

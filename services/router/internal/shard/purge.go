@@ -4,9 +4,9 @@ import (
 	"context"
 	"iter"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/tombstone"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
@@ -57,7 +57,7 @@ func (o *Handle) awaitTransfer(ctx context.Context, name string) error {
 
 // countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the
 // remaining ones.
-func (sh *shard) countOrPurgeJobs(q *protocol.ShardDefineRequest) (reply protocol.ShardDefineReply) {
+func (sh *shard) countOrPurgeJobs(q *wire.ShardDefineRequest) (reply wire.ShardDefineReply) {
 	at := sh.ledger.Queue(scope.JobsQueue(q.Queue))
 	if at == nil {
 		return reply

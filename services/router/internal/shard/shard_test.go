@@ -10,11 +10,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -95,7 +97,7 @@ func TestShard_RecoversStoredEntryAfterReopen(t *testing.T) {
 
 	deliveries := f.subscribe(orders)
 	// The worker sends no in-flight report, so the entry is held back until recovery times out.
-	f.run(func(sh *shard) { sh.Tick(time.Now().Add(protocol.KeepaliveTimeout)) })
+	f.run(func(sh *shard) { sh.Tick(time.Now().Add(clientwire.KeepaliveTimeout)) })
 	wantDelivery(t, f.receive(deliveries), id, "order")
 }
 
@@ -107,22 +109,22 @@ func TestPurge_DiscardsEntriesOfClosedExecution(t *testing.T) {
 	f.publish(orders, "ready")
 	f.publish(other, "kept")
 	f.receive(f.subscribe(orders))
-	setState := func(state protocol.ExecutionState) (live int64) {
-		reply, err := f.SetExecutionState(meshtest.Context(t), protocol.CloseRequest{Execution: execution, State: state})
+	setState := func(state wire.ExecutionState) (live int64) {
+		reply, err := f.SetExecutionState(meshtest.Context(t), wire.CloseRequest{Execution: execution, State: state})
 		f.must(err)
 		return reply.Live
 	}
 
-	shardtest.Equal(t, "messages after closing", setState(protocol.ExecutionClosed), 2)
+	shardtest.Equal(t, "messages after closing", setState(wire.ExecutionClosed), 2)
 	if _, reply := f.publish(orders, "late"); !strings.Contains(reply, string(protocol.CodeExecutionClosed)) {
 		t.Errorf("publish after closing: got %s, want %s", reply, protocol.CodeExecutionClosed)
 	}
 
-	setState(protocol.ExecutionPurged)
+	setState(wire.ExecutionPurged)
 	// SetExecutionState waits only until the new state is committed, and the discards may be in a
 	// later commit. Reopening the shard to wait for them would hide a failed purge, because a new
 	// owner repeats the purge.
-	meshtest.Eventually(t, "the execution to be empty", func() bool { return setState(protocol.ExecutionClosed) == 0 })
+	meshtest.Eventually(t, "the execution to be empty", func() bool { return setState(wire.ExecutionClosed) == 0 })
 	f.wantCounts("after the purge", orders, counts{published: 2, discarded: 2})
 	f.wantCounts("after the purge", other, counts{ready: 1, published: 1})
 }
@@ -134,8 +136,8 @@ func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 	shardtest.Equal(t, "close reason", f.Err(), nil)
 
 	submitErr := f.Submit(&publish.Request{Route: &publish.Route{Queue: orders}, Size: 1})
-	_, listErr := f.ListQueues(ctx, protocol.QueuesRequest{})
-	_, closeErr := f.SetExecutionState(ctx, protocol.CloseRequest{Execution: execution, State: protocol.ExecutionClosed})
+	_, listErr := f.ListQueues(ctx, wire.QueuesRequest{})
+	_, closeErr := f.SetExecutionState(ctx, wire.CloseRequest{Execution: execution, State: wire.ExecutionClosed})
 	for name, err := range map[string]error{"Submit": submitErr, "ListQueues": listErr, "SetExecutionState": closeErr} {
 		if !errors.Is(err, publish.ErrShardMoving) {
 			t.Errorf("%s: got %v, want %v", name, err, publish.ErrShardMoving)
@@ -173,9 +175,9 @@ func TestSubmit_RefusesFloodedQueueFirst(t *testing.T) {
 func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
 	f := newFixture(t, nil)
 	ctx, name := meshtest.Context(t), scope.JobsQueue(protocol.DefaultQueue)
-	_, err := f.Controls().Pauses.Pause(ctx, control.PauseStep{QueuePauseRequest: protocol.QueuePauseRequest{Queue: name}})
+	_, err := f.Controls().Pauses.Pause(ctx, control.PauseStep{QueuePauseRequest: wire.QueuePauseRequest{Queue: name}})
 	f.must(err)
-	_, err = f.Define(ctx, protocol.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
+	_, err = f.Define(ctx, wire.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
 	f.must(err)
 	f.run(func(sh *shard) { shardtest.Equal(t, "paused queues", sh.controls.Pauses.Count(), 1) })
 }
@@ -184,7 +186,7 @@ func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
 func TestDefine_RemovalWaitsForTransfer(t *testing.T) {
 	t.Parallel()
 	f, name := newFixture(t, nil), scope.JobsQueue("jobs")
-	removal := protocol.ShardDefineRequest{Queue: "jobs", Purge: true, Check: true}
+	removal := wire.ShardDefineRequest{Queue: "jobs", Purge: true, Check: true}
 	f.run(func(sh *shard) { sh.backlog.BeginTransfer(sh.queues.GetOrCreate(name), nil) })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

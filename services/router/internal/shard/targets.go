@@ -9,9 +9,9 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/layout"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 )
 
 // Targets holds the shard counts of the retry and DLQ services. Each count is fixed when its

@@ -3,7 +3,7 @@ package shard
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 )
 
 func TestOf_SpreadsRouterShardsOverTargets(t *testing.T) {

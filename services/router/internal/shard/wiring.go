@@ -4,19 +4,19 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/shardhost"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
-	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
-	"github.com/waybill-mq/waybill/services/router/internal/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -220,13 +220,13 @@ func (sh *shard) wireRequests() {
 
 // requestReport requests a worker's in-flight report without waiting. Handle.HandleReport receives
 // the reply.
-func (sh *shard) requestReport(worker string, now int64, q protocol.InFlightRequest) error {
+func (sh *shard) requestReport(worker string, now int64, q clientwire.InFlightRequest) error {
 	reply := sh.env.WorkerInbox.Subject(workers.Reply{Worker: worker, Shard: sh.handle.name, Requested: now})
-	return sh.env.PublishJSON(protocol.WorkerSubject(worker, protocol.VerbInFlight), reply, q)
+	return sh.env.PublishJSON(clientwire.WorkerSubject(worker, clientwire.VerbInFlight), reply, q)
 }
 
 func (sh *shard) warn(w *workers.Worker, text string) {
-	_ = sh.env.Conn.Publish(protocol.WorkerSubject(w.ID, protocol.VerbWarn), []byte(text)) // a warning is not worth a retry
+	_ = sh.env.Conn.Publish(clientwire.WorkerSubject(w.ID, clientwire.VerbWarn), []byte(text)) // a warning is not worth a retry
 }
 
 // requester returns a function that publishes a request as JSON without waiting.

@@ -9,14 +9,15 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -42,7 +43,7 @@ func queueName(n scope.Name) string {
 type Fixture struct {
 	Clock    clock.Tick
 	Log      *slog.Logger
-	Settings protocol.Settings
+	Settings wire.Settings
 	Ledger   *Ledger
 	Builtin  *Store
 
@@ -63,7 +64,7 @@ func New(t *testing.T) *Fixture {
 	t.Helper()
 	f := &Fixture{
 		Clock: clock.Tick{Now: int64(time.Hour), Wall: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()},
-		Log:   slog.New(slog.DiscardHandler), Settings: protocol.DefaultSettings(), Ledger: newLedger(), Builtin: newStore(), t: t,
+		Log:   slog.New(slog.DiscardHandler), Settings: wire.DefaultSettings(), Ledger: newLedger(), Builtin: newStore(), t: t,
 	}
 	f.Ledger.builtin = f.Builtin
 	ignore := func(*queue.Queue) {}
@@ -72,7 +73,7 @@ func New(t *testing.T) *Fixture {
 		OpenStore: func(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(nil, nil) },
 	}
 	f.Queues = queue.Table{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Settings: func() protocol.Settings { return f.Settings },
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Settings: func() wire.Settings { return f.Settings },
 		OnCreated: func(string) {}, UnblockGroups: func(string) {}, OnPolicyChanged: ignore, ApplyBlocks: ignore,
 		MustPark:    func(*queue.Queue, *broker.Entry) bool { return false },
 		Outstanding: func(*queue.Queue) []*broker.Entry { return nil },
@@ -117,9 +118,9 @@ func (f *Fixture) RunPosted() {
 // assigns all queues to the broker whose id is adapter.
 func (f *Fixture) Placement(adapter string, brokers ...*Broker) *brokerpool.Placement {
 	f.placements++
-	p := &brokerpool.Placement{Placement: protocol.Placement{Adapter: adapter}, Sequence: f.placements}
+	p := &brokerpool.Placement{Placement: wire.Placement{Adapter: adapter}, Sequence: f.placements}
 	for _, b := range brokers {
-		p.Brokers = append(p.Brokers, protocol.PlacedBroker{ID: b.pooled.ID, Name: b.pooled.ID, State: protocol.BrokerActive})
+		p.Brokers = append(p.Brokers, wire.PlacedBroker{ID: b.pooled.ID, Name: b.pooled.ID, State: wire.BrokerActive})
 		p.Connected = append(p.Connected, b.pooled)
 	}
 	var err error
@@ -137,18 +138,18 @@ func (f *Fixture) UseBroker(b *Broker) {
 
 // Subscribe registers a new worker with one subscription and returns the worker. It fills in the
 // ids and the delivery subject, and a concurrency of 1 if sub has none.
-func (f *Fixture) Subscribe(id string, sub protocol.Subscription) *workers.Worker {
+func (f *Fixture) Subscribe(id string, sub wire.Subscription) *workers.Worker {
 	w := &workers.Worker{ID: id, Name: id}
 	sub.ID, sub.Worker, sub.Deliver, sub.Concurrency = id, id, "deliver."+id, max(sub.Concurrency, 1)
-	f.Consumers.Sync(w, "", []protocol.Subscription{sub})
+	f.Consumers.Sync(w, "", []wire.Subscription{sub})
 	return w
 }
 
 // FIFO returns a subscription that makes the queue with the given name FIFO.
-func FIFO(name string, onDeadLetter protocol.OnDeadLetter) protocol.Subscription {
-	options := protocol.StoredOptions{UpdatedAt: time.Unix(1, 0)}
+func FIFO(name string, onDeadLetter protocol.OnDeadLetter) wire.Subscription {
+	options := wire.StoredOptions{UpdatedAt: time.Unix(1, 0)}
 	options.Type, options.OnDeadLetter = protocol.TypeFIFO, onDeadLetter
-	return protocol.Subscription{Queue: name, Concurrency: 10, Stored: options}
+	return wire.Subscription{Queue: name, Concurrency: 10, Stored: options}
 }
 
 // NewEntry puts a message into a store and returns its entry, which has not joined its queue. The

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -146,10 +146,10 @@ func (l *Ledger) IsDuplicate(key ledger.DedupKey) bool { return l.dedup[key] }
 func (*Ledger) Audit() ledger.Audit { return ledger.Audit{} }
 
 // PublisherUsage returns no usage.
-func (*Ledger) PublisherUsage(uint32) protocol.Usage { return protocol.Usage{} }
+func (*Ledger) PublisherUsage(uint32) wire.Usage { return wire.Usage{} }
 
 // Usage returns no usage.
-func (*Ledger) Usage(int64) protocol.Usage { return protocol.Usage{} }
+func (*Ledger) Usage(int64) wire.Usage { return wire.Usage{} }
 
 // ReturnedAt reports that no entry was transferred from another ledger.
 func (*Ledger) ReturnedAt(*ledger.Entry) int64 { return 0 }

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"sync/atomic"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/quota"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -31,7 +31,7 @@ type Admission struct {
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
 	stagedBytes   int64
-	stagedByUser  map[string]protocol.Usage
+	stagedByUser  map[string]wire.Usage
 	queuedBytes   atomic.Int64 // size of the publishes submitted but not staged yet
 	liveEntries   atomic.Int64
 	liveBytes     atomic.Int64
@@ -62,7 +62,7 @@ func (ad *Admission) isRepeat(p *Publication) bool {
 }
 
 func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
-	var stored, cost protocol.Usage
+	var stored, cost wire.Usage
 	var copies int64 // to be stored in the ledger
 	for _, q := range to {
 		if err := ad.checkQueueLimits(q, p.Size); err != nil {
@@ -115,10 +115,10 @@ func (ad *Admission) addStagedForUser(p *Publication, copies int64) {
 		return
 	}
 	if ad.stagedByUser == nil {
-		ad.stagedByUser = make(map[string]protocol.Usage)
+		ad.stagedByUser = make(map[string]wire.Usage)
 	}
 	user := p.Message.Publisher
-	if usage := ad.stagedByUser[user].Add(ledger.EstimateUsage(copies, copies*p.Size)); usage != (protocol.Usage{}) {
+	if usage := ad.stagedByUser[user].Add(ledger.EstimateUsage(copies, copies*p.Size)); usage != (wire.Usage{}) {
 		ad.stagedByUser[user] = usage
 	} else {
 		delete(ad.stagedByUser, user)

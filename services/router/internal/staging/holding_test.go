@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -45,7 +47,7 @@ func (f *fixture) confirm(i int) {
 func TestHolding_DelaysOnlyTheFloodedDestinationAndKeepsItsOrder(t *testing.T) {
 	for _, to := range []*publish.Route{flooded, {Topic: "t"}} {
 		f, other := newFixture(t, limits.Limits{}), &publish.Route{Queue: "other"}
-		f.Subscribe("w", protocol.Subscription{Queue: shardtest.Observer})
+		f.Subscribe("w", wire.Subscription{Queue: shardtest.Observer})
 		f.submitSized(to, "a", maxStagedBytes/2)
 		f.submitSized(to, "oversized", 2*maxStagedBytes)
 		f.submitSized(new(*to), "small", 1) // another subscription has its own route
@@ -86,7 +88,7 @@ func TestHolding_KeepsRejectionsInSequence(t *testing.T) {
 	for i, rejection := range []error{nil, nil, errors.New("invalid"), nil} {
 		f.stager.Submit(&Publication{Request: publish.Request{
 			Route: flooded, Reply: strconv.Itoa(i + 1), Size: maxStagedBytes, Rejection: rejection,
-			Stamp: protocol.PublishStamp{Producer: "p", ExpiresMs: expires, Sequence: uint64(i + 1), Previous: uint64(i)},
+			Stamp: clientwire.PublishStamp{Producer: "p", ExpiresMs: expires, Sequence: uint64(i + 1), Previous: uint64(i)},
 		}})
 	}
 	f.confirm(0)

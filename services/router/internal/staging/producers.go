@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
@@ -19,7 +20,7 @@ var (
 	errOutOfOrder  = protocol.Errorf(protocol.CodeUnavailable, "a later message from this producer arrived first; this message was not stored: publish it again with a higher sequence number")
 	errExpired     = protocol.Errorf(protocol.CodeUnavailable, "the publish expired in transit and was not stored: publish again; if this persists, synchronize the routers' clocks")
 	errClockSkew   = protocol.Errorf(protocol.CodeUnavailable, "the publish expires more than %v from now and was not stored: derive the expiry from %s and synchronize the routers' clocks",
-		protocol.PublishTTL+protocol.MaxClockSkew, protocol.SubjectShardInfo)
+		clientwire.PublishTTL+clientwire.MaxClockSkew, clientwire.SubjectShardInfo)
 
 	producerSeed = maphash.MakeSeed()
 )
@@ -41,20 +42,20 @@ type producerState struct {
 	failure  error // returned to publishes that name a predecessor
 }
 
-func producerKey(stamp protocol.PublishStamp, to *publish.Route) uint64 {
+func producerKey(stamp clientwire.PublishStamp, to *publish.Route) uint64 {
 	return maphash.Comparable(producerSeed, [...]string{stamp.Producer, to.Queue, to.Topic})
 }
 
 // admit records a publish, or returns an error if it is expired or out of order. now is in Unix
 // nanoseconds. A publish with a zero stamp is always admitted.
-func (t *producerTable) admit(stamp protocol.PublishStamp, to *publish.Route, now int64) error {
+func (t *producerTable) admit(stamp clientwire.PublishStamp, to *publish.Route, now int64) error {
 	nowMs := now / int64(time.Millisecond)
 	switch {
 	case stamp.ExpiresMs == 0:
 		return nil
 	case stamp.ExpiresMs < nowMs:
 		return errExpired
-	case stamp.ExpiresMs > nowMs+(protocol.PublishTTL+protocol.MaxClockSkew).Milliseconds():
+	case stamp.ExpiresMs > nowMs+(clientwire.PublishTTL+clientwire.MaxClockSkew).Milliseconds():
 		return errClockSkew
 	case stamp.Sequence == 0:
 		return nil
@@ -79,7 +80,7 @@ func (t *producerTable) admit(stamp protocol.PublishStamp, to *publish.Route, no
 
 // fail records the failure of an admitted publish. If a retry could succeed, the
 // publish's successors are rejected so that they do not overtake the retry.
-func (t *producerTable) fail(stamp protocol.PublishStamp, to *publish.Route, err error) {
+func (t *producerTable) fail(stamp clientwire.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
 	reserved := errors.Is(err, broker.ErrDedupReserved) // the producer retries without an id
 	retryable := reserved || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded

@@ -6,15 +6,16 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
-func stampAt(sequence, previous uint64) protocol.PublishStamp {
-	return protocol.PublishStamp{Producer: "p", Sequence: sequence, Previous: previous, ExpiresMs: 1}
+func stampAt(sequence, previous uint64) clientwire.PublishStamp {
+	return clientwire.PublishStamp{Producer: "p", Sequence: sequence, Previous: previous, ExpiresMs: 1}
 }
 
-func wantAdmit(t *testing.T, table *producerTable, stamp protocol.PublishStamp, queue string, want error) {
+func wantAdmit(t *testing.T, table *producerTable, stamp clientwire.PublishStamp, queue string, want error) {
 	t.Helper()
 	if got := table.admit(stamp, &publish.Route{Queue: queue}, 0); !errors.Is(got, want) {
 		t.Fatalf("admit(%+v, %s) = %v, want %v", stamp, queue, got, want)

@@ -3,7 +3,7 @@ package staging
 import (
 	"strings"
 
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // receiptFrames collects the receipts of publishes that arrived in frames, in one frame per producer.

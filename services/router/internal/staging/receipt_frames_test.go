@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 func TestReceiptFrames_KeepProducersApartAndWithinTheLimit(t *testing.T) {

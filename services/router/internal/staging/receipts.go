@@ -9,9 +9,10 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/latency"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -100,7 +101,7 @@ func (rc *Receipts) send(subject string, data []byte) {
 func (rc *Receipts) replyToCall(p *Publication, id uuid.UUID) {
 	body, err := []byte("null"), error(nil)
 	if p.Route.NamedQueue != "" {
-		body, err = json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.ReceiptID, id.String())})
+		body, err = json.Marshal(wire.EnqueueReply{ReceiptID: cmp.Or(p.ReceiptID, id.String())})
 	}
 	if err == nil {
 		err = rc.Send(p.Reply, body)

@@ -5,14 +5,15 @@ package staging
 import (
 	"cmp"
 
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -38,9 +39,9 @@ type Publication struct {
 type Ledger interface {
 	Count(queueName string, c ledger.Counter, n uint64)
 	Live() (messages, bytes int64)
-	PublisherUsage(publisher uint32) protocol.Usage
+	PublisherUsage(publisher uint32) wire.Usage
 	PutMetadata(key string, value []byte, tag any) error
-	Usage(now int64) protocol.Usage
+	Usage(now int64) wire.Usage
 }
 
 // Stager passes publishes to the stores of their queues and replies when they are stored.

@@ -7,14 +7,15 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/latency"
-	"github.com/waybill-mq/waybill/internal/lease"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -118,8 +119,8 @@ func TestStager_RefusesRemotePublishWithoutLease(t *testing.T) {
 func TestStager_StoresTopicRemoteFirstAndReportsWeakestCopy(t *testing.T) {
 	f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
 	f.UseBroker(b)
-	f.Subscribe("listener", protocol.Subscription{Queue: shardtest.Listener})
-	f.Subscribe("observer", protocol.Subscription{Queue: shardtest.Observer})
+	f.Subscribe("listener", wire.Subscription{Queue: shardtest.Listener})
+	f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
 	f.submit(publish.Route{Topic: "t"}, "")
 	shardtest.Equal(t, "builtin parts before the broker confirms", len(f.Builtin.Published), 0)
 	f.stager.OnStored(b.Store.Published[0].Tag, broker.Receipt{})
@@ -130,7 +131,7 @@ func TestStager_StoresTopicRemoteFirstAndReportsWeakestCopy(t *testing.T) {
 
 func TestStager_DoesNotStoreFilteredTopicMessage(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
-	sub := protocol.Subscription{Queue: shardtest.Observer}
+	sub := wire.Subscription{Queue: shardtest.Observer}
 	sub.Filters = []byte(`{"input.k":{"$eq":2}}`)
 	f.Subscribe("w", sub)
 	f.Queues.MarkWorkersLoaded()

@@ -3,7 +3,7 @@ package staging
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"

@@ -5,55 +5,56 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 // explain returns the most specific cause of a stall, and its description. Faults of the storage and the
 // brokers come first, because they also keep an operator from fixing the other causes.
-func (c *check) explain(e *evidence) (cause protocol.StallCause, detail string) {
+func (c *check) explain(e *evidence) (cause wire.StallCause, detail string) {
 	switch {
 	case c.storage.Full:
-		return protocol.StallStorageFull, "the shard cannot commit because NATS storage is full"
+		return wire.StallStorageFull, "the shard cannot commit because NATS storage is full"
 	case c.storage.Err != nil:
-		return protocol.StallStorageUnavailable, describe(c.storage.Err)
+		return wire.StallStorageUnavailable, describe(c.storage.Err)
 	}
 	for i := range e.remotes {
 		if cause, detail = e.remotes[i].explainFault(); cause != "" {
 			return cause, detail
 		}
 		if e.spillErr != nil && e.remotes[i].ready > 0 {
-			return protocol.StallPrefetchFull, "blocked messages fill the prefetch window and cannot be moved into the mesh: " + describe(e.spillErr)
+			return wire.StallPrefetchFull, "blocked messages fill the prefetch window and cannot be moved into the mesh: " + describe(e.spillErr)
 		}
 	}
 	if cause, detail = e.explainQueue(); cause != "" {
 		return cause, detail
 	}
 	if awaited := c.AwaitedBroker(e.queue); awaited != "" {
-		return protocol.StallMigrationWaiting, "later messages wait until broker " + c.Stores.Placement.NameOf(awaited) + " has drained"
+		return wire.StallMigrationWaiting, "later messages wait until broker " + c.Stores.Placement.NameOf(awaited) + " has drained"
 	}
 	for i := range e.remotes {
 		r := &e.remotes[i]
 		switch {
 		case r.ready <= 0:
 		case r.hasOtherConsumers(e.queue.IsFIFO()):
-			return protocol.StallExternalConsumer, "broker " + r.name + " has another consumer of the queue and sends this mesh no messages"
+			return wire.StallExternalConsumer, "broker " + r.name + " has another consumer of the queue and sends this mesh no messages"
 		default:
-			return protocol.StallUnknown, "broker " + r.name + " reports ready messages but sends none"
+			return wire.StallUnknown, "broker " + r.name + " reports ready messages but sends none"
 		}
 	}
-	return protocol.StallUnknown, "the router holds ready messages but delivers none"
+	return wire.StallUnknown, "the router holds ready messages but delivers none"
 }
 
 // explainFault returns the cause if the broker fails or refuses an operation, and "" otherwise.
-func (r *remoteEvidence) explainFault() (cause protocol.StallCause, detail string) {
+func (r *remoteEvidence) explainFault() (cause wire.StallCause, detail string) {
 	switch {
 	case r.queryErr != nil && (r.ready > 0 || r.PendingCopies > 0):
-		return protocol.StallBrokerUnavailable, describe(r.queryErr)
+		return wire.StallBrokerUnavailable, describe(r.queryErr)
 	case r.ConsumeErr != nil && r.ready > 0:
-		cause = protocol.StallConsumerRefused
+		cause = wire.StallConsumerRefused
 		if strings.Contains(strings.ToLower(r.ConsumeErr.Error()), "exclusive") { // no client library has an error type for this
-			cause = protocol.StallExternalConsumer
+			cause = wire.StallExternalConsumer
 		}
 		return cause, "failed to consume from broker " + r.name + ": " + describe(r.ConsumeErr)
 	case r.PendingCopies > 0:
@@ -61,7 +62,7 @@ func (r *remoteEvidence) explainFault() (cause protocol.StallCause, detail strin
 		if err := cmp.Or(r.publishErr, r.CopyErr); err != nil {
 			detail += ": " + describe(err)
 		}
-		return protocol.StallCopyRefused, detail
+		return wire.StallCopyRefused, detail
 	}
 	return "", ""
 }
@@ -77,26 +78,26 @@ func (r *remoteEvidence) hasOtherConsumers(isFIFO bool) bool {
 }
 
 // explainQueue returns the cause if it is in the queue or its workers, and "" otherwise.
-func (e *evidence) explainQueue() (cause protocol.StallCause, detail string) {
+func (e *evidence) explainQueue() (cause wire.StallCause, detail string) {
 	q, w := e.queue, &e.waiting
 	switch {
 	case q.Jobs != nil && q.Jobs.Definition == nil:
-		return protocol.StallQueueUndefined, "the named queue has jobs but no definition"
+		return wire.StallQueueUndefined, "the named queue has jobs but no definition"
 	case q.Deciding() > 0:
-		return protocol.StallRetryUnavailable, "failed deliveries wait for a decision of the retry service"
+		return wire.StallRetryUnavailable, "failed deliveries wait for a decision of the retry service"
 	case w.Deliverable > 0 && e.idle.LimitedUser != "":
-		return protocol.StallUserLimit, "user " + e.idle.LimitedUser + " has reached its limit in_flight_mib"
+		return wire.StallUserLimit, "user " + e.idle.LimitedUser + " has reached its limit in_flight_mib"
 	case w.Deliverable > 0 && e.idle.Refusing:
-		return protocol.StallWorkerRefusing, "the workers requeue every delivery or cannot be reached"
+		return wire.StallWorkerRefusing, "the workers requeue every delivery or cannot be reached"
 	case w.Overdue > 0:
-		return protocol.StallHandlerOverdue, "a FIFO group waits for a handler that is still running after its timeout"
+		return wire.StallHandlerOverdue, "a FIFO group waits for a handler that is still running after its timeout"
 	case w.Blocked > 0:
-		return protocol.StallGroupBlocked, "messages wait behind a dead letter that blocks their FIFO group"
+		return wire.StallGroupBlocked, "messages wait behind a dead letter that blocks their FIFO group"
 	case w.Unserved > 0:
 		f := q.Jobs.Unserved()[0]
-		return protocol.StallFunctionUnserved, fmt.Sprintf("no worker serves function %s in namespace %s", f.ID, f.Namespace)
+		return wire.StallFunctionUnserved, fmt.Sprintf("no worker serves function %s in namespace %s", f.ID, f.Namespace)
 	case w.Unreadable > 0:
-		return protocol.StallMessageUnreadable, "a stored message is corrupt and cannot be delivered"
+		return wire.StallMessageUnreadable, "a stored message is corrupt and cannot be delivered"
 	}
 	return "", ""
 }

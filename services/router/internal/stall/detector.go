@@ -9,7 +9,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -26,7 +26,7 @@ const checksPerThreshold = 6
 // the previous check.
 type Symptom struct {
 	Queue  string
-	Cause  protocol.StallCause
+	Cause  wire.StallCause
 	Detail string
 	// SeenAt is when the ready messages were last seen, as a clock.Clock value. It is in the past if only
 	// a poll of the broker shows them.
@@ -55,7 +55,7 @@ type suspect struct {
 	since   int64
 	checks  int // after the first one
 	removed uint64
-	stall   *protocol.QueueStall // nil until the threshold is reached; replaced, never modified
+	stall   *wire.QueueStall // nil until the threshold is reached; replaced, never modified
 }
 
 // NextDeadline returns when Tick must run next.
@@ -90,8 +90,8 @@ func (d *Detector) Tick() {
 // isInconclusive reports whether a healthy queue can show a cause at every check, because each check
 // finds different messages that are about to leave it. With any other cause, the messages that leave
 // must not hide those that are stuck.
-func isInconclusive(cause protocol.StallCause) bool {
-	return cause == protocol.StallUnknown || cause == protocol.StallCopyRefused
+func isInconclusive(cause wire.StallCause) bool {
+	return cause == wire.StallUnknown || cause == wire.StallCopyRefused
 }
 
 // update applies a further symptom to s. A stall needs a minimum number of checks, so that a pause of
@@ -102,7 +102,7 @@ func (d *Detector) update(s *suspect, symptom *Symptom) {
 	if previous == nil && (s.checks < checksPerThreshold || symptom.SeenAt-s.since < int64(d.Threshold)) {
 		return
 	}
-	s.stall = &protocol.QueueStall{Cause: symptom.Cause, Detail: symptom.Detail, Since: time.Unix(0, d.Clock.Wall-(d.Clock.Now-s.since)).UTC()}
+	s.stall = &wire.QueueStall{Cause: symptom.Cause, Detail: symptom.Detail, Since: time.Unix(0, d.Clock.Wall-(d.Clock.Now-s.since)).UTC()}
 	if previous != nil {
 		s.stall.Since = previous.Since
 	}
@@ -117,7 +117,7 @@ func (d *Detector) duration(s *suspect) time.Duration {
 }
 
 // Stall returns the stall of a queue at the last check, or nil. The caller must not modify it.
-func (d *Detector) Stall(queue string) *protocol.QueueStall {
+func (d *Detector) Stall(queue string) *wire.QueueStall {
 	if s := d.suspects[queue]; s != nil {
 		return s.stall
 	}
@@ -128,8 +128,8 @@ func (d *Detector) Stall(queue string) *protocol.QueueStall {
 func (d *Detector) HasSymptoms(queue string) bool { return d.suspects[queue] != nil }
 
 // Counts returns the number of stalled queues by cause.
-func (d *Detector) Counts() map[protocol.StallCause]int64 {
-	counts := make(map[protocol.StallCause]int64)
+func (d *Detector) Counts() map[wire.StallCause]int64 {
+	counts := make(map[wire.StallCause]int64)
 	for _, s := range d.suspects {
 		if s.stall != nil {
 			counts[s.stall.Cause]++

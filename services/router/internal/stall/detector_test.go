@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
@@ -24,7 +24,7 @@ type timeline struct {
 
 	clock  clock.Clock
 	log    bytes.Buffer
-	cause  protocol.StallCause // "" if the queue has no symptom
+	cause  wire.StallCause // "" if the queue has no symptom
 	adjust func(*Symptom)
 }
 
@@ -75,7 +75,7 @@ func (l *timeline) logged() string {
 func TestDetector_LogsStartChangeAndEndOnce(t *testing.T) {
 	runTimeline(t, func(t *testing.T, l *timeline) {
 		t.Helper()
-		l.cause = protocol.StallUnknown
+		l.cause = wire.StallUnknown
 		l.run(checkInterval)
 		firstSeen := time.Now()
 		l.run(DefaultThreshold - time.Second)
@@ -84,10 +84,10 @@ func TestDetector_LogsStartChangeAndEndOnce(t *testing.T) {
 		l.run(time.Second)
 		shardtest.Equal(t, "log at the threshold", l.logged(), "queue is stalled: unknown")
 
-		l.cause = protocol.StallBrokerUnavailable
+		l.cause = wire.StallBrokerUnavailable
 		l.run(time.Hour)
 		shardtest.Equal(t, "log after the cause changed", l.logged(), "queue is stalled: broker_unavailable")
-		shardtest.Equal(t, "stall", *l.Stall("q"), protocol.QueueStall{Cause: l.cause, Since: firstSeen.UTC()})
+		shardtest.Equal(t, "stall", *l.Stall("q"), wire.QueueStall{Cause: l.cause, Since: firstSeen.UTC()})
 		shardtest.Equal(t, "count", l.Counts()[l.cause], 1)
 
 		l.cause = ""
@@ -101,7 +101,7 @@ func TestDetector_IgnoresInterruptedSymptoms(t *testing.T) {
 	runTimeline(t, func(t *testing.T, l *timeline) {
 		t.Helper()
 		for range 10 {
-			l.cause = protocol.StallUnknown
+			l.cause = wire.StallUnknown
 			l.run(DefaultThreshold)
 			l.cause = ""
 			l.run(checkInterval)
@@ -113,7 +113,7 @@ func TestDetector_IgnoresInterruptedSymptoms(t *testing.T) {
 func TestDetector_WaitsForLaterPollOfBroker(t *testing.T) {
 	runTimeline(t, func(t *testing.T, l *timeline) {
 		t.Helper()
-		l.cause, l.adjust = protocol.StallUnknown, func(s *Symptom) { s.SeenAt = int64(DefaultThreshold) }
+		l.cause, l.adjust = wire.StallUnknown, func(s *Symptom) { s.SeenAt = int64(DefaultThreshold) }
 		l.run(time.Hour)
 		shardtest.Equal(t, "log with an old poll", l.logged(), "")
 		l.adjust = func(*Symptom) {}
@@ -125,7 +125,7 @@ func TestDetector_WaitsForLaterPollOfBroker(t *testing.T) {
 func TestDetector_IgnoresProcessPause(t *testing.T) {
 	runTimeline(t, func(t *testing.T, l *timeline) {
 		t.Helper()
-		l.cause = protocol.StallStorageUnavailable
+		l.cause = wire.StallStorageUnavailable
 		l.run(checkInterval)
 		l.tickAfter(time.Hour)
 		shardtest.Equal(t, "log", l.logged(), "")
@@ -133,7 +133,7 @@ func TestDetector_IgnoresProcessPause(t *testing.T) {
 }
 
 func TestDetector_RemovalsHideOnlyInconclusiveCauses(t *testing.T) {
-	for cause, want := range map[protocol.StallCause]string{protocol.StallUnknown: "", protocol.StallGroupBlocked: "queue is stalled: group_blocked"} {
+	for cause, want := range map[wire.StallCause]string{wire.StallUnknown: "", wire.StallGroupBlocked: "queue is stalled: group_blocked"} {
 		runTimeline(t, func(t *testing.T, l *timeline) {
 			t.Helper()
 			l.cause, l.adjust = cause, func(s *Symptom) { s.Removed = uint64(l.Clock.Now) }

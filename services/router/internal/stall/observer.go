@@ -3,12 +3,12 @@ package stall
 import (
 	"iter"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )

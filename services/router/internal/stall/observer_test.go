@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -49,7 +51,7 @@ func newFixture(t *testing.T) *fixture {
 }
 
 // cause returns the causes of all symptoms, or "" if there are none. The previous check was a second ago.
-func (f *fixture) cause() (all protocol.StallCause) {
+func (f *fixture) cause() (all wire.StallCause) {
 	for s := range f.observer.Symptoms(f.Clock.Now - int64(time.Second)) {
 		all += s.Cause
 	}
@@ -58,7 +60,7 @@ func (f *fixture) cause() (all protocol.StallCause) {
 
 // stuck creates the queue "q" with an idle worker and a message that is never dispatched.
 func (f *fixture) stuck() *queue.Queue {
-	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	return f.Queues.Of(f.Enqueue("q", 0, "a"))
 }
 
@@ -71,7 +73,7 @@ func (f *fixture) fifo() *broker.Entry {
 }
 
 // remote creates the queue "q" with an idle worker, on a broker that reports ready messages.
-func (f *fixture) remote(sub protocol.Subscription) *shardtest.Store {
+func (f *fixture) remote(sub wire.Subscription) *shardtest.Store {
 	f.broker = shardtest.NewBroker("b")
 	f.UseBroker(f.broker)
 	sub.Queue = "q"
@@ -90,10 +92,10 @@ func (f *fixture) receive(group uint64) {
 // jobs defines a named queue, registers a worker that runs one job of "served" at a time, and enqueues a
 // job for each of the functions.
 func (f *fixture) jobs(functions ...string) {
-	served := protocol.ServedFunction{Deliver: "deliver.f"}
-	served.FunctionSpec, served.Concurrency = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "served"}, 1
-	f.Jobs.ApplyDefinition("j", new(protocol.DefaultQueueDefinition().QueueOptions))
-	f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w"}, Functions: []protocol.ServedFunction{served}})
+	served := clientwire.ServedFunction{Deliver: "deliver.f"}
+	served.FunctionSpec, served.Concurrency = clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "served"}, 1
+	f.Jobs.ApplyDefinition("j", new(wire.DefaultQueueDefinition().QueueOptions))
+	f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w"}, Functions: []clientwire.ServedFunction{served}})
 	for _, function := range functions {
 		f.Builtin.Messages[f.Enqueue(scope.JobsQueue("j"), 0, "x")].Headers = map[string][]string{protocol.HeaderFunction: {function}}
 	}
@@ -101,68 +103,68 @@ func (f *fixture) jobs(functions ...string) {
 }
 
 func TestObserver_ReportsMostSpecificCause(t *testing.T) {
-	plain := protocol.Subscription{}
+	plain := wire.Subscription{}
 	for _, c := range []struct {
 		name  string
-		want  protocol.StallCause
+		want  wire.StallCause
 		setUp func(f *fixture)
 	}{
-		{"undelivered message", protocol.StallUnknown, func(f *fixture) { f.stuck() }},
-		{"message in no list", protocol.StallUnknown, func(f *fixture) {
-			f.Subscribe("w", protocol.Subscription{Queue: "q"})
+		{"undelivered message", wire.StallUnknown, func(f *fixture) { f.stuck() }},
+		{"message in no list", wire.StallUnknown, func(f *fixture) {
+			f.Subscribe("w", wire.Subscription{Queue: "q"})
 			f.Queues.Of(f.NewEntry(f.Builtin, "q", 0, "a"))
 		}},
-		{"full disk", protocol.StallStorageFull, func(f *fixture) { f.stuck(); f.storage = Storage{Full: true, Err: os.ErrClosed} }},
-		{"failing commits", protocol.StallStorageUnavailable, func(f *fixture) { f.stuck(); f.storage.Err = os.ErrClosed }},
-		{"no retry decision", protocol.StallRetryUnavailable, func(f *fixture) { f.stuck().BeginDecision() }},
-		{"requeued deliveries", protocol.StallWorkerRefusing, func(f *fixture) {
+		{"full disk", wire.StallStorageFull, func(f *fixture) { f.stuck(); f.storage = Storage{Full: true, Err: os.ErrClosed} }},
+		{"failing commits", wire.StallStorageUnavailable, func(f *fixture) { f.stuck(); f.storage.Err = os.ErrClosed }},
+		{"no retry decision", wire.StallRetryUnavailable, func(f *fixture) { f.stuck().BeginDecision() }},
+		{"requeued deliveries", wire.StallWorkerRefusing, func(f *fixture) {
 			q := f.stuck()
 			q.RecordDispatch(f.NewEntry(f.Builtin, "other", 0, "x"), &broker.Message{})
 			f.Consumers.BackOff(q.Consumers[0])
 		}},
-		{"full user window", protocol.StallUserLimit, func(f *fixture) {
-			f.Subscribe("u/w", protocol.Subscription{Queue: "q", Concurrency: 2}).WindowBytes.Store(1)
+		{"full user window", wire.StallUserLimit, func(f *fixture) {
+			f.Subscribe("u/w", wire.Subscription{Queue: "q", Concurrency: 2}).WindowBytes.Store(1)
 			e := f.Enqueue("q", 0, "a")
 			f.Queues.Of(e).Consumers[0].Occupy(e)
 			f.Deliveries()
 		}},
-		{"corrupt message", protocol.StallMessageUnreadable, func(f *fixture) {
+		{"corrupt message", wire.StallMessageUnreadable, func(f *fixture) {
 			e := f.fifo()
 			queue.SetState(e, queue.StateLoading)
 			f.Backlog.OnLoaded(e, nil, os.ErrInvalid)
 		}},
-		{"blocked group", protocol.StallGroupBlocked, func(f *fixture) {
+		{"blocked group", wire.StallGroupBlocked, func(f *fixture) {
 			f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
 			f.Queues.Lookup("q").Block(1, protocol.MessageID{9})
 			f.Enqueue("q", 1, "a")
 		}},
-		{"overdue handler", protocol.StallHandlerOverdue, func(f *fixture) { f.overdue = f.fifo(); f.Deliveries() }},
-		{"parked message", protocol.StallMigrationWaiting, func(f *fixture) {
+		{"overdue handler", wire.StallHandlerOverdue, func(f *fixture) { f.overdue = f.fifo(); f.Deliveries() }},
+		{"parked message", wire.StallMigrationWaiting, func(f *fixture) {
 			f.Queues.MustPark, f.awaited = func(*queue.Queue, *broker.Entry) bool { return true }, "old"
 			f.fifo()
 		}},
-		{"function without worker", protocol.StallFunctionUnserved, func(f *fixture) { f.jobs("served", "other") }},
-		{"removed definition", protocol.StallQueueUndefined, func(f *fixture) { f.jobs("other"); f.Jobs.ApplyDefinition("j", nil) }},
-		{"broker sends nothing", protocol.StallUnknown, func(f *fixture) { f.remote(plain) }},
-		{"later segment on broker", protocol.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.awaited = 0, "old" }},
-		{"unreachable broker", protocol.StallBrokerUnavailable, func(f *fixture) {
+		{"function without worker", wire.StallFunctionUnserved, func(f *fixture) { f.jobs("served", "other") }},
+		{"removed definition", wire.StallQueueUndefined, func(f *fixture) { f.jobs("other"); f.Jobs.ApplyDefinition("j", nil) }},
+		{"broker sends nothing", wire.StallUnknown, func(f *fixture) { f.remote(plain) }},
+		{"later segment on broker", wire.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.awaited = 0, "old" }},
+		{"unreachable broker", wire.StallBrokerUnavailable, func(f *fixture) {
 			f.remote(plain)
 			f.broker.State.QueryErr, f.sample, f.expected = os.ErrClosed, brokerpool.DepthSample{}, 1
 		}},
-		{"failing poll", protocol.StallBrokerUnavailable, func(f *fixture) { f.remote(plain); f.sample.Err, f.expected = os.ErrClosed, 5 }},
-		{"refused consumer", protocol.StallConsumerRefused, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = os.ErrPermission }},
-		{"exclusive consumer", protocol.StallExternalConsumer, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = errors.New("queue in exclusive use") }},
-		{"second consumer", protocol.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.Active = 2 }},
-		{"single active consumer", protocol.StallExternalConsumer, func(f *fixture) { f.remote(shardtest.FIFO("q", "")) }},
-		{"external delivery", protocol.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.Unacked = 1 }},
-		{"other consumers", protocol.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.OtherConsumers = 1 }},
-		{"no space for a busy group", protocol.StallPrefetchFull, func(f *fixture) {
+		{"failing poll", wire.StallBrokerUnavailable, func(f *fixture) { f.remote(plain); f.sample.Err, f.expected = os.ErrClosed, 5 }},
+		{"refused consumer", wire.StallConsumerRefused, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = os.ErrPermission }},
+		{"exclusive consumer", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = errors.New("queue in exclusive use") }},
+		{"second consumer", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.Active = 2 }},
+		{"single active consumer", wire.StallExternalConsumer, func(f *fixture) { f.remote(shardtest.FIFO("q", "")) }},
+		{"external delivery", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.Unacked = 1 }},
+		{"other consumers", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.OtherConsumers = 1 }},
+		{"no space for a busy group", wire.StallPrefetchFull, func(f *fixture) {
 			f.remote(shardtest.FIFO("q", ""))
 			f.receive(1)
 			f.Deliveries()
 			f.spillErr = os.ErrInvalid
 		}},
-		{"unconfirmed copy", protocol.StallCopyRefused, func(f *fixture) {
+		{"unconfirmed copy", wire.StallCopyRefused, func(f *fixture) {
 			store := f.remote(plain)
 			store.Traffic.Prefetch, store.Traffic.PendingCopies = 1, 1
 			f.NewEntry(store, "q", 0, "a")
@@ -177,7 +179,7 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 	for name, setUp := range map[string]func(f *fixture){
 		"no worker":       func(f *fixture) { f.Enqueue("q", 0, "a") },
-		"no message":      func(f *fixture) { f.Subscribe("w", protocol.Subscription{Queue: "q"}) },
+		"no message":      func(f *fixture) { f.Subscribe("w", wire.Subscription{Queue: "q"}) },
 		"paused queue":    func(f *fixture) { f.stuck().SetPaused(true) },
 		"held queue":      func(f *fixture) { f.stuck().SetHold(queue.HoldPurge) },
 		"router shutdown": func(f *fixture) { f.stuck(); f.Queues.Draining = true },
@@ -203,9 +205,9 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		},
 		"busy function":  func(f *fixture) { f.jobs("served", "served") },
 		"no job workers": func(f *fixture) { f.Enqueue(scope.JobsQueue("j"), 0, "x") },
-		"empty broker":   func(f *fixture) { f.remote(protocol.Subscription{}); f.sample.Ready = 0 },
+		"empty broker":   func(f *fixture) { f.remote(wire.Subscription{}); f.sample.Ready = 0 },
 		"unreachable broker with only dead and delayed messages": func(f *fixture) {
-			f.remote(protocol.Subscription{})
+			f.remote(wire.Subscription{})
 			f.broker.State.QueryErr, f.sample.Depth, f.expected = os.ErrClosed, driver.Depth{Dead: 2, Delayed: 1}, 3
 		},
 		"broker backlog behind busy group": func(f *fixture) {
@@ -214,7 +216,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 			f.Deliveries()
 		},
 		"broker backlog behind full prefetch": func(f *fixture) {
-			f.remote(protocol.Subscription{Concurrency: 2}).Traffic.Prefetch = 1
+			f.remote(wire.Subscription{Concurrency: 2}).Traffic.Prefetch = 1
 			f.receive(0)
 			f.Deliveries()
 		},
@@ -227,7 +229,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 
 func TestObserver_DatesBrokerBacklogByItsPoll(t *testing.T) {
 	f := newFixture(t)
-	f.remote(protocol.Subscription{}).Traffic.ConsumeErr = errors.New("amqp://u:s3cret@host refused " + strings.Repeat("é", 1000))
+	f.remote(wire.Subscription{}).Traffic.ConsumeErr = errors.New("amqp://u:s3cret@host refused " + strings.Repeat("é", 1000))
 	f.Advance(time.Hour)
 	got := slices.Collect(f.observer.Symptoms(0))[0]
 	shardtest.Equal(t, "seen at", got.SeenAt, f.sample.PolledAt)
@@ -238,11 +240,11 @@ func TestObserver_DatesBrokerBacklogByItsPoll(t *testing.T) {
 
 func TestObserver_DoesNotAllocateForHealthyQueues(t *testing.T) {
 	f := newFixture(t)
-	f.remote(protocol.Subscription{})
+	f.remote(wire.Subscription{})
 	f.sample.Ready = 0
 	for i := range 10_000 {
 		name := strconv.Itoa(i)
-		f.Subscribe(name, protocol.Subscription{Queue: name})
+		f.Subscribe(name, wire.Subscription{Queue: name})
 		f.broker.Store.Declared[name] = i%2 == 0
 	}
 	if n := testing.AllocsPerRun(1, func() { f.cause() }); n > 100 {
@@ -255,7 +257,7 @@ func TestCauses_HaveRunbookSections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, cause := range protocol.StallCauses() {
+	for _, cause := range wire.StallCauses() {
 		if !strings.Contains(string(page), "\n### "+string(cause)+"\n") {
 			t.Errorf("stalled-queues.md has no section for %s", cause)
 		}

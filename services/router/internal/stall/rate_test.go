@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestRateLimit_IsNoStall(t *testing.T) {
-	for _, limits := range []protocol.RateLimits{{RateLimit: "1/1h"}, {GroupRateLimit: "1/1h"}} {
+	for _, limits := range []wire.RateLimits{{RateLimit: "1/1h"}, {GroupRateLimit: "1/1h"}} {
 		f, sub := newFixture(t), shardtest.FIFO("q", "")
 		sub.Stored.RateLimit, sub.Stored.GroupRateLimit = limits.RateLimit, limits.GroupRateLimit
 		f.remote(sub)
@@ -31,7 +31,7 @@ func TestRateLimit_IsNoStall(t *testing.T) {
 		shardtest.Equal(t, "time at the head", q.StalledFor(f.Clock.Now), 0)
 		if limits.GroupRateLimit != "" {
 			f.spillErr = errors.New("no space")
-			shardtest.Equal(t, "cause if the group cannot be spilled", f.cause(), protocol.StallPrefetchFull)
+			shardtest.Equal(t, "cause if the group cannot be spilled", f.cause(), wire.StallPrefetchFull)
 			f.spillErr = nil
 		}
 		f.Advance(time.Minute)

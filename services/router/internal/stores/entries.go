@@ -7,13 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -123,7 +124,7 @@ func (ss *Set) ReadySince(e *broker.Entry, m *broker.Message) int64 {
 }
 
 // LiveHistories returns the histories of the received remote entries with the given id.
-func (ss *Set) LiveHistories(id protocol.MessageID) (all []protocol.History) {
+func (ss *Set) LiveHistories(id protocol.MessageID) (all []wire.History) {
 	for _, r := range ss.Remotes {
 		s := r.Store
 		for e := range s.Entries() {

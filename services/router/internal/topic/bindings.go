@@ -13,7 +13,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -60,7 +61,7 @@ type Bindings struct {
 	Stores *stores.Set
 	Queues *queue.Table
 	// Settings returns the mesh settings.
-	Settings func() protocol.Settings
+	Settings func() wire.Settings
 	// RefreshedSince reports whether the workers were read from the registry after t.
 	RefreshedSince func(t int64) bool
 	// LastReconnect returns when the workers last became able to reach this router.
@@ -292,7 +293,7 @@ func (b *Bindings) NextDeadline() int64 {
 
 // Describe adds q's binding to info. It excludes from the missed counter the messages that an
 // earlier, deleted queue of the same name missed.
-func (b *Bindings) Describe(q *queue.Queue, info *protocol.QueueInfo) {
+func (b *Bindings) Describe(q *queue.Queue, info *wire.QueueInfo) {
 	if x := b.byQueue[q]; x != nil {
 		info.DetachedAt, info.Receiving = x.DetachedAt, !x.Ended
 		if q.Kind != scope.KindListener {
@@ -302,7 +303,7 @@ func (b *Bindings) Describe(q *queue.Queue, info *protocol.QueueInfo) {
 			info.RetainedUntil = x.Until
 		}
 	}
-	if n := info.Counters[protocol.CountMissed]; n > 0 {
-		info.Counters[protocol.CountMissed] = n - min(n, b.missedBefore(q))
+	if n := info.Counters[wire.CountMissed]; n > 0 {
+		info.Counters[wire.CountMissed] = n - min(n, b.missedBefore(q))
 	}
 }

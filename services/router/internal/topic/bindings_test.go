@@ -5,7 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -41,7 +42,7 @@ func newBindings(f *shardtest.Fixture) *Bindings {
 
 func TestBindings_ObserverReceivesUntilRetentionEnds(t *testing.T) {
 	f := shardtest.New(t)
-	b, sub := newBindings(f), protocol.Subscription{Queue: observer}
+	b, sub := newBindings(f), wire.Subscription{Queue: observer}
 	f.Consumers.Sync(f.Subscribe("w", sub), "", nil)
 	f.Advance(f.Settings.SubscriberRetention() - 1)
 	b.Tick()
@@ -60,7 +61,7 @@ func TestBindings_ObserverReceivesUntilRetentionEnds(t *testing.T) {
 func TestBindings_DepartedListenerIsDiscardedAndDeleted(t *testing.T) {
 	f := shardtest.New(t)
 	b := newBindings(f)
-	w := f.Subscribe("w", protocol.Subscription{Queue: listener})
+	w := f.Subscribe("w", wire.Subscription{Queue: listener})
 	q := f.Queues.Of(f.Enqueue(listener, 0, "m"))
 	shardtest.Equal(t, "defunct while connected", b.IsDefunct(q), false)
 	f.Consumers.Sync(w, "", nil)
@@ -76,7 +77,7 @@ func TestBindings_DepartedListenerIsDiscardedAndDeleted(t *testing.T) {
 func TestBindings_RestoredListenerGetsTimeToReconnect(t *testing.T) {
 	old, f := shardtest.New(t), shardtest.New(t)
 	newBindings(old)
-	old.Subscribe("w", protocol.Subscription{Queue: listener})
+	old.Subscribe("w", wire.Subscription{Queue: listener})
 	f.Ledger.CopyMetadata(old.Ledger)
 	b := newBindings(f)
 	b.Tick()
@@ -89,7 +90,7 @@ func TestBindings_RestoredListenerGetsTimeToReconnect(t *testing.T) {
 func TestBindings_DeleteRefusesActiveObserver(t *testing.T) {
 	f := shardtest.New(t)
 	b := newBindings(f)
-	w := f.Subscribe("w", protocol.Subscription{Queue: observer})
+	w := f.Subscribe("w", wire.Subscription{Queue: observer})
 	q := f.Queues.Of(f.Enqueue(observer, 0, "m"))
 	_, err := b.DeleteObserverQueue(observer)
 	shardtest.Equal(t, "error with a consumer", protocol.CodeOf(err), protocol.CodeConflict)
@@ -98,7 +99,7 @@ func TestBindings_DeleteRefusesActiveObserver(t *testing.T) {
 	shardtest.Equal(t, "error without a consumer", err, nil)
 	shardtest.Equal(t, "discarded", reply.Discarded, 1)
 	shardtest.Equal(t, "defunct", b.IsDefunct(q), true)
-	f.Subscribe("w", protocol.Subscription{Queue: observer})
+	f.Subscribe("w", wire.Subscription{Queue: observer})
 	shardtest.Equal(t, "defunct after resubscribing", b.IsDefunct(q), false)
 }
 
@@ -106,7 +107,7 @@ func TestWaiters_WaitForCommitAndBroker(t *testing.T) {
 	f, remote := shardtest.New(t), shardtest.NewBroker("b")
 	f.UseBroker(remote)
 	b := newBindings(f)
-	f.Subscribe("w", protocol.Subscription{Queue: observer})
+	f.Subscribe("w", wire.Subscription{Queue: observer})
 	var done []string
 	b.Waiters.AfterBound(map[string]bool{observer: true}, func(error) { done = append(done, "own") })
 	b.Waiters.AfterBound(nil, func(error) { done = append(done, "other") })
@@ -137,7 +138,7 @@ func TestOrphans_DiscardNewAndDeadLetterRedrivenMessages(t *testing.T) {
 func TestBindings_ObserverGetsGracePeriodAfterNATSOutage(t *testing.T) {
 	f := shardtest.New(t)
 	b := newBindings(f)
-	f.Consumers.Sync(f.Subscribe("w", protocol.Subscription{Queue: observer}), "", nil)
+	f.Consumers.Sync(f.Subscribe("w", wire.Subscription{Queue: observer}), "", nil)
 	f.Advance(f.Settings.SubscriberRetention()) // the retention expires during the outage
 	reconnected := f.Clock.Now
 	b.LastReconnect = func() int64 { return reconnected }

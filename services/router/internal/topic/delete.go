@@ -3,6 +3,7 @@ package topic
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -17,8 +18,8 @@ func (b *Bindings) IsDefunct(q *queue.Queue) bool {
 }
 
 // DeleteObserverQueue unbinds an observer's queue from its topic and discards its messages.
-func (b *Bindings) DeleteObserverQueue(name string) (protocol.DeleteQueueReply, error) {
-	reply := protocol.DeleteQueueReply{}
+func (b *Bindings) DeleteObserverQueue(name string) (wire.DeleteQueueReply, error) {
+	reply := wire.DeleteQueueReply{}
 	n, ok := scope.ParseSubscriber(name)
 	if !ok || n.Kind == scope.KindListener {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "%.300q is not an observer or consumer group queue", name)

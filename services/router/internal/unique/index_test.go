@@ -5,8 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -38,7 +39,7 @@ type fixture struct {
 	expirer expiry.Expirer
 }
 
-func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
+func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: expiryLedger{f.Ledger, f.Builtin}, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
@@ -101,7 +102,7 @@ func (f *fixture) start(e *broker.Entry) {
 }
 
 func TestHolder_FollowsMessageAndLeavesNoState(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	first := f.store(0, "1")
 	shardtest.Equal(t, "stored", f.holder(), first.ID)
 	queue.SetState(first, queue.StateSettled)
@@ -115,7 +116,7 @@ func TestHolder_FollowsMessageAndLeavesNoState(t *testing.T) {
 }
 
 func TestTick_DiscardsReplacedMessages(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name, Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	delayed := f.store(0, "1")
 	delayed.Due = f.Clock.Wall + int64(time.Hour)
 	f.Backlog.Pause(delayed)
@@ -142,7 +143,7 @@ func TestTick_SuccessorKeepsFIFOPositionWhileItWaits(t *testing.T) {
 }
 
 func TestTick_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	running := f.store(0, "1")
 	f.start(running)
 	successor := f.store(0, "2")
@@ -157,7 +158,7 @@ func TestTick_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
 }
 
 func TestTick_WaitsForRecovery(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name, Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	f.queue.Add(f.store(0, "2"))
 	shardtest.Equal(t, "deliveries while the first one may be running", f.deliveries(), "")
@@ -167,7 +168,7 @@ func TestTick_WaitsForRecovery(t *testing.T) {
 
 // A crash has lost the removal of the first message, and a worker reports that it has finished the second.
 func TestTick_DiscardsStaleMessageAfterCrash(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	finished := f.store(0, "2")
 	f.Backlog.Settle(finished, f.queue, ledger.Acknowledged)
@@ -178,7 +179,7 @@ func TestTick_DiscardsStaleMessageAfterCrash(t *testing.T) {
 }
 
 func TestTick_DiscardsRecoveringMessageOnceANewerOneRuns(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	f.start(f.store(0, "2"))
 	f.queue.Add(f.store(0, "3"))
@@ -188,7 +189,7 @@ func TestTick_DiscardsRecoveringMessageOnceANewerOneRuns(t *testing.T) {
 
 // Expiry and purging settle the successor in the same way as a cancellation.
 func TestTick_RecoveringMessageSurvivesReleaseAndCancellationOfSuccessor(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	recovering := f.store(0, "1")
 	f.queue.HoldForRecovery(recovering)
 	successor, tracker := f.store(0, "2"), delivery.Tracker{Queues: &f.Queues}
@@ -219,7 +220,7 @@ func TestSuccessors_IncludeMessageThatAwaitsKey(t *testing.T) {
 
 // After a failover, a shard may learn only from a worker's subscription that a queue is FIFO.
 func TestAwaiting_KeepsPositionWhenQueueBecomesFIFO(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	f.Queues.Outstanding = f.index.Awaiting
 	f.start(f.store(1, "1"))
 	f.queue.Add(f.store(2, "2"))
@@ -230,7 +231,7 @@ func TestAwaiting_KeepsPositionWhenQueueBecomesFIFO(t *testing.T) {
 }
 
 func TestHolder_IgnoresExpiredMessageDuringRecovery(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name, Concurrency: 5})
+	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	expired := f.restoreExpiring("1")
 	shardtest.Equal(t, "holder before the expiry", f.holder(), expired.ID)
 	f.Advance(time.Second)
@@ -246,7 +247,7 @@ func TestHolder_IgnoresExpiredMessageDuringRecovery(t *testing.T) {
 }
 
 func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{Queue: name})
+	f := newFixture(t, wire.Subscription{Queue: name})
 	e := f.restoreExpiring("1")
 	f.Advance(time.Second)
 	f.queue.RemoveRecovering(e)
@@ -258,7 +259,7 @@ func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
 }
 
 func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
-	f := newFixture(t, protocol.Subscription{})
+	f := newFixture(t, wire.Subscription{})
 	var refused *broker.Entry
 	f.index.RefuseRedrive = func(e *broker.Entry) bool {
 		refused = e

@@ -12,12 +12,14 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
 
 // Cache is this router's copy of the registry's worker records. Each change event carries a
@@ -45,10 +47,10 @@ const workerTombstoneTTL = time.Minute
 // registration is the cached record of one worker.
 type registration struct {
 	worker    *Worker
-	record    protocol.Worker
-	byShard   map[int][]protocol.Subscription // the record's subscriptions by shard index
-	jobs      []protocol.ServedFunction       // the record's functions that accept jobs
-	routes    map[string]RouteSubscription    // the record's subscriptions to all executions, by id
+	record    wire.Worker
+	byShard   map[int][]wire.Subscription  // the record's subscriptions by shard index
+	jobs      []clientwire.ServedFunction  // the record's functions that accept jobs
+	routes    map[string]RouteSubscription // the record's subscriptions to all executions, by id
 	changeSeq uint64
 }
 
@@ -90,10 +92,10 @@ func (c *Cache) refresh(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cache) fetchPage(ctx context.Context, after string) (protocol.WorkersPage, error) {
+func (c *Cache) fetchPage(ctx context.Context, after string) (wire.WorkersPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	return mesh.Call(ctx, c.opts.Conn, protocol.OpWorkers, protocol.WorkersRequest{After: after})
+	return mesh.Call(ctx, c.opts.Conn, wire.OpWorkers, wire.WorkersRequest{After: after})
 }
 
 // removeUnlisted removes the workers that the registry did not list. It keeps workers that changed
@@ -122,7 +124,7 @@ func (c *Cache) notifyLoaded() {
 
 // handleWorkerChanged applies a worker event from the registry.
 func (c *Cache) handleWorkerChanged(m *nats.Msg) {
-	var e protocol.WorkerChanged
+	var e wire.WorkerChanged
 	if err := json.Unmarshal(m.Data, &e); err != nil || e.Worker.ID == "" {
 		c.opts.Log.Warn("failed to decode worker event", "error", err)
 		return
@@ -139,7 +141,7 @@ func (c *Cache) RefreshedSince(since int64) bool {
 }
 
 // apply stores w unless a newer record is cached.
-func (c *Cache) apply(w protocol.Worker) {
+func (c *Cache) apply(w wire.Worker) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.applyIfNewerLocked(w)
@@ -147,14 +149,14 @@ func (c *Cache) apply(w protocol.Worker) {
 
 // hasValidSubjects reports whether w names only delivery subjects. Worker records also
 // arrive as events, which a client other than the registry could publish.
-func hasValidSubjects(w *protocol.Worker) bool {
+func hasValidSubjects(w *wire.Worker) bool {
 	invalid := func(subject string) bool { return subject != "" && !subjectguard.ValidDelivery(subject) }
 	return !invalid(w.Frames) &&
-		!slices.ContainsFunc(w.Subscriptions, func(s protocol.Subscription) bool { return invalid(s.Deliver) }) &&
-		!slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return invalid(f.Deliver) })
+		!slices.ContainsFunc(w.Subscriptions, func(s wire.Subscription) bool { return invalid(s.Deliver) }) &&
+		!slices.ContainsFunc(w.Functions, func(f clientwire.ServedFunction) bool { return invalid(f.Deliver) })
 }
 
-func (c *Cache) applyIfNewerLocked(w protocol.Worker) {
+func (c *Cache) applyIfNewerLocked(w wire.Worker) {
 	if !hasValidSubjects(&w) {
 		c.opts.Log.Warn("ignored a worker record with an invalid delivery subject", "worker", w.Name)
 		return
@@ -175,7 +177,7 @@ func (c *Cache) applyIfNewerLocked(w protocol.Worker) {
 	c.applyLocked(w)
 }
 
-func (c *Cache) applyLocked(w protocol.Worker) {
+func (c *Cache) applyLocked(w wire.Worker) {
 	c.changeSeq++
 	r := c.workers[w.ID]
 	if r == nil {
@@ -221,9 +223,9 @@ func sendJobFunctions(shard Shard, r *registration, previous *JobWorker) {
 }
 
 // groupByShard groups a worker's subscriptions by the shard index of their queues.
-func (c *Cache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription {
+func (c *Cache) groupByShard(w wire.Worker) map[int][]wire.Subscription {
 	n := c.opts.ShardCount()
-	byShard := make(map[int][]protocol.Subscription)
+	byShard := make(map[int][]wire.Subscription)
 	for _, sub := range w.Subscriptions {
 		if sub.Execution == scope.AllExecutions {
 			continue // see sendRoutes
@@ -236,7 +238,7 @@ func (c *Cache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription 
 
 // sendSubscriptions sends a shard the worker's subscriptions in it, if there are any or were any
 // before.
-func sendSubscriptions(index int, shard Shard, r *registration, previous map[int][]protocol.Subscription) {
+func sendSubscriptions(index int, shard Shard, r *registration, previous map[int][]wire.Subscription) {
 	subs := r.byShard[index]
 	if len(subs) == 0 && len(previous[index]) == 0 {
 		return
@@ -285,7 +287,7 @@ func (c *Cache) Loaded() bool { return c.loaded.Load() }
 
 // Sync applies a record that the registry sent directly to a shard. It returns false if that shard
 // is not attached. Otherwise the shard has been sent the record when Sync returns.
-func (c *Cache) Sync(index int, changed *protocol.WorkerChanged) bool {
+func (c *Cache) Sync(index int, changed *wire.WorkerChanged) bool {
 	c.settings.Apply(changed.Settings)
 	c.mu.Lock()
 	defer c.mu.Unlock()

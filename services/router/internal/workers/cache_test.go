@@ -4,7 +4,8 @@ import (
 	"log/slog"
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -13,10 +14,10 @@ func testWorkerCache(t *testing.T) *Cache {
 	return NewView(Options{Log: slog.New(slog.DiscardHandler), Clock: clock.New(), ShardCount: func() int { return 4 }}).Workers
 }
 
-func workerRecord(revision uint64, subs ...string) protocol.Worker {
-	w := protocol.Worker{ID: "w", KVRevision: revision}
+func workerRecord(revision uint64, subs ...string) wire.Worker {
+	w := wire.Worker{ID: "w", KVRevision: revision}
 	for _, queue := range subs {
-		w.Subscriptions = append(w.Subscriptions, protocol.Subscription{ID: queue, Queue: queue})
+		w.Subscriptions = append(w.Subscriptions, wire.Subscription{ID: queue, Queue: queue})
 	}
 	return w
 }
@@ -61,11 +62,11 @@ func TestWorkerCache_RemovesUnlistedWorkers(t *testing.T) {
 }
 
 func TestWorkerCache_IgnoresForgedDeliverySubjects(t *testing.T) {
-	for _, subject := range []string{"wb.log.router.router-00", "$KV.WAYBILL_LEASES.router", protocol.SubjectDeliver + "x wb.log.dlq.dlq-00"} {
-		for _, w := range []protocol.Worker{
+	for _, subject := range []string{"wb.log.router.router-00", "$KV.WAYBILL_LEASES.router", clientwire.SubjectDeliver + "x wb.log.dlq.dlq-00"} {
+		for _, w := range []wire.Worker{
 			{ID: "frames", Frames: subject},
-			{ID: "subscription", Subscriptions: []protocol.Subscription{{Deliver: subject}}},
-			{ID: "function", Functions: []protocol.ServedFunction{{Deliver: subject}}},
+			{ID: "subscription", Subscriptions: []wire.Subscription{{Deliver: subject}}},
+			{ID: "function", Functions: []clientwire.ServedFunction{{Deliver: subject}}},
 		} {
 			d := testWorkerCache(t)
 			d.apply(w)

@@ -8,8 +8,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -59,7 +60,7 @@ func queueNotDefinedError(name string) error {
 
 // handleConfigChanged triggers a refresh when the registry announces a new configuration.
 func (d *Definitions) handleConfigChanged(m *nats.Msg) {
-	var e protocol.ConfigChanged
+	var e wire.ConfigChanged
 	if err := json.Unmarshal(m.Data, &e); err != nil {
 		d.opts.Log.Warn("failed to decode configuration event", "error", err)
 		return
@@ -74,10 +75,10 @@ func (d *Definitions) handleConfigChanged(m *nats.Msg) {
 func (d *Definitions) refresh(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	var all protocol.DefinitionsPage
+	var all wire.DefinitionsPage
 	after := ""
 	for more := true; more; {
-		page, err := mesh.Call(ctx, d.opts.Conn, protocol.OpDefinitions, protocol.DefinitionsRequest{After: after})
+		page, err := mesh.Call(ctx, d.opts.Conn, wire.OpDefinitions, wire.DefinitionsRequest{After: after})
 		if err != nil {
 			return err
 		}
@@ -95,11 +96,11 @@ func (d *Definitions) refresh(ctx context.Context) error {
 
 // applyAll applies the result of a full read. It returns an error if a newer revision is known to
 // exist.
-func (d *Definitions) applyAll(all *protocol.DefinitionsPage) error {
+func (d *Definitions) applyAll(all *wire.DefinitionsPage) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
-		all.Queues = append(all.Queues, protocol.DefinedQueue{Queue: protocol.DefaultQueue, Options: protocol.DefaultQueueDefinition().QueueOptions})
+	if !slices.ContainsFunc(all.Queues, func(q wire.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
+		all.Queues = append(all.Queues, wire.DefinedQueue{Queue: protocol.DefaultQueue, Options: wire.DefaultQueueDefinition().QueueOptions})
 	}
 	listed := make(map[string]bool, len(all.Queues))
 	for i := range all.Queues {

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // Inbox is the prefix of the reply subjects of a router's requests to workers. Workers see these
@@ -27,12 +27,12 @@ func (in Inbox) Subject(r Reply) string {
 	if r.Shard != "" {
 		subject += "." + r.Shard + "." + strconv.FormatInt(r.Requested, 10)
 	}
-	return protocol.WorkerReplySubject(r.Worker, subject)
+	return wire.WorkerReplySubject(r.Worker, subject)
 }
 
 // Patterns returns the subjects to subscribe to, by endpoint name.
 func (in Inbox) Patterns() map[string]string {
-	return map[string]string{"worker-replies": string(in) + ".>", "user-worker-replies": protocol.WorkerReplyPrefix + "*." + string(in) + ".>"}
+	return map[string]string{"worker-replies": string(in) + ".>", "user-worker-replies": wire.WorkerReplyPrefix + "*." + string(in) + ".>"}
 }
 
 // Parse reverses Subject. It reports false if the subject is malformed, or names a worker that does

@@ -8,12 +8,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Timeout is how long a worker may send nothing before it counts as lost, in nanoseconds.
-const Timeout = int64(protocol.KeepaliveTimeout)
+const Timeout = int64(clientwire.KeepaliveTimeout)
 
 const (
 	probeInterval          = time.Second
@@ -124,7 +125,7 @@ func (p *Presence) probe(w *Worker) {
 	p.mu.Lock()
 	p.probed[w.ID] = w
 	p.mu.Unlock()
-	subject := protocol.WorkerSubject(w.ID, protocol.VerbProbe)
+	subject := clientwire.WorkerSubject(w.ID, clientwire.VerbProbe)
 	if err := p.opts.Conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
 		p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
 	}
@@ -148,7 +149,7 @@ func (p *Presence) HandleProbeReply(id string, m *nats.Msg) {
 
 // handleKeepalive records that a worker is alive.
 func (p *Presence) handleKeepalive(m *nats.Msg) {
-	id, err := access.WorkerID(protocol.UserOfInbox(m.Reply), m.Subject[len(protocol.SubjectKeepalive):])
+	id, err := access.WorkerID(clientwire.UserOfInbox(m.Reply), m.Subject[len(clientwire.SubjectKeepalive):])
 	if err != nil {
 		return
 	}
@@ -157,7 +158,7 @@ func (p *Presence) handleKeepalive(m *nats.Msg) {
 		return
 	}
 	w.LastSeen.Store(p.opts.Clock.Now())
-	var k protocol.Keepalive
+	var k clientwire.Keepalive
 	if json.Unmarshal(m.Data, &k) == nil && w.reconnects.Swap(k.Reconnects) != k.Reconnects {
 		p.reportReconnect(w)
 	}

@@ -1,7 +1,7 @@
 package workers
 
 import (
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -10,20 +10,20 @@ import (
 type RouteWorker struct {
 	Worker        *Worker
 	FrameSubject  string
-	Restrictions  protocol.Restrictions        // of the worker's user
+	Restrictions  wire.Restrictions            // of the worker's user
 	Subscriptions map[string]RouteSubscription // by id; never modified
 }
 
 // RouteSubscription is a subscription to a route in all executions.
 type RouteSubscription struct {
-	protocol.Subscription
+	wire.Subscription
 	// Slots stays the same until the subscription is removed or changes its route.
 	Slots *Slots
 }
 
 // routeSubscriptions returns w's subscriptions to all executions. Those that are also in previous keep
 // their slots.
-func routeSubscriptions(w *protocol.Worker, previous map[string]RouteSubscription) (all map[string]RouteSubscription) {
+func routeSubscriptions(w *wire.Worker, previous map[string]RouteSubscription) (all map[string]RouteSubscription) {
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		if sub.Execution != scope.AllExecutions {

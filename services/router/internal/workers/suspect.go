@@ -7,13 +7,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // SubjectSuspect carries "<worker id> <router instance>" while that router has a suspect in flight
 // to that worker. A suspect is a message that may be crashing workers, because several were lost
 // while handling it. When the delivery ends, the router sends the same text followed by SuspectEnded.
-const SubjectSuspect = protocol.SubjectEvent + "router.suspect"
+const SubjectSuspect = wire.SubjectEvent + "router.suspect"
 
 // SuspectEnded is the suffix of a message on SubjectSuspect that ends a reservation.
 const SuspectEnded = " ended"

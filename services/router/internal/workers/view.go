@@ -10,8 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -25,7 +27,7 @@ const (
 // they must only enqueue the update.
 type Shard interface {
 	// SyncConsumers replaces w's subscriptions in the shard.
-	SyncConsumers(w *Worker, frameSubject string, subs []protocol.Subscription)
+	SyncConsumers(w *Worker, frameSubject string, subs []wire.Subscription)
 	// SyncJobWorker replaces the functions for which a worker receives jobs.
 	SyncJobWorker(w JobWorker)
 	// SyncRouteWorker replaces a worker's subscriptions to all executions.
@@ -112,10 +114,10 @@ func (v *View) Subscribe(service *mesh.Service) error {
 		name, subject string
 		handle        nats.MsgHandler
 	}{
-		{"keepalive", protocol.SubjectKeepalive + "*", v.Presence.handleKeepalive},
-		{"workers", protocol.SubjectWorkerChanged, v.Workers.handleWorkerChanged},
-		{"settings", protocol.SubjectSettingsChanged, v.Workers.handleSettingsChanged},
-		{"config", protocol.SubjectConfigChanged, v.Definitions.handleConfigChanged},
+		{"keepalive", clientwire.SubjectKeepalive + "*", v.Presence.handleKeepalive},
+		{"workers", wire.SubjectWorkerChanged, v.Workers.handleWorkerChanged},
+		{"settings", wire.SubjectSettingsChanged, v.Workers.handleSettingsChanged},
+		{"config", wire.SubjectConfigChanged, v.Definitions.handleConfigChanged},
 		{"suspects", SubjectSuspect, v.Workers.handleSuspect},
 	} {
 		if _, err := service.Raw(sub.name, sub.subject, "", sub.handle); err != nil {

@@ -14,10 +14,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
-	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -29,7 +31,7 @@ type fakeShard struct{ updates []string }
 func (s *fakeShard) addf(format string, args ...any) {
 	s.updates = append(s.updates, fmt.Sprintf(format, args...))
 }
-func (s *fakeShard) SyncConsumers(w *Worker, _ string, subs []protocol.Subscription) {
+func (s *fakeShard) SyncConsumers(w *Worker, _ string, subs []wire.Subscription) {
 	s.addf("%s has %d consumers", w.ID, len(subs))
 }
 func (s *fakeShard) SyncJobWorker(w JobWorker) {
@@ -123,13 +125,13 @@ func TestView_DetachIgnoresReplacedShard(t *testing.T) {
 	v.Attach(0, reopened)
 	v.Detach(0, old)
 	v.Definitions.Apply("q", &protocol.QueueOptions{}, 1)
-	if !v.Workers.Sync(0, &protocol.WorkerChanged{Worker: workerRecord(1, "a")}) {
+	if !v.Workers.Sync(0, &wire.WorkerChanged{Worker: workerRecord(1, "a")}) {
 		t.Error("attached shard: got false from Sync, want true")
 	}
 	reopened.expect(t, "q defined: true", "w has 1 consumers")
 	v.Detach(0, reopened)
 	v.Definitions.Apply("q", nil, 2)
-	if v.Workers.Sync(0, &protocol.WorkerChanged{Worker: workerRecord(2)}) {
+	if v.Workers.Sync(0, &wire.WorkerChanged{Worker: workerRecord(2)}) {
 		t.Error("detached shard: got true from Sync, want false")
 	}
 	reopened.expect(t)
@@ -139,12 +141,12 @@ func TestView_DetachIgnoresReplacedShard(t *testing.T) {
 func TestWorkerCache_OlderRecordDoesNotRestoreRemovedWorker(t *testing.T) {
 	v, shard := newTestView(nil)
 	w := workerRecord(1)
-	w.Functions = []protocol.ServedFunction{{Deliver: protocol.DeliverSubject("local", "f")}, {}}
+	w.Functions = []clientwire.ServedFunction{{Deliver: wire.DeliverSubject("local", "f")}, {}}
 	v.Workers.apply(w)
 	w.KVRevision = 2
 	v.Workers.apply(w)
 	shard.expect(t, "w has 1 functions")
-	v.Workers.apply(protocol.Worker{ID: w.ID, KVRevision: 3, Removed: true})
+	v.Workers.apply(wire.Worker{ID: w.ID, KVRevision: 3, Removed: true})
 	v.Workers.apply(w)
 	shard.expect(t, "w has 0 functions")
 }
@@ -155,8 +157,8 @@ func TestWorkerCache_RefreshReadsAllPages(t *testing.T) {
 	if err := v.Workers.refresh(t.Context()); err == nil || v.Workers.Loaded() || v.Workers.RefreshedSince(0) {
 		t.Fatalf("without a registry: got %v, want an error and an unloaded cache", err)
 	}
-	serve(t, conn, protocol.OpWorkers.Subject, func(q protocol.WorkersRequest) protocol.WorkersPage {
-		return protocol.WorkersPage{Workers: []protocol.Worker{{ID: q.After + "w"}}, More: q.After == "", Settings: &protocol.Settings{Revision: 4}}
+	serve(t, conn, wire.OpWorkers.Subject, func(q wire.WorkersRequest) wire.WorkersPage {
+		return wire.WorkersPage{Workers: []wire.Worker{{ID: q.After + "w"}}, More: q.After == "", Settings: &wire.Settings{Revision: 4}}
 	})
 	before := v.opts.Clock.Now()
 	if err := errors.Join(v.Workers.refresh(t.Context()), v.Workers.refresh(t.Context())); err != nil {
@@ -185,8 +187,8 @@ func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
 		t.Error("without a registry: got nil, want an error")
 	}
 	expect("q", protocol.CodeUnavailable)
-	serve(t, conn, protocol.OpDefinitions.Subject, func(q protocol.DefinitionsRequest) protocol.DefinitionsPage {
-		return protocol.DefinitionsPage{Revision: 1, Queues: []protocol.DefinedQueue{{Queue: q.After + "q"}}, More: q.After == ""}
+	serve(t, conn, wire.OpDefinitions.Subject, func(q wire.DefinitionsRequest) wire.DefinitionsPage {
+		return wire.DefinitionsPage{Revision: 1, Queues: []wire.DefinedQueue{{Queue: q.After + "q"}}, More: q.After == ""}
 	})
 	if err := v.Definitions.refresh(t.Context()); err != nil {
 		t.Fatal(err)
@@ -199,11 +201,11 @@ func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
 func TestDefinitions_StaleListingKeepsNewerChange(t *testing.T) {
 	v, shard := newTestView(nil)
 	v.Definitions.Apply("q", &protocol.QueueOptions{}, 5)
-	if err := v.Definitions.applyAll(&protocol.DefinitionsPage{Revision: 4}); err == nil {
+	if err := v.Definitions.applyAll(&wire.DefinitionsPage{Revision: 4}); err == nil {
 		t.Error("stale listing: got nil, want an error")
 	}
 	shard.expect(t, "q defined: true", protocol.DefaultQueue+" defined: true")
-	if err := v.Definitions.applyAll(&protocol.DefinitionsPage{Revision: 6}); err != nil {
+	if err := v.Definitions.applyAll(&wire.DefinitionsPage{Revision: 6}); err != nil {
 		t.Fatal(err)
 	}
 	shard.expect(t, "q defined: false")
@@ -240,7 +242,7 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 		}, false},
 		"keepalive after misses": {func(v *View, w *Worker, _ int64) {
 			miss(v, w, maxProbeMisses)
-			v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + w.ID})
+			v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + w.ID})
 		}, false},
 		"just deregistered": {func(v *View, w *Worker, _ int64) { v.Presence.markDeregistered(w) }, false},
 		"deregistered earlier": {func(v *View, w *Worker, now int64) {
@@ -283,7 +285,7 @@ func TestWorkerCache_AppliesReservationsOfOtherRouters(t *testing.T) {
 	for text, want := range map[string]int64{"w other": suspectReservation, "w ended": suspectReservation, "w other ended": suspectHandoff} {
 		synctest.Test(t, func(t *testing.T) {
 			v, _ := newTestView(nil)
-			v.Workers.apply(protocol.Worker{ID: "w"})
+			v.Workers.apply(wire.Worker{ID: "w"})
 			v.Workers.handleSuspect(&nats.Msg{Data: []byte(text)})
 			if got := v.Workers.Worker("w").Suspect.until.Load() - v.Workers.opts.Clock.Now(); got != want {
 				t.Errorf("%q: reserved for %v, want %v", text, time.Duration(got), time.Duration(want))
@@ -316,29 +318,29 @@ func TestRefresher_RetriesSoonAfterFailure(t *testing.T) {
 }
 
 func TestJobNamespace_MatchesByIDInWorkerMode(t *testing.T) {
-	w, foreign := &JobWorker{Namespace: "own"}, protocol.FunctionSpec{Namespace: "other", ID: "f"}
+	w, foreign := &JobWorker{Namespace: "own"}, clientwire.FunctionSpec{Namespace: "other", ID: "f"}
 	if n := (JobNamespace{}); n.Key(foreign) != foreign || !n.Accepts(w, foreign) {
 		t.Errorf("default: got key %v, want %v and acceptance of every namespace", n.Key(foreign), foreign)
 	}
 	n := JobNamespace{OfWorker: true}
-	if n.Key(foreign) != (protocol.FunctionSpec{ID: "f"}) || n.Accepts(w, foreign) || !n.Accepts(w, protocol.FunctionSpec{Namespace: "own"}) {
+	if n.Key(foreign) != (clientwire.FunctionSpec{ID: "f"}) || n.Accepts(w, foreign) || !n.Accepts(w, clientwire.FunctionSpec{Namespace: "own"}) {
 		t.Errorf("worker mode: got key %v, want the id alone and acceptance of the worker's namespace only", n.Key(foreign))
 	}
 }
 
 func TestPresence_ReportsEachReconnectOnce(t *testing.T) {
 	v, shard := newTestView(nil)
-	v.Workers.apply(protocol.Worker{ID: "w", KVRevision: 1})
+	v.Workers.apply(wire.Worker{ID: "w", KVRevision: 1})
 	v.Workers.Worker("w").InFlight.Store(1)
 	for _, body := range []string{`{}`, `{"reconnects":1}`, `{"reconnects":1}`} {
-		v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + "w", Data: []byte(body)})
+		v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + "w", Data: []byte(body)})
 	}
 	shard.expect(t, "w reconnected")
 }
 
 func TestPresence_KeepaliveCountsOnlyForOwnUser(t *testing.T) {
 	v, _ := newTestView(nil)
-	v.Workers.apply(protocol.Worker{ID: "alice/w", KVRevision: 1})
+	v.Workers.apply(wire.Worker{ID: "alice/w", KVRevision: 1})
 	w := v.Workers.Worker("alice/w")
 	for _, c := range []struct {
 		id, reply string
@@ -347,7 +349,7 @@ func TestPresence_KeepaliveCountsOnlyForOwnUser(t *testing.T) {
 		{"w", "_INBOX_alice.x", true}, {"w", "_INBOX_bob.x", false}, {"w", "_INBOX.x", false}, {"alice/w", "_INBOX.x", false},
 	} {
 		w.LastSeen.Store(-1)
-		v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + c.id, Reply: c.reply})
+		v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + c.id, Reply: c.reply})
 		if got := w.LastSeen.Load() != -1; got != c.want {
 			t.Errorf("keepalive of %s with reply subject %s: got counted %t, want %t", c.id, c.reply, got, c.want)
 		}

@@ -7,11 +7,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Worker is a program that is connected to the mesh. One value is shared by all shards. Times are
@@ -20,7 +22,7 @@ type Worker struct {
 	ID, Name  string
 	LedgerRef ledger.Worker // id and name, as the ledger records them
 	InFlight  atomic.Int64  // deliveries in flight, across all shards
-	// WindowBytes is the protocol.LimitInFlightMiB of the worker's user in bytes, or 0 if it has none.
+	// WindowBytes is the wire.LimitInFlightMiB of the worker's user in bytes, or 0 if it has none.
 	WindowBytes atomic.Int64
 	LastSeen    atomic.Int64 // time of the last keepalive, outcome or reply
 	Suspect     SuspectSlot
@@ -33,8 +35,8 @@ type JobWorker struct {
 	Worker       *Worker
 	Namespace    string
 	FrameSubject string
-	Functions    []protocol.ServedFunction
-	Restrictions protocol.Restrictions // of the worker's user
+	Functions    []clientwire.ServedFunction
+	Restrictions wire.Restrictions // of the worker's user
 }
 
 // Permits reports whether the worker may receive the jobs of a named queue.
@@ -48,8 +50,8 @@ func (w *JobWorker) SameQueues(other *JobWorker) bool {
 }
 
 // jobFunctions returns the functions for which w accepts jobs.
-func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
-	return slices.DeleteFunc(slices.Clone(w.Functions), func(f protocol.ServedFunction) bool { return f.Deliver == "" })
+func jobFunctions(w *wire.Worker) []clientwire.ServedFunction {
+	return slices.DeleteFunc(slices.Clone(w.Functions), func(f clientwire.ServedFunction) bool { return f.Deliver == "" })
 }
 
 // JobNamespace is the rule by which jobs are matched to workers. By default a job runs in the
@@ -61,7 +63,7 @@ type JobNamespace struct {
 }
 
 // Key returns the key by which jobs for f are matched to workers.
-func (n JobNamespace) Key(f protocol.FunctionSpec) protocol.FunctionSpec {
+func (n JobNamespace) Key(f clientwire.FunctionSpec) clientwire.FunctionSpec {
 	if n.OfWorker {
 		f.Namespace = ""
 	}
@@ -69,20 +71,20 @@ func (n JobNamespace) Key(f protocol.FunctionSpec) protocol.FunctionSpec {
 }
 
 // Accepts reports whether w receives jobs for f, which is one of its functions.
-func (n JobNamespace) Accepts(w *JobWorker, f protocol.FunctionSpec) bool {
+func (n JobNamespace) Accepts(w *JobWorker, f clientwire.FunctionSpec) bool {
 	return !n.OfWorker || f.Namespace == w.Namespace
 }
 
 // LoadJobNamespace returns the rule that the run_jobs_in setting selects. Running jobs in the worker's
 // namespace requires a registry that serves function info.
-func LoadJobNamespace(ctx context.Context, conn *nats.Conn, c *protocol.Config) (JobNamespace, error) {
+func LoadJobNamespace(ctx context.Context, conn *nats.Conn, c *wire.Config) (JobNamespace, error) {
 	if c.RunJobsIn != config.RunInWorker {
 		return JobNamespace{}, nil
 	}
-	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionFunctionsInfo)
-	_, err := mesh.Request[protocol.FunctionDetail](ctx, conn, subject, protocol.FunctionInfoRequest{FunctionID: protocol.FunctionFunctionsInfo})
+	subject := clientwire.FunctionSubject(protocol.DefaultNamespace, clientwire.FunctionFunctionsInfo)
+	_, err := mesh.Request[wire.FunctionDetail](ctx, conn, subject, wire.FunctionInfoRequest{FunctionID: clientwire.FunctionFunctionsInfo})
 	if protocol.CodeOf(err) == protocol.CodeUnavailable {
-		return JobNamespace{}, protocol.Errorf(protocol.CodeUnsupported, "run_jobs_in %s requires the function %s, which is not served: start a registry of this version, or remove run_jobs_in", config.RunInWorker, protocol.FunctionFunctionsInfo)
+		return JobNamespace{}, protocol.Errorf(protocol.CodeUnsupported, "run_jobs_in %s requires the function %s, which is not served: start a registry of this version, or remove run_jobs_in", config.RunInWorker, clientwire.FunctionFunctionsInfo)
 	}
 	return JobNamespace{OfWorker: true}, nil
 }

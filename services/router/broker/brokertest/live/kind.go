@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 )
 
 // kind describes how to run one kind of broker.

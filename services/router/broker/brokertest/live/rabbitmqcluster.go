@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/porttest"
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 )
 
 // RabbitMQCluster holds the nodes of a RabbitMQ cluster. A test may kill, restart and pause each of them.

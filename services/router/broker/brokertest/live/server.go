@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/proctest"
+	"github.com/waybill-mq/waybill/internal/testkit/proctest"
 )
 
 // server is a broker run by a script. The script stops the broker when its standard input closes,

@@ -1,0 +1,156 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/user"
+	"strings"
+	"time"
+
+	"github.com/lmittmann/tint"
+	"github.com/nats-io/nats.go"
+	"golang.org/x/term"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	connectRetryWindow = 3 * time.Second  // keeps trying to reach a mesh that may be starting
+	connectTimeout     = 10 * time.Second // allows for a server on a busy machine
+	requestTimeout     = 30 * time.Second
+)
+
+// app holds the state shared by all commands.
+type app struct {
+	ctx     context.Context // canceled by the first signal or by abort
+	abort   context.CancelCauseFunc
+	stdin   io.Reader
+	stdout  io.Writer
+	stderr  io.Writer
+	version string
+	flags   *globals
+	// offline, if not nil, connects to a temporary registry that serves only the configuration of a
+	// stopped mesh.
+	offline *mesh.ConnectOptions
+}
+
+// log returns a logger that writes to stderr.
+func (a *app) log(level slog.Level) *slog.Logger {
+	if isTerminal(a.stderr) {
+		return slog.New(tint.NewTextHandler(a.stderr, &tint.Options{Level: level, TimeFormat: time.TimeOnly}))
+	}
+	return slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: level}))
+}
+
+// printf prints a line of text to stdout, or to stderr with --json. Like hintf, it replaces control
+// characters, because the text may come from another user.
+func (a *app) printf(format string, args ...any) {
+	w := a.stdout
+	if a.flags.JSON {
+		w = a.stderr
+	}
+	_, _ = fmt.Fprintln(w, printable(fmt.Sprintf(format, args...)))
+}
+
+// hintf prints a line to stderr.
+func (a *app) hintf(format string, args ...any) {
+	_, _ = fmt.Fprintln(a.stderr, printable(fmt.Sprintf(format, args...)))
+}
+
+// show prints value as JSON if --json is set, and calls printText otherwise.
+func (a *app) show(value any, printText func()) error {
+	if err := a.denial(); err != nil {
+		return err // value is incomplete
+	}
+	if !a.flags.JSON {
+		printText()
+		return nil
+	}
+	return a.printJSON(value)
+}
+
+// printJSON writes value to stdout as indented JSON.
+func (a *app) printJSON(value any) error {
+	e := json.NewEncoder(a.stdout)
+	e.SetEscapeHTML(false)
+	e.SetIndent("", "  ")
+	return e.Encode(value)
+}
+
+// withServiceHint adds a suggested next step to err if NATS is reachable but no service responded.
+func (a *app) withServiceHint(err error) error {
+	if !mesh.IsNoResponders(err) {
+		return err
+	}
+	return protocol.Errorf(protocol.CodeOf(err), "%s\n  next: check which services are running with %s; if none are, start a mesh with `waybill up` or select another with --nats or WAYBILL_NATS",
+		protocol.AsError(err).Message, a.command("mesh stats"))
+}
+
+func withStartHint(err error) error {
+	if protocol.CodeOf(err) != protocol.CodeUnavailable {
+		return err
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: start a mesh with `waybill up`, or select another with --nats or WAYBILL_NATS", protocol.AsError(err).Message)
+}
+
+// request calls a function of package admin with the default timeout.
+func request[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return requestWithin(a, requestTimeout, send, q)
+}
+
+// longRequest is like request, for bulk operations and for listings of any length.
+func longRequest[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return requestWithin(a, longTimeout, send, q)
+}
+
+// requestWithin is like request with the given timeout.
+func requestWithin[Q, R any](a *app, timeout time.Duration, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, timeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })
+}
+
+// withAdmin calls do with a new connection and a context that expires after
+// timeout.
+func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *nats.Conn) (R, error)) (R, error) {
+	nc, err := a.connect()
+	if err != nil {
+		var none R
+		return none, err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(a.ctx, timeout)
+	defer cancel()
+	reply, err := do(ctx, nc)
+	return reply, a.withServiceHint(err)
+}
+
+// isTerminal reports whether w is a terminal.
+func isTerminal(w any) bool {
+	f, ok := w.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// actorName returns user@host, which identifies the operator in message and configuration
+// histories.
+func actorName() string {
+	const maxBytes = 100 // fits wire.MaxConfigActor, and a client name after the "cli/" prefix
+	name := cmp.Or(os.Getenv("USER"), unknown)
+	if u, err := user.Current(); err == nil {
+		name = u.Username
+	}
+	if host, err := os.Hostname(); err == nil {
+		name += "@" + host
+	}
+	return strings.ToValidUTF8(name[:min(len(name), maxBytes)], "")
+}
+
+// call sends one request of an operation with the default timeout.
+func call[Q, R any](a *app, op wire.Operation[Q, R], q Q) (R, error) {
+	return request(a, mesh.Sender(op), q)
+}

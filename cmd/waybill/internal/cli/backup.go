@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/storage/backup"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+)
+
+const remoteBrokersNote = "messages on external brokers (RabbitMQ, Artemis, Pulsar and Redis) are not included"
+
+type backupCmd struct {
+	File      string `arg:"" help:"File to create, such as mesh.tar.zst." type:"path"`
+	Overwrite bool   `help:"Replace the file if it exists, once the new backup is complete."`
+}
+
+// backupResult is the JSON output of waybill backup and waybill restore.
+type backupResult struct {
+	File    string    `json:"file"`
+	MeshID  string    `json:"mesh_id"`
+	Began   time.Time `json:"began"`
+	Version string    `json:"version"`
+	Secured bool      `json:"secured"`
+	Bytes   int64     `json:"bytes"` // before compression
+	Note    string    `json:"note"`
+	// Replicas is the replica count of the restored mesh, or 0 if nothing was restored.
+	Replicas int `json:"replicas,omitempty"`
+}
+
+func newBackupResult(file string, m *backup.Manifest) backupResult {
+	return backupResult{File: file, MeshID: m.Mesh.ID, Began: m.Began, Version: m.Version, Secured: m.Secured, Bytes: m.Bytes(), Note: remoteBrokersNote}
+}
+
+func (c *backupCmd) Run(a *app) error {
+	nc, err := a.connect()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	m, err := backup.Create(a.ctx, nc, c.File, backup.CreateOptions{Overwrite: c.Overwrite, Actor: actorName(), Progress: a.byteProgress("copying")})
+	if err != nil {
+		return a.withServiceHint(err)
+	}
+	return a.show(newBackupResult(c.File, m), func() {
+		a.printf("backed up %s of data to %s", byteSize(m.Bytes()), c.File)
+		a.printf("the file contains payloads and secrets, and is not encrypted; %s", remoteBrokersNote)
+	})
+}
+
+// byteProgress returns a function that prints the progress of an activity to stderr: when it is first
+// called, and then every two seconds.
+func (a *app) byteProgress(activity string) backup.Progress {
+	var next time.Time
+	return func(done, total int64) {
+		if now := time.Now(); now.After(next) {
+			next = now.Add(2 * time.Second)
+			a.hintf("%s: %d%% of %s", activity, 100*done/max(total, 1), byteSize(total))
+		}
+	}
+}
+
+type restoreCmd struct {
+	File     string `arg:"" help:"File that waybill backup created." type:"path"`
+	Data     string `help:"Restore into this empty or missing data directory of a single node, instead of into the NATS servers at --nats." placeholder:"DIR" type:"path" xor:"target,replicas,insecure"`
+	Verify   bool   `help:"Only verify the file; restore nothing." xor:"target,replicas,insecure"`
+	Replicas int    `help:"Number of NATS servers that store each message of the restored mesh. Default 3 on a cluster, otherwise 1." placeholder:"N" xor:"replicas"`
+	Insecure bool   `help:"Allow restoring a secured mesh into NATS servers without authentication. Anyone who can connect may read its messages and secrets." xor:"insecure"`
+}
+
+func (c *restoreCmd) Run(a *app) error {
+	if err := layout.CheckReplicas(c.Replicas); err != nil {
+		return err
+	}
+	f, err := backup.Open(a.ctx, c.File, a.byteProgress("verifying"))
+	if err != nil {
+		return err
+	}
+	defer f.Close() //nolint:errcheck // only read from
+	result := newBackupResult(c.File, &f.Manifest)
+	outcome := c.File + " is intact"
+	if !c.Verify {
+		if result.Replicas, err = c.restore(a, f); err != nil {
+			return err
+		}
+		outcome = "restored " + c.File
+	}
+	return a.show(result, func() {
+		a.printf("%s: %s of data from %s; %s", outcome, byteSize(result.Bytes), result.Began.Format(time.RFC3339), remoteBrokersNote)
+		switch {
+		case c.Verify:
+		case c.Data == "":
+			a.printf("replicas: %d; nodes that run with --await-restore now start their services; otherwise start the services", result.Replicas)
+		case result.Secured:
+			a.printf("next: waybill up --data %s --config FILE, where FILE is the mesh's waybill.yaml", shellQuote(c.Data))
+		default:
+			a.printf("next: waybill up --data %s", shellQuote(c.Data))
+		}
+	})
+}
+
+func (c *restoreCmd) restore(a *app, f *backup.File) (replicas int, err error) {
+	o := backup.RestoreOptions{Replicas: c.Replicas, Insecure: c.Insecure, Progress: a.byteProgress("restoring"), Logger: a.log(slog.LevelWarn)}
+	if c.Data != "" {
+		o.Insecure = true // the temporary server has no listener
+		return 1, natsserver.Restore(a.ctx, c.Data, f.Manifest.Secured, o.Logger, func(nc *nats.Conn) error {
+			_, err := f.Restore(a.ctx, nc, o)
+			return err
+		})
+	}
+	nc, err := a.connect()
+	if err != nil {
+		return 0, err
+	}
+	defer nc.Close()
+	record, err := f.Restore(a.ctx, nc, o)
+	if err != nil {
+		return 0, err
+	}
+	return record.Replicas, nil
+}

@@ -1,0 +1,182 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/demo"
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// demoTimeout prevents a hang. The demo normally takes a few seconds.
+const demoTimeout = 2 * time.Minute
+
+type demoCmd struct {
+	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go source files. The sample pipeline runs once for each. Default: two directories of the Go toolchain."`
+	Once bool     `help:"Exit after the report instead of running until Ctrl-C."`
+
+	Cluster bool `help:"Run on a cluster of three local nodes, kill one of them halfway, and exit after the report."`
+}
+
+// Run starts a mesh in a temporary directory on free ports and runs the demo pipeline on it.
+func (c *demoCmd) Run(a *app) (err error) {
+	trees := c.Dirs
+	if len(trees) == 0 {
+		if trees, err = demo.DefaultTrees(a.ctx); err != nil {
+			return err
+		}
+	}
+	dir, err := os.MkdirTemp("", "waybill-demo-")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	if c.Cluster {
+		return c.runOnCluster(a, trees, dir)
+	}
+	m, err := up.Start(a.ctx, up.Options{
+		Data: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0",
+		Version: a.version, Logger: a.log(slog.LevelWarn),
+	})
+	if err != nil {
+		return startupError(a, "up", err)
+	}
+	defer func() { err = errors.Join(err, m.Stop(context.Background())) }()
+	a.useOwnMesh(m.NATS())
+	announce(a, m)
+	return c.send(a, trees, filepath.Join(dir, "store"), nil, func() error {
+		if c.Once {
+			return nil
+		}
+		return serve(a, m)
+	})
+}
+
+// send runs the pipeline and prints its report. It calls halfway, unless it is nil, when half of the
+// files have been parsed. After a successful report, it calls then while the workers are still running.
+func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), then func() error) (err error) {
+	run, err := demo.Start(a.ctx, demo.Options{
+		NATS: a.flags.NATS, Trees: trees, Store: store, Logger: a.log(slog.LevelWarn), Halfway: halfway,
+		Queues: func(execution string) ([]wire.QueueInfo, error) {
+			page, err := queues(a, execution)
+			return page.Queues, cmp.Or(err, page.Missing.Err())
+		},
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, run.Close(context.Background())) }()
+	a.printf("\nfinding, parsing and storing the Go files of %d directories, one execution each …", len(trees))
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(a.ctx, demoTimeout)
+	defer cancel()
+	executions, err := run.Wait(ctx)
+	if err != nil {
+		return err
+	}
+	a.printf("done in %v\n", time.Since(began).Round(10*time.Millisecond))
+	if err := c.report(a, executions); err != nil {
+		return err
+	}
+	return then()
+}
+
+// report prints the results. It returns errDiffers if they differ from the totals computed without
+// the mesh.
+func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
+	letters, err := deadLetters(a, executions)
+	if err != nil {
+		return err
+	}
+	if a.flags.JSON {
+		err = a.show(executions, nil)
+	} else {
+		printTotals(a, executions)
+		if !c.Cluster { // the printed commands would outlive the cluster
+			printDeadLetters(a, letters)
+		}
+	}
+	for _, e := range executions {
+		if !e.Agrees() {
+			return errors.Join(err, fmt.Errorf("%w: execution %s: got %+v, want %+v", errDiffers, e.ID, e.Got, e.Want))
+		}
+	}
+	return err
+}
+
+func printTotals(a *app, executions []*demo.Execution) {
+	g := newGrid("EXECUTION", "PUBLISHED", "ACKNOWLEDGED", "RETRIED", "DEAD-LETTERED", "DIRECTORY")
+	for _, e := range executions {
+		g.row(e.ID, e.Got.Published, e.Got.Acknowledged, e.Got.Retried, e.Got.DeadLettered, e.Tree)
+	}
+	g.write(a.stdout)
+	a.printf("")
+	for _, e := range executions {
+		if e.Agrees() {
+			a.printf("%s: totals match a direct walk: %v files stored with %v functions", e.ID, count(e.Want.Files), count(e.Want.Functions))
+		} else {
+			a.printf("%s: totals DIFFER from a direct walk, which expects %+v", e.ID, e.Want)
+		}
+	}
+}
+
+// deadLetters returns a few dead letters of each execution.
+func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, error) {
+	var letters []protocol.DeadLetter
+	for _, e := range executions {
+		for _, route := range []string{"parse", "store"} {
+			name, err := admin.QueueName(e.ID + "/" + route)
+			if err != nil {
+				return nil, err
+			}
+			page, err := call(a, wire.OpDLQList, wire.DLQListRequest{Queue: name, Limit: 3})
+			if err != nil {
+				return nil, err
+			}
+			letters = append(letters, page.DeadLetters...)
+		}
+	}
+	return letters, nil
+}
+
+func printDeadLetters(a *app, letters []protocol.DeadLetter) {
+	if len(letters) == 0 {
+		return
+	}
+	a.printf("\nsample dead letters (list all with %s):", a.command("dlq ls"))
+	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "ERROR")
+	redrive := letters[0]
+	for _, l := range letters {
+		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, abbreviate(filepath.Base(l.Error), 60))
+		if l.Reason == protocol.ReasonFailed {
+			redrive = l // the demo's simulated storage failures stop after a redrive
+		}
+	}
+	g.write(a.stdout)
+	a.printf("\nredrive one with:\n  %s", a.command("dlq redrive "+redrive.MessageID))
+}
+
+// serve keeps the mesh and the demo's workers running until Ctrl-C.
+func serve(a *app, m *up.Mesh) error {
+	a.printf("\nrunning until Ctrl-C; open the console at %s/ or try these commands in another terminal:", m.HTTP())
+	for _, rest := range []string{"queue ls", "worker subscriptions", "dlq ls", "mesh stats"} {
+		a.printf("  %s", a.command(rest))
+	}
+	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())
+	select {
+	case <-a.ctx.Done():
+		a.hintf("shutting down; send a second signal to exit immediately")
+		return nil
+	case <-m.Failed():
+		return m.Err()
+	}
+}

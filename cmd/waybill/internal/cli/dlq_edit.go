@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type dlqEditCmd struct {
+	ID      string  `arg:"" help:"Message id."`
+	Payload string  `help:"Replace the payload with the contents of this file; - reads it from stdin." placeholder:"FILE"`
+	Patch   string  `help:"Apply a JSON Patch (RFC 6902) to the payload: a file name, inline JSON, or - for stdin." placeholder:"PATCH"`
+	Queue   string  `help:"Edit the dead letter in this queue, named as dlq ls prints it. Required if the message is dead-lettered in several queues." placeholder:"QUEUE"`
+	IfEdits *uint32 `help:"Fail unless the dead letter was edited exactly this many times before." placeholder:"N"`
+	DryRun  bool    `help:"Show the edited dead letter without storing it."`
+	Redrive bool    `help:"Redrive the dead letter after the edit."`
+}
+
+func (c *dlqEditCmd) Run(a *app) error {
+	q, err := c.request(a)
+	if err != nil {
+		return err
+	}
+	edited, err := longRequest(a, mesh.Sender(wire.OpDLQEdit), q)
+	if err != nil {
+		return err
+	}
+	return a.show(edited, func() {
+		switch {
+		case c.DryRun:
+			printDeadLetter(a, &edited)
+			a.hintf("dry run: nothing was changed")
+		case c.Redrive:
+			a.printf("edited and redrove %s in %s", edited.MessageID, printable(edited.Queue))
+		default:
+			a.printf("edited %s in %s", edited.MessageID, printable(edited.Queue))
+			a.hintf("it is still a dead letter; redrive it with %s", a.command("dlq redrive "+edited.MessageID+" "+shellQuote(printable(edited.Queue))))
+		}
+	})
+}
+
+func (c *dlqEditCmd) request(a *app) (q wire.DLQEditRequest, err error) {
+	q = wire.DLQEditRequest{MessageID: c.ID, IfEdits: c.IfEdits, DryRun: c.DryRun, Redrive: c.Redrive, Actor: actorName()}
+	if (c.Payload == "") == (c.Patch == "") {
+		return q, protocol.Errorf(protocol.CodeInvalidArgs, "specify either --payload FILE or --patch PATCH")
+	}
+	if c.Queue != "" {
+		if q.Queue, err = admin.QueueName(c.Queue); err != nil {
+			return q, err
+		}
+	}
+	switch {
+	case c.Payload != "":
+		q.Payload, err = readInput(a, c.Payload)
+		return q, err
+	case strings.HasPrefix(strings.TrimSpace(c.Patch), "["):
+		q.Patch = []byte(c.Patch)
+	default:
+		q.Patch, err = jsonArg(a, "--patch", c.Patch, protocol.CodeInvalidArgs)
+	}
+	if err == nil && !json.Valid(q.Patch) {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, `--patch is not valid JSON: use a list of operations, such as [{"op":"replace","path":"/amount","value":5}]`)
+	}
+	return q, err
+}
+
+// openInput opens a file, or stdin if name is "-".
+func openInput(a *app, name string) (io.ReadCloser, error) {
+	if name == "-" {
+		return io.NopCloser(a.stdin), nil
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the input: %v; specify a file, or - for stdin", err)
+	}
+	return f, nil
+}
+
+// readInput returns the contents of a file, or of stdin if name is "-". They are never nil.
+func readInput(a *app, name string) ([]byte, error) {
+	r, err := openInput(a, name)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close() //nolint:errcheck // the file is only read
+	contents, err := io.ReadAll(r)
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the input: %v", err)
+	}
+	return contents, nil
+}
+
+type dlqImportCmd struct {
+	File string `arg:"" help:"File with one dead letter per line, as JSON; - reads it from stdin."`
+}
+
+func (c *dlqImportCmd) Run(a *app) error {
+	r, err := openInput(a, c.File)
+	if err != nil {
+		return err
+	}
+	defer r.Close() //nolint:errcheck // the file is only read
+	nc, err := a.connect()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	result, err := admin.ImportDeadLetters(a.ctx, nc, r, actorName())
+	if err != nil {
+		return a.withServiceHint(err)
+	}
+	return a.show(result, func() {
+		a.printf("imported %s", plural(result.Imported, "dead letter", "dead letters"))
+		if result.Skipped > 0 {
+			a.printf("skipped %s", plural(result.Skipped, "dead letter that already exists", "dead letters that already exist"))
+		}
+	})
+}

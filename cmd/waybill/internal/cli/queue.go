@@ -1,0 +1,260 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+type queueCmd struct {
+	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
+	Define queueDefineCmd `cmd:"" help:"Set a queue's options, or create a named queue."`
+	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
+	Peek   queuePeekCmd   `cmd:"" help:"Show a queue's next messages without consuming them."`
+	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues until they are resumed."`
+	Resume queueResumeCmd `cmd:"" help:"Resume delivering from paused queues."`
+	Purge  queuePurgeCmd  `cmd:"" help:"Delete the ready messages of queues permanently."`
+	Rm     queueRmCmd     `cmd:"" help:"Remove an empty job queue."`
+}
+
+type queueLsCmd struct {
+	Queue     string `arg:"" optional:"" help:"Queues to list: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers). Default all."`
+	Execution string `help:"Limit the listing to this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
+
+	watchFlags
+}
+
+func (c *queueLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
+
+func (c *queueLsCmd) list(a *app) error {
+	sources, err := resolveSources(a, c.Queue, c.Execution)
+	if err != nil {
+		return err
+	}
+	page, err := queues(a, c.Execution)
+	if err != nil {
+		return err
+	}
+	queues := page.Queues
+	if c.Queue != "" {
+		queues = slices.DeleteFunc(queues, func(q wire.QueueInfo) bool { return !isSelected(q.Queue, sources) })
+		if len(queues) == 0 {
+			if err := checkExists(a, sources); err != nil {
+				return err
+			}
+		}
+	}
+	defer printMissing(a, page.Missing)
+	empty := "no queues yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
+	if len(page.Missing) > 0 {
+		empty = "no queues on the shards that responded"
+	} else if c.Queue != "" {
+		empty = fmt.Sprintf("no queues to list for %q", c.Queue)
+	}
+	return a.show(queues, func() {
+		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
+		for _, q := range queues {
+			ready, delayed, dead := counts(&q)
+			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, describeQueueType(&q))
+		}
+		a.printGrid(g, empty)
+		printPartialReasons(a, queues, func(q *wire.QueueInfo) string { return q.PartialReason })
+		printStalls(a, queues)
+	})
+}
+
+// describeQueueType returns the TYPE column of a queue: its state, ordering and rate limits.
+func describeQueueType(q *wire.QueueInfo) string {
+	kind := describeOrder(q)
+	if limits := describeRateLimits(q.RateLimits); limits != "" {
+		kind = strings.TrimPrefix(kind+", limit "+limits, ", ")
+	}
+	if q.Paused {
+		kind = strings.TrimSuffix("paused, "+kind, ", ")
+	}
+	if q.Stall != nil {
+		kind = strings.TrimSuffix("stalled, "+kind, ", ")
+	}
+	return kind
+}
+
+// printStalls prints the cause of each stalled queue, followed by the remedy for each distinct cause.
+func printStalls(a *app, queues []wire.QueueInfo) {
+	var causes []wire.StallCause
+	for i := range queues {
+		if stall := queues[i].Stall; stall != nil {
+			a.printf("stalled: %s: %s", queues[i].Queue, describeStall(stall))
+			causes = append(causes, stall.Cause)
+		}
+	}
+	slices.Sort(causes)
+	for _, cause := range slices.Compact(causes) {
+		a.printf("remedy for %s: %s", cause, cause.Remedy())
+	}
+}
+
+// describeStall returns the cause, the duration and the description of a stall on one line.
+func describeStall(s *wire.QueueStall) string {
+	return fmt.Sprintf("%s for %s: %s", s.Cause, approximateDuration(time.Since(s.Since)), printable(s.Detail))
+}
+
+// isSelected reports whether one of the sources includes queue.
+func isSelected(queue string, sources []admin.Source) bool {
+	execution, _, _ := scope.ParseScoped(queue)
+	return slices.ContainsFunc(sources, func(s admin.Source) bool {
+		return s.Queue == queue || s == admin.Source{Execution: execution, Topic: scope.SubscribedTopic(queue)}
+	})
+}
+
+// counts returns the table cells for a queue's message counts. They are unknown if the queue's
+// broker could not be queried.
+func counts(q *wire.QueueInfo) (ready, delayed, dead any) {
+	if q.PartialReason != "" {
+		return unknown, unknown, unknown
+	}
+	return count(q.Ready), count(q.Delayed), count(q.Dead)
+}
+
+// describeCounts returns a queue's message counts on one line.
+func describeCounts(q *wire.QueueInfo) string {
+	ready, delayed, dead := counts(q)
+	return fmt.Sprintf("%v ready, %v in flight, %v delayed, %v dead", ready, count(q.InFlight), delayed, dead)
+}
+
+const unknown = "unknown"
+
+// printPartialReasons prints why some counts in a table are "unknown", once per distinct reason.
+// The function of returns a row's reason, or "" if its counts are complete.
+func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
+	var seen []string
+	for i := range all {
+		if reason := of(&all[i]); reason != "" && !slices.Contains(seen, reason) {
+			a.printf("%s: %s", unknown, printable(reason))
+			seen = append(seen, reason)
+		}
+	}
+}
+
+// printMissing prints the services and shards that did not reply and are therefore missing from a
+// listing.
+func printMissing(a *app, parts mesh.Missing) {
+	for _, text := range parts {
+		a.printf("missing: %s", text)
+	}
+}
+
+// describeOrder summarizes the groups of a FIFO queue. It returns "" for other queues.
+func describeOrder(q *wire.QueueInfo) string {
+	if q.Type != protocol.TypeFIFO {
+		return ""
+	}
+	text := "fifo, " + plural(int64(q.Groups), "group", "groups")
+	if q.HeldGroups > 0 {
+		text += fmt.Sprintf(", %v held", count(q.HeldGroups))
+	}
+	if q.BlockedGroups > 0 {
+		text += fmt.Sprintf(", %v blocked", count(q.BlockedGroups))
+	}
+	return text
+}
+
+// queues returns the queue list merged from all services.
+func queues(a *app, execution string) (admin.QueuePage, error) {
+	return request(a, admin.AllQueues, execution)
+}
+
+type subscriptionLsCmd struct {
+	Execution string `help:"Limit the listing to this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
+
+	watchFlags
+}
+
+func (c *subscriptionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
+
+func (c *subscriptionLsCmd) list(a *app) error {
+	if err := scope.CheckExecution(c.Execution); c.Execution != "" && err != nil {
+		return err // an invalid id would otherwise produce an empty listing
+	}
+	subscriptions, err := longRequest(a, admin.AllSubscriptions, wire.SubscriptionsRequest{Execution: c.Execution, Effective: true})
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(subscriptions, func(x, y wire.SubscriptionInfo) int {
+		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
+	})
+	return a.show(subscriptions, func() {
+		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")
+		for _, s := range subscriptions {
+			var attempts, delay any = unknown, unknown // only a router knows the broker's defaults
+			if s.Effective != nil {
+				attempts, delay = s.Effective.MaxRetries, backoff(s.Effective)
+			}
+			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
+				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
+		}
+		a.printGrid(g, "no subscriptions; start a worker with "+a.command("work EXECUTION/ROUTE"))
+		printUnsupported(a, subscriptions)
+	})
+}
+
+// backoff formats the retry delay of e.
+func backoff(e *wire.EffectivePolicy) string {
+	if e.BackoffMs == 0 {
+		return "none"
+	}
+	text := milliseconds(e.BackoffMs)
+	if e.BackoffType != "" && e.BackoffType != protocol.BackoffExponential {
+		text += " " + string(e.BackoffType)
+	}
+	if e.BackoffMaxMs > 0 {
+		text += ", max " + milliseconds(e.BackoffMaxMs)
+	}
+	if e.BackoffJitter != "" && e.BackoffJitter != protocol.JitterNone {
+		text += ", " + string(e.BackoffJitter) + " jitter"
+	}
+	return text
+}
+
+// printUnsupported prints each distinct subscription option that a broker does not support.
+func printUnsupported(a *app, all []wire.SubscriptionInfo) {
+	var seen []string
+	for i := range all {
+		if e := all[i].Effective; e != nil && e.Unsupported != "" && !slices.Contains(seen, e.Unsupported) {
+			a.printf("unsupported: %s", printable(e.Unsupported))
+			seen = append(seen, e.Unsupported)
+		}
+	}
+}
+
+func concurrency(s *wire.Subscription) any {
+	switch {
+	case s.Draining:
+		return "draining"
+	case s.Concurrency == 0 && s.ConcurrencyDefault:
+		return unknown
+	case s.Concurrency == 0:
+		return "paused"
+	default:
+		return s.Concurrency
+	}
+}
+
+// describeRateLimits returns a queue's rate limits on one line, or "" if it has none.
+func describeRateLimits(l wire.RateLimits) string {
+	var parts []string
+	if l.RateLimit.IsLimited() {
+		parts = append(parts, string(l.RateLimit))
+	}
+	if l.GroupRateLimit.IsLimited() {
+		parts = append(parts, string(l.GroupRateLimit)+" per group")
+	}
+	return strings.Join(parts, " and ")
+}

@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// exampleUser stands for a user's name in the subjects on the access page.
+const exampleUser = "USER"
+
+// userRoles are the roles that the tables compare. The role service can use every subject.
+var userRoles = []wire.Role{wire.RoleProducer, wire.RoleWorker, wire.RoleViewer, wire.RoleOperator, wire.RoleAdmin}
+
+func TestReference_AccessIsCurrent(t *testing.T) {
+	p := newPage("Access control")
+	p.text("This page lists what each user of a [secured mesh](../how-to/secure-a-mesh.md) may do. Anything that it does not list is denied. " +
+		"The same roles and restrictions apply to the [HTTP API](http.md#roles).")
+	p.roles()
+	p.restrictions()
+	p.requestSubjects()
+	p.otherSubjects()
+	p.restrictedSubjects()
+	p.compare(t, "access.md")
+}
+
+func (p *page) roles() {
+	purposes := map[wire.Role]string{
+		wire.RoleProducer: "Publish messages, enqueue jobs and call functions",
+		wire.RoleWorker:   "Handle messages, serve functions and define named queues",
+		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
+		wire.RoleOperator: "Redrive, discard and delete messages, close executions, manage webhooks and read the audit log",
+		wire.RoleAdmin:    "Change the configuration, manage users and take backups, which contain all payloads and secrets",
+		wire.RoleService:  "Use every subject, including storage. Only for the mesh's own service programs",
+	}
+	var rows [][]string
+	for _, role := range append(slices.Clone(userRoles), wire.RoleService) {
+		var included []string
+		for _, other := range userRoles {
+			if other != role && access.Includes(role, other) {
+				included = append(included, string(other))
+			}
+		}
+		rows = append(rows, []string{quote(role), purposes[role], orDash(strings.Join(included, ", "))})
+	}
+	p.heading(2, "Roles")
+	p.text("A user has exactly one role.")
+	p.table(rows, "Role", "Permits", "Also has the access of")
+}
+
+func (p *page) restrictions() {
+	p.heading(2, "Restrictions")
+	p.text("Only producers and workers can be restricted. A user without restrictions can use every name. " +
+		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
+		"The name `*` permits all names of its kind. Each list holds at most 64 names.")
+	p.table([][]string{
+		{"`--execution`", "Publishing to and consuming the execution's queues, and waiting for it", "No"},
+		{"`--topic`", "Publishing to, observing and listening to the topic", "Yes"},
+		{"`--queue`", "Enqueuing to, receiving jobs from and defining the named queue", "Yes"},
+		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
+	}, "Flag of `waybill user add`", "Permits", "Patterns")
+	p.text("In a pattern, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
+		"A job needs both its named queue and its namespace. " +
+		"A restricted user cannot call the built-in functions that publish or enqueue, because NATS cannot check a destination in the body.")
+}
+
+func (p *page) requestSubjects() {
+	var rows [][]string
+	for _, rule := range access.Rules() {
+		row := roleRow(strings.TrimPrefix(rule.Subject, clientwire.Prefix), rule.Admits)
+		action := ""
+		if rule.Action != "" {
+			action = quote(rule.Action)
+		}
+		rows = append(rows, append(row, action))
+	}
+	p.heading(2, "Requests to the mesh")
+	p.text("A user publishes these subjects with the prefix " + quote(clientwire.UserSubject(exampleUser, clientwire.Prefix)) +
+		", where `USER` is its name. The last column gives the action in the [audit log](audit-log.md). " +
+		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol.")
+	p.table(rows, append(roleHeader(), "Audit action")...)
+}
+
+// otherSubjects adds the permissions that no rule grants. The role admin has all of them.
+func (p *page) otherSubjects() {
+	permissions := func(role wire.Role) access.Permissions {
+		return access.PermissionsOf(&wire.User{Name: exampleUser, Role: role})
+	}
+	all := permissions(wire.RoleAdmin)
+	var publish, subscribe [][]string
+	for _, subject := range all.Publish.Allow {
+		if !strings.HasPrefix(subject, clientwire.SubjectUser) {
+			publish = append(publish, roleRow(subject, func(role wire.Role) bool { return permissions(role).Publish.Allows(subject) }))
+		}
+	}
+	for _, subject := range all.Subscribe.Allow {
+		subscribe = append(subscribe, roleRow(subject, func(role wire.Role) bool { return permissions(role).Subscribe.Allows(subject) }))
+	}
+	p.heading(2, "Other subjects")
+	p.text("A user can also publish to these subjects, for function calls, outcomes and replies:")
+	p.table(publish, roleHeader()...)
+	p.text("A user can subscribe only to these subjects:")
+	p.table(subscribe, roleHeader()...)
+	p.text("The plain subjects of the [built-in functions](functions.md) are denied for publishing and subscribing:")
+	p.code("text", strings.Join(all.Publish.Deny, "\n"))
+}
+
+func (p *page) restrictedSubjects() {
+	allowed := access.PermissionsOf(&wire.User{Name: exampleUser, Role: wire.RoleWorker, Restrictions: wire.Restrictions{
+		Executions: []string{"EXECUTION"}, Topics: []string{"TOPIC"}, Queues: []string{"QUEUE"}, Namespaces: []string{"NAMESPACE"},
+	}})
+	p.heading(2, "Subjects of a restricted worker")
+	p.text("A worker with one restriction of each kind can publish to these subjects. " +
+		"The registry checks the names in its registrations and queue definitions. `waybill user permissions NAME` prints the subjects of any user.")
+	p.code("text", strings.Join(allowed.Publish.Allow, "\n"))
+	p.text("It can subscribe to these subjects:")
+	p.code("text", strings.Join(allowed.Subscribe.Allow, "\n"))
+}
+
+func roleHeader() []string {
+	header := []string{"Subject"}
+	for _, role := range userRoles {
+		header = append(header, string(role))
+	}
+	return header
+}
+
+// roleRow returns a table row with the subject and a mark for each role that may use it.
+func roleRow(subject string, permits func(wire.Role) bool) []string {
+	row := []string{quote(subject)}
+	for _, role := range userRoles {
+		mark := "–"
+		if permits(role) {
+			mark = "Yes"
+		}
+		row = append(row, mark)
+	}
+	return row
+}

@@ -1,0 +1,243 @@
+package cli
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/config"
+)
+
+var update = flag.Bool("update", false, "rewrite the generated pages in docs/reference")
+
+const regenerate = "go test ./cmd/waybill/internal/cli -run TestReference -update"
+
+func TestReference_CLIIsCurrent(t *testing.T) {
+	root := mustParser(t).Model.Node
+	p := newPage("CLI reference")
+	p.text("This page lists every command of `waybill`. `waybill help COMMAND` prints the same text.")
+	var index [][]string
+	for _, c := range root.Children {
+		index = append(index, []string{strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name), escape(c.Help)})
+	}
+	p.table(index, "Group", "Command", "Description")
+	p.heading(2, "Global flags")
+	p.flags(root)
+	p.heading(2, "Connection, queue names and exit codes")
+	p.code("text", strings.TrimSpace(helpFooter))
+	for _, c := range root.Children {
+		p.command(2, c)
+	}
+	p.compare(t, "cli.md")
+}
+
+func TestReference_ConfigurationIsCurrent(t *testing.T) {
+	process := up.Keys(new(up.Options))
+	p := newPage("Configuration reference")
+	p.variables = config.EnvVars(process)
+	p.text("A configuration file is a YAML mapping, or a list with exactly one mapping. A dot in a key below means nesting. " +
+		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema.")
+	p.heading(2, "Process keys")
+	p.text("`waybill up` reads these keys at every start, from the `--config` file, the environment and its flags, " +
+		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file. " +
+		"In the environment, commas separate the entries of a list.")
+	p.keys("", process)
+	p.heading(2, "Mesh keys")
+	p.text("These keys are stored in the mesh. The `--config` file sets them only if the mesh has no configuration yet; " +
+		"change them later with `waybill config apply`. Environment variables are applied at every start.")
+	keys := config.Keys()
+	p.keys("", keys)
+	p.heading(2, "Adapter keys")
+	p.text("These keys go under `adapter.config` or `brokers.NAME.config`. Environment variables set only `adapter.config`.")
+	adapter := keys[slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == "adapter" })]
+	for _, name := range slices.Sorted(maps.Keys(adapter.Choices)) {
+		p.heading(3, name)
+		p.keys("adapter.config.", adapter.Choices[name])
+	}
+	p.compare(t, "configuration.md")
+}
+
+// page builds a Markdown page.
+type page struct {
+	blocks    []string
+	variables []string // the supported environment variables
+}
+
+func newPage(title string) *page {
+	p := new(page)
+	p.heading(1, title)
+	p.blocks = append(p.blocks, "<!-- Generated; do not edit. Run: "+regenerate+" -->")
+	return p
+}
+
+// compare checks that the named reference page equals p. With -update it rewrites the page.
+func (p *page) compare(t *testing.T, name string) {
+	t.Helper()
+	path, want := "../../../../docs/reference/"+name, strings.Join(p.blocks, "\n\n")+"\n"
+	if *update {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(want, string(got)); diff != "" {
+		t.Errorf("docs/reference/%s is stale; run %s (-want +got):\n%s", name, regenerate, diff)
+	}
+}
+
+func (p *page) heading(level int, title string) {
+	p.blocks = append(p.blocks, strings.Repeat("#", level)+" "+title)
+}
+
+// text adds a paragraph, wrapped at 120 columns. It ignores empty text.
+func (p *page) text(text string) {
+	var lines []string
+	for word := range strings.FieldsSeq(text) {
+		if last := len(lines) - 1; last >= 0 && len(lines[last])+len(word) < 120 {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	if lines != nil {
+		p.blocks = append(p.blocks, strings.Join(lines, "\n"))
+	}
+}
+
+func (p *page) code(language, text string) {
+	p.blocks = append(p.blocks, "```"+language+"\n"+text+"\n```")
+}
+
+// table adds a table, unless there are no rows.
+func (p *page) table(rows [][]string, header ...string) {
+	if len(rows) == 0 {
+		return
+	}
+	lines := []string{"| " + strings.Join(header, " | ") + " |", strings.Repeat("|---", len(header)) + "|"}
+	for _, row := range rows {
+		for i := range row {
+			row[i] = strings.ReplaceAll(row[i], "|", `\|`)
+		}
+		lines = append(lines, "| "+strings.Join(row, " | ")+" |")
+	}
+	p.blocks = append(p.blocks, strings.Join(lines, "\n"))
+}
+
+// escape protects plain text from being rendered as Markdown.
+var escape = strings.NewReplacer("*", `\*`, "<", `\<`).Replace
+
+func quote(value any) string { return fmt.Sprintf("`%v`", value) }
+
+// command adds a section for a command and one for each of its subcommands.
+func (p *page) command(level int, c *kong.Node) {
+	path := pathOf(c)
+	p.heading(level, "waybill "+path)
+	p.text(escape(c.Help + " " + details[path]))
+	if c.Leaf() {
+		p.code("text", "waybill "+c.Summary())
+	}
+	var arguments [][]string
+	for _, a := range c.Positional {
+		arguments = append(arguments, []string{quote(a.ShortSummary()), escape(a.Help)})
+	}
+	p.table(arguments, "Argument", "Description")
+	p.flags(c)
+	if text := examples[path]; text != "" {
+		p.text("Examples:")
+		p.code("sh", text)
+	}
+	for _, child := range c.Children {
+		p.command(level+1, child)
+	}
+}
+
+func (p *page) flags(c *kong.Node) {
+	var rows [][]string
+	for _, f := range c.Flags {
+		name := f.String()
+		if f.Tag.Negatable != "" {
+			name += ", --no-" + f.Name
+		}
+		rows = append(rows, []string{quote(name), escape(kong.DefaultHelpValueFormatter(f.Value))})
+	}
+	p.table(rows, "Flag", "Description")
+}
+
+// keys adds a table of configuration keys. parent is the path above them, which the table omits.
+func (p *page) keys(parent string, keys []config.Key) {
+	var rows [][]string
+	var add func(prefix string, keys []config.Key)
+	add = func(prefix string, keys []config.Key) {
+		for i := range keys {
+			k, variable := &keys[i], ""
+			if name := config.EnvVar(parent + prefix + k.Name); slices.Contains(p.variables, name) {
+				variable = quote(name)
+			}
+			rows = append(rows, []string{quote(prefix + k.Name), keyValues(k), keyDefault(k), variable, escape(k.Doc)})
+			entry := map[config.Kind]string{config.Named: ".NAME", config.List: "[]"}[k.Kind]
+			add(prefix+k.Name+entry+".", nestedKeys(k))
+		}
+	}
+	add("", keys)
+	p.table(rows, "Key", "Values", "Default", "Environment variable", "Description")
+}
+
+// nestedKeys returns the keys under k, including the name and config of an adapter.
+func nestedKeys(k *config.Key) []config.Key {
+	if k.Choices == nil {
+		return k.Keys
+	}
+	var doc strings.Builder
+	doc.WriteString("Kind of broker.")
+	for _, alias := range slices.Sorted(maps.Keys(k.Aliases)) {
+		fmt.Fprintf(&doc, " %#q is an alias of %#q.", alias, k.Aliases[alias])
+	}
+	return append([]config.Key{
+		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: doc.String()},
+		{Name: "config", Kind: config.Section, Doc: "Settings for that kind of broker; see [Adapter keys](#adapter-keys)."},
+	}, k.Keys...)
+}
+
+func keyValues(k *config.Key) string {
+	switch {
+	case len(k.Allowed) > 0:
+		return quote(strings.Join(k.Allowed, "`, `"))
+	case k.Kind == config.Number && k.Max == math.MaxInt64:
+		return fmt.Sprintf("%d or more", k.Min)
+	case k.Kind == config.Number:
+		return fmt.Sprintf("%d to %d", k.Min, k.Max)
+	case k.Kind == config.Flag:
+		return "`true`, `false`"
+	case k.Kind == config.Text:
+		return "string"
+	case k.Kind == config.Texts:
+		return "list of strings"
+	case k.Kind == config.List:
+		return "list"
+	default:
+		return "mapping"
+	}
+}
+
+func keyDefault(k *config.Key) string {
+	switch {
+	case k.Required:
+		return "required"
+	case k.Default == nil, k.Default == "", k.Choices != nil:
+		return ""
+	default:
+		return quote(k.Default)
+	}
+}

@@ -1,0 +1,106 @@
+package cli
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+type scheduleCmd struct {
+	Add scheduleAddCmd `cmd:"" help:"Publish a message at each tick of a cron expression."`
+	Ls  scheduleLsCmd  `cmd:"" help:"List schedules with their next run, last run and last error."`
+	Rm  scheduleRmCmd  `cmd:"" help:"Remove a schedule, keeping the messages that it has published."`
+}
+
+type scheduleAddCmd struct {
+	Name      string   `arg:"" help:"Name of the schedule: letters, digits, _ and -."`
+	Cron      string   `arg:"" help:"Cron expression in quotes: [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, or @hourly, @daily, @weekly, @monthly or @yearly."`
+	Payload   string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty, or null for a job."`
+	Queue     string   `help:"Publish to this queue: EXECUTION/ROUTE, or a named queue with --function." placeholder:"QUEUE" xor:"destination"`
+	Topic     string   `help:"Publish to this topic." placeholder:"TOPIC" xor:"destination"`
+	Function  string   `help:"With a named queue: id of the function that runs the jobs." placeholder:"FUNCTION"`
+	Namespace string   `help:"With --function: namespace of the function. Default: the namespace named default." placeholder:"NAMESPACE"`
+	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
+	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
+	Replace   bool     `help:"Replace an existing schedule of this name that has a different definition."`
+}
+
+func (c *scheduleAddCmd) Run(a *app) error {
+	headers, err := parseHeaders(c.Header)
+	if err != nil {
+		return err
+	}
+	data, err := payload(a, c.Payload)
+	if err != nil {
+		return err
+	}
+	reply, err := call(a, wire.OpScheduleAdd, wire.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: wire.ScheduleSpec{
+		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace, Payload: data, Headers: headers,
+	}})
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() {
+		s, state := &reply.Schedule, "is unchanged"
+		if reply.Changed {
+			state = "publishes to " + scheduleDestination(s)
+		}
+		a.printf("schedule %s %s; next run at %s", s.Name, state, formatTick(s, s.NextRun))
+	})
+}
+
+type scheduleLsCmd struct{ watchFlags }
+
+func (c *scheduleLsCmd) Run(a *app) error { return c.watchFlags.run(a, listSchedules) }
+
+func listSchedules(a *app) error {
+	schedules, err := request(a, admin.AllSchedules, wire.SchedulesRequest{})
+	if err != nil {
+		return err
+	}
+	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "LAST ERROR")
+	for i := range schedules {
+		s, state, lastError := &schedules[i], "ok", "-"
+		if s.Failing {
+			state = "failing"
+		}
+		if s.LastError != "" {
+			lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
+		}
+		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), lastError)
+	}
+	return a.showGrid(wire.SchedulesPage{Schedules: schedules}, g, "no schedules")
+}
+
+type scheduleRmCmd struct {
+	Name string `arg:"" help:"Name of the schedule."`
+}
+
+func (c *scheduleRmCmd) Run(a *app) error {
+	reply, err := call(a, wire.OpScheduleRemove, wire.ScheduleRemoveRequest{Name: c.Name, Actor: actorName()})
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() { a.printf("removed schedule %s", c.Name) })
+}
+
+func scheduleDestination(s *wire.Schedule) string {
+	if s.Function != "" {
+		return s.Queue + " (" + s.Namespace + "/" + s.Function + ")"
+	}
+	return cmp.Or(s.Queue, scope.TopicPrefix+s.Topic)
+}
+
+// formatTick formats a tick in the schedule's time zone, or in UTC if this program does not know the zone.
+func formatTick(s *wire.Schedule, tick time.Time) string {
+	if tick.IsZero() {
+		return "-"
+	}
+	if zone, err := time.LoadLocation(s.TimeZone); err == nil {
+		tick = tick.In(zone)
+	}
+	return tick.Format(time.RFC3339)
+}

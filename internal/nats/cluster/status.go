@@ -1,0 +1,284 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+)
+
+const (
+	// maxSilence is how long a replica may not respond to its leader, which sends a heartbeat every
+	// second. JetStream itself reports a hung server as online for minutes.
+	maxSilence = 3 * time.Second
+	// maxLag is the number of writes that a current replica may lack. Under load, the slowest replica
+	// always lacks a few, because a write needs only a majority. A replica that lacks more writes than
+	// its stream has ever stored is new and empty, and so is never current.
+	maxLag = 64
+	// versionKey is the stream metadata in which the responding server reports its version.
+	versionKey = "_nats.ver"
+)
+
+// quorum returns the majority of n.
+func quorum(n int) int { return n/2 + 1 }
+
+// status derives the status from the replies.
+func (o *observation) status() wire.ClusterStatus {
+	s := wire.ClusterStatus{External: len(o.agents) == 0, Instances: []wire.ClusterInstance{}}
+	var nodes map[string]wire.ClusterNode
+	if s.External {
+		nodes = o.nodesFromStreams()
+	} else {
+		nodes, s.MetaLeader = o.nodesFromAgents()
+	}
+	s.Nodes = slices.SortedFunc(maps.Values(nodes), compareNodes)
+	for n, store := range o.stores {
+		if info := o.streams[n]; info != nil {
+			store.Leader, store.Moving = o.leaderOf(info), info.Cluster.Desired != nil
+			store.Replicas = replicasOf(info, store.Leader, nodes)
+			o.applyReports(&store)
+		} else {
+			store.Replicas = []wire.Replica{}
+		}
+		s.Stores = append(s.Stores, store)
+	}
+	for _, r := range o.instances {
+		s.Instances = append(s.Instances, wire.ClusterInstance{Service: r.Service, Instance: r.Instance, Version: r.Version, Ready: r.Ready, Shards: r.Shards})
+	}
+	slices.SortFunc(s.Instances, func(a, b wire.ClusterInstance) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	})
+	o.assessHealth(&s)
+	return s
+}
+
+// applyReports replaces the leader's view of each running replica with that of the replica's node. A leader knows only
+// how much of the Raft log a follower has, and not whether it has the messages that precede it.
+func (o *observation) applyReports(store *wire.ClusterStore) {
+	if len(o.agents) == 0 || slices.ContainsFunc(o.agents, func(r report) bool { return r.Replicas == nil }) {
+		return
+	}
+	_, current := currentReplicas(o.agents, o.latest, store.Name)
+	for i := range store.Replicas {
+		if r := &store.Replicas[i]; r.State == wire.ReplicaCurrent && !slices.Contains(current, r.Node) {
+			r.State = wire.ReplicaLagging
+		}
+	}
+}
+
+// leaderOf returns the leader of a stream, or "" if it has none. A server without a cluster may name
+// no leader.
+func (o *observation) leaderOf(info *streamInfo) string {
+	if info.Cluster.Leader == "" && len(info.Cluster.Replicas) == 0 {
+		return o.connected.Name
+	}
+	return info.Cluster.Leader
+}
+
+// nodesFromAgents returns the nodes of a cluster that Waybill runs, and its meta leader.
+func (o *observation) nodesFromAgents() (nodes map[string]wire.ClusterNode, metaLeader string) {
+	var members []string
+	for _, r := range o.agents {
+		if r.IsMetaLeader { // other nodes may not know about the latest change
+			members, metaLeader = r.Members, r.Node.Name
+			break
+		}
+		members = append(members, r.Members...)
+	}
+	nodes = map[string]wire.ClusterNode{}
+	for _, name := range members {
+		nodes[name] = wire.ClusterNode{Name: name, State: wire.NodeOffline}
+	}
+	for _, n := range relayedNodes(o.agents) {
+		if n.Fault != nil { // otherwise it may have failed a moment ago
+			nodes[n.Name] = n
+		}
+	}
+	for _, r := range o.agents {
+		if !slices.Contains(members, r.Node.Name) && r.Node.State == wire.NodeOnline {
+			r.Node.State = wire.NodeStarting
+		}
+		nodes[r.Node.Name] = r.Node
+	}
+	return nodes, metaLeader
+}
+
+// nodesFromStreams returns the servers of an external cluster that hold a replica. A server is online
+// if it leads a stream or has recently responded to a leader.
+func (o *observation) nodesFromStreams() map[string]wire.ClusterNode {
+	nodes := map[string]wire.ClusterNode{}
+	see := func(name, version string, isOnline bool) {
+		n := nodes[name]
+		n.Name, n.NATSVersion, n.State = name, cmp.Or(n.NATSVersion, version), cmp.Or(n.State, wire.NodeOffline)
+		if isOnline {
+			n.State = wire.NodeOnline
+		}
+		nodes[name] = n
+	}
+	for _, info := range o.streams {
+		if info == nil {
+			continue
+		}
+		if leader := o.leaderOf(info); leader != "" {
+			see(leader, info.Config.Metadata[versionKey], true)
+		}
+		for _, p := range info.Cluster.Replicas {
+			see(NodeName(p.Name, p.ID), "", p.isResponsive() && p.Silence > 0) // 0 means never seen
+		}
+	}
+	if o.connected.Name != "" {
+		nodes[o.connected.Name] = o.connected
+	}
+	return nodes
+}
+
+func (p *peerInfo) isResponsive() bool { return !p.Offline && p.Silence < maxSilence }
+
+func replicasOf(info *streamInfo, leader string, nodes map[string]wire.ClusterNode) []wire.Replica {
+	var replicas []wire.Replica
+	if leader != "" {
+		replicas = append(replicas, wire.Replica{Node: leader, State: wire.ReplicaCurrent})
+	}
+	for _, p := range info.Cluster.Replicas {
+		r := wire.Replica{Node: NodeName(p.Name, p.ID), State: wire.ReplicaLagging, Lag: p.Lag}
+		switch node, isKnown := nodes[r.Node]; {
+		case r.Node == leader: // a follower responded
+			continue
+		case !isKnown, !isVoting(node.State):
+			r.State = wire.ReplicaOffline
+		case leader != "" && p.isResponsive() && (p.Current || p.Lag > 0 && p.Lag <= min(maxLag, info.State.LastSeq)):
+			r.State = wire.ReplicaCurrent
+		}
+		replicas = append(replicas, r)
+	}
+	slices.SortFunc(replicas, func(a, b wire.Replica) int { return cmp.Compare(a.Node, b.Node) })
+	return replicas
+}
+
+// assessHealth sets the health and the problems of s.
+func (o *observation) assessHealth(s *wire.ClusterStatus) {
+	var outages []string
+	// A leader needs up to 20 s to notice that it has lost its quorum, so count the nodes as well.
+	if running := countRunning(s.Nodes); !s.External && running < quorum(len(s.Nodes)) {
+		s.MetaLeader = ""
+		outages = append(outages, fmt.Sprintf("no quorum: %d of %d nodes are running and %d are needed", running, len(s.Nodes), quorum(len(s.Nodes))))
+	} else if !o.hasMetaLeader {
+		outages = append(outages, "JetStream has no meta leader (an election is in progress, or most nodes are offline)")
+	}
+	unwritable, impaired := storeProblems(s.Stores)
+	outages = append(outages, unwritable...)
+	s.Problems = slices.Concat(outages, nodeProblems(s.Nodes), impaired, unownedShards(s.Stores, o.instances))
+	for _, service := range o.unstarted {
+		s.Problems = append(s.Problems, "the "+service+" service has not started yet")
+	}
+	for _, i := range s.Instances {
+		if !i.Ready {
+			s.Problems = append(s.Problems, fmt.Sprintf("%s instance %s is not ready", i.Service, i.Instance))
+		}
+	}
+	switch {
+	case len(outages) > 0:
+		s.Health = wire.HealthUnavailable
+	case len(s.Problems) > 0:
+		s.Health = wire.HealthDegraded
+	default:
+		s.Health = wire.HealthOK
+	}
+}
+
+func isVoting(s wire.NodeState) bool {
+	return s != wire.NodeOffline && s != wire.NodeStandby
+}
+
+func countRunning(nodes []wire.ClusterNode) (n int) {
+	for _, node := range nodes {
+		if isVoting(node.State) {
+			n++
+		}
+	}
+	return n
+}
+
+func nodeProblems(nodes []wire.ClusterNode) (problems []string) {
+	for _, n := range nodes {
+		switch {
+		case n.Fault != nil && n.State == wire.NodeStandby:
+			problems = append(problems, fmt.Sprintf("node %s is on standby: %s", n.Name, n.Fault.Detail))
+		case n.Fault != nil:
+			problems = append(problems, fmt.Sprintf("node %s: %s", n.Name, n.Fault.Detail))
+		case n.State != wire.NodeOnline:
+			problems = append(problems, fmt.Sprintf("node %s is %s", n.Name, n.State))
+		}
+	}
+	return problems
+}
+
+// storeProblems describes the stores that accept no writes, and those that lack a current replica
+// for another reason than an offline node.
+func storeProblems(stores []wire.ClusterStore) (unwritable, impaired []string) {
+	var leaderless, incomplete int
+	lagging := map[string]int{}
+	for i := range stores {
+		s := &stores[i]
+		if s.Leader == "" || len(s.Replicas)-countReplicas(s, wire.ReplicaOffline) < quorum(len(s.Replicas)) {
+			leaderless++
+			continue
+		}
+		if s.Moving || len(s.Replicas) != s.WantReplicas {
+			incomplete++
+		}
+		for _, r := range s.Replicas {
+			if r.State == wire.ReplicaLagging {
+				lagging[r.Node]++
+			}
+		}
+	}
+	if leaderless > 0 {
+		unwritable = append(unwritable, fmt.Sprintf("no leader or no quorum for %d of %d stores", leaderless, len(stores)))
+	}
+	for _, node := range slices.Sorted(maps.Keys(lagging)) {
+		impaired = append(impaired, fmt.Sprintf("node %s is lagging in %d of %d stores", node, lagging[node], len(stores)))
+	}
+	if incomplete > 0 {
+		impaired = append(impaired, fmt.Sprintf("replicas are missing or being moved in %d of %d stores", incomplete, len(stores)))
+	}
+	return unwritable, impaired
+}
+
+func countReplicas(s *wire.ClusterStore, state wire.ReplicaState) (n int) {
+	for _, r := range s.Replicas {
+		if r.State == state {
+			n++
+		}
+	}
+	return n
+}
+
+// unownedShards describes, for each service, the shards that none of the instances owns.
+func unownedShards(stores []wire.ClusterStore, instances []wire.Ready) (problems []string) {
+	totals, owned := map[string]int{}, map[string]bool{}
+	for i := range stores {
+		totals[stores[i].Service] += stores[i].Shards
+	}
+	for _, r := range instances {
+		for _, shard := range r.Shards {
+			owned[shard] = true
+		}
+	}
+	for _, service := range slices.Sorted(maps.Keys(totals)) {
+		missing := totals[service]
+		for shard := range owned {
+			if strings.HasPrefix(shard, service+"-") {
+				missing--
+			}
+		}
+		if missing > 0 {
+			problems = append(problems, fmt.Sprintf("no owner for %d of %d %s shards", missing, totals[service], service))
+		}
+	}
+	return problems
+}

@@ -1,0 +1,113 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// newObservation returns the replies of three healthy nodes with one store, which n1 leads.
+func newObservation() *observation {
+	names := []string{"n1", "n2", "n3"}
+	info := new(streamInfo)
+	info.Cluster.Leader, info.State.LastSeq = "n1", 1000
+	o := &observation{
+		stores:  []wire.ClusterStore{{Name: "S", Service: "router", Shards: 2, WantReplicas: 3}},
+		streams: []*streamInfo{info}, connected: wire.ClusterNode{Name: "n1", State: wire.NodeOnline}, hasMetaLeader: true,
+		instances: []wire.Ready{{Service: "router", Instance: "n1", Ready: true, ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00", "router-01"}}}},
+	}
+	for _, name := range names {
+		o.agents = append(o.agents, report{
+			Membership: Membership{Members: names, IsMetaLeader: name == "n1"}, Node: wire.ClusterNode{Name: name, State: wire.NodeOnline},
+		})
+		if name != "n1" {
+			info.Cluster.Replicas = append(info.Cluster.Replicas, peerInfo{Name: name, Current: true, Silence: time.Millisecond})
+		}
+	}
+	return o
+}
+
+func TestStatus_AssessesHealth(t *testing.T) {
+	const healthy, degraded, unavailable = wire.HealthOK, wire.HealthDegraded, wire.HealthUnavailable
+	for name, tc := range map[string]struct {
+		change  func(o *observation, n3 *peerInfo)
+		health  wire.Health
+		problem string // the first
+	}{
+		"normal lag under load": {func(_ *observation, p *peerInfo) { p.Current, p.Lag = false, maxLag }, healthy, ""},
+		"large lag":             {func(_ *observation, p *peerInfo) { p.Current, p.Lag = false, maxLag+1 }, degraded, "node n3 is lagging in 1 of 1 stores"},
+		"empty replica":         {func(o *observation, p *peerInfo) { p.Current, p.Lag, o.streams[0].State.LastSeq = false, 8, 5 }, degraded, "node n3 is lagging"},
+		"replica not joined":    {func(_ *observation, p *peerInfo) { p.Current = false }, degraded, "node n3 is lagging in 1 of 1 stores"},
+		"hung node":             {func(o *observation, _ *peerInfo) { o.agents = o.agents[:2] }, degraded, "node n3 is offline"},
+		"stopping node":         {func(o *observation, _ *peerInfo) { o.agents[2].Node.State = wire.NodeStopping }, degraded, "node n3 is stopping"},
+		"not a member yet":      {func(o *observation, _ *peerInfo) { o.agents[0].Members = []string{"n1", "n2"} }, degraded, "node n3 is starting"},
+		"stale leader":          {func(o *observation, _ *peerInfo) { o.agents = o.agents[:1] }, unavailable, "no quorum: 1 of 3 nodes are running and 2 are needed"},
+		"silent stream":         {func(o *observation, _ *peerInfo) { o.streams[0] = nil }, unavailable, "no leader or no quorum for 1 of 1 stores"},
+		"missing replica":       {func(o *observation, _ *peerInfo) { o.stores[0].WantReplicas = 5 }, degraded, "replicas are missing or being moved in 1 of 1 stores"},
+		"unowned shard":         {func(o *observation, _ *peerInfo) { o.stores[0].Shards = 3 }, degraded, "no owner for 1 of 3 router shards"},
+		"unready instance":      {func(o *observation, _ *peerInfo) { o.instances[0].Ready = false }, degraded, "router instance n1 is not ready"},
+		"service never started": {func(o *observation, _ *peerInfo) { o.unstarted = []string{"dlq"} }, degraded, "the dlq service has not started yet"},
+		"external":              {func(o *observation, _ *peerInfo) { o.agents = nil }, healthy, ""},
+		"external, hung":        {func(o *observation, p *peerInfo) { o.agents, p.Silence = nil, maxSilence }, degraded, "node n3 is offline"},
+		"external, unknown name": {func(o *observation, p *peerInfo) {
+			o.agents, *p = nil, peerInfo{Name: "Server name unknown at this time (peerID: x1)", ID: "x1", Offline: true}
+		}, degraded, "node x1 is offline"},
+		"external, no meta leader": {func(o *observation, _ *peerInfo) { o.agents, o.hasMetaLeader = nil, false }, unavailable, "JetStream has no meta leader"},
+		"external, single server": {func(o *observation, _ *peerInfo) {
+			o.agents, o.streams[0], o.stores[0].WantReplicas = nil, new(streamInfo), 1
+		}, healthy, ""},
+	} {
+		o := newObservation()
+		tc.change(o, &o.streams[0].Cluster.Replicas[1])
+		if got := o.status(); got.Health != tc.health || !strings.HasPrefix(strings.Join(got.Problems, "; "), tc.problem) {
+			t.Errorf("%s: got %s %q, want %s %q", name, got.Health, got.Problems, tc.health, tc.problem)
+		}
+	}
+}
+
+func TestCheckRemoval_RefusesUnsafeRemovals(t *testing.T) {
+	for name, tc := range map[string]struct {
+		nodes   int
+		offline []string
+		remove  string
+		want    protocol.Code
+		remedy  string
+	}{
+		"spare node":        {4, []string{"n3"}, "n3", "", ""},
+		"one of two dead":   {5, []string{"n3", "n4"}, "n3", "", ""},
+		"no name":           {4, nil, "", protocol.CodeInvalidArgs, "cluster status"},
+		"unknown":           {4, nil, "n9", protocol.CodeNotFound, "n1, n2, n3, n4"},
+		"running":           {4, nil, "n3", protocol.CodeConflict, "SIGTERM"},
+		"too few nodes":     {3, []string{"n3"}, "n3", protocol.CodeConflict, "add a node first"},
+		"no quorum":         {4, []string{"n3", "n4"}, "n3", protocol.CodeUnavailable, "start the offline nodes"},
+		"no store majority": {5, []string{"n2", "n3"}, "n3", protocol.CodeConflict, "could lose data"},
+	} {
+		s := newStatus(tc.nodes)
+		for i, n := range s.Nodes {
+			if slices.Contains(tc.offline, n.Name) {
+				s.Nodes[i].State = wire.NodeOffline
+				setReplicas(s, n.Name, wire.ReplicaOffline)
+			}
+		}
+		if err := checkRemoval(s, tc.remove); protocol.CodeOf(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.remedy) {
+			t.Errorf("%s: got %v, want code %q with %q", name, err, tc.want, tc.remedy)
+		}
+	}
+	if err := checkRemoval(&wire.ClusterStatus{External: true}, "n1"); protocol.CodeOf(err) != protocol.CodeUnsupported {
+		t.Errorf("external cluster: got %v, want UNSUPPORTED", err)
+	}
+}
+
+func TestCheckReports_RefusesWhileSilentNodeIsConnected(t *testing.T) {
+	reports := newObservation().agents // of three nodes
+	for connected, want := range map[int]protocol.Code{2: "", 3: protocol.CodeUnavailable} {
+		reports[1].Connected = connected
+		if err := checkReports(reports, "n4"); protocol.CodeOf(err) != want {
+			t.Errorf("%d connected peers: got %v, want code %q", connected, err, want)
+		}
+	}
+}

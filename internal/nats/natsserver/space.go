@@ -1,0 +1,127 @@
+package natsserver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
+)
+
+// intervalSyncSubject is the subject in the system account to which a cluster node subscribes if it
+// syncs at an interval. Nothing is published to it. NATS propagates subscriptions to all connected
+// nodes and drops those of a lost node, so a node knows its peers' sync modes without a request.
+const intervalSyncSubject = "waybill.sync.interval"
+
+// Space returns the disk space and the sync mode of the store. A cluster node reports fsync only if
+// all connected nodes sync every write. Where the operating system does not report disk space, the
+// disk counts as unlimited.
+func (s *Server) Space() (wire.DiskSpace, error) {
+	free, total, err := diskSpace(s.dir)
+	if errors.Is(err, errors.ErrUnsupported) {
+		free, total, err = unlimitedSpace, unlimitedSpace, nil
+	}
+	space := wire.DiskSpace{Free: free, Total: total, Sync: protocol.DurabilityInterval}
+	space.Used = int64(s.nats.GlobalAccount().JetStreamUsage().Store)
+	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways && !s.nats.SystemAccount().SubscriptionInterest(intervalSyncSubject) {
+		space.Sync = protocol.DurabilityFsync
+	}
+	return space, err
+}
+
+// announceSync lets the other nodes of the cluster detect that this node syncs at an interval, if it
+// does.
+func (s *Server) announceSync(o Options) error {
+	if o.SyncInterval == 0 {
+		return nil
+	}
+	_, err := s.system.SubscribeSync(intervalSyncSubject)
+	return errors.Join(err, s.system.FlushTimeout(time.Minute))
+}
+
+// IsWritable reports whether the server can still store messages. After a disk write fails, the
+// server keeps running with JetStream or one stream disabled until it is restarted.
+func (s *Server) IsWritable() bool { return s.nats.JetStreamEnabled() && !s.log.unwritable.Load() }
+
+// minProbeSpace is the free disk space, in bytes, below which ProbeStore fails.
+const minProbeSpace = 1 << 20
+
+// ProbeStore reports whether the server could store a message now, without writing to the disk. If the
+// server syncs every write, ProbeStore syncs the unchanged lock file, which waits for the disk as a
+// write would. It returns false when ctx ends.
+func (s *Server) ProbeStore(ctx context.Context) bool {
+	result := make(chan bool, 1)
+	go func() { // a hung disk blocks system calls indefinitely
+		space, err := s.Space()
+		if err == nil && space.Sync == protocol.DurabilityFsync {
+			err = filestore.SyncPaths(filepath.Join(s.dir, "lock"))
+		}
+		result <- err == nil && space.Free >= minProbeSpace && s.IsWritable()
+	}()
+	select {
+	case ok := <-result:
+		return ok
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// unlimitedSpace exceeds the size of any disk.
+const unlimitedSpace = 1 << 60
+
+// serveSpace replies to wire.SubjectSpace until the server stops.
+func (s *Server) serveSpace() (err error) {
+	s.conn, err = s.connect(s.OwnOptions()...)
+	if err != nil {
+		return err
+	}
+	_, err = s.conn.Subscribe(wire.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
+		space, err := s.Space()
+		reply, _ := json.Marshal(space)
+		if err != nil {
+			reply = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "failed to read disk space: %v", err))
+		}
+		_ = m.Respond(reply) // the requester retries
+	}))
+	return errors.Join(err, s.conn.FlushTimeout(time.Minute))
+}
+
+// ErrStore is the error with which a program exits after its server has disabled the store.
+var ErrStore = protocol.Errorf(protocol.CodeUnavailable, "NATS disabled its store after a write error; free disk space if the disk is full, then restart (no acknowledged data was lost)")
+
+// storeCheckInterval is how often Watch checks the store.
+const storeCheckInterval = 500 * time.Millisecond
+
+// Watch blocks until the server disables its store, which is permanent, and then returns ErrStore.
+// It returns UNSUPPORTED if the mesh's format level is raised beyond this version's, and nil when
+// stopping is closed.
+func (s *Server) Watch(stopping <-chan struct{}) error {
+	t := time.NewTicker(storeCheckInterval)
+	defer t.Stop()
+	for s.IsWritable() {
+		select {
+		case <-t.C:
+		case err := <-s.failed:
+			return err
+		case <-stopping:
+			return nil
+		}
+	}
+	s.fail(ErrStore)
+	return <-s.failed
+}
+
+// fail makes Watch return err, unless an earlier failure is pending.
+func (s *Server) fail(err error) {
+	select {
+	case s.failed <- err:
+	default:
+	}
+}

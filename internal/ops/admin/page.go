@@ -1,0 +1,106 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+)
+
+// MaxPage is the maximum and default number of items per page.
+const MaxPage = 1000
+
+// pageTimeout bounds the request for one page. A whole listing has no time limit.
+const pageTimeout = 30 * time.Second
+
+// requestPage requests one page of a listing.
+func requestPage[Q, P any](ctx context.Context, nc *nats.Conn, op wire.Operation[Q, P], q Q) (P, error) {
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
+	defer cancel()
+	return mesh.Call(ctx, nc, op, q)
+}
+
+// part is one instance's contribution to a page, sorted by name.
+type part[T any] struct {
+	items []T
+	more  bool
+}
+
+// source fetches the parts of a page from all instances of a service.
+type source[T any] func(ctx context.Context) ([]part[T], mesh.Missing, error)
+
+// gatherSource returns a source that sends q to all instances of a service and converts each reply with partOf. The
+// source returns UNAVAILABLE if no instance replies.
+func gatherSource[P wire.ShardReply, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
+	return func(ctx context.Context) (parts []part[T], _ mesh.Missing, _ error) {
+		pages, missing, err := mesh.Gather(ctx, nc, subject, q, mesh.AllShards[P](service, slowReplyTimeout))
+		for _, page := range pages {
+			parts = append(parts, partOf(page))
+		}
+		if len(pages) == 0 {
+			err = cmp.Or(err, missing.Err())
+		}
+		return parts, missing, err
+	}
+}
+
+// fetchAll queries the sources concurrently, because each waits for multiple replies.
+func fetchAll[T any](ctx context.Context, sources []source[T]) ([]part[T], mesh.Missing, error) {
+	parts, missing, errs := make([][]part[T], len(sources)), make([]mesh.Missing, len(sources)), make([]error, len(sources))
+	var wg sync.WaitGroup
+	for i, fetch := range sources {
+		wg.Go(func() { parts[i], missing[i], errs[i] = fetch(ctx) })
+	}
+	wg.Wait()
+	return slices.Concat(parts...), slices.Concat(missing...), cmp.Or(errs...)
+}
+
+// mergeParts sums the items of all parts by name and returns at most limit of them in order. It
+// stops at the smallest last name of any truncated part, because later sums could be incomplete.
+func mergeParts[T any](parts []part[T], name func(*T) string, add func(sum, one *T), limit int) (items []T, more bool) {
+	bound := ""
+	for _, p := range parts {
+		if !p.more || len(p.items) == 0 {
+			continue
+		}
+		if last := name(&p.items[len(p.items)-1]); bound == "" || last < bound {
+			bound = last
+		}
+	}
+	sums := map[string]*T{}
+	for _, p := range parts {
+		for i := range p.items {
+			one := p.items[i]
+			switch key := name(&one); {
+			case bound != "" && key > bound:
+			case sums[key] == nil:
+				sums[key] = &one
+			default:
+				add(sums[key], &one)
+			}
+		}
+	}
+	items = make([]T, 0, len(sums))
+	for _, key := range slices.Sorted(maps.Keys(sums)) {
+		items = append(items, *sums[key])
+	}
+	if len(items) > limit {
+		return items[:limit], true
+	}
+	return items, bound != ""
+}
+
+// pageLimit returns the effective page size for a requested size n.
+func pageLimit(n int) int {
+	if n <= 0 {
+		return MaxPage
+	}
+	return min(n, MaxPage)
+}

@@ -1,0 +1,188 @@
+package admin
+
+import (
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+var (
+	firstShard  = []string{"shard-00"}
+	secondShard = []string{"shard-01"}
+	bothShards  = []string{"shard-00", "shard-01"}
+)
+
+// serveQueues fakes an instance that owns some of its service's two shards. It returns at most two
+// queues per page. queues must be sorted.
+func serveQueues(t *testing.T, c *nats.Conn, subject string, shards []string, queues ...wire.QueueInfo) {
+	t.Helper()
+	meshtest.Respond(t, c, subject, func(q wire.QueuesRequest) (wire.QueuesPage, error) {
+		page := wire.QueuesPage{ShardCoverage: wire.ShardCoverage{Shards: shards, Total: 2}}
+		for _, one := range queues {
+			if one.Queue <= q.After || q.Queue != "" && q.Queue != one.Queue || q.Topic != "" && q.Topic != one.Topic || q.Subscribers && one.Topic == "" {
+				continue
+			}
+			if page.More = len(page.Queues) == 2; page.More {
+				break
+			}
+			page.Queues = append(page.Queues, one)
+		}
+		return page, nil
+	})
+}
+
+// serveMesh fakes complete services in which only the router has queues.
+func serveMesh(t *testing.T, c *nats.Conn, queues ...wire.QueueInfo) {
+	t.Helper()
+	serveQueues(t, c, wire.OpQueues.Subject, bothShards, queues...)
+	serveQueues(t, c, wire.OpDelayedQueues.Subject, bothShards)
+	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
+}
+
+// serveExecutions fakes services that each count one message in the open execution run.
+func serveExecutions(t *testing.T, c *nats.Conn, closed ...wire.Execution) {
+	t.Helper()
+	for subject, counts := range map[string]wire.ExecutionCounts{
+		wire.OpRouterExecutions.Subject: {Execution: "run", Queues: 2, Ready: 1},
+		wire.OpRetryExecutions.Subject:  {Execution: "run", Queues: 1, Delayed: 1},
+		wire.OpDLQExecutions.Subject:    {Execution: "run", Queues: 1, Dead: 1},
+	} {
+		meshtest.Reply(t, c, subject, wire.ExecutionCountsPage{
+			Executions: []wire.ExecutionCounts{counts}, ShardCoverage: wire.ShardCoverage{Shards: firstShard, Total: 1},
+		})
+	}
+	meshtest.Reply(t, c, wire.OpExecutions.Subject, wire.ExecutionsPage{Executions: closed})
+}
+
+func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
+	ctx, c := newClient(t)
+	type info = wire.QueueInfo
+	serveQueues(t, c, wire.OpQueues.Subject, firstShard, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
+	serveQueues(t, c, wire.OpQueues.Subject, secondShard, info{Queue: "c", InFlight: 4})
+	serveQueues(t, c, wire.OpDelayedQueues.Subject, bothShards, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
+	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards, info{Queue: "a", Dead: 6})
+
+	first, err := Queues(ctx, c, wire.QueuesRequest{})
+	noError(t, err)
+	if len(first.Queues) != 2 || !first.More {
+		t.Errorf("first page: got %+v, want it to end where the truncated reply ends", first)
+	}
+	all, err := AllQueues(ctx, c, "")
+	noError(t, err)
+	equal(t, "queues", all, QueuePage{Queues: []info{
+		{Queue: "a", Ready: 1, Dead: 6}, {Queue: "b", Ready: 2}, {Queue: "c", InFlight: 4},
+		{Queue: "d", Ready: 3, Delayed: 5, Counters: map[string]uint64{"n": 3}},
+	}})
+	limited, err := Queues(ctx, c, wire.QueuesRequest{After: "b", Limit: 1})
+	noError(t, err)
+	equal(t, "limited page", limited.Queues, []info{{Queue: "c", InFlight: 4}})
+	equal(t, "more", limited.More, true)
+}
+
+func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
+	ctx, c := newClient(t)
+	serveQueues(t, c, wire.OpQueues.Subject, bothShards)
+	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
+	_, err := Queues(ctx, c, wire.QueuesRequest{})
+	wantError(t, err, protocol.CodeUnavailable, "the retry service is unavailable")
+
+	serveQueues(t, c, wire.OpDelayedQueues.Subject, firstShard)
+	var wg sync.WaitGroup // each call waits for slowReplyTimeout
+	wg.Go(func() {
+		page, err := Queues(ctx, c, wire.QueuesRequest{})
+		wantError(t, err, "", "")
+		equal(t, "missing", page.Missing, mesh.Missing{"the retry service did not respond for 1 of its 2 shards"})
+	})
+	wg.Go(func() {
+		_, err := TopicStats(ctx, c, []Source{{Topic: "t"}})
+		wantError(t, err, protocol.CodeUnavailable, "1 of its 2 shards")
+	})
+	wg.Go(func() { wantError(t, CheckExists(ctx, c, Source{Queue: "/jobs/on-the-missing-shard"}), "", "") })
+	wg.Wait()
+}
+
+func TestExecutions_MergeCountsWithRegistryState(t *testing.T) {
+	ctx, c := newClient(t)
+	serveExecutions(t, c, wire.Execution{Execution: "run", State: wire.ExecutionDeleted})
+	page, err := AllExecutions(ctx, c)
+	noError(t, err)
+	equal(t, "executions", page.Executions, []ExecutionInfo{{
+		ExecutionCounts: wire.ExecutionCounts{Execution: "run", Queues: 2, Ready: 1, Delayed: 1, Dead: 1}, State: wire.ExecutionDeleted,
+	}})
+}
+
+func TestResolve_KeepsExistingSources(t *testing.T) {
+	ctx, c := newClient(t)
+	sources, err := Resolve(ctx, c, "mail")
+	noError(t, err)
+	equal(t, "without services", sources, []Source{{Queue: "/jobs/mail"}, {Topic: "mail"}, {Execution: "mail"}})
+
+	serveMesh(t, c, wire.QueueInfo{Queue: "/jobs/mail"}, wire.QueueInfo{Queue: "orders::@billing", Topic: "orders"})
+	serveExecutions(t, c)
+	for name, want := range map[string]Source{
+		"mail": {Queue: "/jobs/mail"}, "orders": {Topic: "orders"}, "run": {Execution: "run"}, "default": {Queue: "/jobs/default"},
+	} {
+		sources, err := Resolve(ctx, c, name)
+		noError(t, err)
+		equal(t, name, sources, []Source{want})
+	}
+	_, err = Resolve(ctx, c, "mial")
+	wantError(t, err, protocol.CodeNotFound, "did you mean queue mail?")
+	wantError(t, CheckExists(ctx, c, Source{Topic: "unrelated"}), protocol.CodeNotFound, "waybill queue ls")
+}
+
+func TestTopics_GroupQueuesByBareName(t *testing.T) {
+	ctx, c := newClient(t)
+	serveMesh(t, c,
+		wire.QueueInfo{Queue: "/jobs/mail", Consumers: 3},
+		wire.QueueInfo{Queue: "/queue/run/parse", Dead: 1},
+		wire.QueueInfo{Queue: "orders::@a", Topic: "orders", Receiving: true, Ready: 1, Delayed: 2, Dead: 2},
+		wire.QueueInfo{Queue: "orders::@b", Topic: "orders", InFlight: 4, InHandover: 8, Dead: 3},
+	)
+	kindOf := func(string) string { return "k" }
+	topics, err := Topics(ctx, c, kindOf)
+	noError(t, err)
+	equal(t, "topics", topics, []wire.TopicSummary{{Name: "mail", BrokerType: "k", Subscribers: 3}, {Name: "orders", BrokerType: "k", Subscribers: 1}})
+	dead, err := DeadTopics(ctx, c, kindOf)
+	noError(t, err)
+	equal(t, "dead topics", dead, []wire.DLQTopic{{Topic: "/queue/run/parse", BrokerType: "k", Messages: 1}, {Topic: "orders", BrokerType: "k", Messages: 5}})
+	stats, err := TopicStats(ctx, c, []Source{{Topic: "orders"}})
+	noError(t, err)
+	equal(t, "stats", stats, wire.TopicStats{Depth: 15, Dead: 5})
+}
+
+func TestSources_ParseNames(t *testing.T) {
+	for name, want := range map[string][]Source{
+		"mail":              {{Queue: "/jobs/mail"}, {Topic: "mail"}},
+		"/jobs/mail":        {{Queue: "/jobs/mail"}},
+		"/topic/orders":     {{Topic: "orders"}},
+		"run/parse":         {{Queue: "/queue/run/parse"}},
+		"/queue/run/parse":  {{Queue: "/queue/run/parse"}},
+		"orders::@billing":  {{Queue: "orders::@billing"}},
+		"orders::observer:": nil,
+		"run/":              nil,
+		"":                  nil,
+	} {
+		got, err := Sources(name)
+		if err != nil {
+			got = nil
+		}
+		equal(t, strconv.Quote(name), got, want)
+	}
+}
+
+func TestQueueName_ErrorShowsExampleNames(t *testing.T) {
+	const want = `invalid queue name "run::parse": expected a name such as /jobs/mail`
+	_, err := QueueName("run::parse")
+	if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want INVALID_ARGS: %s", err, want)
+	}
+}

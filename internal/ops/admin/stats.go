@@ -1,0 +1,45 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// These timeouts limit the wait for a required service or a shard that has not replied. A readiness probe commonly
+// times out after one second.
+const (
+	statsTimeout = 2 * time.Second
+	readyTimeout = 750 * time.Millisecond
+)
+
+// Stats returns the statistics of every service instance, sorted by service and instance. See gatherInstances.
+func Stats(ctx context.Context, nc *nats.Conn) ([]wire.Stats, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, wire.OpStats.Subject, statsTimeout, func(s wire.Stats) []string { return []string{s.Service, s.Instance} })
+}
+
+// Ready is like Stats for the readiness of the instances.
+func Ready(ctx context.Context, nc *nats.Conn) ([]wire.Ready, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, wire.OpReady.Subject, readyTimeout, func(r wire.Ready) []string { return []string{r.Service, r.Instance} })
+}
+
+// gatherInstances waits for every required service and all of its shards, and reports those that are missing. identify
+// returns the service and instance of a reply.
+func gatherInstances[R wire.ShardReply](ctx context.Context, nc *nats.Conn, subject string, timeout time.Duration, identify func(R) []string) ([]R, mesh.Missing, error) {
+	members := mesh.Members[R]{Timeout: timeout, Linger: mesh.Linger, Missing: func(all []R) (missing mesh.Missing) {
+		for _, service := range requiredServices {
+			own := slices.DeleteFunc(slices.Clone(all), func(r R) bool { return identify(r)[0] != service })
+			missing = append(missing, mesh.AllShards[R](service, timeout).Missing(own)...)
+		}
+		return missing
+	}}
+	all, missing, err := mesh.Gather(ctx, nc, subject, protocol.Empty{}, members)
+	slices.SortFunc(all, func(a, b R) int { return slices.Compare(identify(a), identify(b)) })
+	return all, missing, err
+}

@@ -1,0 +1,157 @@
+package access
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// included lists, for each role, the roles whose access it has.
+var included = map[wire.Role][]wire.Role{
+	producer:         {producer},
+	worker:           {producer, worker},
+	viewer:           {viewer},
+	operator:         {producer, worker, viewer, operator},
+	admin:            {producer, worker, viewer, operator, admin},
+	wire.RoleService: {producer, worker, viewer, operator, admin, wire.RoleService},
+}
+
+// Includes reports whether role has all access that required has.
+func Includes(role, required wire.Role) bool { return slices.Contains(included[role], required) }
+
+// Kind is a kind of name that a restriction applies to. Its value appears in errors.
+type Kind string
+
+// Kinds of restricted names.
+const (
+	Execution Kind = "execution"
+	Topic     Kind = "topic"
+	Queue     Kind = "named queue"
+	Namespace Kind = "namespace"
+)
+
+func (k Kind) permitted(r wire.Restrictions) []string {
+	switch k {
+	case Execution:
+		return r.Executions
+	case Topic:
+		return r.Topics
+	case Queue:
+		return r.Queues
+	case Namespace:
+		return r.Namespaces
+	default:
+		return nil
+	}
+}
+
+// Permits reports whether r permits a name of the given kind.
+func Permits(r wire.Restrictions, kind Kind, name string) bool {
+	return r.IsZero() || slices.ContainsFunc(dottedPatterns(kind.permitted(r)), func(pattern string) bool { return matches(pattern, name) })
+}
+
+// CheckName returns FORBIDDEN unless the user's restrictions permit a name of the given kind.
+func CheckName(u *wire.User, kind Kind, name string) error {
+	if Permits(u.Restrictions, kind, name) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s %.200q; permitted: %s",
+		u.Name, kind, name, cmp.Or(strings.Join(kind.permitted(u.Restrictions), ", "), "none"))
+}
+
+// CheckRole returns FORBIDDEN unless the user's role includes required.
+func CheckRole(u *wire.User, required wire.Role) error {
+	if Includes(u.Role, required) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeForbidden, "user %s has the role %s, but this operation requires %s", u.Name, u.Role, required)
+}
+
+// WorkerID returns the qualified id of a worker from the id that a client sent. The user is empty if
+// the client named none. It returns INVALID_NAME unless id is a single token, so no client can refer
+// to a worker of another user.
+func WorkerID(user, id string) (string, error) {
+	if err := scope.CheckToken(id); err != nil {
+		return "", err
+	}
+	return clientwire.QualifyWorker(user, id), nil
+}
+
+// maxRestrictions limits each list of restrictions. A job permission is needed for each pair of
+// named queue and namespace.
+const maxRestrictions = 64
+
+var userName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
+
+// reservedNames would make a user's workers, observers or audit entries look like the mesh's own.
+var reservedNames = []string{protocol.LocalUser, "webhook", "waybill"}
+
+// ValidateName returns INVALID_NAME unless name can be a user's name.
+func ValidateName(name string) error {
+	if !userName.MatchString(name) {
+		return protocol.Errorf(protocol.CodeInvalidName, "invalid user name %.64q: use 1 to 32 lowercase letters, digits, - or _, starting with a letter or digit", name)
+	}
+	if slices.Contains(reservedNames, name) {
+		return protocol.Errorf(protocol.CodeInvalidName, "the user name %q is reserved: choose another", name)
+	}
+	return nil
+}
+
+// Validate returns INVALID_NAME or INVALID_ARGS if the user's name, role, restrictions or limits
+// are invalid.
+func Validate(u *wire.User) error {
+	if err := ValidateName(u.Name); err != nil {
+		return err
+	}
+	if included[u.Role] == nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid role %.64q: must be producer, worker, viewer, operator, admin or service", u.Role)
+	}
+	r := u.Restrictions
+	if !r.IsZero() && u.Role != producer && u.Role != worker {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the role %s cannot be restricted to particular queues, topics or namespaces: only producers and workers can", u.Role)
+	}
+	if len(r.Queues) > 0 && len(r.Namespaces) == 0 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "a job addresses a function in a namespace, so a user with named queues also needs a namespace, such as %q", protocol.DefaultNamespace)
+	}
+	return cmp.Or(
+		validateLimits(u),
+		validateList(Execution, r.Executions, scope.CheckExecution),
+		validateList(Namespace, r.Namespaces, scope.CheckNamespace),
+		validateList(Topic, r.Topics, withWildcards(scope.CheckTopic)),
+		validateList(Queue, r.Queues, withWildcards(scope.CheckQueue)),
+	)
+}
+
+func validateList(kind Kind, names []string, check func(string) error) error {
+	if len(names) > maxRestrictions {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "%d %s restrictions exceed the limit of %d: use several users", len(names), kind, maxRestrictions)
+	}
+	for _, name := range names {
+		if err := check(name); err != nil && name != "*" {
+			return err
+		}
+	}
+	return nil
+}
+
+// withWildcards returns a check that also accepts "*" as any token and ">" as the last token.
+func withWildcards(check func(string) error) func(string) error {
+	return func(pattern string) error {
+		tokens := strings.Split(pattern, ".")
+		for i, token := range tokens {
+			if token == "*" || token == ">" && i == len(tokens)-1 {
+				tokens[i] = "x"
+			}
+		}
+		if check(strings.Join(tokens, ".")) == nil {
+			return nil
+		}
+		return check(pattern) // quotes the pattern as it was written
+	}
+}

@@ -1,0 +1,332 @@
+// Package users stores the mesh's users and looks them up by name or credential.
+//
+// A Store has no cache, so a change applies to the next lookup on any instance.
+package users
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nkeys"
+
+	"github.com/waybill-mq/waybill/internal/nats/jswait"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Bucket is the name of the KV bucket that stores the users.
+const Bucket = layout.UsersBucket
+
+const (
+	userKey = "user." // followed by the name
+	// ownerKey is followed by a public key or a token hash, and its value is the user's name.
+	// The entry is never deleted: a credential that has one but is missing from the user's record has
+	// been revoked.
+	ownerKey = "credential."
+)
+
+// Errors of Authenticate.
+var (
+	ErrUnknown = errors.New("the credentials are not known to this mesh")
+	ErrRevoked = errors.New("the credentials have been revoked")
+	ErrExpired = errors.New("the credentials have expired")
+)
+
+// TokenPrefix starts every token that NewToken returns.
+const TokenPrefix = "wbt_"
+
+// NewToken returns a random HTTP bearer token with at least 128 bits of entropy.
+func NewToken() string { return TokenPrefix + rand.Text() }
+
+// HashToken returns the value of wire.Credential.TokenHash for a token. Tokens are random, so
+// they need no salt or slow hash.
+func HashToken(token string) string {
+	sum := sha256.Sum256([]byte(token))
+	return hex.EncodeToString(sum[:])
+}
+
+type record struct {
+	kvdoc.Header
+	wire.User
+}
+
+func newRecord(q *wire.UserAddRequest) *record {
+	return &record{User: wire.User{
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
+		Created: time.Now().UTC(), Credentials: []wire.Credential{q.Credential},
+	}}
+}
+
+// Store reads and writes user records. It is safe for concurrent use. Its methods return
+// UNAVAILABLE if JetStream fails.
+type Store struct {
+	bucket kvdoc.Bucket
+	nc     *nats.Conn
+}
+
+// Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
+func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store, error) {
+	kv, err := layout.OpenBucket(ctx, js, Bucket, log)
+	if err != nil {
+		return nil, err
+	}
+	return &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, nc: js.Conn()}, nil
+}
+
+// Get returns a user, or NOT_FOUND.
+func (s *Store) Get(ctx context.Context, name string) (*wire.User, error) {
+	r, _, err := s.read(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return &r.User, nil
+}
+
+// Sender returns the user on whose behalf the request in ctx is handled. For a request that names no
+// user, it returns the unrestricted protocol.LocalUser without reading the store. It returns
+// FORBIDDEN if the user does not exist or its role does not include required.
+func (s *Store) Sender(ctx context.Context, required wire.Role) (*wire.User, error) {
+	name := mesh.UserOf(ctx)
+	if name == "" || name == protocol.LocalUser {
+		return &wire.User{Name: protocol.LocalUser, Role: wire.RoleService}, nil
+	}
+	u, err := s.Get(ctx, name)
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil, protocol.Errorf(protocol.CodeForbidden,
+			"user %s does not exist in this mesh: an admin can create it with `waybill user add %s --role %s` (add --external if an external NATS server authenticates it)", name, name, required)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return u, access.CheckRole(u, required)
+}
+
+// List returns all users, ordered by name.
+func (s *Store) List(ctx context.Context) ([]wire.User, error) {
+	all, err := kvdoc.List(ctx, s.bucket, userKey+"*", func(entry jetstream.KeyValueEntry) (wire.User, error) {
+		var r record
+		err := kvdoc.Unmarshal(entry.Value(), &r)
+		return r.User, err
+	})
+	slices.SortFunc(all, func(a, b wire.User) int { return strings.Compare(a.Name, b.Name) })
+	return all, err
+}
+
+// Authenticate returns the user and the credential for a public nkey or a token hash. The caller
+// must have verified that the client holds the secret. It returns ErrUnknown, ErrRevoked or
+// ErrExpired if the credential is not valid.
+func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.Credential, error) {
+	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
+		return nil, wire.Credential{}, ErrUnknown
+	}
+	ctx = jswait.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
+	entry, err := s.bucket.KV.Get(ctx, ownerKey+id)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, wire.Credential{}, ErrUnknown
+	}
+	if err != nil {
+		return nil, wire.Credential{}, unavailable(err)
+	}
+	u, err := s.Get(ctx, string(entry.Value()))
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		err = ErrRevoked
+	}
+	if err != nil {
+		return nil, wire.Credential{}, err
+	}
+	i := slices.IndexFunc(u.Credentials, func(c wire.Credential) bool { return c.Key == id || c.TokenHash == id })
+	switch {
+	case i < 0:
+		return nil, wire.Credential{}, ErrRevoked
+	case hasExpired(u.Credentials[i], time.Now()):
+		return nil, wire.Credential{}, ErrExpired
+	}
+	return u, u.Credentials[i], nil
+}
+
+// Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
+// before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
+func (s *Store) Add(ctx context.Context, q wire.UserAddRequest) (*wire.User, error) {
+	r := newRecord(&q)
+	if err := access.Validate(&r.User); err != nil {
+		return nil, err
+	}
+	exists := protocol.Errorf(protocol.CodeConflict, "user %s already exists: rotate its credentials, or remove it first", q.Name)
+	if _, _, err := s.read(ctx, q.Name); err == nil {
+		return nil, exists
+	}
+	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
+		return nil, err
+	}
+	_, err := s.bucket.Put(ctx, userKey+q.Name, r, 0)
+	if errors.Is(err, kvdoc.ErrConflict) {
+		return nil, exists
+	}
+	return &r.User, err
+}
+
+// Rotate gives a user a new credential, and revokes the others or makes them expire after the
+// grace period. It returns NOT_FOUND for an unknown user, and CONFLICT if the user was changed
+// concurrently or the credential has been used before.
+func (s *Store) Rotate(ctx context.Context, q wire.UserRotateRequest) (*wire.User, error) {
+	const maxGrace = 365 * 24 * time.Hour
+	if q.GraceMs < 0 || q.GraceMs > maxGrace.Milliseconds() {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid grace period of %d ms: must be between 0 and one year", q.GraceMs)
+	}
+	r, revision, err := s.read(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
+		return nil, err
+	}
+	now := time.Now().UTC()
+	end := now.Add(time.Duration(q.GraceMs) * time.Millisecond)
+	var kept []wire.Credential
+	for _, c := range r.Credentials {
+		if !hasExpired(c, end) {
+			c.Expires = end
+		}
+		if !hasExpired(c, now) {
+			kept = append(kept, c)
+		}
+	}
+	kept = append(kept, q.Credential)
+	r.Credentials = kept
+	return s.update(ctx, r, revision)
+}
+
+// SetLimits changes some of a user's limits. It returns NOT_FOUND for an unknown user, INVALID_ARGS
+// for an invalid limit, and CONFLICT if the user was changed concurrently.
+func (s *Store) SetLimits(ctx context.Context, q wire.UserLimitsRequest) (*wire.User, error) {
+	r, revision, err := s.read(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if r.Limits == nil {
+		r.Limits = wire.Limits{}
+	}
+	maps.Copy(r.Limits, q.Limits)
+	if err := access.Validate(&r.User); err != nil {
+		return nil, err
+	}
+	return s.update(ctx, r, revision)
+}
+
+// update stores a changed record if the stored one is still at the given revision.
+func (s *Store) update(ctx context.Context, r *record, revision uint64) (*wire.User, error) {
+	_, err := s.bucket.Put(ctx, userKey+r.Name, r, revision)
+	if errors.Is(err, kvdoc.ErrConflict) {
+		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and this change was not applied: try again", r.Name)
+	}
+	return &r.User, err
+}
+
+// Remove deletes a user, which revokes its credentials. It returns NOT_FOUND for an unknown user.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	if _, _, err := s.read(ctx, name); err != nil {
+		return err
+	}
+	return unavailable(s.bucket.KV.Delete(ctx, userKey+name))
+}
+
+// RemoveAll deletes every user record, including malformed ones, which revokes all credentials. The
+// bucket must exist. Watchers are not notified, so call it before any client is admitted.
+func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
+	stream, err := js.Stream(ctx, "KV_"+Bucket)
+	if err == nil {
+		err = stream.Purge(ctx, jetstream.WithPurgeSubject("$KV."+Bucket+"."+userKey+">"))
+	}
+	return unavailable(err)
+}
+
+// Watch calls changed after each change of a user until ctx ends. It also calls changed at the
+// start and about once a minute, in case it missed a change. Calls may be concurrent.
+func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
+	w := mesh.Watcher{KV: s.bucket.KV, Keys: userKey + "*", OnSynced: changed, OnError: onError}
+	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
+		if !initial {
+			changed()
+		}
+	}
+	var polling sync.WaitGroup
+	if s.nc.ConnectedClusterName() != "" {
+		polling.Go(func() { s.pollRevision(ctx, changed) })
+	}
+	w.Run(ctx)
+	polling.Wait()
+}
+
+func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
+	if err := access.ValidateName(name); err != nil {
+		return nil, 0, err
+	}
+	r = &record{}
+	if revision, err = s.bucket.Get(ctx, userKey+name, r); err == nil && revision == 0 {
+		return nil, 0, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
+	}
+	return r, revision, err
+}
+
+func validateCredential(c wire.Credential) error {
+	switch {
+	case c.Key != "" && !nkeys.IsValidPublicUserKey(c.Key):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
+	case c.TokenHash != "" && !isHash(c.TokenHash):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
+	case hasExpired(c, time.Now()):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// claim validates a new credential and records that it belongs to the user.
+func (s *Store) claim(ctx context.Context, name string, c wire.Credential) error {
+	if err := validateCredential(c); err != nil {
+		return err
+	}
+	for _, id := range []string{c.Key, c.TokenHash} {
+		if id == "" {
+			continue
+		}
+		_, err := s.bucket.KV.Create(ctx, ownerKey+id, []byte(name))
+		if errors.Is(err, jetstream.ErrKeyExists) {
+			return protocol.Errorf(protocol.CodeConflict, "the key or token has been used before: generate a new one")
+		}
+		if err != nil {
+			return unavailable(err)
+		}
+	}
+	return nil
+}
+
+func hasExpired(c wire.Credential, at time.Time) bool {
+	return !c.Expires.IsZero() && !at.Before(c.Expires)
+}
+
+func isHash(s string) bool {
+	return len(s) == 2*sha256.Size && strings.Trim(s, "0123456789abcdef") == ""
+}
+
+// unavailable converts a JetStream error to UNAVAILABLE. It returns nil if err is nil.
+func unavailable(err error) error {
+	if err == nil {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "failed to access the user records: %v (check that JetStream is available)", err)
+}

@@ -1,0 +1,50 @@
+package shardhost
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// BrokerRequestTimeout frees the handler of a request whose reply was lost. It is long because one request can read
+// a whole queue.
+const BrokerRequestTimeout = time.Hour
+
+// QueryRouterShards sends a request to the router shard of queue, or to all router shards if queue is "". It does not
+// wait for a shard without an owner, so that the other services stay usable. Such a shard has a zero reply, and is
+// reported as missing.
+func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterShards, queue, verb string, q any) (replies []R, missing mesh.Missing, err error) {
+	ctx, cancel := context.WithTimeout(ctx, BrokerRequestTimeout)
+	defer cancel()
+	var unowned atomic.Bool
+	replies, err = mesh.FanOut(in.Select(queue, ""), func(shard string) (R, error) {
+		reply, err := mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
+		if mesh.IsUndelivered(err) {
+			unowned.Store(true)
+			return reply, nil
+		}
+		return reply, err
+	})
+	if unowned.Load() {
+		missing = mesh.Missing{"some router shards have no owner, so their messages and those on remote brokers cannot be reached"}
+	}
+	return replies, missing, err
+}
+
+// BrokersUnavailableError returns an UNAVAILABLE error that joins the given reasons, or nil if
+// there are none.
+func BrokersUnavailableError(unavailable []string) error {
+	if len(unavailable) == 0 {
+		return nil
+	}
+	slices.Sort(unavailable)
+	return protocol.Errorf(protocol.CodeUnavailable, "some brokers are unavailable: %s", strings.Join(slices.Compact(unavailable), "; "))
+}

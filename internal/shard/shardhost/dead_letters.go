@@ -1,0 +1,100 @@
+package shardhost
+
+import (
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/storage/pbwire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Verbs of the requests with which the dlq service and the routers edit, import and expire dead
+// letters.
+const (
+	// VerbDLQAdmit is served by a router shard: DLQAdmitRequest → DLQAdmitReply.
+	VerbDLQAdmit = "dlq-admit"
+	// VerbDLQTransfer makes a router shard move a dead letter from a remote broker to the dlq
+	// service: wire.DeadLetterRef → wire.DLQOpReply.
+	VerbDLQTransfer = "dlq-transfer"
+	// VerbDLQExpire is served by a router shard: DLQExpireRequest → DLQExpireReply.
+	VerbDLQExpire = "dlq-expire"
+	// VerbDLQStore is served by a DLQ shard: DLQStoreRequest → DLQStoreReply.
+	VerbDLQStore = "store"
+)
+
+// DLQAdmitRequest checks whether the dlq service may store dead letters for a queue.
+type DLQAdmitRequest struct {
+	Queue string `json:"queue"`
+	// Sizes maps the IDs of the messages to import to their sizes in bytes. It is empty for an edit,
+	// to which quotas do not apply.
+	Sizes map[string]int64 `json:"sizes,omitempty"`
+	// Keys lists the unique keys of dead letters that are about to be redriven.
+	Keys []message.UniqueKey `json:"keys,omitempty"`
+}
+
+// DLQAdmitReply is the reply to DLQAdmitRequest.
+type DLQAdmitReply struct {
+	// MaxPayload is the router's payload limit in bytes.
+	MaxPayload int `json:"max_payload"`
+	// OnBroker lists the requested messages that are dead letters of the queue on a remote broker.
+	OnBroker []protocol.MessageID `json:"on_broker,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+	// HeldKeys lists the requested keys that a pending message holds.
+	HeldKeys []message.UniqueKey `json:"held_keys,omitempty"`
+}
+
+// DLQStoreRequest adds dead letters to a DLQ shard. It skips those whose queue already has a dead
+// letter with the same message ID.
+type DLQStoreRequest struct {
+	DeadLetters [][]byte `json:"dead_letters"` // see EncodeDeadLetter
+	// FromBroker counts the dead letters as received from a router, not as published.
+	FromBroker bool `json:"from_broker,omitempty"`
+}
+
+// DLQStoreReply is the reply to DLQStoreRequest. It is sent after the commit.
+type DLQStoreReply struct {
+	Stored int64 `json:"stored"`
+}
+
+// DLQExpireRequest deletes the dead letters that exceed the retention limits.
+type DLQExpireRequest struct {
+	// Before expires the dead letters whose last failure is earlier, in Unix nanoseconds.
+	Before int64 `json:"before,omitempty"`
+	// MaxBytes, if not 0, expires the oldest dead letters of a queue until the others fit.
+	MaxBytes int64 `json:"max_bytes,omitempty"`
+}
+
+// DLQExpireReply is the reply to DLQExpireRequest.
+type DLQExpireReply struct {
+	Expired map[string]int64 `json:"expired,omitempty"` // number of dead letters, by queue
+	More    bool             `json:"more,omitempty"`    // the request must be repeated
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+}
+
+// Field numbers of an encoded dead letter, which is an Item of internal/storage/ledger/format.proto.
+const (
+	fieldMessage = 2
+	fieldMeta    = 3
+)
+
+// EncodeDeadLetter encodes a dead letter for a DLQStoreRequest.
+func EncodeDeadLetter(m *message.Message, meta *message.Meta) []byte {
+	return message.AppendMeta(message.Append(nil, m), fieldMeta, meta)
+}
+
+// DecodeDeadLetter decodes the result of EncodeDeadLetter. It returns INVALID_ARGS if b is malformed.
+func DecodeDeadLetter(b []byte) (m *message.Message, meta message.Meta, err error) {
+	f := pbwire.NewReader(b)
+	for err == nil && f.Next() {
+		switch f.Num {
+		case fieldMessage:
+			m, err = message.Decode(f.Slice())
+		case fieldMeta:
+			meta, err = message.DecodeMeta(f.Slice(), message.NoIntern)
+		}
+	}
+	if err != nil || f.Err != nil || m == nil || meta.Queue == "" {
+		return nil, meta, protocol.Errorf(protocol.CodeInvalidArgs, "malformed dead letter in a request between services")
+	}
+	return m, meta, nil
+}

@@ -1,0 +1,26 @@
+package shardhost
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
+)
+
+func TestFixtures_StayCompatible(t *testing.T) {
+	wiretest.Check(t, "internal/shard/shardhost", map[string]any{
+		"admin_batch":         AdminBatch{},
+		"admin_batch_result":  AdminBatchResult{},
+		"paused_list_request": PausedListRequest{},
+		"dlq_admit_request":   DLQAdmitRequest{},
+		"dlq_admit_reply":     DLQAdmitReply{},
+		"dlq_store_request":   DLQStoreRequest{},
+		"dlq_store_reply":     DLQStoreReply{},
+		"dlq_expire_request":  DLQExpireRequest{},
+		"dlq_expire_reply":    DLQExpireReply{},
+		"move_step":           MoveStep{},
+		"move_result":         MoveResult{},
+		"dlq_move_request":    DLQMoveRequest{},
+		"dlq_move_reply":      DLQMoveReply{},
+		"paused_page":         PausedPage{},
+	})
+}

@@ -1,0 +1,103 @@
+package jslog
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/nats/jswait"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+)
+
+// apiError is a JetStream API error with a shorter text.
+type apiError struct{ cause *jetstream.APIError }
+
+func (e apiError) Error() string {
+	return fmt.Sprintf("JetStream: %s (%d)", e.cause.Description, e.cause.ErrorCode)
+}
+
+func (e apiError) Unwrap() error { return e.cause }
+
+// IsStorageFull reports whether a write failed because the server, disk, account or stream is full.
+func IsStorageFull(err error) bool {
+	return jswait.HasCode(err, errCodeNoResources, errCodeNoStorage, errCodeNotStored, errCodeAccountFull)
+}
+
+// StreamState is the subset of JetStream's stream state that Waybill uses.
+type StreamState struct {
+	Messages int64             `json:"messages"` // number of frames (stream messages, one per commit)
+	Bytes    int64             `json:"bytes"`
+	First    uint64            `json:"first_seq"`
+	Last     uint64            `json:"last_seq"`
+	Deleted  []uint64          `json:"deleted"`
+	Subjects map[string]uint64 `json:"subjects"` // frames per subject
+}
+
+// StreamInfo requests the stream's state from its leader, with counts for the subjects that match
+// filter.
+func StreamInfo(ctx context.Context, conn *nats.Conn, stream, filter string) (StreamState, error) {
+	var info struct {
+		State StreamState `json:"state"`
+	}
+	err := jetStreamRequest(ctx, conn, "STREAM.INFO."+stream, map[string]any{"subjects_filter": filter, "deleted_details": true}, &info)
+	return info.State, err
+}
+
+// jetStreamRequest sends a request to the JetStream API and decodes the reply.
+func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	data, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	err = jswait.CallLeader(ctx, conn, verb, data, answer)
+	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
+		return apiError{refused}
+	}
+	return err
+}
+
+// NewestOf requests a subject's newest frame from the stream's leader. The sequence is 0 if there
+// is no frame.
+func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Frame, error) {
+	m, err := getMessage(ctx, conn, stream, map[string]any{"last_by_subj": subject})
+	return Frame{m.Seq, m.Data}, err
+}
+
+// getMessage requests the message that selector describes from the stream's leader. The sequence is 0 if
+// there is no such message.
+func getMessage(ctx context.Context, conn *nats.Conn, stream string, selector map[string]any) (Message, error) {
+	var got struct {
+		Message Message `json:"message"`
+	}
+	switch err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, selector, &got); {
+	case jswait.HasCode(err, jetstream.JSErrCodeMessageNotFound):
+		return Message{}, nil
+	case err != nil:
+		return Message{}, err
+	case got.Message.Seq == 0:
+		return Message{}, errors.New("ledger: JetStream reply has no message")
+	}
+	return got.Message, nil
+}
+
+// OldestStored returns the stream sequence of the oldest frame in the named ledger, which is one
+// log within the stream. It returns 0 if there is no frame or no stream.
+func OldestStored(ctx context.Context, conn *nats.Conn, stream, name string) (uint64, error) {
+	subject := shardmap.Subject(shardmap.ServiceOf(name), name)
+	m, err := getMessage(ctx, conn, stream, map[string]any{"seq": 1, "next_by_subj": subject})
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return 0, nil
+	}
+	return m.Seq, err
+}
+
+// Purge removes the frames below the sequence seq from a stream.
+func Purge(ctx context.Context, conn *nats.Conn, stream string, seq uint64) error {
+	return jetStreamRequest(ctx, conn, "STREAM.PURGE."+stream, map[string]any{"seq": seq}, &struct{}{})
+}

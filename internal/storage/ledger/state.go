@@ -1,0 +1,557 @@
+package ledger
+
+import (
+	"bytes"
+	"math"
+
+	"github.com/waybill-mq/waybill/internal/storage/message"
+)
+
+// state is the result of applying a ledger's records. apply depends only on the state and the
+// record, never on a clock or I/O, so replay reproduces the writer's state exactly.
+//
+// Records are numbered by ordinals and stored in frames, one log message per commit. An entry is a
+// message in one queue, and its Meta is its delivery state. An entry is decided once its handover
+// (transfer to another ledger) has started.
+//
+// Live state pins the frame that stores it, which prevents the frame's truncation, until compaction
+// rewrites that state completely in a later frame. Replaying from the oldest pinned frame (the low
+// watermark) therefore yields the same state as replaying the whole log.
+type state struct {
+	epoch      uint64
+	epochTime  int64  // of the epoch's first frame, in Unix nanoseconds
+	last       uint64 // ordinal of the newest record
+	seq        uint64 // sequence of the newest frame
+	time       int64  // time of the newest frame
+	entries    entryIndex
+	extras     map[Key][]byte     // Meta.Extra of entries that have it
+	histories  map[Key][]byte     // Meta.History of undecided entries
+	traced     map[Key]traceState // entries that have Meta.Spans
+	returned   map[Key]int64      // see Ledger.ReturnedAt
+	expiries   map[Key]int64      // see Ledger.Expiry
+	queues     map[string]*Queue
+	publishers publishers
+	metadata   map[string]*metadataEntry
+	senders    map[string]*sender
+	receivers  map[string]*receiver
+	secret     secret
+	dedup      dedupIndex
+	frames     frames
+	tables     map[*frame][]table // the parts of the state (see table) stored in each frame
+	messages   int64
+	bytes      int64      // size of all live messages
+	weight     int64      // approximate size of the live state that counts toward quotas
+	details    int64      // sum of the entries' detailSize
+	loggedSize uint64     // liveSize in the newest frame's header
+	classifier Classifier // may be nil
+
+	uniqueMemory int64 // estimated memory of the entries' unique keys
+
+	// The following fields are valid while a frame is being applied.
+	frame   *frame
+	ordinal uint64 // ordinal of the current record
+	index   uint32 // index of the current record in the frame
+	touched []*Entry
+}
+
+// table is a part of the state that compaction rewrites from memory as a single record.
+type table interface {
+	pinned() *frame
+	record() record
+}
+
+// Approximate storage overhead per live object, in bytes.
+const (
+	weightEntry  = 120
+	weightQueue  = 80
+	weightTraced = 64
+)
+
+func newState() *state {
+	return &state{
+		entries:    newEntryIndex(),
+		extras:     map[Key][]byte{},
+		histories:  map[Key][]byte{},
+		traced:     map[Key]traceState{},
+		returned:   map[Key]int64{},
+		expiries:   map[Key]int64{},
+		queues:     map[string]*Queue{},
+		publishers: publishers{},
+		metadata:   map[string]*metadataEntry{},
+		senders:    map[string]*sender{},
+		receivers:  map[string]*receiver{},
+		tables:     map[*frame][]table{},
+	}
+}
+
+// begin starts applying a frame. The caller then calls apply for each record, followed by end.
+func (s *state) begin(h *header, seq uint64) {
+	s.frame = &frame{seq: seq, first: h.first}
+	s.frames.push(s.frame)
+	if h.epoch != s.epoch {
+		s.epochTime = h.time
+	}
+	s.epoch, s.time, s.seq, s.loggedSize = h.epoch, h.time, seq, h.live
+	s.ordinal, s.index = h.first, 0
+	s.dedup.expire(h.time)
+}
+
+func (s *state) end() {
+	s.last = s.ordinal - 1
+	s.frames.trim(func(f *frame) { delete(s.tables, f) })
+}
+
+// apply applies the next record of the current frame. Until the next call, s.touched holds the
+// affected entries.
+func (s *state) apply(r *record) {
+	s.touched = s.touched[:0]
+	switch r.kind {
+	case KindAccept:
+		s.accept(r)
+	case kindRewrite:
+		s.applyRewrite(r)
+	case KindUpdate:
+		s.applyUpdate(r)
+	case KindDecide:
+		s.decide(r)
+	case KindSettle, KindDone:
+		s.settle(r)
+	case KindMetadata:
+		s.putMetadata(r)
+	case kindCounts:
+		s.count(r.name, r.counts)
+	case kindDeleteQueue:
+		s.applyDeleteQueue(r)
+	default:
+		s.applyTable(r)
+	}
+	s.ordinal += r.ordinals()
+	s.index++
+}
+
+func (s *state) applyTable(r *record) {
+	switch r.kind {
+	case kindSecret:
+		s.secret.value = Secret(r.value)
+		s.pinTable(&s.secret.at, &s.secret)
+	case kindSender:
+		s.recordHandover(r.name, r.number)
+	case kindReceiver:
+		w := s.receiver(r.name, r.number)
+		w.low, w.seen = r.number, make(map[uint64]struct{}, len(r.keys))
+		for _, n := range r.keys {
+			w.seen[uint64(n)] = struct{}{}
+		}
+		s.pinTable(&w.at, w)
+	case kindCounters:
+		q := s.queue(r.name)
+		q.Counters = *r.counts
+		s.pinQueue(q)
+	case kindDedup:
+		for _, e := range r.dedupEntries {
+			s.dedup.put(e, int64(r.number), s.frame)
+		}
+	default: // Records that only fence out other writes (epoch and barrier) do not change the state.
+	}
+}
+
+// accept creates an entry for each recipient (destination queue) of the record's message. Each
+// entry's key is its ordinal. An entry that replaces another is not counted as an arrival.
+func (s *state) accept(r *record) {
+	for i := range r.to {
+		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
+		e.nth = uint16(i)
+		s.add(e, &r.to[i].meta, len(r.to))
+		s.setDetailSize(e, &r.Summary, &r.to[i].meta)
+		s.setExpiry(e, &r.Summary)
+		if r.key != 0 {
+			continue
+		}
+		if r.origin == nil {
+			e.Queue.Counters[Published]++
+		} else {
+			e.Queue.Counters[HandoversReceived]++
+			if e.Due == 0 && (e.Generation > 0 || !r.origin.isAdopted()) { // adoption does not reset a message's age
+				s.returned[e.Key] = s.time
+			}
+		}
+		s.pinCounters(e.Queue)
+	}
+	if r.key != 0 && s.entries.get(r.key) != nil { // absent during replay if its record was purged
+		s.remove(s.entries.get(r.key))
+	}
+	if r.dedup != nil {
+		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)
+	}
+	if o := r.origin; o != nil && !o.isAdopted() {
+		w := s.receiver(o.sender, o.watermark)
+		w.add(o.number, o.watermark)
+		if w.at == nil {
+			s.pinTable(&w.at, w)
+		}
+	}
+}
+
+func newEntry(k Key, m *message.Summary) *Entry {
+	return &Entry{Key: k, ID: m.ID, Size: m.Size, Group: m.Group, Priority: m.Priority, publisher: m.Publisher}
+}
+
+// add inserts a new entry from a record with the given number of recipients.
+func (s *state) add(e *Entry, meta *message.Meta, recipients int) {
+	s.entries.put(e)
+	s.messages++
+	s.weight += weightEntry
+	s.setMeta(e, meta)
+	if s.classifier != nil {
+		e.SetOwnerState(s.classifier.Classify(meta))
+	}
+	s.publishers.addEntry(e)
+	s.pinEntry(e)
+	s.addSize(e, recipients)
+	s.touched = append(s.touched, e)
+}
+
+// addSize adds the size of a pinned entry's message to the totals, once per record.
+func (s *state) addSize(e *Entry, recipients int) {
+	e.flags &^= flagSharedBody
+	if recipients > 1 {
+		e.flags |= flagSharedBody
+		if e.at.bodies == nil {
+			e.at.bodies = map[uint32]int{}
+		}
+		e.at.bodies[e.index]++
+		if e.at.bodies[e.index] > 1 {
+			return
+		}
+	}
+	s.bytes += int64(e.Size)
+	s.weight += int64(e.Size)
+}
+
+// removeSize reverses addSize. It must be called before the entry's position changes.
+func (s *state) removeSize(e *Entry) {
+	if e.flags.has(flagSharedBody) {
+		e.at.bodies[e.index]--
+		if e.at.bodies[e.index] > 0 {
+			return
+		}
+		delete(e.at.bodies, e.index)
+	}
+	s.bytes -= int64(e.Size)
+	s.weight -= int64(e.Size)
+}
+
+// setDetailSize records the size of the variable fields other than headers and body in the record that
+// stores e. The history and error of a dead letter are often larger than its payload.
+func (s *state) setDetailSize(e *Entry, m *message.Summary, meta *message.Meta) {
+	size := int(m.History) + len(meta.History) + len(meta.Queue) + len(meta.Error) + len(meta.Source) + len(meta.Extra)
+	s.details -= int64(e.detailSize)
+	e.detailSize = uint16(min(size, math.MaxUint16))
+	s.details += int64(e.detailSize)
+}
+
+// liveSize returns the approximate size of the log after a compaction at time now. If it were less
+// than half of the real size, the Compactor would rewrite the log endlessly.
+func (s *state) liveSize(now int64) uint64 {
+	return uint64(s.weight + s.details + s.dedup.count(now)*dedupEntryBytes)
+}
+
+// applyRewrite applies a record written by compaction, which moves existing entries to the current
+// frame. It creates any entry that is missing because the record that first stored it was purged
+// before replay.
+func (s *state) applyRewrite(r *record) {
+	for i := range r.to {
+		to := &r.to[i]
+		e := s.entries.get(to.key)
+		if e == nil {
+			e = newEntry(to.key, &r.Summary)
+			s.add(e, &to.meta, len(r.to))
+		} else {
+			s.setMeta(e, &to.meta)
+			s.removeSize(e)
+			s.pinEntry(e)
+			s.addSize(e, len(r.to))
+			s.touched = append(s.touched, e)
+		}
+		e.nth = uint16(i)
+		s.setDetailSize(e, &r.Summary, &to.meta)
+		s.setExpiry(e, &r.Summary)
+		if to.dest != "" && !e.Decided {
+			s.markDecided(e, to.dest, to.number)
+		}
+	}
+}
+
+func (s *state) applyUpdate(r *record) {
+	if e := s.entries.get(r.key); e != nil {
+		s.setMeta(e, r.meta)
+		s.pinMeta(e)
+		s.touched = append(s.touched, e)
+	}
+}
+
+func (s *state) decide(r *record) {
+	s.recordHandover(r.dest, r.number)
+	q := s.queue(r.meta.Queue)
+	q.Counters[HandoversSent]++
+	s.pinCounters(q)
+	if e := s.entries.get(r.key); e != nil {
+		s.setMeta(e, r.meta)
+		s.pinMeta(e)
+		s.markDecided(e, r.dest, r.number)
+		s.touched = append(s.touched, e)
+	}
+}
+
+func (s *state) markDecided(e *Entry, dest string, number uint64) {
+	sender := s.recordHandover(dest, number)
+	e.Decided = true
+	delete(s.histories, e.Key) // This ledger adds no history events after the handover starts.
+	e.editExtension(func(x *entryExtension) { x.handover = &handover{dest: sender.dest, number: number} })
+}
+
+// recordHandover records that a handover number was assigned for the ledger dest. The state for
+// dest pins the frame that holds the highest number.
+func (s *state) recordHandover(dest string, number uint64) *sender {
+	t := s.senders[dest]
+	if t == nil {
+		t = &sender{dest: dest}
+		s.senders[dest] = t
+	}
+	if number >= t.last {
+		t.last = number
+		s.pinTable(&t.at, t)
+	}
+	return t
+}
+
+func (s *state) receiver(name string, low uint64) *receiver {
+	w := s.receivers[name]
+	if w == nil {
+		w = &receiver{sender: name, low: low, seen: map[uint64]struct{}{}}
+		s.receivers[name] = w
+	}
+	return w
+}
+
+// settle removes the entries that r lists. It does not change counters: during replay an entry may
+// be absent because the record that stored it was purged, and the counters must not depend on that.
+func (s *state) settle(r *record) {
+	for _, k := range r.keys {
+		e := s.entries.get(k)
+		if e == nil {
+			continue
+		}
+		s.remove(e)
+		s.touched = append(s.touched, e)
+	}
+}
+
+func (s *state) remove(e *Entry) {
+	s.removeSize(e)
+	e.at.unpin()
+	e.at = nil
+	e.unpinMeta()
+	e.flags |= flagRemoved
+	s.publishers.removeEntry(e)
+	e.Queue.Live--
+	e.Queue.Bytes -= int64(e.Size)
+	s.entries.remove(e.Key)
+	s.unchargeKey(e)
+	delete(s.extras, e.Key)
+	delete(s.returned, e.Key)
+	delete(s.expiries, e.Key)
+	delete(s.histories, e.Key)
+	s.untrace(e)
+	s.messages--
+	s.weight -= weightEntry
+	s.details -= int64(e.detailSize)
+}
+
+func (s *state) putMetadata(r *record) {
+	n := s.metadata[r.name]
+	if r.value == nil {
+		if n != nil {
+			n.at.unpin()
+			n.at = nil
+			delete(s.metadata, r.name)
+			s.weight -= int64(len(n.key) + len(n.value))
+		}
+		return
+	}
+	if n == nil {
+		n = &metadataEntry{key: r.name}
+		s.metadata[r.name] = n
+		s.weight += int64(len(n.key))
+	}
+	s.weight += int64(len(r.value) - len(n.value))
+	n.value = r.value
+	s.pinTable(&n.at, n)
+}
+
+func (s *state) count(name string, add *counters) {
+	q := s.queue(name)
+	for i, n := range add {
+		q.Counters[i] += n
+	}
+	s.pinCounters(q)
+}
+
+// applyDeleteQueue deletes a queue if it is empty and adds its counters to the queue r.dest. The
+// record carries the counters because the frames that stored them may be purged before replay.
+func (s *state) applyDeleteQueue(r *record) {
+	q := s.queues[r.name]
+	if q != nil && q.Live > 0 {
+		return
+	}
+	if r.counts != nil {
+		s.count(r.dest, r.counts)
+	}
+	if q == nil {
+		return
+	}
+	if q.countersAt != nil {
+		q.countersAt.unpin()
+		q.countersAt = nil
+		s.weight -= weightQueue + int64(len(q.Name))
+	}
+	s.publishers.removeQueue(q)
+	delete(s.queues, r.name)
+}
+
+// queue returns the named queue and creates it if needed.
+func (s *state) queue(name string) *Queue {
+	q := s.queues[name]
+	if q == nil {
+		q = &Queue{Name: name}
+		s.queues[name] = q
+	}
+	return q
+}
+
+// pinCounters pins the current frame for the queue's counters unless an earlier frame is already
+// pinned.
+func (s *state) pinCounters(q *Queue) {
+	if q.countersAt == nil {
+		s.pinQueue(q)
+	}
+}
+
+func (s *state) pinQueue(q *Queue) {
+	if q.countersAt == nil {
+		s.weight += weightQueue + int64(len(q.Name))
+	}
+	s.pinTable(&q.countersAt, q)
+}
+
+func (s *state) setMeta(e *Entry, m *message.Meta) {
+	if q := e.Queue; q == nil || q.Name != m.Queue {
+		if q != nil {
+			q.Live--
+			q.Bytes -= int64(e.Size)
+		}
+		e.Queue = s.queue(m.Queue)
+		e.Queue.Live++
+		e.Queue.Bytes += int64(e.Size)
+	}
+	e.Due, e.Generation, e.Attempt = m.Due, m.Generation, m.Attempt
+	e.SetFailures(m)
+	e.flags &^= flagMetaInMemory
+	if fitsInEntry(m) {
+		e.flags |= flagMetaInMemory
+	}
+	if m.Group != 0 {
+		e.Group = m.Group
+		e.flags |= flagGroupOverride
+	}
+	s.unchargeKey(e)
+	setOptional(s.extras, e.Key, m.Extra)
+	s.markUnique(e, m)
+	if !e.Decided {
+		setOptional(s.histories, e.Key, m.History)
+	}
+	s.untrace(e)
+	if m.Spans != "" {
+		s.traced[e.Key] = traceState{spans: m.Spans, lastFailure: m.LastFailure}
+		s.weight += weightTraced + int64(len(m.Spans))
+	}
+}
+
+// setOptional stores a copy of value in a sparse per-entry map, or deletes the key if value is
+// empty.
+func setOptional(of map[Key][]byte, k Key, value []byte) {
+	if len(value) > 0 {
+		of[k] = bytes.Clone(value)
+	} else if len(of) > 0 {
+		delete(of, k)
+	}
+}
+
+// traceState holds the Meta fields that stay in memory for a traced entry.
+type traceState struct {
+	spans       string
+	lastFailure int64
+}
+
+func (s *state) untrace(e *Entry) {
+	if t, ok := s.traced[e.Key]; ok {
+		s.weight -= weightTraced + int64(len(t.spans))
+		delete(s.traced, e.Key)
+	}
+}
+
+func (s *state) pin(at **frame) {
+	(*at).unpin()
+	s.frame.pins++
+	*at = s.frame
+}
+
+func (s *state) pinTable(at **frame, t table) {
+	if *at == s.frame {
+		return
+	}
+	s.pin(at)
+	s.tables[s.frame] = append(s.tables[s.frame], t)
+}
+
+// pinEntry makes the current record the source of the entry's message and Meta.
+func (s *state) pinEntry(e *Entry) {
+	s.pin(&e.at)
+	e.index = s.index
+	e.unpinMeta()
+}
+
+// pinMeta makes the current record the source of the entry's Meta.
+func (s *state) pinMeta(e *Entry) {
+	e.editExtension(func(x *entryExtension) {
+		s.pin(&x.metaAt)
+		x.metaIndex = s.index
+	})
+}
+
+// intern converts b to a string. To avoid an allocation, it reuses the name of a known queue or
+// destination ledger.
+func (s *state) intern(b []byte) string {
+	if q := s.queues[string(b)]; q != nil {
+		return q.Name
+	}
+	if t := s.senders[string(b)]; t != nil {
+		return t.dest
+	}
+	return string(b)
+}
+
+// fitsInEntry reports whether m can be restored from an entry without reading the log.
+func fitsInEntry(m *message.Meta) bool {
+	return m.LastFailure == 0 && m.Reason == "" && m.Error == "" && m.Source == "" && len(m.History) == 0 && m.Group == 0 && len(m.Extra) == 0
+}
+
+// metaOf returns the part of an entry's Meta that is in memory.
+func (s *state) metaOf(e *Entry) message.Meta {
+	failures := e.Failures()
+	return message.Meta{
+		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
+		WorkerLost: failures.WorkerLost, Incomplete: failures.Incomplete, FirstFailure: failures.FirstFailure,
+		Due: e.Due, Group: e.ownGroup(), Spans: s.traced[e.Key].spans, History: s.histories[e.Key], Extra: s.extras[e.Key],
+	}
+}

@@ -1,0 +1,112 @@
+package ledger
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+)
+
+// These constants estimate the bytes of memory per object, including the indexes of the service
+// that owns the ledger. A message is charged for its most expensive state, because no quota is
+// checked when it changes state. memoryPerMessage is therefore an upper bound: a message that waits
+// for its first delivery uses about 115 bytes.
+const (
+	memoryPerMessage = 512
+	memoryPerQueue   = 1024
+	memoryPerDedupID = 128
+	memoryPerTrace   = 128
+)
+
+const (
+	// largeQueueDivisor selects the queues with at least 1/32 of a ledger's backlog.
+	largeQueueDivisor = 32
+	// reportThreshold is the change in live bytes that triggers an early load report.
+	reportThreshold = 64 << 10
+	// minReportInterval limits the rate of early load reports.
+	minReportInterval = 20 * time.Millisecond
+)
+
+// EstimateUsage estimates the usage of messages whose headers and bodies total bytes.
+func EstimateUsage(messages, bytes int64) wire.Usage {
+	return wire.Usage{Memory: messages * memoryPerMessage, Storage: bytes + messages*weightEntry}
+}
+
+// Usage estimates the memory and storage of the ledger's live state at time now,
+// in nanoseconds since the epoch.
+func (l *Ledger) Usage(now int64) wire.Usage {
+	// Expired deduplication IDs are deleted only by the next commit. If they counted toward the
+	// quota, they could block the publish that would cause that commit.
+	ids := l.dedup.count(now)
+	return wire.Usage{
+		Memory: l.messages*memoryPerMessage + ids*memoryPerDedupID +
+			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory,
+		Storage: l.weight + ids*dedupEntryBytes,
+	}
+}
+
+// LargestQueues returns the usage of each queue that holds more than 1/32 of the
+// ledger's messages or bytes.
+func (l *Ledger) LargestQueues() map[string]wire.Usage {
+	if l.messages == 0 {
+		return nil
+	}
+	largest := map[string]wire.Usage{}
+	for name, q := range l.queues {
+		if q.Live*largeQueueDivisor > l.messages || q.Bytes*largeQueueDivisor > l.state.bytes {
+			largest[name] = EstimateUsage(q.Live, q.Bytes)
+		}
+	}
+	return largest
+}
+
+// LoadReporter schedules the load reports of one instance, from which routers compute quota usage.
+// Besides the periodic report, it triggers a report in two cases. The first is a quickly changing
+// backlog, because a burst can exhaust a small quota within one period. The second is the opening
+// of any ledger, so that a restarted router learns the existing backlog immediately.
+type LoadReporter struct{ changed chan struct{} }
+
+// NewLoadReporter returns a reporter for Options.Reporter.
+func NewLoadReporter() *LoadReporter { return &LoadReporter{changed: make(chan struct{}, 1)} }
+
+func (r *LoadReporter) trigger() {
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+}
+
+// observe triggers a report if a ledger's live bytes differ enough from *reported.
+func (r *LoadReporter) observe(live int64, reported *int64) {
+	if r != nil && max(live-*reported, *reported-live) >= reportThreshold {
+		*reported = live
+		r.trigger()
+	}
+}
+
+// Run calls report at least every wire.LoadInterval until ctx ends.
+func (r *LoadReporter) Run(ctx context.Context, nc *nats.Conn, log *slog.Logger, report func()) {
+	if sub, err := nc.Subscribe(subjectOpened, func(*nats.Msg) { r.trigger() }); err != nil {
+		log.Warn("failed to subscribe to ledger events", "error", err)
+	} else {
+		defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
+	}
+	tick := time.NewTicker(wire.LoadInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-r.changed:
+		case <-ctx.Done():
+			return
+		}
+		began := time.Now()
+		report()
+		// A report scans every queue, so slow reports are made less often.
+		mesh.Sleep(ctx, min(minReportInterval+4*time.Since(began), wire.LoadInterval))
+	}
+}

@@ -1,0 +1,122 @@
+// Package message defines a stored message, its delivery state and its history, and encodes them as
+// described in internal/storage/ledger/format.proto.
+package message
+
+import (
+	"unicode/utf8"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Message holds the immutable part of a message. It must not be modified after it is passed to a
+// ledger, the log that stores a shard's messages.
+type Message struct {
+	ID          protocol.MessageID
+	PublishedAt int64 // Unix nanoseconds
+	Priority    uint8
+	Group       string
+	Headers     map[string][]string
+	Body        []byte
+	Publisher   string // the authenticated user, or else a self-reported name; may be empty
+	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
+	Edits       uint32 // number of times that an operator replaced Body
+	Original    []byte // Body before the first edit, in an encoding defined by the dlq service
+	Extra       []byte // encoded unknown fields, preserved for newer versions
+}
+
+// Meta holds a message's mutable delivery state, such as its attempt, due time and last failure.
+type Meta struct {
+	Queue        string // full queue name; see package scope
+	Generation   uint32 // number of times that the message was redriven
+	Attempt      uint32 // 1-based number of the next delivery
+	WorkerLost   uint32 // number of deliveries during which the worker disconnected
+	Incomplete   uint32 // number of deliveries that ended without a final outcome
+	Due          int64  // earliest delivery in Unix nanoseconds; 0 means immediately
+	FirstFailure int64  // Unix nanoseconds; 0 if the message never failed
+	LastFailure  int64
+	Reason       protocol.Reason
+	Error        string
+	Source       string // subscription of the last failure
+	// Spans holds the trace spans that later spans link to, in an encoding defined by the services.
+	// It is empty if the message is not traced. The ledger keeps this field in memory.
+	Spans   string
+	History []byte // encoded events since this ledger accepted the message; see AddEvent
+	// Group, if not 0, replaces GroupHash(Message.Group) as the message's FIFO ordering key in this
+	// queue. It is set when the message is stored and cannot change.
+	Group uint64
+	Extra []byte
+}
+
+// Size returns the bytes of the headers, the body and the original body, which is the size that
+// counts toward quotas.
+func (m *Message) Size() uint32 {
+	n := len(m.Body) + len(m.Original)
+	for name, values := range m.Headers {
+		n += len(name)
+		for _, v := range values {
+			n += len(v)
+		}
+	}
+	return uint32(n)
+}
+
+// GroupHash returns the hash of a message group (FIFO ordering key), or 0 for the empty group.
+// Groups with the same hash are ordered as one group.
+func GroupHash(group string) uint64 {
+	if group == "" {
+		return 0
+	}
+	return max(xxhash.Sum64String(group), 1)
+}
+
+// Summary holds the message fields that a ledger keeps in memory for every queued message.
+type Summary struct {
+	ID        protocol.MessageID
+	Size      uint32
+	Group     uint64
+	Priority  uint8
+	Publisher uint32 // see PublisherHash
+	History   uint32 // bytes of Message.History
+	Expiry    int64  // see Message.Expiry
+}
+
+// Summarize returns the summary of m.
+func (m *Message) Summarize() Summary {
+	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher), History: uint32(len(m.History)), Expiry: m.Expiry()}
+}
+
+// PublisherHash returns the 32-bit FNV-1a hash by which quotas identify a publisher. It returns 0 only
+// for the empty name.
+func PublisherHash[Name string | []byte](name Name) uint32 {
+	const offset, prime = 2166136261, 16777619
+	if len(name) == 0 {
+		return 0
+	}
+	hash := uint32(offset)
+	for i := range len(name) {
+		hash = (hash ^ uint32(name[i])) * prime
+	}
+	return max(hash, 1)
+}
+
+// fieldOverhead is an upper bound on the encoded size of the tags, lengths and numeric fields of a
+// Meta or an Event.
+const fieldOverhead = 96
+
+// MaxEncodedSize returns an upper bound on the encoded size of m.
+func (m *Meta) MaxEncodedSize() int {
+	return fieldOverhead + len(m.Queue) + len(m.Reason) + len(m.Error) + len(m.Source) + len(m.Spans) + len(m.History) + len(m.Extra)
+}
+
+// Truncate shortens s to at most n bytes without splitting a rune.
+func Truncate(s string, n int) string {
+	if len(s) <= n {
+		return s
+	}
+	for n > 0 && !utf8.RuneStart(s[n]) {
+		n--
+	}
+	return s[:n]
+}

@@ -1,0 +1,119 @@
+package latency
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+)
+
+// Report is a router's reply on wire.SubjectLatencies.
+type Report struct {
+	wire.ShardCoverage
+	// Recorder identifies the router's process. The counts of one recorder never decrease.
+	Recorder string                       `json:"recorder"`
+	UptimeMs int64                        `json:"uptime_ms"`
+	Routes   map[string]map[Kind]Snapshot `json:"routes"`
+}
+
+// Snapshot is the state of a histogram.
+type Snapshot struct {
+	Counts    [numBuckets]uint64 `json:"counts"` // for each bucket alone, not cumulative
+	SumMicros uint64             `json:"sum_micros"`
+	Exemplar  Exemplar           `json:"exemplar,omitzero"`
+}
+
+// Exemplar is a recent observation of a sampled message.
+type Exemplar struct {
+	TraceID string `json:"trace_id"`
+	Micros  int64  `json:"micros"`
+	AtMs    int64  `json:"at_ms"` // Unix time
+}
+
+// Series identifies a histogram.
+type Series struct {
+	Route string
+	Kind  Kind
+}
+
+const (
+	// startupSpread is how much earlier than its gateway a router may start, if they are started together.
+	startupSpread = time.Minute
+	// recorderRetention is how long Totals remembers the last report of a router that no longer replies.
+	recorderRetention = 24 * time.Hour
+)
+
+// Totals sums the reports of all routers. It adds only each router's increase since its previous report,
+// so the sums never decrease when a router stops, restarts or fails to reply. It is safe for concurrent use.
+type Totals struct {
+	label   func(route string) string
+	started time.Time
+
+	mu        sync.Mutex
+	recorders map[string]*counted
+	sums      map[Series]Snapshot
+}
+
+// counted holds the observations of one recorder that have been accounted for.
+type counted struct {
+	seen   time.Time
+	series map[Series]Snapshot
+}
+
+// NewTotals returns empty totals. label returns the route under which a reported route is summed.
+func NewTotals(label func(route string) string) *Totals {
+	return &Totals{label: label, started: time.Now(), recorders: map[string]*counted{}, sums: map[Series]Snapshot{}}
+}
+
+// Add adds the new observations in reports and returns all sums.
+func (t *Totals) Add(reports []Report) map[Series]Snapshot {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range reports {
+		t.add(r)
+	}
+	maps.DeleteFunc(t.recorders, func(_ string, c *counted) bool { return time.Since(c.seen) > recorderRetention })
+	return maps.Clone(t.sums)
+}
+
+func (t *Totals) add(r Report) {
+	c := t.recorders[r.Recorder]
+	// Prometheus treats a restarted gateway's sums as an increase from zero. The first report of an older
+	// router holds observations that were already exported, so it only provides a baseline.
+	isBaseline := c == nil && r.UptimeMs > (time.Since(t.started)+startupSpread).Milliseconds()
+	if c == nil {
+		c = &counted{series: map[Series]Snapshot{}}
+		t.recorders[r.Recorder] = c
+	}
+	c.seen = time.Now()
+	for _, route := range slices.Sorted(maps.Keys(r.Routes)) {
+		for kind, current := range r.Routes[route] {
+			from, to := Series{route, kind}, Series{t.label(route), kind}
+			previous, sum := c.series[from], t.sums[to]
+			if isBaseline {
+				previous = current
+			}
+			sum.addIncrease(&previous, &current)
+			c.series[from], t.sums[to] = previous, sum
+		}
+	}
+}
+
+// addIncrease adds to s the observations that current has in addition to previous, and advances previous.
+// current may be the older of the two, because scrapes run concurrently.
+func (s *Snapshot) addIncrease(previous, current *Snapshot) {
+	advance := func(sum, previous *uint64, current uint64) {
+		if current > *previous {
+			*sum, *previous = *sum+current-*previous, current
+		}
+	}
+	for i, n := range current.Counts {
+		advance(&s.Counts[i], &previous.Counts[i], n)
+	}
+	advance(&s.SumMicros, &previous.SumMicros, current.SumMicros)
+	if current.Exemplar.AtMs > s.Exemplar.AtMs {
+		s.Exemplar = current.Exemplar
+	}
+}

@@ -1,0 +1,95 @@
+package wire
+
+import "time"
+
+// Headers of the messages that a cron schedule publishes. They are not reserved, so any publisher can
+// set them.
+const (
+	// HeaderScheduleName is the name of the schedule.
+	HeaderScheduleName = "x-schedule-name"
+	// HeaderScheduleTick is the time for which the message was scheduled, in RFC 3339 and UTC.
+	HeaderScheduleTick = "x-schedule-tick"
+)
+
+// Limits of cron schedules.
+const (
+	// MaxSchedules is the maximum number of schedules in a mesh.
+	MaxSchedules = 500
+	// MaxScheduleBytes limits the combined size of a schedule's payload and headers.
+	MaxScheduleBytes = 16 << 10
+)
+
+// ScheduleSpec defines a cron schedule, which publishes one message at each tick of its expression.
+type ScheduleSpec struct {
+	// Name identifies the schedule and matches [A-Za-z0-9_-]{1,64}.
+	Name string `json:"name"`
+	// Cron has five fields, or six of which the first is the second. It may also be @hourly, @daily,
+	// @weekly, @monthly or @yearly.
+	Cron string `json:"cron"`
+	// TimeZone is the IANA name of the zone in which Cron is evaluated. The default is UTC.
+	TimeZone string `json:"time_zone,omitempty"`
+	// Exactly one of Queue and Topic must be set. Queue is an execution's queue, such as run-1/parse, or
+	// a named queue. Replies have its full name.
+	Queue string `json:"queue,omitempty"`
+	Topic string `json:"topic,omitempty"`
+	// Function is required for a named queue, and Namespace then defaults to DefaultNamespace.
+	Function  string `json:"function,omitempty"`
+	Namespace string `json:"namespace,omitempty"`
+	// Payload is the payload of each message. For a named queue, the default is the JSON value null.
+	Payload []byte            `json:"payload,omitempty"`
+	Headers map[string]string `json:"headers,omitempty"`
+}
+
+// Schedule is a cron schedule with its state.
+type Schedule struct {
+	ScheduleSpec
+
+	// Actor added or last replaced the schedule, at UpdatedAt.
+	Actor     string    `json:"actor,omitempty"`
+	UpdatedAt time.Time `json:"updated_at"`
+	// NextRun is the next tick to publish. It is in the past while that tick is being retried.
+	NextRun time.Time `json:"next_run,omitzero"`
+	// LastRun is the last tick that was published, as the message LastMessageID.
+	LastRun       time.Time `json:"last_run,omitzero"`
+	LastMessageID string    `json:"last_message_id,omitempty"`
+	// Failing reports whether the most recent attempt to publish failed.
+	Failing bool `json:"failing,omitempty"`
+	// LastError describes the last failed attempt or skipped ticks. It remains after later successes only
+	// if a tick was dropped or skipped.
+	LastError   string    `json:"last_error,omitempty"`
+	LastErrorAt time.Time `json:"last_error_at,omitzero"`
+}
+
+// ScheduleAddRequest adds a schedule. It changes nothing if the schedule exists with the same definition.
+type ScheduleAddRequest struct {
+	ScheduleSpec
+
+	// Replace permits changing the definition of an existing schedule, which otherwise returns CONFLICT.
+	Replace bool   `json:"replace,omitempty"`
+	Actor   string `json:"actor,omitempty"`
+}
+
+// ScheduleAddReply is the reply to ScheduleAddRequest.
+type ScheduleAddReply struct {
+	Schedule Schedule `json:"schedule"`
+	// Changed is false if the schedule already had the requested definition.
+	Changed bool `json:"changed"`
+}
+
+// ScheduleRemoveRequest removes a schedule. Its published messages remain.
+type ScheduleRemoveRequest struct {
+	Name  string `json:"name" audit:"schedule"`
+	Actor string `json:"actor,omitempty"`
+}
+
+// SchedulesRequest lists schedules in the order of their names.
+type SchedulesRequest struct {
+	// After is the last name of the previous page.
+	After string `json:"after,omitempty"`
+}
+
+// SchedulesPage is the reply to SchedulesRequest.
+type SchedulesPage struct {
+	Schedules []Schedule `json:"schedules"`
+	More      bool       `json:"more,omitempty"`
+}

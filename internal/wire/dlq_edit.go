@@ -1,0 +1,60 @@
+package wire
+
+import (
+	"encoding/json"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// DLQEditRequest changes the payload of one dead letter. The message keeps its ID, headers, history
+// and original payload. Exactly one of Payload and Patch must be set. The reply is the edited dead
+// letter.
+//
+// The request fails with CONFLICT if IfEdits or a test operation of Patch does not hold.
+type DLQEditRequest struct {
+	MessageID string `json:"message_id"`
+	// Queue is the full name of the dead letter's queue. It is required if the message is
+	// dead-lettered in several queues.
+	Queue string `json:"queue,omitempty"`
+	// Payload replaces the payload, unless it is nil.
+	Payload []byte `json:"payload,omitzero"`
+	// Patch is a JSON Patch (RFC 6902) for the current payload.
+	Patch json.RawMessage `json:"patch,omitempty"`
+	// IfEdits, if not nil, is the value that DeadLetter.Edits must have before the edit.
+	IfEdits *uint32 `json:"if_edits,omitempty"`
+	// DryRun returns the result without storing it.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Redrive redrives the dead letter after the edit.
+	Redrive bool `json:"redrive,omitempty"`
+	// Actor identifies the requester in the message's history. It is limited to 128 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// MaxDLQImport is the maximum number of dead letters in a DLQImportRequest.
+const MaxDLQImport = 1000
+
+// DLQImportRequest stores exported dead letters, which must have their headers and payloads. A dead
+// letter is skipped if its queue already has one with the same message ID, so the request may be
+// repeated.
+type DLQImportRequest struct {
+	DeadLetters []protocol.DeadLetter `json:"dead_letters"`
+	// Actor identifies the requester in the messages' histories. It is limited to 128 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// DLQImportReply is the reply to DLQImportRequest.
+type DLQImportReply struct {
+	Imported int64 `json:"imported"`
+	Skipped  int64 `json:"skipped"` // already in the dead-letter queue
+	// Refusal, if set, is the reason why the dead letter at index Imported + Skipped was refused.
+	// Neither that dead letter nor a later one was stored.
+	Refusal *protocol.Error `json:"refusal,omitempty"`
+}
+
+// DLQRetention limits the dead letters of each queue. A value of 0 means no limit.
+type DLQRetention struct {
+	// MaxAgeMs is how long a dead letter is kept after its last failure.
+	MaxAgeMs int64 `json:"max_age_ms,omitempty"`
+	// MaxBytes limits the headers and payloads of a queue's dead letters. The oldest expire first.
+	MaxBytes int64 `json:"max_bytes,omitempty"`
+}

@@ -1,0 +1,153 @@
+package wire
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// Operation declares a request with the body Q and the reply R. The service's endpoint, the callers, the NATS
+// permissions, the HTTP API's roles and the audit log all use this one declaration. Q documents the behavior.
+type Operation[Q, R any] struct{ OperationInfo }
+
+// OperationInfo is the part of an Operation that does not depend on its types.
+type OperationInfo struct {
+	Subject string
+	// Role is the least role that may send the request.
+	Role Role
+	// Action names the operation in the audit log, which records the fields of Q and R that have an audit tag. It is
+	// empty if requests are not recorded.
+	Action string
+	// Idempotent allows a caller to send the request again while it has no reply.
+	Idempotent bool
+	// Broadcast makes every instance of the service reply, instead of one.
+	Broadcast bool
+}
+
+var operations []OperationInfo
+
+// Operations returns all operations.
+func Operations() []OperationInfo { return slices.Clone(operations) }
+
+func declare[Q, R any](info OperationInfo) Operation[Q, R] {
+	operations = append(operations, info)
+	return Operation[Q, R]{info}
+}
+
+// query declares an operation that changes nothing.
+func query[Q, R any](subject string, role Role) Operation[Q, R] {
+	return declare[Q, R](OperationInfo{Subject: subject, Role: role, Idempotent: true})
+}
+
+// broadcast declares a query to which every instance replies.
+func broadcast[Q, R any](subject string, role Role) Operation[Q, R] {
+	return declare[Q, R](OperationInfo{Subject: subject, Role: role, Idempotent: true, Broadcast: true})
+}
+
+// change declares an operation that the audit log records.
+func change[Q, R any](subject string, role Role, action string) Operation[Q, R] {
+	return declare[Q, R](OperationInfo{Subject: subject, Role: role, Action: action})
+}
+
+// command declares an operation that is neither repeated nor recorded.
+func command[Q, R any](subject string, role Role) Operation[Q, R] {
+	return change[Q, R](subject, role, "")
+}
+
+// Operations that every service serves.
+var (
+	OpReady   = broadcast[protocol.Empty, Ready](clientwire.Prefix+"ready", RoleViewer)
+	OpStats   = broadcast[protocol.Empty, Stats](clientwire.Prefix+"stats", RoleViewer)
+	OpStorage = broadcast[StorageRequest, Storage](clientwire.Prefix+"storage", RoleViewer)
+)
+
+// Operations of the registry. A schedule may have any destination, so its role must be one that cannot be restricted.
+var (
+	OpClusterRemove   = change[NodeRemoveRequest, protocol.Empty](clientwire.Prefix+"cluster.remove", RoleAdmin, "cluster.remove")
+	OpClusterStatus   = broadcast[protocol.Empty, ClusterStatus](clientwire.Prefix+"cluster.status", RoleViewer)
+	OpClusterVerify   = command[VerifyRequest, VerifyReply](clientwire.Prefix+"cluster.verify", RoleOperator)
+	OpAuditLog        = query[AuditLogRequest, AuditLogPage](clientwire.Prefix+"registry.audit", RoleOperator)
+	OpConfig          = query[ConfigRequest, StoredConfig](clientwire.Prefix+"registry.config", RoleViewer)
+	OpConfigEdit      = change[ConfigEdit, ConfigEditReply](clientwire.Prefix+"registry.config.change", RoleAdmin, "config.change")
+	OpConfigHistory   = query[ConfigHistoryRequest, ConfigHistory](clientwire.Prefix+"registry.config.history", RoleViewer)
+	OpDefine          = change[protocol.DefineRequest, protocol.DefineReply](clientwire.SubjectDefine, RoleWorker, "queue.define")
+	OpDefinitions     = query[DefinitionsRequest, DefinitionsPage](clientwire.Prefix+"registry.definitions", RoleViewer)
+	OpDeregister      = command[clientwire.DeregisterRequest, protocol.Empty](clientwire.SubjectDeregister, RoleWorker)
+	OpExecutionClose  = change[ExecutionCloseRequest, Execution](clientwire.Prefix+"registry.execution.close", RoleOperator, "execution.close")
+	OpExecutionReopen = change[ExecutionReopenRequest, protocol.Empty](clientwire.Prefix+"registry.execution.reopen", RoleOperator, "execution.reopen")
+	OpExecutions      = query[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"registry.executions", RoleViewer)
+	OpFunctions       = query[FunctionsRequest, FunctionsPage](clientwire.Prefix+"registry.functions", RoleViewer)
+	OpObserverRemove  = change[ObserverRemoveRequest, ObserverRemoveReply](clientwire.Prefix+"registry.observer.remove", RoleOperator, "observer.remove")
+	OpObservers       = query[ObserversRequest, ObserversPage](clientwire.Prefix+"registry.observers", RoleViewer)
+	OpPolicy          = query[PolicyRequest, protocol.QueueOptions](clientwire.Prefix+"registry.policy", RoleViewer)
+	OpQueueRemove     = change[QueueRemoveRequest, QueueRemoveReply](clientwire.Prefix+"registry.queue.remove", RoleOperator, "queue.remove")
+	OpRegister        = command[clientwire.RegisterRequest, clientwire.RegisterReply](clientwire.SubjectRegister, RoleWorker)
+	OpScheduleAdd     = change[ScheduleAddRequest, ScheduleAddReply](clientwire.Prefix+"registry.schedule.add", RoleOperator, "schedule.add")
+	OpScheduleRemove  = change[ScheduleRemoveRequest, protocol.Empty](clientwire.Prefix+"registry.schedule.remove", RoleOperator, "schedule.remove")
+	OpSchedules       = query[SchedulesRequest, SchedulesPage](clientwire.Prefix+"registry.schedules", RoleViewer)
+	OpSubscription    = query[SubscriptionsRequest, SubscriptionsPage](clientwire.Prefix+"registry.subscriptions", RoleViewer)
+	OpUserAdd         = change[UserAddRequest, User](clientwire.Prefix+"registry.user.add", RoleAdmin, "user.add")
+	OpUserLimits      = change[UserLimitsRequest, User](clientwire.Prefix+"registry.user.limits", RoleAdmin, "user.limits")
+	OpUserRemove      = change[UserRemoveRequest, protocol.Empty](clientwire.Prefix+"registry.user.remove", RoleAdmin, "user.remove")
+	OpUserRotate      = change[UserRotateRequest, User](clientwire.Prefix+"registry.user.rotate", RoleAdmin, "user.rotate")
+	OpUsers           = query[protocol.Empty, UserList](clientwire.Prefix+"registry.users", RoleAdmin)
+	OpWorkers         = query[WorkersRequest, WorkersPage](clientwire.Prefix+"registry.workers", RoleViewer)
+	OpUpgradeFinalize = change[FinalizeRequest, FinalizeReply](clientwire.Prefix+"upgrade.finalize", RoleAdmin, "upgrade.finalize")
+	OpUpgradeStatus   = query[protocol.Empty, UpgradeStatus](clientwire.Prefix+"upgrade.status", RoleViewer)
+)
+
+// Operations of the router.
+var (
+	OpBrokers          = broadcast[BrokersRequest, BrokersPage](clientwire.Prefix+"router.brokers", RoleViewer)
+	OpCancel           = change[CancelRequest, CancelReply](clientwire.Prefix+"router.cancel", RoleOperator, "message.cancel")
+	OpRouterExecutions = broadcast[ExecutionsRequest, ExecutionCountsPage](clientwire.Prefix+"router.executions", RoleViewer)
+	OpPrepare          = broadcast[Placement, PrepareReply](clientwire.Prefix+"router.prepare", RoleService)
+	OpQueuePause       = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause")
+	OpQueuePeek        = query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer)
+	OpQueuePurge       = change[QueuePurgeRequest, QueuePurgeReply](clientwire.Prefix+"router.queue.purge", RoleOperator, "queue.purge")
+	OpQueueResume      = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.resume", RoleOperator, "queue.resume")
+	OpQueues           = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"router.queues", RoleViewer)
+	OpShardInfo        = broadcast[protocol.Empty, clientwire.ShardInfo](clientwire.SubjectShardInfo, RoleProducer)
+)
+
+// Operations of the retry service.
+var (
+	OpDelayedCancel   = change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.cancel", RoleOperator, "delayed.cancel")
+	OpDecide          = query[DecideRequest, DecideReply](clientwire.Prefix+"retry.decide", RoleService)
+	OpRetryExecutions = broadcast[ExecutionsRequest, ExecutionCountsPage](clientwire.Prefix+"retry.executions", RoleViewer)
+	OpDelayedList     = query[DelayedListRequest, DelayedPage](clientwire.Prefix+"retry.list", RoleViewer)
+	OpDelayedQueues   = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"retry.queues", RoleViewer)
+	OpDelayedRelease  = change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.release", RoleOperator, "delayed.release")
+)
+
+// Operations of the dlq service.
+var (
+	OpDLQCauses     = query[DLQCausesRequest, DLQCausesReply](clientwire.Prefix+"dlq.causes", RoleViewer)
+	OpDLQDiscard    = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.discard", RoleOperator, "dlq.discard")
+	OpDLQEdit       = change[DLQEditRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.edit", RoleOperator, "dlq.edit")
+	OpDLQExecutions = broadcast[ExecutionsRequest, ExecutionCountsPage](clientwire.Prefix+"dlq.executions", RoleViewer)
+	OpDLQImport     = change[DLQImportRequest, DLQImportReply](clientwire.Prefix+"dlq.import", RoleOperator, "dlq.import")
+	OpDLQList       = query[DLQListRequest, DLQPage](clientwire.Prefix+"dlq.list", RoleViewer)
+	OpDLQQueues     = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"dlq.queues", RoleViewer)
+	OpDLQRedrive    = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.redrive", RoleOperator, "dlq.redrive")
+	OpDLQSearch     = query[DLQSearchRequest, DLQSearchPage](clientwire.Prefix+"dlq.search", RoleViewer)
+	OpDLQShow       = query[DLQShowRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.show", RoleViewer)
+	OpTaskCancel    = change[TaskRequest, Task](clientwire.Prefix+"task.cancel", RoleOperator, "task.cancel")
+	OpTasks         = query[TasksRequest, TasksPage](clientwire.Prefix+"task.list", RoleViewer)
+	OpTaskPause     = change[TaskRequest, Task](clientwire.Prefix+"task.pause", RoleOperator, "task.pause")
+	OpTaskResume    = change[TaskResumeRequest, Task](clientwire.Prefix+"task.resume", RoleOperator, "task.resume") // the endpoint requires admin for a move
+	OpTaskShow      = query[TaskRequest, Task](clientwire.Prefix+"task.show", RoleViewer)
+	OpTaskDiscard   = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.discard", RoleOperator, "dlq.discard")
+	OpTaskMove      = change[BrokerMoveRequest, Task](clientwire.Prefix+"task.start.move", RoleAdmin, "broker.move")
+	OpTaskRedrive   = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.redrive", RoleOperator, "dlq.redrive")
+)
+
+// Operations of the gateway.
+var (
+	OpWebhookRemove = change[WebhookRequest, protocol.Empty](clientwire.Prefix+"gateway.webhook.remove", RoleOperator, "webhook.remove")
+	OpWebhookRotate = change[WebhookRotateRequest, Webhook](clientwire.Prefix+"gateway.webhook.rotate", RoleOperator, "webhook.rotate")
+	OpWebhookSet    = change[WebhookSetRequest, Webhook](clientwire.Prefix+"gateway.webhook.set", RoleOperator, "webhook.set")
+	OpWebhookShow   = query[WebhookRequest, Webhook](clientwire.Prefix+"gateway.webhook.show", RoleViewer)
+	OpWebhooks      = query[WebhooksRequest, WebhooksPage](clientwire.Prefix+"gateway.webhooks", RoleViewer)
+)

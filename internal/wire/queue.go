@@ -1,0 +1,278 @@
+package wire
+
+import (
+	"cmp"
+	"maps"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// QueuesRequest lists up to Limit queues (default 1,000) in name order, starting after After. It
+// can select an execution, the subscribers of one Topic, the Subscribers of all topics, or one
+// Queue. Each instance replies for the shards whose leases it holds.
+type QueuesRequest struct {
+	Topic       string `json:"topic,omitempty"`
+	Subscribers bool   `json:"subscribers,omitempty"`
+	Execution   string `json:"execution,omitempty"`
+	Queue       string `json:"queue,omitempty"`
+	After       string `json:"after,omitempty"`
+	Limit       int    `json:"limit,omitempty"`
+	// Paused lists only paused queues.
+	Paused bool `json:"paused,omitempty"`
+	// Stalled lists only stalled queues.
+	Stalled bool `json:"stalled,omitempty"`
+}
+
+// QueuesPage is one instance's reply to QueuesRequest.
+type QueuesPage struct {
+	ShardCoverage
+	Instance string      `json:"instance"`
+	Queues   []QueueInfo `json:"queues"`
+	More     bool        `json:"more,omitempty"`
+}
+
+// QueueInfo is one service's view of a queue. Counts from different services can be summed.
+type QueueInfo struct {
+	Queue     string `json:"queue"` // full name, such as /queue/<execution>/<route>
+	Execution string `json:"execution,omitempty"`
+	Route     string `json:"route,omitempty"`
+	Topic     string `json:"topic,omitempty"` // set for the queue of a topic subscriber
+	// DetachedAt is when the queue of an observer (durable topic subscriber) or consumer group lost
+	// its last consumer. Receiving reports whether the queue still receives its topic. Unless a
+	// consumer returns, it stops at RetainedUntil.
+	DetachedAt    time.Time `json:"detached_at,omitzero"`
+	Receiving     bool      `json:"receiving,omitempty"`
+	RetainedUntil time.Time `json:"retained_until,omitzero"`
+	Ready         int64     `json:"ready"`     // stored and awaiting delivery
+	InFlight      int64     `json:"in_flight"` // delivered and not yet settled
+	Delayed       int64     `json:"delayed"`   // awaiting a retry or scheduled time
+	Dead          int64     `json:"dead"`
+	InHandover    int64     `json:"in_handover"` // being transferred to another service
+	// OldestReadyMs is how long the oldest ready message has been ready: since it was published, became
+	// due or was redriven. It is an estimate for messages that are still on a remote broker, and 0 if
+	// no message is ready. To combine replies, use the maximum.
+	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
+	// PartialReason is set if a broker that holds messages of the queue is unavailable. Ready,
+	// Delayed and Dead then count only the messages stored in the mesh.
+	PartialReason string `json:"partial_reason,omitempty"`
+	Bytes         int64  `json:"bytes"`
+	Consumers     int    `json:"consumers"`
+	// Paused reports that an operator has stopped the queue's deliveries, at PausedAt.
+	Paused   bool      `json:"paused,omitempty"`
+	PausedAt time.Time `json:"paused_at,omitzero"`
+	PausedBy string    `json:"paused_by,omitempty"`
+	// Stall is set while the queue has ready messages and idle workers but delivers nothing.
+	Stall *QueueStall `json:"stall,omitempty"`
+	// Retention is how long an observer's or group's queue keeps receiving its topic without a
+	// consumer. RetentionDefault reports that no subscriber has set it.
+	Retention        protocol.Retention `json:"retention,omitempty"`
+	RetentionDefault bool               `json:"retention_default,omitempty"`
+	// Type is the queue's effective type; empty for TypeConcurrent.
+	Type protocol.QueueType `json:"type,omitempty"`
+	// Groups is the number of non-empty groups in a FIFO queue. HeldGroups counts those whose first
+	// message awaits a retry, and BlockedGroups those blocked by a dead letter (DeadLetterBlock).
+	Groups        int `json:"groups,omitempty"`
+	HeldGroups    int `json:"held_groups,omitempty"`
+	BlockedGroups int `json:"blocked_groups,omitempty"`
+	// RateLimits holds the limits that are in effect. A limit that was removed is empty.
+	RateLimits
+	// Effective holds the options that are in effect. It is set only if the request names this one
+	// queue. It is nil for a listener's queue.
+	Effective *EffectivePolicy `json:"effective,omitempty"`
+	// Named is the short name of a job queue, without /jobs/. Unserved lists up to 100 functions
+	// that have jobs but no worker, those with the most jobs first.
+	Named    string             `json:"named,omitempty"`
+	Unserved []UnservedFunction `json:"unserved,omitempty"`
+	// Counters holds the queue's totals since it was first used.
+	Counters map[string]uint64 `json:"counters,omitempty"`
+}
+
+// Counter names, as used in Stats, QueueInfo and /metrics (waybill_<name>_total).
+const (
+	CountPublished         = "published"
+	CountDeduplicated      = "deduplicated"
+	CountDelivered         = "delivered" // deliveries to a worker that have ended
+	CountAcknowledged      = "acknowledged"
+	CountFiltered          = "filtered"
+	CountFailed            = "failed"
+	CountRejected          = "rejected"
+	CountIncomplete        = "incomplete"
+	CountRetried           = "retried"
+	CountDeadLettered      = "dead_lettered"
+	CountRedriven          = "redriven"
+	CountDiscarded         = "discarded"
+	CountSuperseded        = "superseded" // outcomes ignored because the delivery had timed out or been reassigned
+	CountLost              = "lost"       // outcomes that could not be recorded
+	CountWorkerLost        = "worker_lost"
+	CountMissed            = "missed" // topic messages not stored for an offline observer whose retention had expired
+	CountRefused           = "refused"
+	CountRequeued          = "requeued"           // deliveries returned by a worker that was shutting down
+	CountHandoversReceived = "handovers_received" // messages transferred in from another service
+	CountHandoversSent     = "handovers_sent"     // messages committed for transfer to another service
+	CountWrittenOff        = "written_off"        // messages lost from a corrupt log or a remote broker, and accepted by an operator
+	CountDropped           = "dropped"            // discarded messages that a non-durable broker could not deliver in time
+
+	CountSurplus            = "surplus"             // messages found on a remote broker that were not counted as published
+	CountExpired            = "expired"             // dead letters deleted by retention; also counted as discarded
+	CountExpiredUnstarted   = "expired_unstarted"   // messages that expired before their first attempt; also counted as discarded
+	CountMoved              = "moved"               // messages transferred between a remote broker and the mesh, in either direction
+	CountReplaced           = "replaced"            // pending messages replaced through their unique key; also counted as discarded
+	CountUnverified         = "unverified"          // messages absent from a remote broker, possibly without loss
+	CountUnverifiedAccepted = "unverified_accepted" // unverified messages that an operator has accepted
+)
+
+// CountFailovers counts how often a service's shards were taken over after a failure, a restart or
+// a rebalance. It appears in Stats but not in QueueInfo.
+const CountFailovers = "failovers"
+
+// Stats is one instance's reply on OpStats.
+type Stats struct {
+	ShardCoverage
+	Service  string             `json:"service"`
+	Instance string             `json:"instance"`
+	Version  string             `json:"version"`
+	Counters map[string]uint64  `json:"counters"`
+	Gauges   map[string]float64 `json:"gauges"`
+	// Routes holds the queue counters, summed over all executions (pipeline runs). A key is a route
+	// (a queue's name within an execution), <topic>::observer:<id>, <topic>::@<group> or
+	// <topic>::listen. Routes beyond MaxStatsRoutes are summed under OtherRoutes.
+	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
+	// Depths holds the current state of the instance's queues, with the same keys as Routes. It is nil
+	// if the instance stores no messages.
+	Depths map[string]RouteDepth `json:"depths,omitzero"`
+	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
+	// included in Gauges.
+	Brokers map[string]BrokerStats `json:"brokers,omitempty"`
+	// StalledQueues holds the number of a router's stalled queues for every cause that it knows.
+	StalledQueues map[StallCause]int64 `json:"stalled_queues,omitempty"`
+}
+
+// RouteDepth is one service's view of the queues that share a key in Stats.Routes. The fields sum
+// those of QueueInfo, but use the last polled depths of remote brokers.
+type RouteDepth struct {
+	Ready     int64 `json:"ready,omitempty"`
+	InFlight  int64 `json:"in_flight,omitempty"`
+	Delayed   int64 `json:"delayed,omitempty"`
+	Dead      int64 `json:"dead,omitempty"`
+	Consumers int64 `json:"consumers,omitempty"`
+	// PausedQueues is the number of paused queues, and PausedReady the part of Ready that is in them.
+	PausedQueues int64 `json:"paused_queues,omitempty"`
+	PausedReady  int64 `json:"paused_ready,omitempty"`
+	// OldestReadyMs is the maximum over the queues that are not paused.
+	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
+}
+
+// Add returns the combined state of the queues of d and other.
+func (d RouteDepth) Add(other RouteDepth) RouteDepth {
+	return RouteDepth{
+		Ready: d.Ready + other.Ready, InFlight: d.InFlight + other.InFlight, Delayed: d.Delayed + other.Delayed, Dead: d.Dead + other.Dead,
+		Consumers: d.Consumers + other.Consumers, PausedQueues: d.PausedQueues + other.PausedQueues, PausedReady: d.PausedReady + other.PausedReady,
+		OldestReadyMs: max(d.OldestReadyMs, other.OldestReadyMs),
+	}
+}
+
+const (
+	// MaxStatsRoutes is the maximum number of routes listed in Stats.Routes.
+	MaxStatsRoutes = 1024
+	// OtherRoutes is the key for routes beyond MaxStatsRoutes. It is not a valid route name.
+	OtherRoutes = "(other)"
+)
+
+// Ready is one instance's reply on OpReady.
+type Ready struct {
+	Service       string   `json:"service"`
+	Instance      string   `json:"instance"`
+	Ready         bool     `json:"ready"`
+	NotReady      []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
+	Warnings      []string `json:"warnings,omitempty"`  // problems that do not affect readiness
+	Version       string   `json:"version,omitempty"`
+	ShardCoverage          // the shards that the instance owns
+}
+
+// DiskSpace describes the storage of NATS. Sizes are in bytes.
+type DiskSpace struct {
+	Free  int64 `json:"free"`
+	Total int64 `json:"total"`
+	// Used is the size of the mesh's streams.
+	Used int64 `json:"used,omitempty"`
+	// Sync is DurabilityFsync or DurabilityInterval, or empty if the sync mode is unknown. In a cluster,
+	// it is DurabilityFsync only if all connected nodes sync every write.
+	Sync string `json:"sync,omitempty"`
+}
+
+// Usage is the estimated memory and storage of a backlog, in bytes.
+type Usage struct {
+	Memory  int64 `json:"memory"`
+	Storage int64 `json:"storage"`
+}
+
+// Add returns the sum of u and other.
+func (u Usage) Add(other Usage) Usage {
+	return Usage{Memory: u.Memory + other.Memory, Storage: u.Storage + other.Storage}
+}
+
+// ShardLoad is the backlog of one shard.
+type ShardLoad struct {
+	Usage Usage `json:"usage"`
+	// Queues holds the largest queues of a retry or DLQ shard, by name.
+	Queues map[string]Usage `json:"queues,omitempty"`
+	// Publishers holds the backlogs of the shard's largest publishers, by a hash of their names.
+	Publishers map[uint32]Usage `json:"publishers,omitempty"`
+}
+
+// Load gives the live messages and bytes in the shards that an instance owns.
+type Load struct {
+	Service  string `json:"service"`
+	Instance string `json:"instance"`
+	Messages int64  `json:"messages"`
+	Bytes    int64  `json:"bytes"`
+	// MemoryLimit is the instance's memory limit in bytes, or 0 if it is unknown.
+	MemoryLimit int64 `json:"memory_limit,omitempty"`
+	// Shards holds the shards that the instance owns, by name.
+	Shards map[string]ShardLoad `json:"shards,omitempty"`
+}
+
+// Add adds another shard's view of the same queue to sum.
+func (sum *QueueInfo) Add(q *QueueInfo) {
+	sum.Topic = cmp.Or(sum.Topic, q.Topic)
+	if sum.DetachedAt.IsZero() {
+		sum.DetachedAt = q.DetachedAt
+	}
+	sum.Receiving = sum.Receiving || q.Receiving
+	if q.Retention != "" {
+		sum.Retention, sum.RetentionDefault = q.Retention, q.RetentionDefault
+	}
+	if sum.RetainedUntil.IsZero() {
+		sum.RetainedUntil = q.RetainedUntil
+	}
+	sum.Ready += q.Ready
+	sum.InFlight += q.InFlight
+	sum.Delayed += q.Delayed
+	sum.Dead += q.Dead
+	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
+	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
+	sum.InHandover += q.InHandover
+	sum.Bytes += q.Bytes
+	sum.Consumers += q.Consumers
+	if q.Paused {
+		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
+	}
+	sum.Stall = cmp.Or(sum.Stall, q.Stall)
+	sum.Type = cmp.Or(sum.Type, q.Type)
+	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
+	sum.Effective = cmp.Or(sum.Effective, q.Effective)
+	sum.Groups += q.Groups
+	sum.HeldGroups += q.HeldGroups
+	sum.BlockedGroups += q.BlockedGroups
+	sum.Named = cmp.Or(sum.Named, q.Named)
+	sum.Unserved = append(sum.Unserved, q.Unserved...)
+	counters := maps.Clone(sum.Counters)
+	for name, n := range q.Counters {
+		if counters == nil {
+			counters = map[string]uint64{}
+		}
+		counters[name] += n
+	}
+	sum.Counters = counters
+}

@@ -1,0 +1,49 @@
+package wire
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// DecideRequest requests an action from the retry service for each unacknowledged delivery. The
+// reply lists decisions in the order of Items. The request has no side effects and can be repeated.
+type DecideRequest struct {
+	Actions []RetryAction `json:"actions"` // actions that the router supports
+	Items   []DecideItem  `json:"items"`
+}
+
+// DecideItem describes one unacknowledged delivery.
+type DecideItem struct {
+	MessageID  string           `json:"message_id,omitempty"`
+	Outcome    protocol.Outcome `json:"outcome"`
+	At         int64            `json:"at"` // end of the delivery, in Unix nanoseconds
+	Attempt    uint32           `json:"attempt"`
+	WorkerLost uint32           `json:"worker_lost,omitempty"` // earlier deliveries whose worker was lost
+	Incomplete uint32           `json:"incomplete,omitempty"`  // earlier deliveries that ended without a final outcome
+	MaxRetries int              `json:"max_retries"`
+	BackoffMs  int64            `json:"backoff_ms"`
+	// BackoffType is treated as BackoffExponential if it is empty or unknown.
+	BackoffType protocol.BackoffType `json:"backoff_type,omitempty"`
+	// BackoffMaxMs caps the retry delay; 0 means the larger of one hour and BackoffMs. An empty
+	// BackoffJitter means JitterNone.
+	BackoffMaxMs  int64           `json:"backoff_max_ms,omitempty"`
+	BackoffJitter protocol.Jitter `json:"backoff_jitter,omitempty"`
+	// JitterStep, from 0 to JitterSteps-1, selects the jittered delay. The router draws it at random.
+	JitterStep uint8 `json:"jitter_step,omitempty"`
+	// FIFO reports that the message must keep its queue position during the retry delay.
+	FIFO bool `json:"fifo,omitempty"`
+	// RetryAfterMs is the minimum delay that the worker requested (HeaderRetryAfter).
+	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
+}
+
+// DecideReply is the reply to DecideRequest.
+type DecideReply struct {
+	Items []Decision `json:"items"`
+}
+
+// Decision holds the action for one delivery and the message's updated counts.
+type Decision struct {
+	Action     RetryAction     `json:"action"`
+	Due        int64           `json:"due,omitempty"` // earliest redelivery in Unix nanoseconds, for retry_at, hold and return
+	Attempt    uint32          `json:"attempt"`       // attempt number of the next delivery
+	WorkerLost uint32          `json:"worker_lost,omitempty"`
+	Incomplete uint32          `json:"incomplete,omitempty"`
+	Reason     protocol.Reason `json:"reason,omitempty"` // set for dead_letter
+}

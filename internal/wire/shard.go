@@ -1,0 +1,17 @@
+package wire
+
+// StorageRequest is the request on OpStorage.
+type StorageRequest struct {
+	Oldest bool `json:"oldest,omitempty"` // also report Storage.Oldest
+}
+
+// Storage describes the JetStream streams that store messages, for clients that have no access to
+// JetStream.
+type Storage struct {
+	// Shards maps router, retry and dlq to their numbers of shards. A service is absent if it has
+	// never been started or its stream was deleted.
+	Shards map[string]int `json:"shards"`
+	// Oldest maps each shard's name to the stream sequence of the oldest stored record of its log,
+	// or to 0 if no record is stored.
+	Oldest map[string]uint64 `json:"oldest,omitempty"`
+}

@@ -1,0 +1,131 @@
+package wire
+
+import "time"
+
+// The kinds of tasks.
+const (
+	TaskRedrive = "redrive"
+	TaskDiscard = "discard"
+	TaskMove    = "move"
+)
+
+// DefaultMaxFailedPercent is the default of TaskStartRequest.MaxFailedPercent.
+const DefaultMaxFailedPercent = 20
+
+// TaskState is the state of a Task.
+type TaskState string
+
+// The states of a task. The last three are final.
+const (
+	TaskRunning   TaskState = "running"
+	TaskPaused    TaskState = "paused" // by an operator or automatically; Task.Reason has the cause
+	TaskCompleted TaskState = "completed"
+	TaskCancelled TaskState = "cancelled"
+	TaskFailed    TaskState = "failed"
+)
+
+// IsFinal reports whether a task in this state has ended.
+func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCancelled || s == TaskFailed }
+
+// Task is a bulk operation that runs in the mesh, independently of the client that started it, and
+// that survives restarts.
+type Task struct {
+	ID    string    `json:"id" audit:"task"`
+	Kind  string    `json:"kind"` // "redrive", "discard" or "move"
+	State TaskState `json:"state" audit:"state"`
+	// Reason explains why the task is paused or failed, or why a running task makes no progress.
+	Reason string `json:"reason,omitempty"`
+	// Selector selects the dead letters of a redrive or discard.
+	Selector DLQSelector `json:"selector,omitzero"`
+	// Pattern selects the queues of a move, and To is the name of its target broker.
+	Pattern string  `json:"pattern,omitempty"`
+	To      string  `json:"to,omitempty"`
+	Limit   int64   `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
+	Rate    float64 `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	// MaxFailedPercent is the percentage of redriven messages that may fail again before the task
+	// pauses. With 100, the task never pauses.
+	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
+	// Total is the number of messages that matched when the task started, at most Limit.
+	Total int64 `json:"total" audit:"total,always"`
+	// Done is the number of messages processed so far.
+	Done int64 `json:"done" audit:"done"`
+	// Unconfirmed is the number of further messages that may have been processed, in batches whose
+	// results were lost in a crash or timeout. They count against Limit.
+	Unconfirmed int64 `json:"unconfirmed,omitempty"`
+	// Refused is the number of dead letters that were not redriven because their executions are closed or
+	// their unique keys are held. They remain dead letters.
+	Refused int64 `json:"refused,omitempty"`
+	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
+	KeyHeld int64 `json:"key_held,omitempty"`
+	// Kept is the number of messages that a move has stored or left in the mesh, because its target could
+	// not preserve their order, due times or edits. Done includes those that came from another broker.
+	Kept int64 `json:"kept,omitempty"`
+	// FailedAgain is the number of redriven messages that have become dead letters again. It is
+	// no longer updated after the task has ended.
+	FailedAgain int64     `json:"failed_again,omitempty"`
+	Actor       string    `json:"actor,omitempty"`
+	CreatedAt   time.Time `json:"created_at"`
+	UpdatedAt   time.Time `json:"updated_at"`
+}
+
+// TaskStartRequest starts a task that redrives or discards the dead letters that match a selector
+// now. Dead letters that arrive later are not affected.
+type TaskStartRequest struct {
+	Selector DLQSelector `json:"selector,omitzero"`
+	// All must be set if Selector is empty, so that an omitted selector cannot select everything by
+	// accident.
+	All   bool    `json:"all,omitempty"`
+	Limit int64   `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
+	Rate  float64 `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	// MaxFailedPercent pauses a redrive when more than this percentage of its messages, and at least
+	// 10, have become dead letters again. 0 selects DefaultMaxFailedPercent, and 100 never pauses.
+	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
+	// DryRun only counts the messages. The reply is a completed Task without an ID.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Actor identifies the requester in the task and in the history of redriven messages. It is
+	// limited to 100 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// BrokerMoveRequest starts a task that moves the messages of queues from all other brokers to the broker
+// to which the queues are routed.
+type BrokerMoveRequest struct {
+	// Pattern selects the queues. It has the syntax of Route.Pattern.
+	Pattern string `json:"pattern" audit:"pattern"`
+	// To is the name of the target broker. The routes must send all selected queues to it.
+	To   string  `json:"to" audit:"to"`
+	Rate float64 `json:"rate,omitempty" audit:"rate"` // messages per second; 0 is unlimited
+	// DryRun only counts the messages. The reply is a completed Task without an ID.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Actor identifies the requester in the task. It is limited to 100 bytes.
+	Actor string `json:"actor,omitempty"`
+}
+
+// TaskRequest reads, pauses or cancels a task.
+type TaskRequest struct {
+	ID    string `json:"id" audit:"task"`
+	Actor string `json:"actor,omitempty"`
+}
+
+// TaskResumeRequest resumes a paused task, or changes the settings of a running one. A setting of 0
+// keeps its current value.
+type TaskResumeRequest struct {
+	ID               string  `json:"id" audit:"task"`
+	Rate             float64 `json:"rate,omitempty" audit:"rate"`
+	MaxFailedPercent int     `json:"max_failed_percent,omitempty" audit:"max_failed_percent"`
+	Actor            string  `json:"actor,omitempty"`
+}
+
+// TasksRequest lists tasks, newest first.
+type TasksRequest struct {
+	// Before lists only the tasks that were created before this time.
+	Before time.Time `json:"before,omitzero"`
+}
+
+// TasksPage is the reply to TasksRequest.
+type TasksPage struct {
+	Tasks []Task `json:"tasks"`
+	// More reports that the page reached its size limit. To continue, set TasksRequest.Before to the
+	// creation time of the last task.
+	More bool `json:"more,omitempty"`
+}

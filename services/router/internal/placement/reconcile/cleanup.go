@@ -1,0 +1,59 @@
+package reconcile
+
+import (
+	"maps"
+
+	"github.com/waybill-mq/waybill/internal/shard/tombstone"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// PurgeExecution deletes an execution's queues from all remote brokers.
+func (as *Accounts) PurgeExecution(execution string) {
+	for _, r := range as.Stores.Remotes {
+		for name := range maps.Collect(r.Store.Queues()) { // a copy, because the loop deletes queues
+			if tombstone.ExecutionOf(name) == execution {
+				as.DeleteRemoteQueue(name)
+			}
+		}
+	}
+}
+
+// DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
+func (as *Accounts) DeleteRemoteQueue(name string) {
+	remote := as.Stores.IsOnRemote(name)
+	for _, r := range as.Stores.Remotes {
+		r.Store.DeleteQueue(name)
+	}
+	if remote {
+		as.close(name, "queue purged or deleted")
+	}
+}
+
+// CleanUpRemoteQueue reports whether a remote broker still has the queue. If so, it starts a
+// background check that deletes the queue if it is empty.
+func (as *Accounts) CleanUpRemoteQueue(name string) bool {
+	remote := as.Stores.IsOnRemote(name)
+	for _, r := range as.Stores.Remotes {
+		if r.Store.HasQueue(name) && !r.CheckingEmpty[name] {
+			r.CheckingEmpty[name] = true
+			as.removeIfEmpty(r, name)
+		}
+	}
+	return remote
+}
+
+func (as *Accounts) removeIfEmpty(r *stores.Remote, name string) {
+	as.Stores.QueryDepth(r, name, func(depth driver.Depth, err error) {
+		delete(r.CheckingEmpty, name)
+		if q := as.Queues.Lookup(name); q != nil && q.Staged() > 0 {
+			return // no count includes a publish that the broker has not confirmed yet
+		}
+		if err == nil && depth.Ready+depth.Delayed+depth.Dead == 0 && r.Store.LiveCount(name)+r.Store.InTransit(name) == 0 && as.Outstanding(name) == 0 {
+			r.Store.DeleteQueue(name)
+			if !as.Stores.IsOnRemote(name) {
+				as.close(name, "empty queue deleted")
+			}
+		}
+	})
+}
