@@ -47,3 +47,20 @@ type Decision struct {
 	Incomplete uint32          `json:"incomplete,omitempty"`
 	Reason     protocol.Reason `json:"reason,omitempty"` // set for dead_letter
 }
+
+// RetryAction is the retry service's decision on an unacknowledged delivery. The set of actions is
+// fixed. A router lists those that it supports in DecideRequest.Actions.
+type RetryAction string
+
+// Retry actions.
+const (
+	ActionSettle     RetryAction = "settle"      // remove the message; no further delivery
+	ActionRetryAt    RetryAction = "retry_at"    // transfer the message to the retry service until it is due
+	ActionHold       RetryAction = "hold"        // keep the message in its queue position until it is due
+	ActionDeadLetter RetryAction = "dead_letter" // dead-letter the message
+	ActionReturn     RetryAction = "return"      // redeliver in place when due, without consuming an attempt
+)
+
+// JitterSteps is the number of values that a jittered delay can take. It is small because RabbitMQ
+// needs one holding queue for each distinct delay.
+const JitterSteps = 8

@@ -1,5 +1,5 @@
-// Package protocol defines Waybill's wire protocol: the NATS subjects, headers, error codes and
-// JSON documents that clients and services exchange.
+// Package protocol defines the parts of Waybill's wire protocol that applications use: error codes, queue
+// options, headers, outcomes and limits. docs/reference/protocol.md specifies the whole protocol.
 //
 // In this documentation, "A → B" means that a request of type A receives a reply of type B, or an
 // error body that [ParseErrorBody] decodes. Fields whose names end in Ms are in milliseconds.

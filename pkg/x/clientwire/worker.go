@@ -2,6 +2,7 @@ package clientwire
 
 import (
 	"encoding/json"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -171,3 +172,9 @@ type CompletedDelivery struct {
 	// RetryAfterMs is the minimum retry delay that the handler requested after a failure.
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
+
+// A worker sends a Keepalive at each interval.
+const (
+	KeepaliveInterval = 5 * time.Second
+	KeepaliveTimeout  = 15 * time.Second // a worker without a keepalive for this long is lost
+)

@@ -7,7 +7,7 @@ import { badge, card, count, notice, pageHeader, stateBadge, toneOf } from '../l
 
 export const clusterPage = ({ signal }) => [
   pageHeader({ title: 'Brokers and cluster', description: 'Where messages are stored, and which instances serve them.' }),
-  // The cluster's view reports the errors that also affect the mesh upgrade status.
+  // The cluster's view reports the errors that also affect the upgrade status.
   live(signal, { interval: 30_000, load: () => get('/upgrade', {}, signal), render: upgradeNotice, renderError: () => null, quiet: true }),
   live(signal, { interval: 10_000, load: () => get('/brokers', {}, signal), render: brokers }),
   live(signal, { interval: 5000, load: () => get('/cluster', {}, signal), render: cluster }),
