@@ -238,7 +238,7 @@ export function subscriptionSpec(o: ObserveOptions) {
 }
 
 /** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
-export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []): { type?: unknown } {
+export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []): { type?: string } {
   const impliesFifo = o.serial !== undefined || o.groupField !== undefined;
   if (impliesFifo && o.type === "concurrent")
     throw invalidArgs("type is concurrent, but serial or groupField requests FIFO order: remove one of them");

@@ -117,7 +117,7 @@ class ObserveOptions(WorkOptions, ListenOptions, total=False):
 
 
 _OPTIONS_OF_KIND = {
-    "work": WorkOptions.__optional_keys__,
+    "work": WorkOptions.__optional_keys__ - {"retention"},
     "listen": ListenOptions.__optional_keys__,
     "observe": ObserveOptions.__optional_keys__,
 }

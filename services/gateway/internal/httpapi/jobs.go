@@ -57,7 +57,7 @@ func (s *queueAPI) registerJobs(api huma.API) {
 	}, s.defineJobQueue)
 	addCall(api, s.nc, wire.OpDefine, huma.Operation{
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{"queues"},
-		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. The queue of an observer requires the role operator.",
+		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Any queue but a named one requires the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
 		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body}
 	})

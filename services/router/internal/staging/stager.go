@@ -163,7 +163,7 @@ func (st *Stager) stage(p *Publication) error {
 		return err
 	}
 	if p.Unique != nil && !q.IsRemote() {
-		if kept, err := st.checkKey(p); kept {
+		if kept, err := st.checkKey(p); kept || err != nil {
 			return err
 		}
 	}
