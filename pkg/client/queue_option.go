@@ -23,7 +23,7 @@ func fifoWith(name string, value any) QueueOption {
 	return QueueOption{map[string]any{"type": protocol.TypeFIFO, name: value}}
 }
 
-func (q QueueOption) work(o *workOptions) error {
+func (q QueueOption) work(o *workOptions) error { //nolint:unparam // implements WorkOption
 	o.queue = append(o.queue, q)
 	return nil
 }

@@ -15,7 +15,7 @@ const MaxDurationMs = int64(365 * 24 * time.Hour / time.Millisecond)
 // QueueOptions configures a queue: a route of an execution, a named queue, or the queue of an observer or consumer
 // group. A zero field is unset. It keeps the value that the queue has stored, or else the default, which the
 // configuration of the queue's broker can change. docs/reference/queue-options.md describes each option.
-type QueueOptions struct {
+type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set changes the receiver
 	// Type is TypeConcurrent (the default) or TypeFIFO.
 	Type QueueType `json:"type,omitempty"`
 	// GroupField names the field of a JSON payload that holds the message's group in a FIFO queue. The value must

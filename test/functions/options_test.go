@@ -120,7 +120,10 @@ func TestDefine_KeepsSerialQueuesBlockedAfterCrash(t *testing.T) {
 	m.Restart()
 	isRepaired.Store(true)
 	for name, k := range kinds {
-		harness.Await(t, name+": the restored block", func() bool { q := m.QueueNamed(k.listed); return q.BlockedGroups == 1 && (q.Consumers == 1 || name == "named") }) // a function attaches for its first job
+		harness.Await(t, name+": the restored block", func() bool {
+			q := m.QueueNamed(k.listed)
+			return q.BlockedGroups == 1 && (q.Consumers == 1 || name == "named")
+		}) // a function attaches for its first job
 		if _, err := m.Redrive(wire.DLQOpRequest{Queue: k.listed}); err != nil {
 			t.Fatal(err)
 		}

@@ -25,12 +25,16 @@ func TestBackoff_AppliesToEveryQueueKind(t *testing.T) {
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		m := m.For(t)
 		d := l.start(t, m.URL, nil)
-		options := object{"backoff_ms": 500, "backoff_type": "linear", "backoff_max_ms": 2000, "backoff_jitter": "equal"}
+		options := object{"backoff_ms": 500, "backoff_type": "linear", "backoff_max_ms": 2000, "backoff_jitter": "equal", "queue_concurrency": 3, "delay_ms": 5, "serial": true}
 		d.work(l.name, "jobs", options)
+		d.must("define", object{"queue": l.name + "/defined", "options": options})
 		d.must("define", object{"queue": l.name, "options": options})
 		d.must("subscribe", object{"ref": "observer", "kind": "observe", "topic": l.name, "options": with(options, object{"consumer_group": "g"})})
-		want := protocol.QueueOptions{BackoffType: protocol.BackoffLinear, BackoffMaxMs: 2000, BackoffJitter: protocol.JitterEqual}
-		for _, name := range []string{scope.ScopedName(l.name, "jobs"), scope.JobsQueue(l.name), l.name + "::@g"} {
+		want := protocol.QueueOptions{
+			BackoffType: protocol.BackoffLinear, BackoffMaxMs: 2000, BackoffJitter: protocol.JitterEqual,
+			Type: protocol.TypeFIFO, Serial: protocol.Some(true), QueueConcurrency: 3, DelayMs: protocol.Some[int64](5),
+		}
+		for _, name := range []string{scope.ScopedName(l.name, "jobs"), scope.ScopedName(l.name, "defined"), scope.JobsQueue(l.name), l.name + "::@g"} {
 			got, err := mesh.Query[protocol.QueueOptions](t.Context(), nc, wire.OpPolicy.Subject, wire.PolicyRequest{Queue: name})
 			if err != nil || got.Merge(want) != got {
 				t.Errorf("%s: got %+v, %v, want %+v", name, got, err, want)

@@ -141,13 +141,6 @@ func inMilliseconds(option func(time.Duration) client.QueueOption) func(millisec
 	return func(ms milliseconds) client.WorkOption { return option(ms.duration()) }
 }
 
-func valueOrZero[V any](p *V) (v V) {
-	if p != nil {
-		v = *p
-	}
-	return v
-}
-
 func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	opts = appendOption(opts, o.Name, func(name string) client.WorkOption { return client.Name(name) })
 	opts = appendOption(opts, o.Concurrency, func(n int) client.WorkOption { return client.Concurrency(n) })

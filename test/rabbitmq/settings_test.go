@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -53,7 +54,8 @@ func TestAdapterSettings_TakeEffect(t *testing.T) {
 	}
 	for name, test := range map[string]func(*settingsFixture){
 		"MaxAttempts": (*settingsFixture).maxAttempts, "Prefetch": (*settingsFixture).prefetch, "FIFOByDefault": (*settingsFixture).fifoByDefault,
-		"PriorityField": (*settingsFixture).priorityField, "JobsRunInWorker": (*settingsFixture).jobsRunInWorker, "Defaults": (*settingsFixture).defaults,
+		"PrioritiesInAllExecutions": (*settingsFixture).prioritiesInAllExecutions,
+		"PriorityField":             (*settingsFixture).priorityField, "JobsRunInWorker": (*settingsFixture).jobsRunInWorker, "Defaults": (*settingsFixture).defaults,
 		"Quota": (*settingsFixture).quota,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -294,4 +296,36 @@ func (s *settingsFixture) quota() {
 		}
 	}
 	harness.Await(s, "external messages to count toward the quota", full)
+}
+
+// prioritiesInAllExecutions checks that a subscription or definition is in effect on every shard when it is confirmed.
+// A queue that a publish declares without priorities keeps that setting.
+func (s *settingsFixture) prioritiesInAllExecutions() {
+	const executions = 30
+	for route, set := range map[string]func() (any, error){
+		"subscribed": func() (any, error) {
+			return s.client.WorkAll(s.Context(), "subscribed", func(context.Context, *client.Delivery) error { return nil }, client.MaxPriority(9))
+		},
+		"defined": func() (any, error) { return s.client.Define(s.Context(), "*/defined", client.MaxPriority(9)) },
+	} {
+		if _, err := set(); err != nil {
+			s.Fatal(err)
+		}
+		batch := make([]client.Message, executions)
+		for i := range batch {
+			batch[i].To = client.Queue("ranked"+strconv.Itoa(i), route)
+		}
+		if _, err := s.client.PublishMany(s.Context(), batch); err != nil {
+			s.Fatal(err)
+		}
+		ranked := 0
+		for _, q := range s.queues() {
+			if strings.HasSuffix(q.Name, ":"+route) && q.Arguments["x-max-priority"] == float64(9) {
+				ranked++
+			}
+		}
+		if ranked != executions {
+			s.Errorf("%s: got %d queues with priorities, want %d", route, ranked, executions)
+		}
+	}
 }

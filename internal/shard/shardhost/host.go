@@ -296,7 +296,7 @@ func (h *Host[O]) addCommonEndpoints() error {
 	)
 }
 
-func (h *Host[O]) ready(context.Context, protocol.Empty) (wire.Ready, error) {
+func (h *Host[O]) ready(context.Context, protocol.Empty) (wire.Ready, error) { //nolint:unparam // the signature of a handler
 	open, waiting := h.leases.Ready()
 	if !h.Routers.Known() {
 		waiting = append(waiting, "no router has started on this NATS server yet, so messages cannot be returned to their queues")

@@ -43,7 +43,7 @@ type Endpoint[O Owner[O]] interface {
 	serve(e *Endpoints, shard *Shard[O])
 }
 
-func (r Request[O, Q, R]) serve(e *Endpoints, shard *Shard[O]) { ServeVerb(e, r.Verb, r.on(shard)) } //nolint:unused // implements Endpoint
+func (r Request[O, Q, R]) serve(e *Endpoints, shard *Shard[O]) { ServeVerb(e, r.Verb, r.on(shard)) }
 
 func (r Request[O, Q, R]) on(shard *Shard[O]) func(context.Context, Q) (R, error) {
 	return func(ctx context.Context, q Q) (R, error) { return r.Handle(ctx, shard, q) }

@@ -89,7 +89,8 @@ func startUpload(ctx context.Context, nc *nats.Conn, config jetstream.StreamConf
 	// Without concurrency, the compressor has no goroutines and need not be closed after a failure.
 	u.compressor = s2.NewWriter(u.send, s2.WriterConcurrency(1), s2.WriterBlockSize(uploadBlockSize))
 	u.archive = archive.NewWriter(u.compressor)
-	return u, u.writeEntry(&archive.Header{Name: "state.json"}, nil, stateEntry)
+	err = u.writeEntry(&archive.Header{Name: "state.json"}, nil, stateEntry)
+	return u, err
 }
 
 // restoreRequest sends a request of the restore API. It returns the subject for the snapshot's chunks,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"strconv"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
@@ -61,9 +62,9 @@ func parseQueueConfig(config json.RawMessage) (o protocol.QueueOptions, concurre
 		}
 		return nil
 	})
-	names := "concurrency"
+	names := append(make([]string, 0, len(queueConfigFields)+1), "concurrency")
 	for _, f := range queueConfigFields {
-		names += ", " + f.name
+		names = append(names, f.name)
 		a.read(f.name, f.alias, func(_ string, v json.RawMessage) error {
 			var seconds float64
 			if f.inSeconds && json.Unmarshal(v, &seconds) == nil {
@@ -79,7 +80,7 @@ func parseQueueConfig(config json.RawMessage) (o protocol.QueueOptions, concurre
 		return o, nil, a.err
 	}
 	for name := range a.given {
-		return o, nil, protocol.Errorf(protocol.CodeInvalidArgs, "queue_config has no field %.64q: valid fields are %s", name, names)
+		return o, nil, protocol.Errorf(protocol.CodeInvalidArgs, "queue_config has no field %.64q: valid fields are %s", name, strings.Join(names, ", "))
 	}
 	return o, concurrency, nil
 }

@@ -108,7 +108,7 @@ type fakeShard struct {
 	err          error
 	infos        []wire.QueueInfo
 	queues       []brokerpool.Queue
-	totals       Totals
+	totals       shardhost.Totals
 	ops          []adminOp
 	unreconciled int
 }
@@ -117,7 +117,7 @@ func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.Store
 	return s.err
 }
 func (*fakeShard) Name() string                                        { return "router-00" }
-func (s *fakeShard) Totals(context.Context) (Totals, error)            { return s.totals, s.err }
+func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)  { return s.totals, s.err }
 func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 1, s.err }
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
@@ -368,7 +368,7 @@ func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
 
 func TestStats_CombinesLedgersAndBrokers(t *testing.T) {
 	f := newFixture(t)
-	f.shard.totals = Totals{InFlight: 1, InHandover: 2, Remote: RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
+	f.shard.totals = shardhost.Totals{InFlight: 1, InHandover: 2, Remote: shardhost.RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
 	stats, err := f.Stats(t.Context(), protocol.Empty{})
 	if err != nil {
 		t.Fatal(err)

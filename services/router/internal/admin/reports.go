@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -32,7 +33,7 @@ type ReportShard interface {
 	ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error)
 	// RemoteQueues returns snapshots of the matching queues on remote brokers.
 	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
-	Totals(ctx context.Context) (Totals, error)
+	Totals(ctx context.Context) (shardhost.Totals, error)
 	// DepthTargets returns the queues whose depths must be cached.
 	DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error)
 	// PendingOps returns the number of unconfirmed publishes to a broker, plus the queues that

@@ -15,13 +15,13 @@ import (
 // leases have expired, so that monitoring continues during an outage.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, error) {
 	s := &survey{r.Shards()}
-	found, err := collect(s, func(shard ReportShard) (Totals, error) { return shard.Totals(ctx) })
+	found, err := collect(s, func(shard ReportShard) (shardhost.Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
 		return wire.Stats{}, err
 	}
-	sum := Totals{StalledQueues: map[wire.StallCause]int64{}, Remote: RemoteTotals{Brokers: map[string]wire.BrokerStats{}}}
+	sum := shardhost.Totals{StalledQueues: map[wire.StallCause]int64{}, Remote: shardhost.RemoteTotals{Brokers: map[string]wire.BrokerStats{}}}
 	for i := range found {
-		sum.merge(&found[i])
+		sum.Merge(&found[i])
 	}
 	var pausedReady int64
 	for _, depth := range sum.Depths {
@@ -78,7 +78,7 @@ func namedCounters(sum *shardhost.Counts) map[string]uint64 {
 }
 
 // addBrokerGauges adds each broker's availability and cached depths to out.
-func addBrokerGauges(out *wire.Stats, p *brokerpool.Placement, remote *RemoteTotals) {
+func addBrokerGauges(out *wire.Stats, p *brokerpool.Placement, remote *shardhost.RemoteTotals) {
 	if len(p.Brokers) == 0 {
 		return
 	}

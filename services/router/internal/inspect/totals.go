@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
@@ -16,8 +15,8 @@ import (
 )
 
 // Totals returns the sums over the shard's queues.
-func (in *Inspector) Totals() admin.Totals {
-	t := admin.Totals{InFlight: in.Tracker.InFlightCount(), Counters: in.LedgerCounts(), Remote: in.sumRemoteTotals()}
+func (in *Inspector) Totals() shardhost.Totals {
+	t := shardhost.Totals{InFlight: in.Tracker.InFlightCount(), Counters: in.LedgerCounts(), Remote: in.sumRemoteTotals()}
 	t.Stalled, t.Depths, t.StalledQueues = t.Remote.Stalled, in.depths(), in.Stalls.Counts()
 	for at := range in.Ledger.Queues() {
 		if scope.IsDiagnostic(at.Name) {
@@ -79,7 +78,7 @@ func (in *Inspector) depths() shardhost.Depths {
 
 // addQueueTotals adds one queue to t. live is the number of its messages in the ledger. q is nil if
 // the shard has no state for the queue yet.
-func (in *Inspector) addQueueTotals(t *admin.Totals, q *queue.Queue, live int64) {
+func (in *Inspector) addQueueTotals(t *shardhost.Totals, q *queue.Queue, live int64) {
 	t.Queues++
 	if q == nil {
 		return
@@ -93,8 +92,8 @@ func (in *Inspector) addQueueTotals(t *admin.Totals, q *queue.Queue, live int64)
 }
 
 // sumRemoteTotals sums the cached depths of the shard's remote queues.
-func (in *Inspector) sumRemoteTotals() admin.RemoteTotals {
-	t := admin.RemoteTotals{Brokers: map[string]wire.BrokerStats{}, Backlog: map[string]int64{}}
+func (in *Inspector) sumRemoteTotals() shardhost.RemoteTotals {
+	t := shardhost.RemoteTotals{Brokers: map[string]wire.BrokerStats{}, Backlog: map[string]int64{}}
 	for _, r := range in.Stores.Remotes {
 		for queueName := range r.Store.Queues() {
 			if reconcile.CountsInStats(queueName) {
@@ -109,7 +108,7 @@ func (in *Inspector) sumRemoteTotals() admin.RemoteTotals {
 }
 
 // addCachedDepth adds the cached depth of one queue.
-func (in *Inspector) addCachedDepth(t *admin.RemoteTotals, r *stores.Remote, queueName string) {
+func (in *Inspector) addCachedDepth(t *shardhost.RemoteTotals, r *stores.Remote, queueName string) {
 	if r.Detaching || r.Caps.TopicsOnly { // a broker's old connection is counted through its new one; a topics-only broker stores nothing
 		return
 	}

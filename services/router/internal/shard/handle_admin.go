@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
@@ -119,8 +118,8 @@ func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.Q
 }
 
 // Totals returns the sums of the counters and depths of the shard's queues.
-func (o *Handle) Totals(ctx context.Context) (admin.Totals, error) {
-	return queryShard(ctx, o, func(sh *shard) admin.Totals {
+func (o *Handle) Totals(ctx context.Context) (shardhost.Totals, error) {
+	return queryShard(ctx, o, func(sh *shard) shardhost.Totals {
 		t := sh.inspector.Totals()
 		t.Paused = sh.controls.Pauses.Count()
 		return t

@@ -1,17 +1,16 @@
-package admin
+package shardhost
 
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
 
-// Totals sums the queues of one or more shards.
+// Totals sums the queues of one or more router shards.
 type Totals struct {
 	InFlight         int64
-	Counters         shardhost.Counts
-	Depths           shardhost.Depths
+	Counters         Counts
+	Depths           Depths
 	Queues           int
 	WithoutConsumers int // queues with messages and no consumer
 	Paused           int // paused queues
@@ -31,8 +30,8 @@ func (t *Totals) AddBacklog(u wire.Usage) {
 	t.Largest = wire.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }
 
-// merge adds the totals of another shard. StalledQueues and Remote.Brokers of t must not be nil.
-func (t *Totals) merge(o *Totals) {
+// Merge adds the totals of another shard. StalledQueues and Remote.Brokers of t must not be nil.
+func (t *Totals) Merge(o *Totals) {
 	t.Counters.Add(&o.Counters)
 	t.Depths.Merge(o.Depths)
 	t.Queues += o.Queues
