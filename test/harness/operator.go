@@ -132,6 +132,7 @@ func add(sum *wire.QueueInfo, q wire.QueueInfo) {
 	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes
 	sum.Consumers += q.Consumers
+	sum.BlockedGroups += q.BlockedGroups
 	for name, n := range q.Counters {
 		sum.Counters[name] += n
 	}

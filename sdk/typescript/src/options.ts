@@ -238,7 +238,7 @@ export function subscriptionSpec(o: ObserveOptions) {
 }
 
 /** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
-export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []): { type?: string } {
+export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []) {
   const impliesFifo = o.serial !== undefined || o.groupField !== undefined;
   if (impliesFifo && o.type === "concurrent")
     throw invalidArgs("type is concurrent, but serial or groupField requests FIFO order: remove one of them");
@@ -248,7 +248,7 @@ export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = [
     fields[field] = o[name] ?? (reset.includes(name) ? null : undefined);
   }
   if (o.retentionMs !== undefined) fields["retention"] = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
-  return impliesFifo ? { ...fields, type: "fifo" } : fields;
+  return { ...fields, type: impliesFifo ? "fifo" : (fields["type"] as string | undefined) };
 }
 
 // JSON.stringify would drop an undefined operand or turn a RegExp into {}, and the filter would then match more

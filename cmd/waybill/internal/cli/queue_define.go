@@ -20,7 +20,7 @@ type queueDefineCmd struct {
 
 func (c *queueDefineCmd) Run(a *app) error {
 	patch, err := c.patch(a)
-	if err != nil {
+	if err := cmp.Or(checkDefinable(c.Queue), err); err != nil {
 		return err
 	}
 	reply, err := call(a, wire.OpDefine, protocol.DefineRequest{Queue: c.Queue, Options: patch})
@@ -66,6 +66,9 @@ type queueShowCmd struct {
 }
 
 func (c *queueShowCmd) Run(a *app) error {
+	if err := checkDefinable(c.Queue); err != nil {
+		return err
+	}
 	q, err := request(a, admin.ShowQueue, c.Queue)
 	if err != nil {
 		return err

@@ -91,3 +91,12 @@ func parseQueueFlag(arg string) (string, error) {
 	q, err := parseQueue(arg, queueForms)
 	return q.full, err
 }
+
+// checkDefinable returns an error that lists the valid forms unless arg names a queue, or a route in all executions.
+func checkDefinable(arg string) error {
+	_, err := admin.DefinableName(arg)
+	if err != nil && !strings.Contains(arg, scope.AllExecutions) {
+		_, err = parseQueue(arg, queueForms)
+	}
+	return err
+}

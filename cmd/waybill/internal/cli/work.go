@@ -120,7 +120,7 @@ type workCmd struct {
 }
 
 func (c *workCmd) Run(a *app) error {
-	if (c.Queue == "") == (c.Function == "") {
+	if (c.Queue+c.Route == "") == (c.Function == "") {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "specify either a queue, as EXECUTION/ROUTE, or --function")
 	}
 	if c.Function != "" {
