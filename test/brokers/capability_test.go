@@ -47,7 +47,7 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 		"a list of subscribers":       {run("worker", "subscriptions"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " fixed"}},
 		"a list of observers":         {run("observer", "ls"), []string{on(retries, "live")}},
 		"an observer":                 {run("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
-		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + " fixed", urgent + "far", "broker         far"}},
+		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + "\nbackoff type      fixed", urgent + "far", "broker            far"}},
 		"the diagnosis":               {run("diagnose"), []string{on(slower, "far"), on(retries, "live")}},
 		"a definition on that broker": {m.Run("queue", "define", "mail", "--options", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {
