@@ -81,7 +81,7 @@ func OptionWarnings(o protocol.QueueOptions) (warnings []string) {
 		warnings = append(warnings, "max_priority has no effect: fifo queues deliver in publish order")
 	}
 	if o.MaxPriority == 0 && o.PriorityField != "" {
-		warnings = append(warnings, "priority_field has no effect: set max_priority (1 to 255) to enable priorities")
+		warnings = append(warnings, "priority_field has no effect: priorities need max_priority (1 to 255), which a named queue must have from its creation")
 	}
 	return warnings
 }

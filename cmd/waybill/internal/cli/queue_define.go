@@ -39,7 +39,7 @@ func (c *queueDefineCmd) Run(a *app) error {
 	})
 }
 
-// patch returns the options from --options, overridden by --reset and then by the other flags.
+// patch returns the options from --options, overridden by the other flags.
 func (c *queueDefineCmd) patch(a *app) (wire.OptionPatch, error) {
 	patch := wire.OptionPatch{}
 	if c.File != "" {
@@ -51,14 +51,18 @@ func (c *queueDefineCmd) patch(a *app) (wire.OptionPatch, error) {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--options is not a JSON object")
 		}
 	}
+	err := c.Options.addTo(patch)
 	for _, flag := range c.Reset {
 		name, null := strings.ReplaceAll(flag, "-", "_"), json.RawMessage("null")
 		if isDuration := new(protocol.QueueOptions).Set(name+"_ms", null) == nil; isDuration {
 			name += "_ms"
 		}
+		if patch[name] != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s is given twice: either set it or reset it", flag)
+		}
 		patch[name] = null
 	}
-	return patch, c.Options.addTo(patch)
+	return patch, err
 }
 
 type queueShowCmd struct {
@@ -75,7 +79,9 @@ func (c *queueShowCmd) Run(a *app) error {
 	}
 	return a.show(q, func() {
 		a.printField("queue", q.Queue)
-		printQueueState(a, &q.Counts)
+		if q.Counts.Queue != "" { // a route in all executions has only options
+			printQueueState(a, &q.Counts)
+		}
 		e := cmp.Or(q.Effective, &wire.EffectivePolicy{QueueOptions: q.Options})
 		options := e.QueueOptions
 		options.Type = cmp.Or(options.Type, protocol.TypeConcurrent)

@@ -52,6 +52,9 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 		return reply, err
 	}
 	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(next), overrides, unsupported)}
+	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
+		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
+	}
 	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed {
 		if err := d.store.putPolicy(ctx, queue, doc, revision); err != nil {
 			return reply, err
