@@ -175,7 +175,7 @@ func TestWebhook_CLICommands(t *testing.T) {
 	publish(t, m, "r", "x")
 	verify(t, added.Secret, harness.Receive(t, "a call", hook.calls))
 	for _, step := range []struct{ args, want string }{ // order matters: the last step replaces the webhook
-		{"webhook ls", "/queue/e/r"}, {"webhook show w", "max attempts   5"}, {"webhook rotate w", "secret: whsec_"},
+		{"webhook ls", "/queue/e/r"}, {"webhook show w", "max retries       5"}, {"webhook rotate w", "secret: whsec_"},
 		{"worker subscriptions", "webhook:w"}, {"webhook add w " + hook.URL + " --topic t --replace", "t::@webhook:w"},
 	} {
 		if out := run(strings.Fields(step.args)...); !strings.Contains(out, step.want) || strings.Contains(out, added.Secret) {
