@@ -38,7 +38,7 @@ func queueOn(shard int) string {
 func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "dlq", 1) // the retry service has never started
-	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbClose), func(string, wire.CloseRequest) (wire.CloseReply, error) {
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbClose, func(string, wire.CloseRequest) (wire.CloseReply, error) {
 		return wire.CloseReply{Live: 1, Queues: 2, Arrived: 3, Epoch: 4}, nil
 	})
 	attempts := 0
@@ -58,7 +58,7 @@ func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 func TestBroadcast_ResendsAfterFailover(t *testing.T) {
 	c, env := newClient(t)
 	env.AddShards(t, "retry", 1)
-	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbClose), func(string, wire.CloseRequest) (wire.CloseReply, error) {
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbClose, func(string, wire.CloseRequest) (wire.CloseReply, error) {
 		return wire.CloseReply{}, nil
 	})
 	attempts := 0
@@ -104,7 +104,7 @@ func TestBroadcast_ReopensRoutersLast(t *testing.T) {
 func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	c, env := newClient(t)
 	var got registrytest.Recorder[string]
-	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbSyncWorker), func(subject string, q wire.WorkerChanged) (protocol.Empty, error) {
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbSyncWorker, func(subject string, q wire.WorkerChanged) (protocol.Empty, error) {
 		got.Add(subject + " " + q.Worker.ID)
 		return protocol.Empty{}, nil
 	})
@@ -117,7 +117,7 @@ func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 
 func TestConfigure_NamesTheFirstFailedShard(t *testing.T) {
 	c, env := newClient(t)
-	registrytest.Respond(t, env, wire.OwnerSubject("*", wire.VerbConfigure), func(subject string, _ wire.Settings) (protocol.Empty, error) {
+	registrytest.Respond(t, env, wire.SubjectRouterShard+"*."+wire.VerbConfigure, func(subject string, _ wire.Settings) (protocol.Empty, error) {
 		if strings.Contains(subject, "router-00") || strings.Contains(subject, "router-02") {
 			return protocol.Empty{}, protocol.Errorf(protocol.CodeInternal, "broken")
 		}
