@@ -31,7 +31,7 @@ var mutants = map[string]mutant{
 	// each node runs both services, so every router also reaches a retry instance of its own version.
 	"renamed-field": {
 		edits: []harness.Edit{{
-			File: "pkg/protocol/retry.go", Pattern: `(?s)(type DecideItem struct \{.*?json:")attempt"`, With: `${1}attempt_number"`,
+			File: "internal/wire/retry.go", Pattern: `(?s)(type DecideItem struct \{.*?json:")attempt"`, With: `${1}attempt_number"`,
 		}},
 		scenarios: []string{servicesScenario},
 		symptom:   `no progress for|violations`,
