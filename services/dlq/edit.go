@@ -119,7 +119,7 @@ func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (s
 	names := slices.Sorted(maps.Keys(queues))
 	switch total := len(names); {
 	case total == 0:
-		return "", nil, cmp.Or(remoteErr, notFoundError(q.MessageID))
+		return "", nil, cmp.Or(remoteErr, s.checkHasDLQ(ctx, q.Queue, ""), notFoundError(q.MessageID))
 	case total > 1:
 		return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "message %s is dead-lettered in %d queues, and nothing was changed: specify one of the queues %s", id, total, strings.Join(names, ", "))
 	case remoteErr != nil && q.Queue == "" && scope.SubscribedTopic(names[0]) != "": // another subscriber may have failed too

@@ -84,3 +84,15 @@ func (s *Service) show(ctx context.Context, q wire.DLQShowRequest) (protocol.Dea
 func notFoundError(id string) error {
 	return protocol.Errorf(protocol.CodeNotFound, "dead letter %.64q not found: it was redriven, discarded or never dead-lettered (see waybill dlq ls)", id)
 }
+
+// checkHasDLQ returns UNSUPPORTED if the broker of a queue or topic keeps no dead letters. It explains an empty result,
+// so it ignores other errors.
+func (s *Service) checkHasDLQ(ctx context.Context, queue, topic string) error {
+	if queue+topic == "" {
+		return nil
+	}
+	if _, err := s.list(ctx, wire.DLQListRequest{Queue: queue, Topic: topic, Limit: 1}); protocol.CodeOf(err) == protocol.CodeUnsupported {
+		return err
+	}
+	return nil
+}

@@ -129,10 +129,8 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (
 		batch.Selector.MessageIDs = []string{q.MessageID}
 		err = s.applyToMessage(ctx, batch, &done)
 	}
-	if err == nil && done.Count+done.Refused == 0 && q.Queue+q.Topic != "" {
-		if _, listErr := s.list(ctx, wire.DLQListRequest{Queue: q.Queue, Topic: q.Topic, Limit: 1}); protocol.CodeOf(listErr) == protocol.CodeUnsupported {
-			err = listErr
-		}
+	if err == nil && done.Count+done.Refused == 0 {
+		err = s.checkHasDLQ(ctx, q.Queue, q.Topic)
 	}
 	if done.Count > 0 && err != nil {
 		err = protocol.Errorf(protocol.AsError(err).Code, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, protocol.AsError(err).Message)
