@@ -171,3 +171,9 @@ func SplitAddress(setting, address string) (host string, port int, err error) {
 	}
 	return cmp.Or(host, "127.0.0.1"), port, nil
 }
+
+// UnmarshalText parses text with ParseSync.
+func (s *Sync) UnmarshalText(text []byte) (err error) {
+	*s, err = ParseSync(string(text))
+	return err
+}
