@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -218,8 +219,8 @@ func checkRateLimit(text string) error {
 
 // checkFieldName validates the name of a payload field.
 func checkFieldName(text string) error {
-	if text == "" || len(text) > protocol.MaxGroup {
-		return fmt.Errorf("must be a payload field name of 1 to %d bytes", protocol.MaxGroup)
+	if text == "" || len(text) > protocol.MaxGroup || strings.TrimSpace(text) != text {
+		return fmt.Errorf("must be a payload field name of 1 to %d bytes, without leading or trailing spaces", protocol.MaxGroup)
 	}
 	return nil
 }

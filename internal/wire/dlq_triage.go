@@ -129,4 +129,7 @@ type DLQApplyReply struct {
 	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
 	KeyHeld int64  `json:"key_held,omitempty"`
 	Next    string `json:"next,omitempty"`
+	// UnavailableBrokers describes the brokers that the batch skipped. Count is then 0, so the caller can
+	// either repeat the request or continue at Next without these brokers' dead letters.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

@@ -1,6 +1,9 @@
 package protocol
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Headers that the mesh defines. All other headers belong to the publisher and are delivered
 // unchanged.
@@ -109,12 +112,7 @@ func ReservedHeader(name string) bool {
 	if reservedExact[lower] {
 		return true
 	}
-	for _, p := range reservedPrefix {
-		if strings.HasPrefix(lower, p) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(reservedPrefix, func(p string) bool { return strings.HasPrefix(lower, p) })
 }
 
 // CheckHeaders validates the headers of a publish. It returns:

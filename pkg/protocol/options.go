@@ -142,7 +142,7 @@ func (o QueueOptions) Validate(kind Kind) error {
 	case o.BackoffMaxMs != 0 && o.BackoffMaxMs < o.BackoffMs:
 		return Errorf(CodeInvalidArgs, "invalid backoff_max_ms %d: must not be less than backoff_ms %d", o.BackoffMaxMs, o.BackoffMs)
 	case o.Serial.IsSet && !fifo, o.Serial.Value && o.GroupField != "":
-		return Errorf(CodeInvalidArgs, "serial requires type %s and no group_field", TypeFIFO)
+		return Errorf(CodeInvalidArgs, "serial requires type %s and no group_field (message_group_field)", TypeFIFO)
 	case !fifo && o.OnDeadLetter != "" && o.OnDeadLetter != DeadLetterContinue:
 		return Errorf(CodeInvalidArgs, "on_dead_letter %s requires type %s", o.OnDeadLetter, TypeFIFO)
 	case !fifo && o.GroupRateLimit.IsLimited():

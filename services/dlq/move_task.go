@@ -35,7 +35,7 @@ type moveCursor struct {
 
 func (k moveTasks) start(ctx context.Context, q wire.BrokerMoveRequest) (wire.Task, error) {
 	_, err := config.MatchQueues(q.Pattern)
-	if err := cmp.Or(err, checkTaskActor(q.Actor), task.CheckSettings(0, q.Rate, 0)); err != nil {
+	if err := cmp.Or(err, shardhost.CheckActorWithin(q.Actor, maxTaskActor), task.CheckSettings(0, q.Rate, 0)); err != nil {
 		return wire.Task{}, err
 	}
 	r := task.Record{Task: wire.Task{Kind: wire.TaskMove, Pattern: q.Pattern, To: q.To, Rate: q.Rate, Actor: q.Actor}}

@@ -172,15 +172,18 @@ func (s *Service) applyToMessage(ctx context.Context, q wire.DLQApplyRequest, do
 	return nil
 }
 
-// applyAll runs the batches of q and adds their results to done.
+// applyAll runs the batches of q and adds their results to done. It skips unavailable brokers, and returns
+// UNAVAILABLE for them after the last batch.
 func (s *Service) applyAll(ctx context.Context, q wire.DLQApplyRequest, done *wire.DLQOpReply) error {
+	var unavailable []string
 	for {
 		reply, err := s.apply(ctx, q)
 		done.Count += reply.Count
 		done.Refused += reply.Refused
 		done.KeyHeld += reply.KeyHeld
+		unavailable = append(unavailable, reply.UnavailableBrokers...)
 		if q.After = reply.Next; err != nil || q.After == "" {
-			return err
+			return cmp.Or(err, shardhost.BrokersUnavailableError(unavailable))
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package dlq
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/nats-io/nats.go"
@@ -40,5 +39,6 @@ func (s routerSource) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire
 
 func (s routerSource) Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
 	reply, unavailable, err := shardhost.ScanRouterShard[wire.DLQApplyReply](ctx, s.conn, s.name, shardhost.VerbDLQApply, q.Direct, q)
-	return reply, cmp.Or(err, shardhost.BrokersUnavailableError(unavailable))
+	reply.UnavailableBrokers = append(reply.UnavailableBrokers, unavailable...)
+	return reply, err
 }

@@ -1,6 +1,7 @@
 package dlq
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -108,10 +109,7 @@ func (d *dlqShard) Handle(calls []shardhost.Call[*dlqShard]) {
 // due time, so that the sort order is available in memory without reading each record at startup.
 func (d *dlqShard) Incoming(m *message.Message, meta *message.Meta) error {
 	d.traceDeadLetter(m, meta)
-	meta.Due = meta.LastFailure
-	if meta.Due == 0 {
-		meta.Due = m.PublishedAt
-	}
+	meta.Due = cmp.Or(meta.LastFailure, m.PublishedAt)
 	return nil
 }
 

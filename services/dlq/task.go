@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"time"
-	"unicode/utf8"
 
 	"github.com/waybill-mq/waybill/internal/ops/task"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
@@ -57,13 +56,6 @@ func (s *Service) startTask(ctx context.Context, r *task.Record, dryRun bool) (w
 	return forward(s.tasks, s.tasks.add)(ctx, *r)
 }
 
-func checkTaskActor(actor string) error {
-	if len(actor) > maxTaskActor || !utf8.ValidString(actor) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxTaskActor)
-	}
-	return nil
-}
-
 func checkTaskStart(kind string, q *wire.TaskStartRequest) error {
 	selector, err := triage.Compile(q.Selector)
 	switch {
@@ -74,7 +66,7 @@ func checkTaskStart(kind string, q *wire.TaskStartRequest) error {
 	case kind != wire.TaskRedrive && q.MaxFailedPercent != 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "discarded messages cannot fail again: omit max_failed_percent")
 	default:
-		return cmp.Or(checkTaskActor(q.Actor), task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent))
+		return cmp.Or(shardhost.CheckActorWithin(q.Actor, maxTaskActor), task.CheckSettings(q.Limit, q.Rate, q.MaxFailedPercent))
 	}
 }
 
@@ -105,6 +97,9 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 	reply, err := k.s.apply(ctx, wire.DLQApplyRequest{
 		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID), FailedBefore: t.CreatedAt,
 	})
+	if len(reply.UnavailableBrokers) > 0 { // a task waits for the broker and repeats the batch
+		reply, err = wire.DLQApplyReply{}, shardhost.BrokersUnavailableError(reply.UnavailableBrokers)
+	}
 	tracing.EndAdmin(span, reply.Count, err)
 	return task.Result{Count: reply.Count, Refused: reply.Refused, KeyHeld: reply.KeyHeld, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
 }

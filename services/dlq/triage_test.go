@@ -16,7 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
@@ -307,5 +309,22 @@ func TestSearch_RejectsInvalidRequests(t *testing.T) {
 		if want := cmp.Or(test.code, protocol.CodeInvalidArgs); protocol.CodeOf(err) != want {
 			t.Errorf("%+v: got %v, want %s", test.q, err, want)
 		}
+	}
+}
+
+func TestDiscard_SkipsUnavailableBrokerUnlessInTask(t *testing.T) {
+	in := startIncident(t, 5)
+	for i, reply := range []wire.DLQApplyReply{{UnavailableBrokers: []string{"east is down"}}, {Count: 2}, {}, {Count: 3}} {
+		meshtest.Reply(t, in.Conn, wire.SubjectRouterShard+shardmap.Name("router", i)+"."+shardhost.VerbDLQApply, reply)
+	}
+	_, err := mesh.Request[wire.DLQOpReply](meshtest.Context(t), in.Conn, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{All: true})
+	if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), " 10 dead letters") || !strings.Contains(err.Error(), "east is down") {
+		t.Errorf("got %v, want UNAVAILABLE for east after 10 dead letters", err)
+	}
+	var discard wire.Task
+	discard.Kind = triage.Discard
+	got, err := in.service.Step(meshtest.Context(t), &discard)
+	if protocol.CodeOf(err) != protocol.CodeUnavailable || got.Count != 0 || got.Next != "" || !got.Exact {
+		t.Errorf("task: got %+v and %v, want UNAVAILABLE and no progress", got, err)
 	}
 }

@@ -38,9 +38,7 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 // added to the shard's next ledger commit, so concurrent operations and the timer cannot process it
 // twice.
 func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhost.AdminBatchResult)) {
-	if step.Until == 0 {
-		step.Until = s.newest
-	}
+	step.Until = cmp.Or(step.Until, s.newest)
 	taken, more := s.takeBatch(step)
 	b := &shardhost.BatchTracker{Result: shardhost.AdminBatchResult{Until: step.Until, More: more}, Reply: respond}
 	if step.Action == shardhost.OpCancel && step.ID != uuid.Nil {

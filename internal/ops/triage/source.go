@@ -48,8 +48,8 @@ type Source interface {
 	Search(ctx context.Context, q wire.DLQSearchRequest) (Page, error)
 	// Causes groups the next matching dead letters. It reports unavailable brokers as Search does.
 	Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error)
-	// Apply redrives or discards the next matching dead letters. It returns UNAVAILABLE if a broker that
-	// may hold some is unavailable.
+	// Apply redrives or discards the next matching dead letters. It reports unavailable brokers as Search
+	// does, but only in a batch that has changed nothing.
 	Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error)
 }
 
@@ -214,7 +214,7 @@ func (s Sources) Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApp
 			return wire.DLQApplyReply{}, err
 		}
 		at.advance(name, reply.Next)
-		if reply.Next != "" || reply.Count+reply.Refused > 0 {
+		if reply.Next != "" || reply.Count+reply.Refused > 0 || len(reply.UnavailableBrokers) > 0 {
 			break
 		}
 	}

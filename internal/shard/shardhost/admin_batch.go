@@ -123,9 +123,12 @@ func MatchesScope(name, queue, topic, execution string) bool {
 const maxActorLen = 128
 
 // CheckActor returns INVALID_ARGS if a name cannot be stored as the actor of a history event.
-func CheckActor(actor string) error {
-	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
+func CheckActor(actor string) error { return CheckActorWithin(actor, maxActorLen) }
+
+// CheckActorWithin is like CheckActor, but allows only limit bytes.
+func CheckActorWithin(actor string, limit int) error {
+	if len(actor) > limit || !utf8.ValidString(actor) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), limit)
 	}
 	return nil
 }

@@ -19,19 +19,23 @@ func (consoleHandler) Enabled(_ context.Context, level slog.Level) bool {
 	return level >= slog.LevelWarn
 }
 
-// Handle prints the record's message and attributes on one line.
+// Handle prints the record's message and attributes on one line. The text of a router's or registry's warning
+// directly follows the message.
 func (p consoleHandler) Handle(_ context.Context, r slog.Record) error {
-	var line strings.Builder
-	line.WriteString(r.Message)
+	var details strings.Builder
 	add := func(x slog.Attr) bool {
-		fmt.Fprintf(&line, "; %s: %s", x.Key, printable(x.Value.String()))
+		if x.Key == "warning" {
+			r.Message += ": " + printable(x.Value.String())
+		} else {
+			fmt.Fprintf(&details, "; %s: %s", x.Key, printable(x.Value.String()))
+		}
 		return true
 	}
 	for _, x := range p.attrs {
 		add(x)
 	}
 	r.Attrs(add)
-	p.a.hintf("%s", line.String())
+	p.a.hintf("%s%s", r.Message, details.String())
 	return nil
 }
 

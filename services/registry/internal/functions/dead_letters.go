@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"unicode/utf8"
@@ -70,9 +71,7 @@ func (p *Provider) deadMessages(ctx context.Context, q wire.DLQMessagesRequest) 
 	if q.Offset < 0 || q.Limit < 0 || q.Limit > admin.MaxPage {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid offset %d or limit %d: offset must not be negative, and limit must be from 1 to %d", q.Offset, q.Limit, admin.MaxPage)
 	}
-	if q.Limit == 0 {
-		q.Limit = deadMessagesPage
-	}
+	q.Limit = cmp.Or(q.Limit, deadMessagesPage)
 	remaining := int(p.nc.MaxPayload() / 2)
 	page, err := admin.DeadLetters(ctx, p.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
 	if err == nil {

@@ -68,10 +68,7 @@ func (p *Provider) topicStats(ctx context.Context, q wire.TargetRequest) (wire.T
 // no dead-letter queue, or the empty string if all sources support dead letters.
 func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.State, sources []admin.Source) string {
 	for _, source := range sources {
-		queue := source.Queue
-		if queue == "" {
-			queue = source.Topic + "::@any"
-		}
+		queue := cmp.Or(source.Queue, source.Topic+"::@any")
 		if !config.IsTopicsOnly(now.BrokerKind(queue)) {
 			continue
 		}

@@ -39,7 +39,13 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	for _, sub := range cache.subscribers(queue) { // a reopened execution has subscribers but no stored options
 		doc.Options = doc.Options.Newer(sub.Stored)
 	}
-	next, err := patchOptions(queue, doc.Options.QueueOptions, patch)
+	var route policyDoc
+	if _, name, invalid := scope.ParseScoped(queue); invalid == nil {
+		if route, _, err = d.store.policy(ctx, scope.ScopedName(scope.AllExecutions, name)); err != nil {
+			return reply, err
+		}
+	}
+	next, err := patchOptions(queue, route.Options.QueueOptions, doc.Options.QueueOptions, patch)
 	if err != nil {
 		return reply, err
 	}
@@ -51,7 +57,7 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
-	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(next), overrides, unsupported)}
+	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(route.Options.Merge(next)), overrides, unsupported)}
 	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}
@@ -64,19 +70,26 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	return reply, d.shards.SetOptions(ctx, wire.SetOptionsRequest{Queue: queue, Options: doc.Options})
 }
 
-// patchOptions returns the valid, normalized result of a patch.
-func patchOptions(queue string, stored protocol.QueueOptions, patch wire.OptionPatch) (protocol.QueueOptions, error) {
+// patchOptions returns the valid, normalized result of a patch. It validates the result together with the options that
+// the queue inherits from its route in all executions.
+func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch wire.OptionPatch) (protocol.QueueOptions, error) {
 	kind := protocol.KindWork
 	if scope.SubscribedTopic(queue) != "" {
 		kind = protocol.KindObserve
 	}
-	if stored.Type != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves these behind
+	if cmp.Or(stored.Type, inherited.Type) != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves these behind
 		stored.OnDeadLetter, stored.GroupRateLimit = "", ""
 	}
 	// The default of Serial does not apply to a queue that already uses its publishers' groups.
 	stored.Serial.IsSet = stored.Type == protocol.TypeFIFO && stored.GroupField == ""
 	next, err := patch.WithResets().Apply(stored)
-	return wire.NormalizeOptions(next, kind), cmp.Or(err, next.Validate(kind))
+	if next.Serial.IsSet { // Merge ignores Serial without a type
+		next.Type = cmp.Or(next.Type, inherited.Type)
+	}
+	// Inherited FIFO options must not prevent one execution from turning FIFO order off.
+	merged := inherited.Merge(next)
+	merged.Serial, merged.OnDeadLetter, merged.GroupRateLimit = next.Serial, next.OnDeadLetter, next.GroupRateLimit
+	return wire.NormalizeOptions(next, kind), cmp.Or(err, merged.Validate(kind))
 }
 
 // checkSubscribers returns CONFLICT if next contradicts the ordering of a worker that is registered or registering. It

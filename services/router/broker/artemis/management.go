@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -172,12 +173,8 @@ func isNotFound(err error) bool {
 	if !isManagementError(err) {
 		return false
 	}
-	for _, text := range []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", resourceNotFound} {
-		if strings.Contains(err.Error(), text) {
-			return true
-		}
-	}
-	return false
+	texts := []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", resourceNotFound}
+	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
 }
 
 // call sends all requests at once and waits for all replies. While the disk is full, it uses admin_url if

@@ -9,10 +9,8 @@ import (
 
 // Sleep waits for d and reports whether it elapsed before ctx ended.
 func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
 		return false

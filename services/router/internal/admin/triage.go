@@ -169,8 +169,8 @@ func (t *Triage) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQC
 	return reply, err
 }
 
-// Apply redrives or discards the next matching dead letters of one queue. UNAVAILABLE means that it
-// changed none. After TIMEOUT, it may have changed up to q.Limit.
+// Apply redrives or discards the next matching dead letters of one queue. If it reports an unavailable
+// broker, it changed none. After TIMEOUT, it may have changed up to q.Limit.
 func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.DLQApplyReply, err error) {
 	action, valid := map[string]driver.Action{opRedrive: driver.Redrive, opDiscard: driver.Discard}[q.Action]
 	if !valid {
@@ -211,24 +211,27 @@ func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.
 		reply.Count += result.Changed
 		return result, err
 	})
-	err = cmp.Or(err, shardhost.BrokersUnavailableError(s.unreachable.messages()))
-	if selected > 0 && protocol.CodeOf(err) == protocol.CodeUnavailable {
-		err = protocol.Errorf(protocol.CodeTimeout, "the broker confirmed only %d of %d dead letters of the batch: %s", reply.Count, selected, protocol.AsError(err).Message)
+	reply.UnavailableBrokers = s.unreachable.messages()
+	cause := cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
+	if selected > 0 && protocol.CodeOf(cause) == protocol.CodeUnavailable {
+		err = protocol.Errorf(protocol.CodeTimeout, "the broker confirmed only %d of %d dead letters of the batch: %s", reply.Count, selected, protocol.AsError(cause).Message)
 	}
 	if err != nil || reply.Next != "" || q.Direct {
 		return reply, err
 	}
-	return t.finish(reply)
+	return t.finish(reply), nil
 }
 
-// finish ends an operation that has covered the connected brokers. It fails while another broker is not connected, but
+// finish ends an operation that has covered the connected brokers. It reports the brokers that are not connected, but
 // only in a batch that has changed nothing.
-func (t *Triage) finish(reply wire.DLQApplyReply) (wire.DLQApplyReply, error) {
-	err := shardhost.BrokersUnavailableError(pendingBrokers(t.Messages.Placement()).messages())
-	if err != nil && reply.Count > 0 {
-		reply.Next, err = scanCursor{}.String(), nil // the other broker's queues can be anywhere in the order
+func (t *Triage) finish(reply wire.DLQApplyReply) wire.DLQApplyReply {
+	pending := pendingBrokers(t.Messages.Placement()).messages()
+	if reply.Count == 0 {
+		reply.UnavailableBrokers = append(reply.UnavailableBrokers, pending...)
+	} else if len(pending) > 0 {
+		reply.Next = scanCursor{}.String() // the other broker's queues can be anywhere in the order
 	}
-	return reply, err
+	return reply
 }
 
 // Search returns the next matching dead letters.

@@ -63,14 +63,14 @@ func TestTriage_ReportsUnavailableBroker(t *testing.T) {
 	if err != nil || causes.Total != 3 || len(causes.UnavailableBrokers) != 1 {
 		t.Errorf("Causes: got %+v and %v, want 3 dead letters and one unavailable broker", causes, err)
 	}
-	q, count := wire.DLQApplyRequest{Action: triage.Discard, Limit: 10}, int64(0)
-	for range 3 {
-		var reply wire.DLQApplyReply
-		reply, err = source.Apply(t.Context(), q)
-		q.After, count = reply.Next, count+reply.Count
-	}
-	if count != 3 || protocol.CodeOf(err) != protocol.CodeUnavailable {
-		t.Errorf("Apply: got %d and %v, want 3 and then UNAVAILABLE", count, err)
+	f.shard.queues[0].QueueName = "a2" // between the queues of the available broker
+	q := wire.DLQApplyRequest{Action: triage.Discard, Limit: 10}
+	for i, want := range []struct{ count, unavailable int }{{2, 0}, {0, 1}, {1, 0}} {
+		reply, err := source.Apply(t.Context(), q)
+		if err != nil || int(reply.Count) != want.count || len(reply.UnavailableBrokers) != want.unavailable || (reply.Next == "") != (i == 2) {
+			t.Errorf("Apply, batch %d: got %+v and %v, want %+v", i, reply, err, want)
+		}
+		q.After = reply.Next
 	}
 }
 
