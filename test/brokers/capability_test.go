@@ -48,7 +48,7 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 		"a list of observers":         {run("observer", "ls"), []string{on(retries, "live")}},
 		"an observer":                 {run("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
 		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + "\nbackoff type      fixed", urgent + "far", "broker            far"}},
-		"the diagnosis":               {run("diagnose"), []string{on(slower, "far"), on(retries, "live")}},
+		"the diagnosis":               {run("mesh", "diagnose"), []string{on(slower, "far"), on(retries, "live")}},
 		"a definition on that broker": {m.Run("queue", "define", "mail", "--options", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {
 		for _, want := range c.want {

@@ -34,7 +34,8 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 		return reply, err
 	})
 	if unowned.Load() {
-		missing = mesh.Missing{"some router shards have no owner, so their messages and those on remote brokers cannot be reached"}
+		brokers, _ := placedBrokers(ctx, conn) // they only add detail
+		missing = append(unownedReasons(brokers), "some router shards have no owner, so their messages and those on remote brokers cannot be reached")
 	}
 	return replies, missing, err
 }
