@@ -130,8 +130,13 @@ func (s *Spiller) starvedQueues(r *stores.Remote) map[*queue.Queue][]*broker.Ent
 }
 
 func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
-	if q.IsFIFO() && (q.Policy.Serial.Value || s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
-		return false // a serial queue has one group, and order across two brokers is up to package migrate
+	if q.Policy.Serial.Value { // no later message may be delivered, except the redriven dead letter that blocks the queue
+		if _, _, _, blocked := q.GroupCounts(); blocked == 0 {
+			return false
+		}
+	}
+	if q.IsFIFO() && (s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
+		return false // order across two brokers is up to package migrate
 	}
 	return s.Queues.WorkersLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
 }
