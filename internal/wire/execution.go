@@ -1,115 +1,125 @@
 package wire
 
-import "time"
+import (
+	"math"
+	"strconv"
+	"time"
 
-// ExecutionState is the lifecycle state of an execution: one run of a pipeline, with its own
-// queues.
-type ExecutionState string
-
-// Execution states. An execution that was never closed is open and has no stored record.
-const (
-	ExecutionOpen ExecutionState = "open"
-	// ExecutionClosed rejects publishes. Existing messages are still delivered and retried.
-	ExecutionClosed ExecutionState = "closed"
-	// ExecutionPurged rejects publishes and discards existing messages.
-	ExecutionPurged ExecutionState = "purged"
-	// ExecutionDeleted is a closed or purged execution that is empty. Only a tombstone remains,
-	// which rejects publishes until Execution.Until.
-	ExecutionDeleted ExecutionState = "deleted"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// TombstoneTime is how long an empty closed execution keeps rejecting publishes. Afterwards its ID
-// can be reused.
-const TombstoneTime = 24 * time.Hour
-
-// ExecutionCloseRequest closes an execution. With Purge it also discards the execution's messages,
-// even if the execution is already closed. The request is idempotent.
-type ExecutionCloseRequest struct {
-	Execution string `json:"execution" audit:"execution"`
-	Purge     bool   `json:"purge,omitempty" audit:"purge"`
-}
-
-// ExecutionReopenRequest makes a closed execution accept publishes again. Discarded messages are
-// not restored.
-type ExecutionReopenRequest struct {
-	Execution string `json:"execution" audit:"execution"`
-}
-
-// Execution describes a closed execution. Once a close request has returned, no shard accepts
-// publishes for it.
-type Execution struct {
-	Execution string         `json:"execution"`
-	State     ExecutionState `json:"state" audit:"state"`
-	ClosedAt  time.Time      `json:"closed_at"`
-	Until     time.Time      `json:"until,omitzero"` // for ExecutionDeleted, when the ID can be reused
-	// Remaining is the number of messages left in all services. It is set only in the reply to a
-	// close request.
-	Remaining int64 `json:"remaining,omitempty" audit:"remaining"`
-	// PartialReason, if set, explains why Remaining may be too low: a broker that holds messages is
-	// unavailable.
-	PartialReason string `json:"partial_reason,omitempty"`
-}
-
-// ExecutionsRequest lists up to Limit executions (default 1,000) in ID order, starting after After.
+// ExecutionsRequest lists the executions that have started, including the summaries of those that have ended.
 type ExecutionsRequest struct {
+	// State selects the executions in one state. The default is all.
+	State protocol.ExecutionState `json:"state,omitempty"`
+	// Newest sorts by start time, newest first, instead of by id.
+	Newest bool `json:"newest,omitempty"`
+	// After is the SortKey of the last execution on the previous page.
 	After string `json:"after,omitempty"`
-	Limit int    `json:"limit,omitempty"`
+	Limit int    `json:"limit,omitempty"` // the default and the maximum are 1,000
 }
 
-// ExecutionsPage is a page of the closed executions in the registry.
+// SortKey returns the position of an execution in the listing that q requests.
+func (q *ExecutionsRequest) SortKey(execution string, started time.Time) string {
+	if !q.Newest {
+		return execution
+	}
+	return strconv.FormatInt(math.MaxInt64-started.UnixNano(), 10) + "-" + execution
+}
+
+// ExecutionsPage is a page of the executions in the shards of one router.
 type ExecutionsPage struct {
-	Executions []Execution `json:"executions"`
-	More       bool        `json:"more,omitempty"`
-}
-
-// ExecutionCountsPage holds per-execution counts for the shards that one router, retry or DLQ
-// instance owns.
-type ExecutionCountsPage struct {
 	ShardCoverage
-	Instance   string            `json:"instance"`
-	Executions []ExecutionCounts `json:"executions"`
-	More       bool              `json:"more,omitempty"`
+	Executions []protocol.ExecutionStatus `json:"executions"`
+	More       bool                       `json:"more,omitempty"`
 }
 
-// ExecutionCounts holds totals over an execution's queues. Counts from different services can be
-// summed, except for Queues.
-type ExecutionCounts struct {
-	Execution     string `json:"execution"`
-	Queues        int64  `json:"queues"`
-	Ready         int64  `json:"ready"`
-	InFlight      int64  `json:"in_flight"`
-	Delayed       int64  `json:"delayed"`
-	Dead          int64  `json:"dead"`
-	PartialReason string `json:"partial_reason,omitempty"` // set if an unavailable broker makes the counts incomplete
-	InHandover    int64  `json:"in_handover"`
-	Bytes         int64  `json:"bytes"`
-	Consumers     int64  `json:"consumers"`
+// Verbs that concern one execution. See OwnerSubject.
+const (
+	// VerbExecution passes a client's request to the router shard that owns the execution: ExecutionRequest →
+	// protocol.ExecutionStatus.
+	VerbExecution = "execution"
+	// VerbHoldings is sent by that shard to its retry shard and its DLQ shard: HoldingsRequest → HoldingsReply.
+	VerbHoldings = "holdings"
+	// VerbEmptied notifies that shard that a retry or DLQ shard has removed the last message of a queue. The body
+	// is the queue's name. It is only a hint, and has no reply.
+	VerbEmptied = "emptied"
+)
+
+// ExecutionRequest changes the state of an execution, if Close or Cancel is set, and requests its status.
+type ExecutionRequest struct {
+	Execution   string      `json:"execution" audit:"execution"`
+	Close       bool        `json:"close,omitempty"`
+	Completion  *Completion `json:"completion,omitempty"`
+	Cancel      bool        `json:"cancel,omitempty"`
+	CancelledBy string      `json:"cancelled_by,omitempty"`
+	WaitMs      int64       `json:"wait_ms,omitempty"`
 }
 
-// CloseRequest sends an execution's new state to the owner of a shard. The owner replies after
-// committing the state. The request is idempotent.
-type CloseRequest struct {
-	Execution string         `json:"execution"`
-	State     ExecutionState `json:"state"`           // open, closed or purged
-	Until     int64          `json:"until,omitempty"` // tombstone expiry in Unix nanoseconds; 0 if not yet known
-	Delete    bool           `json:"delete,omitempty"`
-	// ClosedAt is Execution.ClosedAt in Unix nanoseconds, and identifies one closing of the execution.
-	// If a request with the state open sets ClosedAt and Until, the shard returns CONFLICT for the close
-	// and purge requests of that closing until then.
-	ClosedAt int64 `json:"closed_at,omitempty"`
-	// FailedReopens counts the execution's failed reopenings since ClosedAt. A reopened shard returns
-	// CONFLICT only if the count is at most that of the reopen request, so that the registry can close
-	// the shard again after a failed reopening.
-	FailedReopens int `json:"failed_reopens,omitempty"`
+// Completion is a validated clientwire.Completion.
+type Completion struct {
+	Queue   string `json:"queue"`   // full name
+	Message []byte `json:"message"` // as message.Decode reads it
+	Always  bool   `json:"always,omitempty"`
+	// Digest identifies the request without its trace context, to recognize a repetition.
+	Digest uint64 `json:"digest"`
 }
 
-// CloseReply describes an execution's remaining contents in one shard.
-type CloseReply struct {
-	Live    int64  `json:"live"`    // messages, including those being transferred to another service
-	Queues  int64  `json:"queues"`  // queues not yet deleted
-	Arrived uint64 `json:"arrived"` // messages received since the shard was loaded or the execution closed
-	Epoch   uint64 `json:"epoch"`   // epoch of the shard's owner
-	// PartialReason, if set, explains why the number of messages is unknown. Live is then at least
-	// 1.
-	PartialReason string `json:"partial_reason,omitempty"`
+// HoldingsRequest counts the messages of an execution in a retry or DLQ shard.
+type HoldingsRequest struct {
+	Execution string `json:"execution"`
+	// Confirm counts only after a commit, which proves that the shard has no newer owner.
+	Confirm bool `json:"confirm,omitempty"`
+	// Purge first discards the messages, and Forget deletes the empty queues. Both imply Confirm.
+	Purge  bool `json:"purge,omitempty"`
+	Forget bool `json:"forget,omitempty"`
+	// Expires is when Purge and Forget become invalid, because the id could belong to a new execution.
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+// HoldingsReply is the reply to HoldingsRequest.
+type HoldingsReply struct {
+	Routes map[string]Holding `json:"routes,omitempty"`
+}
+
+// Holding counts the messages of one queue in a retry or DLQ shard.
+type Holding struct {
+	Stored    int64 `json:"stored,omitempty"`    // delayed messages or dead letters
+	Returning int64 `json:"returning,omitempty"` // in handover to the router shard
+	Imported  int64 `json:"imported,omitempty"`  // this and the following fields are totals
+	Discarded int64 `json:"discarded,omitempty"`
+	Lost      int64 `json:"lost,omitempty"`
+}
+
+// ForgetOptionsRequest deletes the registry's queue options of an execution that has ended. Options that were changed
+// at or after Before are kept.
+type ForgetOptionsRequest struct {
+	Execution string    `json:"execution"`
+	Before    time.Time `json:"before"`
+}
+
+// ExecutionKeyPrefix, followed by an execution id, is the key of its ExecutionRecord in its router shard's ledger.
+const ExecutionKeyPrefix = "execution/"
+
+// ExecutionRecord is the stored state of an execution. Times are in Unix milliseconds.
+type ExecutionRecord struct {
+	State   protocol.ExecutionState `json:"state"`
+	Started int64                   `json:"started"`
+	Closed  int64                   `json:"closed,omitempty"`
+	Ended   int64                   `json:"ended,omitempty"`
+	// Abandoned is protocol.ExecutionStatus.Abandoned.
+	Abandoned bool `json:"abandoned,omitempty"`
+	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
+	Elsewhere bool `json:"elsewhere,omitempty"`
+	// Imports counts the dead letters whose import was admitted, most recently at ImportedAt.
+	Imports    int64 `json:"imports,omitempty"`
+	ImportedAt int64 `json:"imported_at,omitempty"`
+	// Completion is nil once it is published or cannot be anymore. Digest then still holds its digest.
+	Completion *Completion `json:"completion,omitempty"`
+	Digest     uint64      `json:"digest,omitempty"`
+	// Edges holds the pairs of routes of which the first has emitted messages to the second.
+	Edges [][2]string `json:"edges,omitempty"`
+	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
+	// discarded counts by route, and their totals under "".
+	Summary map[string][4]int64 `json:"summary,omitempty"`
 }

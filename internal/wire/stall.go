@@ -33,6 +33,7 @@ const (
 	StallPrefetchFull       StallCause = "prefetch_full"
 	StallMigrationWaiting   StallCause = "migration_waiting"
 	StallRetryUnavailable   StallCause = "retry_unavailable"
+	StallFollowUpsRefused   StallCause = "follow_ups_refused"
 	StallGroupBlocked       StallCause = "group_blocked"
 	StallHandlerOverdue     StallCause = "handler_overdue"
 	StallFunctionUnserved   StallCause = "function_unserved"
@@ -53,6 +54,7 @@ var stallRemedies = map[StallCause]string{
 	StallPrefetchFull:       "Unblock the first messages of the queue, or give the mesh more disk space or a higher quota.",
 	StallMigrationWaiting:   "Restore the previous broker, or stop the consumers that hold its messages (`waybill broker ls`).",
 	StallRetryUnavailable:   "Start the retry service (`waybill mesh stats` lists the running services).",
+	StallFollowUpsRefused:   "Start workers for the later stages, raise the quota, or restore the broker that the error names.",
 	StallGroupBlocked:       "Redrive or discard the dead letters that block the groups (`waybill dlq ls`).",
 	StallHandlerOverdue:     "Restart the worker whose handler ignores its timeout (`waybill worker subscriptions`).",
 	StallFunctionUnserved:   "Start a worker for the function, or cancel its jobs (`waybill queue show`).",

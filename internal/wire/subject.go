@@ -21,9 +21,6 @@ const (
 	// which sends an empty reply.
 	SubjectRouterShard = clientwire.Prefix + "router.shard."
 	VerbOwner          = "owner"
-	// VerbClose sends an execution's state to a router, retry or DLQ shard: CloseRequest →
-	// CloseReply.
-	VerbClose = "close"
 	// VerbConfigure sends new settings to a router shard: Settings → Empty. The owner replies
 	// after applying them.
 	VerbConfigure = "configure"

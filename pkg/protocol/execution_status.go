@@ -1,29 +1,96 @@
 package protocol
 
-// MaxDeadByQueue is the maximum number of queues in ExecutionStatus.DeadByQueue.
-const MaxDeadByQueue = 100
+import "time"
 
-// ExecutionStatus reports whether an execution has finished.
+// ExecutionState is the lifecycle state of an execution: one run of a pipeline, with its own queues.
+type ExecutionState string
+
+// The states of an execution. Only an open execution accepts publishes from outside its handlers.
+const (
+	// ExecutionOpen is the state from the first message until the execution is closed or cancelled.
+	ExecutionOpen ExecutionState = "open"
+	// ExecutionClosed means that the remaining messages are being handled, with their retries and follow-ups.
+	ExecutionClosed ExecutionState = "closed"
+	// ExecutionSucceeded means that no message remains and none ended as a dead letter. It is final.
+	ExecutionSucceeded ExecutionState = "succeeded"
+	// ExecutionFailed means that only dead letters remain, or that the execution is Abandoned. A redrive
+	// returns it to ExecutionClosed.
+	ExecutionFailed ExecutionState = "failed"
+	// ExecutionCancelled means that all messages are discarded. It is final.
+	ExecutionCancelled ExecutionState = "cancelled"
+)
+
+// HasEnded reports whether s is an outcome: succeeded, failed or cancelled.
+func (s ExecutionState) HasEnded() bool {
+	return s == ExecutionSucceeded || s == ExecutionFailed || s == ExecutionCancelled
+}
+
+// Headers that the mesh adds to the completion message of an execution.
+const (
+	HeaderCompletedExecution = "x-execution-id"
+	HeaderExecutionOutcome   = "x-execution-outcome" // the ExecutionState that all other messages amount to
+)
+
+// MaxStatusRoutes is the maximum length of ExecutionStatus.Routes.
+const MaxStatusRoutes = 64
+
+// ExecutionStatus describes the progress of an execution, and is its summary once it has ended.
 type ExecutionStatus struct {
-	Execution string `json:"execution"`
-	// Finished reports that, at one instant during the request, the execution had no messages other than
-	// dead letters. Counts of zero do not imply it, because the shards are counted at different times.
-	Finished bool  `json:"finished"`
+	Execution string         `json:"execution"`
+	State     ExecutionState `json:"state" audit:"state"`
+	// Finished reports that there is nothing to wait for: the execution has ended, or it is open and had no
+	// messages other than dead letters at one instant during the request. Counts of zero do not imply it.
+	Finished bool `json:"finished"`
+	// Paused reports that an operator has paused the execution, including its future routes.
+	Paused bool `json:"paused,omitempty"`
+	// Abandoned reports that a dead letter was discarded or has expired, or that the loss of a message was
+	// accepted. The execution can then no longer succeed.
+	Abandoned bool `json:"abandoned,omitempty"`
+	// CompletionPending reports that the execution has a completion message that is not published yet.
+	CompletionPending bool `json:"completion_pending,omitempty"`
+	// DeletionPending reports that a service or broker may still hold messages of a cancelled execution.
+	DeletionPending bool `json:"deletion_pending,omitempty" audit:"deletion_pending"`
+
+	StartedAt time.Time `json:"started_at"`
+	ClosedAt  time.Time `json:"closed_at,omitzero"`
+	EndedAt   time.Time `json:"ended_at,omitzero"`
+
+	// ExecutionCounts holds the totals of all routes.
+	ExecutionCounts
+	// Routes holds the first MaxStatusRoutes routes that have had a message, by name. Listings omit it.
+	Routes []RouteStatus `json:"routes,omitempty"`
+
+	// PartialReason, if set, explains why the counts may be wrong. It delays the outcome.
+	PartialReason string `json:"partial_reason,omitempty"`
+	// Warnings holds PartialReason and up to ten conditions that keep the execution from finishing, such as
+	// a paused or stalled queue. The text is for people.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// RouteStatus describes one route, or stage, of an execution.
+type RouteStatus struct {
+	Route string `json:"route"`
+	ExecutionCounts
+	// Next lists the routes to which this route's handlers have emitted or published messages.
+	Next []string `json:"next,omitempty"`
+}
+
+// ExecutionCounts counts the messages of an execution or of one of its routes. The first four fields are totals
+// since the start, and the others describe the present.
+type ExecutionCounts struct {
+	Published      int64 `json:"published"`
+	Acknowledged   int64 `json:"acknowledged"`
+	FailedAttempts int64 `json:"failed_attempts"` // deliveries that failed, timed out or were rejected
+	Discarded      int64 `json:"discarded"`       // cancelled, purged, replaced or expired messages
+
 	Ready    int64 `json:"ready"`
 	InFlight int64 `json:"in_flight"`
 	Delayed  int64 `json:"delayed"`
 	// InHandover counts the messages in transit between two services, or between a service and a broker.
 	InHandover int64 `json:"in_handover"`
 	Dead       int64 `json:"dead"`
-	// DeadByQueue holds the number of dead letters of the first MaxDeadByQueue queues that have any, by
-	// full queue name.
-	DeadByQueue map[string]int64 `json:"dead_by_queue,omitempty"`
-	// PartialReason, if set, explains why the counts may be too low. Finished is then false.
-	PartialReason string `json:"partial_reason,omitempty"`
-	// Warnings holds PartialReason and up to ten conditions that keep the execution from finishing, such as
-	// a paused queue. The text is for people.
-	Warnings []string `json:"warnings,omitempty"`
+	Consumers  int64 `json:"consumers"` // subscriptions, not messages
 }
 
-// Pending returns the number of messages that are not dead letters.
-func (s ExecutionStatus) Pending() int64 { return s.Ready + s.InFlight + s.Delayed + s.InHandover }
+// Pending returns the number of messages that are neither finished nor dead letters.
+func (c ExecutionCounts) Pending() int64 { return c.Ready + c.InFlight + c.Delayed + c.InHandover }

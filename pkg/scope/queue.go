@@ -75,3 +75,13 @@ func ParseScoped(name string) (execution, route string, err error) {
 func SubscriptionName(name, execution string) string {
 	return name + ":" + execution[:min(8, len(execution))]
 }
+
+// ExecutionOf returns the execution of a full queue name, or "" if the queue belongs to none. It does not validate the name.
+func ExecutionOf(queue string) string {
+	rest, ok := strings.CutPrefix(queue, QueuePrefix)
+	if !ok {
+		return ""
+	}
+	execution, _, _ := strings.Cut(rest, "/")
+	return execution
+}

@@ -272,10 +272,6 @@ func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot, error)) {
 		respond(editSnapshot{}, notFoundError(q.MessageID))
 		return
 	}
-	if err := d.closed.CheckOpen(q.Queue); err != nil && q.Redrive {
-		respond(editSnapshot{}, err)
-		return
-	}
 	keys := new(keyCheck)
 	if q.Redrive {
 		keys.collect(d, []*deadLetter{l})
@@ -316,7 +312,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 				return
 			}
 			if done.Count == 0 {
-				respond(protocol.Errorf(protocol.CodeExecutionClosed, "the dead letter was edited but not redriven, because its execution was closed: reopen the execution (waybill execution reopen)"))
+				respond(protocol.Errorf(protocol.CodeConflict, "the dead letter was edited but not redriven, because another request removed it"))
 				return
 			}
 			respond(nil)

@@ -177,10 +177,6 @@ func (d *dlqShard) release(claimed []*deadLetter, moved bool, done func()) {
 			continue
 		}
 		d.finishRemoval(e)
-		if d.closed.IsPurged(e.Queue.Name) {
-			d.discard(e, nil)
-			continue
-		}
 		d.insert(&deadLetter{entry: e, failedAt: l.failedAt, id: l.id, key: l.key, cause: l.cause})
 	}
 	// Records commit in order. Deleting an unused key changes nothing, and cannot exceed the size limit.

@@ -17,17 +17,12 @@ import (
 )
 
 // refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
-// redriven if its execution is closed or its unique key is held.
+// redriven while its unique key is held.
 func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result *shardhost.AdminBatchResult) bool {
-	switch {
-	case action != redrive:
-		return false
-	case d.closed.CheckOpen(l.entry.Queue.Name) != nil:
-	case keys.isHeld(d, l):
-		result.KeyHeld++
-	default:
+	if action != redrive || !keys.isHeld(d, l) {
 		return false
 	}
+	result.KeyHeld++
 	result.Refused++
 	return true
 }

@@ -13,7 +13,7 @@ import (
 // routerSources returns the router shards whose remote brokers may hold dead letters that match selector.
 func (s *Service) routerSources(selector wire.DLQSelector) triage.Sources {
 	sources := triage.Sources{}
-	for _, name := range s.host.Routers.Select(selector.Queue, "") {
+	for _, name := range s.host.Routers.Select(selector.Queue, "", selector.Execution) {
 		sources[name] = routerSource{s.host.Conn, name}
 	}
 	return sources

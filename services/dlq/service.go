@@ -37,9 +37,9 @@ func New(o Options) (*Service, error) {
 		NewOwner: func() *dlqShard { return newDLQShard(&s.host.Routers, s.admit, s.tracer) },
 		Requests: s.requests,
 		Attach:   func(shard *shardhost.Shard[*dlqShard]) func(context.Context) { return s.tasks.attach(shard) },
-		Queues:   wire.OpDLQQueues, Executions: wire.OpDLQExecutions,
-		Fill:  func(info *wire.QueueInfo, idle int64) { info.Dead = idle },
-		Gauge: "messages_dead",
+		Queues:   wire.OpDLQQueues,
+		Fill:     func(info *wire.QueueInfo, idle int64) { info.Dead = idle },
+		Gauge:    "messages_dead",
 	})
 	if err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func (s *Service) requests() []shardhost.Endpoint[*dlqShard] {
 	return []shardhost.Endpoint[*dlqShard]{
 		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC,
 		locateRPC, editRPC, storeRPC, expireRPC,
-		closeRPC, progressRPC, moveCountRPC, s.moveRPC(),
+		holdingsRPC, moveCountRPC, s.moveRPC(),
 		s.tasks.add, s.tasks.list, s.tasks.show, s.tasks.pause, s.tasks.resume, s.tasks.cancel,
 	}
 }

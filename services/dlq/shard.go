@@ -10,7 +10,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -34,7 +33,6 @@ type dlqShard struct {
 	// pendingRemoval counts, by message, the dead letters that have left the index but are still in
 	// the ledger.
 	pendingRemoval map[protocol.MessageID]int
-	closed         tombstone.Set
 	writes         writeQueue
 	inTransit      keysInTransit
 	admit          admitFunc
@@ -65,7 +63,7 @@ func stateOf(q *ledger.Queue) *queueState {
 	if slot, ok := q.OwnerState.(*queueState); ok {
 		return slot
 	}
-	slot := &queueState{parent: parent{scope.SubscribedTopic(q.Name), tombstone.ExecutionOf(q.Name)}}
+	slot := &queueState{parent: parent{scope.SubscribedTopic(q.Name), scope.ExecutionOf(q.Name)}}
 	q.OwnerState = slot
 	return slot
 }
@@ -95,7 +93,6 @@ func (d *dlqShard) Opened(l *ledger.Ledger) {
 	for _, one := range letters {
 		d.insert(one)
 	}
-	d.closed.Open(l, d)
 }
 
 // Handle runs queued calls on the shard's goroutine.
@@ -120,10 +117,6 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		switch c.Kind {
 		case ledger.KindAccept:
 			d.newest = max(d.newest, e.Key)
-			if d.closed.RecordArrival(e.Queue.Name) {
-				d.discard(e, nil)
-				continue
-			}
 			d.insert(newDeadLetter(e))
 		case ledger.KindDecide:
 			stateOf(e.Queue).inHandover++
@@ -136,7 +129,7 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		default:
 		}
 	}
-	d.closed.Committed(c.Tag)
+	d.shards.NotifyIfEmptied(c)
 	switch tag := c.Tag.(type) {
 	case *shardhost.BatchTracker:
 		tag.Committed()
@@ -153,8 +146,8 @@ func (d *dlqShard) finishRemoval(e *ledger.Entry) {
 	}
 }
 
-// Tick expires the records of closed executions and returns the time of the next Tick.
-func (d *dlqShard) Tick(now time.Time) time.Time { return d.closed.Tick(now) }
+// Tick does nothing, because the shard has no timers.
+func (d *dlqShard) Tick(time.Time) time.Time { return time.Time{} }
 
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
 func (d *dlqShard) Closed(error, []any) {}

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // define sets the options of any kind of queue. Named queues belong to the configuration. The options of other queues
@@ -44,5 +45,12 @@ func (s *Service) authorizeDefine(ctx context.Context, queue string) error {
 	if err := scope.CheckReserved(execution); err != nil || execution == scope.AllExecutions {
 		return err
 	}
-	return s.executions.CheckOpen(ctx, execution)
+	status, err := admin.ExecutionStatus(ctx, s.conn, execution, clientwire.ExecutionStatusRequest{})
+	if status.State == protocol.ExecutionSucceeded || status.State == protocol.ExecutionCancelled {
+		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has the state %s and no queues: use another execution id", execution, status.State)
+	}
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil
+	}
+	return err
 }

@@ -1,5 +1,5 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
-// functions, and stores the configuration, the users and the closed executions. It also runs the cron
+// functions, and stores the configuration and the users. It also runs the cron
 // schedules.
 //
 // This package only wires, starts and stops the components in its internal directory.
@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -31,7 +32,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/accounts"
-	"github.com/waybill-mq/waybill/services/registry/internal/executions"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -56,9 +56,6 @@ type Options struct {
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed. Workers send
 	// keepalives at a third of this interval. The default is clientwire.KeepaliveTimeout.
 	KeepaliveTimeout time.Duration
-	// Tombstone is how long a closed, empty execution keeps refusing publishes. The default is
-	// wire.TombstoneTime.
-	Tombstone time.Duration
 	// AuditRetention is how long audit log entries are kept, at least one hour. It is stored, and 0
 	// keeps the stored value, which is initially 90 days.
 	AuditRetention time.Duration
@@ -78,18 +75,17 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
-	config     *meshconfig.Manager
-	workers    *workers.Directory
-	executions *executions.Manager
-	status     *executions.StatusChecker
-	functions  *functions.Provider
-	auditLog   *auditlog.Log
-	accounts   *accounts.Manager
-	schedules  *schedules.Store
-	cron       *schedules.Runner
-	cluster    *cluster.Inspector
-	upgrades   *upgrade.Coordinator
-	gate       *format.Gate
+	config    *meshconfig.Manager
+	workers   *workers.Directory
+	functions *functions.Provider
+	auditLog  *auditlog.Log
+	accounts  *accounts.Manager
+	schedules *schedules.Store
+	cron      *schedules.Runner
+	cluster   *cluster.Inspector
+	upgrades  *upgrade.Coordinator
+	conn      *nats.Conn
+	gate      *format.Gate
 
 	stop mesh.Lifecycle
 }
@@ -99,7 +95,6 @@ type Service struct {
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, clientwire.KeepaliveTimeout)
-	o.Tombstone = cmp.Or(o.Tombstone, wire.TombstoneTime)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	o.Config.By = cmp.Or(o.Config.By, serviceName)
 	if o.Logger == nil {
@@ -189,12 +184,11 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
 	})
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
-	s.executions = executions.New(executions.Options{
-		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
-	})
-	s.status = &executions.StatusChecker{Manager: s.executions, Progress: shards.Progress}
+	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
-	s.schedules = &schedules.Store{Bucket: bucket, CheckJob: s.config.CheckJob, CheckOpen: s.executions.CheckOpen}
+	s.schedules = &schedules.Store{Bucket: bucket, CheckJob: s.config.CheckJob, CheckOpen: func(ctx context.Context, id string) error {
+		return admin.CheckExecutionOpen(ctx, nc, id)
+	}}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
 	return nil
 }
@@ -209,7 +203,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 		s.workers.Wait()
 		return nil
 	})
-	s.stop.Go("watches", s.executions.Watch, s.executions.RunFinalizer, s.config.Watch, s.cluster.Prepare, s.config.RetireReplaced)
+	s.stop.Go("watches", s.config.Watch, s.cluster.Prepare, s.config.RetireReplaced)
 	if !s.o.Offline {
 		s.stop.Go("schedules", s.cron.Run)
 	}
@@ -239,10 +233,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Handle(service, wire.OpDefine, s.define),
 		mesh.Handle(service, wire.OpDefinitions, s.config.ListDefinitions),
 		mesh.Handle(service, wire.OpQueueRemove, s.config.RemoveQueue),
-		mesh.Handle(service, wire.OpExecutions, s.executions.List),
-		mesh.Handle(service, wire.OpExecutionClose, s.executions.Close),
-		mesh.Handle(service, wire.OpExecutionReopen, s.executions.Reopen),
-		mesh.NamedEndpoint(service, "execution-status", clientwire.SubjectExecutionStatus, s.status.Status),
+		mesh.Handle(service, wire.OpForgetOptions, s.workers.ForgetOptions),
 		mesh.Handle(service, wire.OpAuditLog, s.auditLog.List),
 		mesh.Handle(service, wire.OpClusterVerify, s.cluster.Verify),
 		mesh.Handle(service, wire.OpClusterRemove, s.cluster.Remove),

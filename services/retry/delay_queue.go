@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -40,7 +39,6 @@ type delayQueue struct {
 	soon      dueHeap
 	soonBytes int64 // total size of the messages in soon
 	newest    ledger.Key
-	closed    tombstone.Set
 }
 
 func newDelayQueue(shards *shardhost.RouterShards, tracer *tracing.Tracer) *delayQueue {
@@ -80,7 +78,6 @@ func (s *delayQueue) Opened(l *ledger.Ledger) {
 		delayed = append(delayed, e)
 	}
 	s.later.reset(delayed)
-	s.closed.Open(l, s)
 }
 
 // Handle runs queued calls on the shard's goroutine.
@@ -101,10 +98,6 @@ func (s *delayQueue) Committed(c *ledger.Commit) {
 	case ledger.KindAccept:
 		for _, e := range c.Entries {
 			s.newest = max(s.newest, e.Key)
-			if s.closed.RecordArrival(e.Queue.Name) {
-				s.discard(e, nil)
-				continue
-			}
 			s.later.push(e)
 		}
 	case ledger.KindDecide:
@@ -117,24 +110,14 @@ func (s *delayQueue) Committed(c *ledger.Commit) {
 		}
 	default:
 	}
-	s.closed.Committed(c.Tag)
+	s.shards.NotifyIfEmptied(c)
 	if b, ok := c.Tag.(*shardhost.BatchTracker); ok {
 		b.Committed()
 	}
 }
 
-// Tick releases due messages, expires the records of closed executions (pipeline runs) and returns
-// the time of the next Tick, or zero if none is needed.
+// Tick releases due messages and returns the next wakeup time, or zero if none is needed.
 func (s *delayQueue) Tick(now time.Time) time.Time {
-	next := s.sendDue(now)
-	if end := s.closed.Tick(now); next.IsZero() || !end.IsZero() && end.Before(next) {
-		return end
-	}
-	return next
-}
-
-// sendDue releases due messages and returns the next wakeup time, or zero if none is needed.
-func (s *delayQueue) sendDue(now time.Time) time.Time {
 	if !s.shards.Known() {
 		return time.Time{} // the host wakes its shards once the router shard count is known
 	}

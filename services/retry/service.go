@@ -33,10 +33,10 @@ func New(o Options) (*Service, error) {
 		Service: serviceName, Options: o,
 		NewOwner: func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
 		Requests: s.requests,
-		Queues:   wire.OpDelayedQueues, Executions: wire.OpRetryExecutions,
-		Fill:    func(info *wire.QueueInfo, idle int64) { info.Delayed = idle },
-		Gauge:   "messages_delayed",
-		Overdue: (*delayQueue).overdue,
+		Queues:   wire.OpDelayedQueues,
+		Fill:     func(info *wire.QueueInfo, idle int64) { info.Delayed = idle },
+		Gauge:    "messages_delayed",
+		Overdue:  (*delayQueue).overdue,
 	})
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (*Service) requests() []shardhost.Endpoint[*delayQueue] {
-	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, closeRPC, progressRPC}
+	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC}
 }
 
 // Stop finishes pending requests, commits outstanding writes and releases the shards to other

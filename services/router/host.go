@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -82,6 +83,14 @@ func (h *host) owned(yield func(*ownedShard) bool) {
 			return
 		}
 	}
+}
+
+// executions returns the executions of a shard, or nil unless this router owns it.
+func (h *host) executions(index int) *execution.Table {
+	if sh := h.allSlots()[index].Load(); sh != nil {
+		return sh.Executions()
+	}
+	return nil
 }
 
 // open opens a shard whose lease this router has acquired.

@@ -6,7 +6,6 @@ import (
 	"errors"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/shard/progress"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -57,8 +56,8 @@ func (o *ownedShard) serve(index int) error {
 	e := &o.requests
 	e.Raw("sync-worker", wire.OwnerSubject(o.Name(), wire.VerbSyncWorker), o.SyncWorker)
 	shardhost.ServeVerb(e, wire.VerbConfigure, o.Configure)
-	shardhost.ServeVerb(e, wire.VerbClose, o.SetExecutionState)
-	shardhost.ServeVerb(e, progress.Verb, controls.Progress.Report)
+	shardhost.ServeVerb(e, wire.VerbExecution, o.Executions().Handle)
+	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)

@@ -177,3 +177,5 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		t.Errorf("listing delayed messages: got %+v, %v, want a total of 1 and no messages", waiting, err)
 	}
 }
+
+func (s *minimalStore) Delays(string) []int64 { return nil }

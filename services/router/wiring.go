@@ -27,6 +27,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -70,6 +71,7 @@ func (s *Service) wire(context.Context) error {
 		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
 		ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definition: env.Definitions.Get, LeaseState: env.Leases.LeaseState,
 	})
+	env.ParseFollowUps, env.SummaryBytes = h.ingress.ParseFollowUps, execution.SummaryBytes(o.MemoryLimit)
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
 		Shards: h.reportShards, HeldShards: h.heldShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
@@ -190,7 +192,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		mesh.Handle(s.mesh, wire.OpRouterExecutions, reports.ListExecutions),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {

@@ -43,8 +43,6 @@ type Options struct {
 	Config config.Document
 	// Instances is the number of instances of each service. The default is 1.
 	Instances int
-	// Tombstone is how long a closed execution stays closed. The default is one day.
-	Tombstone time.Duration
 	// Secured enables TLS and authentication. The services log in with the service user's key.
 	Secured bool
 }
@@ -169,7 +167,7 @@ func (m *Mesh) newInstance(name, instance string) (service, error) {
 	switch name {
 	case "registry":
 		return registry.New(registry.Options{
-			Mesh: connect, Instance: instance, Logger: m.log, Tombstone: m.opts.Tombstone, Config: registry.ConfigOptions{Seed: m.opts.Config},
+			Mesh: connect, Instance: instance, Logger: m.log, Config: registry.ConfigOptions{Seed: m.opts.Config},
 		})
 	case "retry":
 		return retry.New(retry.Options{Mesh: connect, Instance: instance, Logger: m.log})

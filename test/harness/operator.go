@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
@@ -264,18 +265,22 @@ func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats
 }
 
 // Close sends one request to close or purge an execution.
-func (m *Mesh) Close(execution string, purge bool) (wire.Execution, error) {
+func (m *Mesh) Close(execution string, purge bool) (protocol.ExecutionStatus, error) {
 	return m.close(Timeout, execution, purge)
 }
 
 // TryClose is like Close with a short timeout. See TryRedrive.
-func (m *Mesh) TryClose(execution string, purge bool) (wire.Execution, error) {
+func (m *Mesh) TryClose(execution string, purge bool) (protocol.ExecutionStatus, error) {
 	return m.close(requestTimeout, execution, purge)
 }
 
-func (m *Mesh) close(within time.Duration, execution string, purge bool) (wire.Execution, error) {
-	return requestWithin(m, within, mesh.Sender(wire.OpExecutionClose),
-		wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
+func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.ExecutionStatus, error) {
+	return requestWithin(m, within, func(ctx context.Context, nc *nats.Conn, id string) (protocol.ExecutionStatus, error) {
+		if purge {
+			return admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
+		}
+		return admin.CloseExecution(ctx, nc, id, clientwire.ExecutionCloseRequest{})
+	}, execution)
 }
 
 // Counter returns the sum of a counter over all services.

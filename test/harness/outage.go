@@ -78,12 +78,12 @@ func (l *OutageFixture) CheckCounted() {
 		})
 	}
 	Await(t, "execution ls to count the messages", func() bool {
-		var all []wire.ExecutionCounts
+		var all []protocol.ExecutionStatus
 		r := m.Run("execution", "ls", "--json")
 		if err := json.Unmarshal([]byte(r.Stdout), &all); err != nil || r.Code != 0 {
 			t.Fatalf("execution ls: %v: %+v", err, r)
 		}
-		i := slices.IndexFunc(all, func(e wire.ExecutionCounts) bool { return e.Execution == l.execution })
+		i := slices.IndexFunc(all, func(e protocol.ExecutionStatus) bool { return e.Execution == l.execution })
 		return i >= 0 && float64(all[i].Ready) == want["messages_ready"] && float64(all[i].Dead) == want["messages_dead"] && float64(all[i].Delayed) == want["messages_delayed"]
 	})
 }

@@ -2,11 +2,13 @@ package mesh
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -37,6 +39,9 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 		return reply, err
 	}
 	op := auditlog.Operation{Action: action, User: UserOf(ctx), Request: q, Reply: reply, Err: err}
+	if execution, ok := strings.CutPrefix(m.Subject, clientwire.SubjectExecutionCancel); ok {
+		op.Request = wire.ExecutionRequest{Execution: execution}
+	}
 	if actor, ok := actorField(&q); ok {
 		op.SelfReported = actor.String()
 	}

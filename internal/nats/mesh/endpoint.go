@@ -9,6 +9,7 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -79,8 +80,13 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 		h = h.after(check)
 	}
 	slots := make(chan struct{}, maxConcurrent)
-	serve := func(ctx context.Context, m *nats.Msg) { // the caller has taken a slot
-		defer func() { <-slots }()
+	serve := func(ctx context.Context, m *nats.Msg, releaseUser func()) { // the caller has taken a slot
+		release := sync.OnceFunc(func() {
+			<-slots
+			releaseUser()
+		})
+		defer release()
+		ctx = context.WithValue(ctx, parkingKey{}, parking{e, release})
 		start := time.Now()
 		reply, err := handleAndRecord(ctx, s, rule.Action, m, h)
 		e.counts.requests.Add(1)
@@ -107,7 +113,7 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 		}
 		if UserOf(ctx) == "" {
 			slots <- struct{}{}
-			spawn(func() { serve(ctx, m) })
+			spawn(func() { serve(ctx, m, func() {}) })
 			return
 		}
 		run, err := users.enqueue(UserOf(ctx), m.Size())
@@ -116,9 +122,9 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 			return
 		}
 		spawn(func() {
-			run(func() {
+			run(func(release func()) {
 				slots <- struct{}{}
-				serve(ctx, m)
+				serve(ctx, m, release)
 			})
 		})
 	})

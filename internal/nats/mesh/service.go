@@ -155,6 +155,10 @@ type Subscription struct {
 	running sync.WaitGroup       // handler goroutines
 	ended   chan struct{}        // closed after the last handler returned
 	counts  endpointStats
+
+	parked      atomic.Int64    // see Park
+	serving     context.Context //nolint:containedctx // ends when draining begins
+	stopServing context.CancelFunc
 }
 
 // guarded reports whether the endpoint must discard requests buffered while the process was
@@ -184,6 +188,7 @@ func DrainAll(ctx context.Context, subs []*Subscription) error {
 // drain starts draining the subscription. While disconnected it unsubscribes instead, because no
 // more messages can arrive and draining would wait for the server.
 func (e *Subscription) drain() error {
+	e.stopServing()
 	stop := (*nats.Subscription).Unsubscribe
 	if e.nc.IsConnected() {
 		stop = (*nats.Subscription).Drain
@@ -228,6 +233,7 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 		handlers = map[string]nats.MsgHandler{e.subject: h, clientwire.UserSubject("*", e.subject): fromUser(s.o.Logger, h)}
 	}
 	e.nc, e.ended = s.nc, make(chan struct{})
+	e.serving, e.stopServing = context.WithCancel(context.Background())
 	if err := e.start(handlers); err != nil {
 		return errors.Join(err, e.drain())
 	}

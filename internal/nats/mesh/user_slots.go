@@ -28,8 +28,9 @@ type userQueue struct {
 }
 
 // enqueue accepts a request of size bytes. The caller must call run once, which waits until the user
-// has a free slot and then calls serve. enqueue returns UNAVAILABLE if the user's queue is full.
-func (u *userSlots) enqueue(user string, size int) (run func(serve func()), err error) {
+// has a free slot and then calls serve, which must call release once.
+// enqueue returns UNAVAILABLE if the user's queue is full.
+func (u *userSlots) enqueue(user string, size int) (run func(serve func(release func())), err error) {
 	size += requestOverhead
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -42,10 +43,9 @@ func (u *userSlots) enqueue(user string, size int) (run func(serve func()), err 
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "user %s has too many unfinished requests of this kind; this one was not processed: wait for replies before sending more", user)
 	}
 	q.bytes += size
-	return func(serve func()) {
+	return func(serve func(release func())) {
 		q.running <- struct{}{}
-		serve()
-		<-q.running
+		serve(func() { <-q.running })
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		if q.bytes -= size; q.bytes == 0 {

@@ -1,133 +1,98 @@
 package admin
 
 import (
-	"cmp"
 	"context"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// ExecutionInfo holds the state and message counts of an execution (one run of a pipeline, with its
-// own queues).
-type ExecutionInfo struct {
-	wire.ExecutionCounts
-
-	State wire.ExecutionState `json:"state"`
-	Until time.Time           `json:"until,omitzero"` // for a deleted execution, when its ID becomes reusable
-}
-
-// ExecutionPage is a page of executions sorted by ID.
+// ExecutionPage is a page of executions.
 type ExecutionPage struct {
-	Executions []ExecutionInfo `json:"executions"`
-	More       bool            `json:"more,omitempty"`
-	Missing    mesh.Missing    `json:"missing,omitempty"` // shards that did not reply
+	Executions []protocol.ExecutionStatus `json:"executions"`
+	More       bool                       `json:"more,omitempty"`
+	Next       string                     `json:"next,omitempty"`    // the After of the next page, if More is set
+	Missing    mesh.Missing               `json:"missing,omitempty"` // shards that did not reply
 }
 
-// Executions returns the page of executions after q.After, including closed ones, with counts
-// summed over all services. It returns UNAVAILABLE if a service does not reply.
+// Executions returns a page of executions. It returns UNAVAILABLE if no router replies.
 func Executions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (ExecutionPage, error) {
-	q.Limit = pageLimit(q.Limit)
-	parts, missing, err := fetchAll(ctx, []source[ExecutionInfo]{
-		gatherSource(nc, routerService, wire.OpRouterExecutions.Subject, q, executionCountsPart),
-		gatherSource(nc, retryService, wire.OpRetryExecutions.Subject, q, executionCountsPart),
-		gatherSource(nc, dlqService, wire.OpDLQExecutions.Subject, q, executionCountsPart),
-		func(ctx context.Context) ([]part[ExecutionInfo], mesh.Missing, error) {
-			parts, err := closedPart(ctx, nc, q)
-			return parts, nil, err
-		},
-	})
-	if err != nil {
-		return ExecutionPage{}, err
+	if s := q.State; s != "" && s != protocol.ExecutionOpen && s != protocol.ExecutionClosed && !s.HasEnded() {
+		return ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q: must be open, closed, succeeded, failed or cancelled", s)
 	}
+	q.Limit = pageLimit(q.Limit)
+	parts, missing, err := gatherSource(nc, routerService, wire.OpExecutions.Subject, q, func(p wire.ExecutionsPage) part[protocol.ExecutionStatus] {
+		return part[protocol.ExecutionStatus]{p.Executions, p.More}
+	})(ctx)
 	page := ExecutionPage{Missing: missing}
-	page.Executions, page.More = mergeParts(parts, func(e *ExecutionInfo) string { return e.Execution }, addExecution, q.Limit)
-	return page, nil
+	key := func(e *protocol.ExecutionStatus) string { return q.SortKey(e.Execution, e.StartedAt) }
+	page.Executions, page.More = mergeParts(parts, key, func(_, _ *protocol.ExecutionStatus) {}, q.Limit) // a shard that moves can be reported twice
+	if page.More {
+		page.Next = key(&page.Executions[len(page.Executions)-1])
+	}
+	return page, err
 }
 
-// AllExecutions returns all executions as a single page.
-func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
-	all := ExecutionPage{Executions: []ExecutionInfo{}}
-	for q := (wire.ExecutionsRequest{}); ; {
+// AllExecutions is like Executions, but returns all pages as one.
+func AllExecutions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (ExecutionPage, error) {
+	all := ExecutionPage{Executions: []protocol.ExecutionStatus{}}
+	for {
 		page, err := Executions(ctx, nc, q)
-		if err != nil {
-			return all, err
-		}
 		all.Missing = appendUnique(all.Missing, page.Missing)
 		all.Executions = append(all.Executions, page.Executions...)
-		if !page.More || len(page.Executions) == 0 {
-			return all, nil
+		if q.After = page.Next; err != nil || !page.More {
+			return all, err
 		}
-		q.After = all.Executions[len(all.Executions)-1].Execution
 	}
 }
 
-// ExecutionExists reports whether the execution has a queue or is recorded as closed.
+// ExecutionStatus sends a request to clientwire.SubjectExecutionStatus.
+func ExecutionStatus(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionStatus, id, q)
+}
+
+// CloseExecution sends a request to clientwire.SubjectExecutionClose.
+func CloseExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCloseRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionClose, id, q)
+}
+
+// CancelExecution sends a request to clientwire.SubjectExecutionCancel.
+func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q)
+}
+
+func requestExecution(ctx context.Context, nc *nats.Conn, prefix, id string, q any) (protocol.ExecutionStatus, error) {
+	if err := scope.CheckExecution(id); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	if prefix == clientwire.SubjectExecutionCancel { // a second copy would appear in the audit log
+		return mesh.Request[protocol.ExecutionStatus](ctx, nc, prefix+id, q)
+	}
+	return mesh.Query[protocol.ExecutionStatus](ctx, nc, prefix+id, q)
+}
+
+// ExecutionExists reports whether the execution has started and its summary has not expired.
 func ExecutionExists(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
-	page, err := Executions(ctx, nc, wire.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
-	known := len(page.Executions) > 0 && page.Executions[0].Execution == id
-	if !known && err == nil {
-		err = page.Missing.Err()
+	_, err := ExecutionStatus(ctx, nc, id, clientwire.ExecutionStatusRequest{})
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return false, nil
 	}
-	return known, err
+	return err == nil, err
 }
 
-// cursorBefore returns a string that sorts before id and after every smaller ID.
-func cursorBefore(id string) string {
-	last := len(id) - 1
-	return id[:last] + string(id[last]-1) + "\x7f"
-}
-
-// closedPart requests the closed executions from the registry, as one input to a merged page. They
-// have a state but no message counts.
-func closedPart(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) ([]part[ExecutionInfo], error) {
-	page, err := mesh.Call(ctx, nc, wire.OpExecutions, q)
-	if err != nil {
-		return nil, err
+// CheckExecutionOpen returns EXECUTION_CLOSED unless an execution accepts publishes.
+func CheckExecutionOpen(ctx context.Context, nc *nats.Conn, id string) error {
+	switch status, err := ExecutionStatus(ctx, nc, id, clientwire.ExecutionStatusRequest{}); {
+	case protocol.CodeOf(err) == protocol.CodeNotFound:
+		return nil
+	case err != nil || status.State == protocol.ExecutionOpen:
+		return err
+	default:
+		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has the state %s and accepts no messages: use another execution id", id, status.State)
 	}
-	p := part[ExecutionInfo]{more: page.More}
-	for _, e := range page.Executions {
-		one := ExecutionInfo{State: e.State, Until: e.Until}
-		one.Execution = e.Execution
-		p.items = append(p.items, one)
-	}
-	return []part[ExecutionInfo]{p}, nil
-}
-
-func executionCountsPart(page wire.ExecutionCountsPage) part[ExecutionInfo] {
-	p := part[ExecutionInfo]{more: page.More}
-	for _, c := range page.Executions {
-		p.items = append(p.items, ExecutionInfo{ExecutionCounts: c, State: wire.ExecutionOpen})
-	}
-	return p
-}
-
-func addExecution(sum, e *ExecutionInfo) {
-	if e.State != wire.ExecutionOpen {
-		sum.State, sum.Until = e.State, e.Until
-	}
-	sum.Queues = max(sum.Queues, e.Queues)
-	sum.Ready += e.Ready
-	sum.InFlight += e.InFlight
-	sum.Delayed += e.Delayed
-	sum.Dead += e.Dead
-	sum.PartialReason = cmp.Or(sum.PartialReason, e.PartialReason)
-	sum.InHandover += e.InHandover
-	sum.Bytes += e.Bytes
-	sum.Consumers += e.Consumers
-}
-
-// RouterExecutions returns the executions on the first page after q.After of each router. It
-// needs no other service, and returns UNAVAILABLE with a partial result. An execution appears once
-// per router that stores it.
-func RouterExecutions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) ([]wire.ExecutionCounts, error) {
-	pages, missing, err := mesh.Gather(ctx, nc, wire.OpRouterExecutions.Subject, q, mesh.AllShards[wire.ExecutionCountsPage](routerService, statsTimeout))
-	var all []wire.ExecutionCounts
-	for i := range pages {
-		all = append(all, pages[i].Executions...)
-	}
-	return all, cmp.Or(err, missing.Err())
 }

@@ -73,6 +73,8 @@ var patternRules = []Rule{
 	{Subject: clientwire.SubjectShard + "*.topic.>", Role: producer, confine: toTopics},
 	{Subject: clientwire.SubjectShard + "*.job.>", Role: producer, confine: toJobs},
 	{Subject: clientwire.SubjectExecutionStatus + "*", Role: producer, Viewers: true, confine: toExecutionIDs},
+	{Subject: clientwire.SubjectExecutionClose + "*", Role: producer, confine: toExecutionIDs},
+	{Subject: clientwire.SubjectExecutionCancel + "*", Role: producer, Action: "execution.cancel", confine: toExecutionIDs},
 	// These two functions take their target from the body, where NATS cannot check it.
 	{Subject: inDefaultNamespace(protocol.FunctionEnqueue), Role: producer, confine: toNothing},
 	{Subject: inAllNamespaces(clientwire.FunctionPublish), Role: producer, confine: toNothing},

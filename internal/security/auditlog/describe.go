@@ -107,9 +107,7 @@ func isExempt(request any) bool {
 		return q.DryRun
 	case wire.DLQEditRequest:
 		return q.DryRun
-	case wire.ExecutionCloseRequest:
-		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)
-	case wire.ExecutionReopenRequest:
+	case wire.ExecutionRequest:
 		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)
 	default:
 		return false

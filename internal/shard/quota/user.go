@@ -56,3 +56,9 @@ func (s *Shard) UsageElsewhere(publisher uint32) wire.Usage {
 	total, own := reports.total[publisher], reports.byShard[s][publisher]
 	return wire.Usage{Memory: total.Memory - own.Memory, Storage: total.Storage - own.Storage}
 }
+
+// WithShare returns the backlog of a queue that comes as close to the quotas as a queue with the backlog held does for
+// a user with the given backlog.
+func WithShare(held, user wire.Usage) wire.Usage {
+	return held.Add(wire.Usage{Memory: user.Memory * queueFactor / userFactor, Storage: user.Storage * queueFactor / userFactor})
+}

@@ -25,7 +25,7 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 	ctx, cancel := context.WithTimeout(ctx, BrokerRequestTimeout)
 	defer cancel()
 	var unowned atomic.Bool
-	replies, err = mesh.FanOut(in.Select(queue, ""), func(shard string) (R, error) {
+	replies, err = mesh.FanOut(in.Select(queue, "", ""), func(shard string) (R, error) {
 		reply, err := mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
 		if mesh.IsUndelivered(err) {
 			unowned.Store(true)

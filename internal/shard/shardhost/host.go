@@ -65,10 +65,9 @@ type HostOptions[O Owner[O]] struct {
 	// which may be nil, must end that work and wait for it. It is called before a planned close, and
 	// again with an ended context after any close.
 	Attach func(shard *Shard[O]) (detach func(ctx context.Context))
-	// Queues and Executions are the service's operations that list its queues, and sum them by execution.
-	Queues     wire.Operation[wire.QueuesRequest, wire.QueuesPage]
-	Executions wire.Operation[wire.ExecutionsRequest, wire.ExecutionCountsPage]
-	// Fill is called for each queue in the queue and execution listings. It stores idle, the number
+	// Queues is the service's operation that lists its queues.
+	Queues wire.Operation[wire.QueuesRequest, wire.QueuesPage]
+	// Fill is called for each queue in the queue listing. It stores idle, the number
 	// of messages that are not being transferred to another service, in the field of info that this
 	// service reports, such as Delayed or Dead.
 	Fill func(info *wire.QueueInfo, idle int64)
@@ -156,6 +155,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	if h.Conn, err = h.stop.Connect(ctx, h.o.Mesh); err != nil {
 		return err
 	}
+	h.Routers.conn = h.Conn
 	conn, err := h.stop.Connect(ctx, ledgerConnOptions(h.o.Mesh))
 	if err != nil {
 		return err
@@ -285,13 +285,12 @@ func (h *Host[O]) closeLedgers(ctx context.Context) error {
 	return err
 }
 
-// addCommonEndpoints adds the storage, stats, history, executions and queues endpoints.
+// addCommonEndpoints adds the storage, stats, history and queues endpoints.
 func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
 		jslog.ServeStorage(h.Mesh),
 		mesh.Handle(h.Mesh, wire.OpStats, h.stats),
 		mesh.Endpoint(h.Mesh, "history", wire.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service, h.leases.Total()).Find),
-		mesh.Handle(h.Mesh, h.o.Executions, h.listExecutions),
 		mesh.Handle(h.Mesh, h.o.Queues, h.listQueues),
 	)
 }

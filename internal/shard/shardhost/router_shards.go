@@ -7,18 +7,24 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 const discoverInterval = 250 * time.Millisecond
 
 // RouterShards maps queues to router shards. The number of shards is fixed when the first router
 // starts, which may be after this service has started.
-type RouterShards struct{ total atomic.Int64 }
+type RouterShards struct {
+	total       atomic.Int64
+	conn        *nats.Conn   // nil outside a Host
+	lastEmptied atomic.Value // of type emptiedQueue
+}
 
 // NewRouterShards returns a RouterShards for a known number of shards.
 func NewRouterShards(total int) *RouterShards {
@@ -55,8 +61,11 @@ func (l *RouterShards) Known() bool { return l.total.Load() > 0 }
 // All returns the names of all router shards. It is empty until their number is known.
 func (l *RouterShards) All() []string { return shardmap.Names("router", int(l.total.Load())) }
 
-// Select returns the shard of a queue, or else that of a topic, or else all shards.
-func (l *RouterShards) Select(queue, topic string) []string {
+// Select returns the shard of a queue, topic or execution, or all shards if the three names are empty.
+func (l *RouterShards) Select(queue, topic, execution string) []string {
+	if queue == "" && execution != "" {
+		queue = scope.ScopedName(execution, "")
+	}
 	if queue+topic == "" || !l.Known() {
 		return l.All()
 	}

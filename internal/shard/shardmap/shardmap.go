@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -23,6 +24,9 @@ func Index(queue string, n int) int { return clientwire.ShardOf(queue, n) }
 
 // TopicIndex returns the Index that all subscriber queues of a topic share.
 func TopicIndex(topic string, n int) int { return Index(topic+"::", n) }
+
+// ExecutionIndex returns the Index that all queues of an execution share.
+func ExecutionIndex(execution string, n int) int { return Index(scope.ScopedName(execution, ""), n) }
 
 // Name returns the name of a service's i-th ledger, such as router-03. It avoids fmt because it is
 // called for every message that moves between services.

@@ -215,6 +215,9 @@ func (l *Ledger) Queues() iter.Seq[*Queue] {
 	}
 }
 
+// QueuesOf returns the queues of an execution. The slice is valid until the next commit and must not be modified.
+func (l *Ledger) QueuesOf(execution string) []*Queue { return l.byExecution[execution] }
+
 // CounterQueues is like Queues, but includes the pseudo-queues that only hold counters: those that
 // total the counters of deleted queues, and the queue "".
 func (l *Ledger) CounterQueues() iter.Seq[*Queue] { return maps.Values(l.queues) }

@@ -6,9 +6,10 @@ import "sort"
 // piece of live state pins (holds a reference count on) the frame that stores it. The oldest pinned
 // frame is the low watermark, below which the log can be truncated.
 type frame struct {
-	seq   uint64 // stream sequence
-	first uint64 // This is the ordinal (running number) of the first record.
-	pins  int
+	seq    uint64 // stream sequence
+	first  uint64 // This is the ordinal (running number) of the first record.
+	pins   int
+	tables int // the part of pins that tables hold
 	// bodies counts, by record index, the queues that still hold the message of a record that was
 	// addressed to several queues.
 	bodies map[uint32]int
@@ -30,12 +31,11 @@ func (s *frames) push(f *frame) { s.list = append(s.list, f) }
 
 func (s *frames) live() []*frame { return s.list[s.head:] }
 
-// trim removes the frames below the low watermark and calls gone for each. It always keeps the
+// trim removes the frames below the low watermark. It always keeps the
 // newest frame, because JetStream can only reject the writes of a previous owner if the ledger's
 // subject is never empty.
-func (s *frames) trim(gone func(*frame)) {
+func (s *frames) trim() {
 	for s.head < len(s.list)-1 && s.list[s.head].pins == 0 {
-		gone(s.list[s.head])
 		s.list[s.head] = nil
 		s.head++
 	}

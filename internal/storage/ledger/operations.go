@@ -30,10 +30,8 @@ func (l *Ledger) acceptDeduplicated(m *message.Message, metas []message.Meta, o 
 	if dedup != nil && l.handleDuplicate(*dedup, tag) {
 		return nil
 	}
-	if dedup != nil && len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup {
-		return protocol.Errorf(protocol.CodeLimitExceeded,
-			"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate",
-			maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
+	if dedup != nil && l.stage.pinned == nil && l.isDedupFull() {
+		return errDedupFull
 	}
 	if err := l.stage.accept(m, metas, o, dedup, tag); err != nil {
 		return err
@@ -43,6 +41,11 @@ func (l *Ledger) acceptDeduplicated(m *message.Message, metas []message.Meta, o 
 	}
 	return nil
 }
+
+var errDedupFull = protocol.Errorf(protocol.CodeLimitExceeded,
+	"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate", maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
+
+func (l *Ledger) isDedupFull() bool { return len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup }
 
 // IsDuplicate reports whether Accept would treat a publish with key h as a duplicate.
 func (l *Ledger) IsDuplicate(h DedupKey) bool {

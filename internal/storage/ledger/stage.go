@@ -30,6 +30,8 @@ type stage struct {
 	countsSince  time.Time // when the oldest staged count was added; zero if there is none
 	serial       uint64    // number of batches created
 	deleteQueues []string
+	pinned       *batch // receives all records during Ledger.Atomically
+	scratch      []byte // reused by Ledger.CheckAccept
 }
 
 // batch holds the records of one commit.
@@ -97,6 +99,9 @@ func (s *stage) empty() bool {
 
 // batchFor returns a batch with space for n more bytes, starting a new one if needed.
 func (s *stage) batchFor(n int) *batch {
+	if s.pinned != nil {
+		return s.pinned
+	}
 	if k := len(s.batches); k > 0 {
 		b := s.batches[k-1]
 		if !b.sealed && (b.length()+n <= s.maxBatch || b.length() == 0) {
@@ -173,15 +178,9 @@ func (s *stage) accept(m *message.Message, metas []message.Meta, o *origin, dedu
 // acceptReplacing stages an accept record that also removes the entry old, unless old is nil.
 func (s *stage) acceptReplacing(old *Entry, m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
 	brief := m.Summarize()
-	if len(metas) == 0 || len(metas) > maxRecipients {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
-	}
-	n := int(brief.Size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
-	for i := range metas {
-		n += metas[i].MaxEncodedSize()
-	}
-	if limit := maxMessageInBatch(s.maxBatch); n > limit {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "message of %d bytes including headers exceeds the commit limit of %d bytes", n, limit)
+	n, err := s.acceptSize(m, brief.Size, metas)
+	if err != nil {
+		return err
 	}
 	b := s.batchFor(n)
 	before := len(b.buf)
@@ -196,6 +195,21 @@ func (s *stage) acceptReplacing(old *Entry, m *message.Message, metas []message.
 	b.buf = appendAccept(b.buf, m, metas, o, dedup, r.key)
 	s.add(b, r, before)
 	return nil
+}
+
+// acceptSize returns an upper bound on the size of the accept record for m, whose Size is size.
+func (s *stage) acceptSize(m *message.Message, size uint32, metas []message.Meta) (int, error) {
+	if len(metas) == 0 || len(metas) > maxRecipients {
+		return 0, protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
+	}
+	n := int(size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
+	for i := range metas {
+		n += metas[i].MaxEncodedSize()
+	}
+	if limit := maxMessageInBatch(s.maxBatch); n > limit {
+		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "message of %d bytes including headers exceeds the commit limit of %d bytes", n, limit)
+	}
+	return n, nil
 }
 
 // acceptBytes is an upper bound on the encoding overhead of a message and of each header.
@@ -306,7 +320,7 @@ func (b *batch) sealCount(queue string, counts *counters) {
 // sealCounts moves the pending increments of per-queue counters, which Ledger.Count collects, into b.
 // Increments that do not fit are left for the next commit.
 func (s *stage) sealCounts(b *batch) {
-	limit := len(b.buf) + s.maxBatch/4
+	limit := min(len(b.buf)+s.maxBatch/4, 2*s.maxBatch)
 	for name, c := range s.counts {
 		if len(b.buf)+len(name)+acceptBytes+10*int(NumCounters) > limit {
 			return

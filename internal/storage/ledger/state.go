@@ -3,8 +3,10 @@ package ledger
 import (
 	"bytes"
 	"math"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // state is the result of applying a ledger's records. apply depends only on the state and the
@@ -18,34 +20,36 @@ import (
 // rewrites that state completely in a later frame. Replaying from the oldest pinned frame (the low
 // watermark) therefore yields the same state as replaying the whole log.
 type state struct {
-	epoch      uint64
-	epochTime  int64  // of the epoch's first frame, in Unix nanoseconds
-	last       uint64 // ordinal of the newest record
-	seq        uint64 // sequence of the newest frame
-	time       int64  // time of the newest frame
-	entries    entryIndex
-	extras     map[Key][]byte     // Meta.Extra of entries that have it
-	histories  map[Key][]byte     // Meta.History of undecided entries
-	traced     map[Key]traceState // entries that have Meta.Spans
-	returned   map[Key]int64      // see Ledger.ReturnedAt
-	expiries   map[Key]int64      // see Ledger.Expiry
-	queues     map[string]*Queue
-	publishers publishers
-	metadata   map[string]*metadataEntry
-	senders    map[string]*sender
-	receivers  map[string]*receiver
-	secret     secret
-	dedup      dedupIndex
-	frames     frames
-	tables     map[*frame][]table // the parts of the state (see table) stored in each frame
-	messages   int64
-	bytes      int64      // size of all live messages
-	weight     int64      // approximate size of the live state that counts toward quotas
-	details    int64      // sum of the entries' detailSize
-	loggedSize uint64     // liveSize in the newest frame's header
-	classifier Classifier // may be nil
+	epoch       uint64
+	epochTime   int64  // of the epoch's first frame, in Unix nanoseconds
+	last        uint64 // ordinal of the newest record
+	seq         uint64 // sequence of the newest frame
+	time        int64  // time of the newest frame
+	entries     entryIndex
+	extras      map[Key][]byte     // Meta.Extra of entries that have it
+	histories   map[Key][]byte     // Meta.History of undecided entries
+	traced      map[Key]traceState // entries that have Meta.Spans
+	returned    map[Key]int64      // see Ledger.ReturnedAt
+	expiries    map[Key]int64      // see Ledger.Expiry
+	queues      map[string]*Queue
+	byExecution map[string][]*Queue
+	publishers  publishers
+	metadata    map[string]*metadataEntry
+	senders     map[string]*sender
+	receivers   map[string]*receiver
+	secret      secret
+	dedup       dedupIndex
+	frames      frames
+	tables      map[*frame][]table // the parts of the state (see table) stored in each frame
+	messages    int64
+	bytes       int64      // size of all live messages
+	weight      int64      // approximate size of the live state that counts toward quotas
+	details     int64      // sum of the entries' detailSize
+	loggedSize  uint64     // liveSize in the newest frame's header
+	classifier  Classifier // may be nil
 
-	uniqueMemory int64 // estimated memory of the entries' unique keys
+	metadataBytes int64 // size of the metadata keys and values
+	uniqueMemory  int64 // estimated memory of the entries' unique keys
 
 	// The following fields are valid while a frame is being applied.
 	frame   *frame
@@ -69,18 +73,19 @@ const (
 
 func newState() *state {
 	return &state{
-		entries:    newEntryIndex(),
-		extras:     map[Key][]byte{},
-		histories:  map[Key][]byte{},
-		traced:     map[Key]traceState{},
-		returned:   map[Key]int64{},
-		expiries:   map[Key]int64{},
-		queues:     map[string]*Queue{},
-		publishers: publishers{},
-		metadata:   map[string]*metadataEntry{},
-		senders:    map[string]*sender{},
-		receivers:  map[string]*receiver{},
-		tables:     map[*frame][]table{},
+		entries:     newEntryIndex(),
+		extras:      map[Key][]byte{},
+		histories:   map[Key][]byte{},
+		traced:      map[Key]traceState{},
+		returned:    map[Key]int64{},
+		expiries:    map[Key]int64{},
+		queues:      map[string]*Queue{},
+		byExecution: map[string][]*Queue{},
+		publishers:  publishers{},
+		metadata:    map[string]*metadataEntry{},
+		senders:     map[string]*sender{},
+		receivers:   map[string]*receiver{},
+		tables:      map[*frame][]table{},
 	}
 }
 
@@ -98,7 +103,7 @@ func (s *state) begin(h *header, seq uint64) {
 
 func (s *state) end() {
 	s.last = s.ordinal - 1
-	s.frames.trim(func(f *frame) { delete(s.tables, f) })
+	s.frames.trim()
 }
 
 // apply applies the next record of the current frame. Until the next call, s.touched holds the
@@ -369,24 +374,20 @@ func (s *state) remove(e *Entry) {
 }
 
 func (s *state) putMetadata(r *record) {
-	n := s.metadata[r.name]
-	if r.value == nil {
-		if n != nil {
-			n.at.unpin()
-			n.at = nil
-			delete(s.metadata, r.name)
-			s.weight -= int64(len(n.key) + len(n.value))
-		}
-		return
+	n, growth := s.metadata[r.name], 0
+	if n != nil {
+		growth -= len(n.key) + len(n.value)
+		s.unpinTable(&n.at)
+		delete(s.metadata, r.name)
 	}
-	if n == nil {
-		n = &metadataEntry{key: r.name}
-		s.metadata[r.name] = n
-		s.weight += int64(len(n.key))
+	if r.value != nil {
+		n = &metadataEntry{key: r.name, value: r.value}
+		growth += len(n.key) + len(n.value)
+		s.metadata[n.key] = n
+		s.pinTable(&n.at, n)
 	}
-	s.weight += int64(len(r.value) - len(n.value))
-	n.value = r.value
-	s.pinTable(&n.at, n)
+	s.weight += int64(growth)
+	s.metadataBytes += int64(growth)
 }
 
 func (s *state) count(name string, add *counters) {
@@ -411,12 +412,15 @@ func (s *state) applyDeleteQueue(r *record) {
 		return
 	}
 	if q.countersAt != nil {
-		q.countersAt.unpin()
-		q.countersAt = nil
+		s.unpinTable(&q.countersAt)
 		s.weight -= weightQueue + int64(len(q.Name))
 	}
 	s.publishers.removeQueue(q)
 	delete(s.queues, r.name)
+	id := scope.ExecutionOf(r.name)
+	if s.byExecution[id] = slices.DeleteFunc(s.byExecution[id], func(other *Queue) bool { return other == q }); len(s.byExecution[id]) == 0 {
+		delete(s.byExecution, id)
+	}
 }
 
 // queue returns the named queue and creates it if needed.
@@ -425,6 +429,9 @@ func (s *state) queue(name string) *Queue {
 	if q == nil {
 		q = &Queue{Name: name}
 		s.queues[name] = q
+		if id := scope.ExecutionOf(name); id != "" {
+			s.byExecution[id] = append(s.byExecution[id], q)
+		}
 	}
 	return q
 }
@@ -510,8 +517,27 @@ func (s *state) pinTable(at **frame, t table) {
 	if *at == s.frame {
 		return
 	}
+	s.unpinTable(at)
 	s.pin(at)
+	s.frame.tables++
 	s.tables[s.frame] = append(s.tables[s.frame], t)
+}
+
+// unpinTable releases the frame of a table. A frame can stay in the log for days, so it also drops the frame's
+// references to tables that have left it, once they are a quarter of all.
+func (s *state) unpinTable(at **frame) {
+	f := *at
+	if f == nil {
+		return
+	}
+	*at = nil
+	f.unpin()
+	switch f.tables--; {
+	case f.tables == 0:
+		delete(s.tables, f)
+	case 4*f.tables <= 3*len(s.tables[f]):
+		s.tables[f] = slices.Clone(slices.DeleteFunc(s.tables[f], func(t table) bool { return t.pinned() != f }))
+	}
 }
 
 // pinEntry makes the current record the source of the entry's message and Meta.

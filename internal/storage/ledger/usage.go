@@ -20,6 +20,8 @@ const (
 	memoryPerQueue   = 1024
 	memoryPerDedupID = 128
 	memoryPerTrace   = 128
+	// MemoryPerMetadata excludes the key and the value.
+	MemoryPerMetadata = 320
 )
 
 const (
@@ -44,7 +46,8 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	ids := l.dedup.count(now)
 	return wire.Usage{
 		Memory: l.messages*memoryPerMessage + ids*memoryPerDedupID +
-			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory,
+			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +
+			int64(len(l.metadata))*MemoryPerMetadata + l.metadataBytes,
 		Storage: l.weight + ids*dedupEntryBytes,
 	}
 }

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
@@ -127,10 +128,15 @@ func (l *Ledger) commit(now time.Time) {
 // records come first in the frame because they describe the state before the frame.
 func (l *Ledger) writeHead(space int) *headWriter {
 	w := &headWriter{state: l.state, log: l.log, limit: space}
-	for _, name := range l.stage.deleteQueues {
+	slices.Sort(l.stage.deleteQueues)
+	names := slices.Compact(l.stage.deleteQueues) // a second record would add the counters again
+	l.stage.deleteQueues = nil
+	for _, name := range names {
 		q := l.queues[name]
 		switch {
 		case q == nil || q.Live > 0:
+		case !w.fits(rewriteOverhead + 2*len(name) + keyBytes*int(NumCounters)):
+			l.stage.deleteQueues = append(l.stage.deleteQueues, name)
 		case scope.IsDiagnostic(name):
 			w.add(record{kind: kindDeleteQueue, name: name}) // a diagnostic test created the queue, so its counters are not added to the totals
 		default:
@@ -138,7 +144,6 @@ func (l *Ledger) writeHead(space int) *headWriter {
 			w.add(record{kind: kindDeleteQueue, name: name, dest: scope.AggregateName(name), counts: &counts})
 		}
 	}
-	l.stage.deleteQueues = nil
 	w.writeRound(&l.compaction.round)
 	return w
 }

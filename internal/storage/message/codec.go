@@ -29,6 +29,9 @@ func Append(b []byte, m *Message) []byte {
 	return pbwire.EndNested(b, start)
 }
 
+// Encode returns m in the form that Decode reads.
+func Encode(m *Message) []byte { return Append(nil, m)[1+pbwire.LengthBytes:] }
+
 func appendHeader(b []byte, name string, values []string) []byte {
 	b, start := pbwire.BeginNested(b, 5)
 	b = pbwire.AppendPresent(b, 1, name)

@@ -36,11 +36,14 @@ type ShardInfo struct {
 	Frames bool `json:"frames,omitempty"`
 }
 
-// ShardOf returns the shard, from 0 to n-1, of a queue such as
-// /queue/<execution>/<route> or /jobs/<name>. The queues of a topic's subscribers
-// (<topic>::…) all belong to one shard. Stored data depends on this mapping.
+// ShardOf returns the shard, from 0 to n-1, of a queue such as /queue/<execution>/<route> or /jobs/<name>. The
+// queues of an execution all belong to one shard, as do those of a topic's subscribers (<topic>::…). Stored data
+// depends on this mapping.
 func ShardOf(queue string, n int) int {
 	key, _, _ := strings.Cut(strings.TrimPrefix(queue, "/topic/"), "::")
+	if rest, ok := strings.CutPrefix(queue, "/queue/"); ok {
+		key, _, _ = strings.Cut(rest, "/")
+	}
 	return int(xxhash.Sum64String(key) % uint64(n))
 }
 

@@ -28,10 +28,6 @@ const (
 	SubjectShard = Prefix + "shard."
 	// SubjectShardInfo is served by every router: Empty → ShardInfo.
 	SubjectShardInfo = Prefix + "router.shards"
-	// SubjectExecutionStatus is followed by <execution id>, so that NATS can confine a restricted user
-	// to its own executions: Empty → ExecutionStatus. The reply is NOT_FOUND if the execution has never
-	// had a message and is not closed.
-	SubjectExecutionStatus = Prefix + "registry.execution.status."
 	// SubjectFunction is followed by <namespace>.<function id>.
 	SubjectFunction = Prefix + "fn."
 	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames

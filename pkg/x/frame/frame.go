@@ -125,6 +125,9 @@ type Outcome struct {
 	Text    string // error text
 	// RetryAfterMs is the minimum retry delay that the worker requests after a failure.
 	RetryAfterMs int64
+	// FollowUps is a frame of follow-ups, or empty. Only an acknowledgment has them. After decoding, it aliases the
+	// outcome frame.
+	FollowUps []byte
 }
 
 // AppendOutcome appends an outcome to the frame b. It starts a new frame if b is empty.
@@ -132,10 +135,13 @@ func AppendOutcome(b []byte, o *Outcome) []byte {
 	w := resume(b)
 	start := w.beginItem()
 	w.text(o.Token)
-	if o.Outcome != protocol.Acknowledged {
+	if o.Outcome != protocol.Acknowledged || len(o.FollowUps) > 0 {
 		w.text(string(o.Outcome))
 		w.text(o.Text)
 		w.number(uint64(max(o.RetryAfterMs, 0)))
+	}
+	if len(o.FollowUps) > 0 {
+		w.bytes(o.FollowUps)
 	}
 	w.endItem(start)
 	return w
@@ -150,6 +156,9 @@ func (r *reader) outcome() Outcome {
 	if len(r.rest) > 0 {
 		o.Outcome, o.Text = cmp.Or(protocol.Outcome(r.bytes()), protocol.Acknowledged), string(r.bytes())
 		o.RetryAfterMs = int64(min(r.number(), math.MaxInt64))
+	}
+	if len(r.rest) > 0 {
+		o.FollowUps = r.bytes()
 	}
 	return o
 }

@@ -79,18 +79,22 @@ func (r *reader) publish() Publish {
 	if !isSubjectToken(stamp) || !isSubjectToken(requestID) {
 		r.malformed = true
 	}
+	p.Headers, p.Body = r.headers(), r.bytes()
+	return p
+}
+
+func (r *reader) headers() (headers map[string][]string) {
 	for n := r.number(); n > 0 && !r.malformed; n-- {
 		name, value := string(r.bytes()), string(r.bytes())
-		if p.Headers == nil {
-			p.Headers = make(map[string][]string)
+		if headers == nil {
+			headers = make(map[string][]string)
 		}
-		if p.Headers[name] != nil || strings.ContainsAny(value, "\r\n") {
+		if headers[name] != nil || strings.ContainsAny(value, "\r\n") {
 			r.malformed = true
 		}
-		p.Headers[name] = []string{value}
+		headers[name] = []string{value}
 	}
-	p.Body = r.bytes()
-	return p
+	return headers
 }
 
 func isSubjectToken(b []byte) bool {

@@ -8,18 +8,16 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
 	// cleanupTimeout limits the cleanup. A later run removes any leftovers.
 	cleanupTimeout = 20 * time.Second
-	// purgeRetryInterval is the pause before an incomplete purge is repeated.
-	purgeRetryInterval = 100 * time.Millisecond
 	// cleanupConcurrency is the number of executions removed in parallel.
 	cleanupConcurrency = 4
 	// abandonedAge is the age after which a diagnostic run removes the temporary executions left by
@@ -60,45 +58,24 @@ func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 	_ = group.Wait() // failures were logged
 }
 
-// Remove purges a diagnostic execution and then deletes its tombstone, the record that makes shards
-// refuse publishes to a closed execution. The tombstone is not needed, because the id is never
-// reused.
+// Remove cancels a diagnostic execution and waits for the deletion of its queues. It leaves no summary.
 func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
-		closed, err := mesh.Call(ctx, nc, wire.OpExecutionClose, wire.ExecutionCloseRequest{Execution: id, Purge: true})
-		if err != nil {
+		status, err := admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
+		if err != nil || !status.DeletionPending {
 			return err
 		}
-		if closed.State == wire.ExecutionDeleted {
-			break
-		}
-		if !mesh.Sleep(ctx, purgeRetryInterval) {
-			return ctx.Err()
-		}
 	}
-	_, err := mesh.Call(ctx, nc, wire.OpExecutionReopen, wire.ExecutionReopenRequest{Execution: id})
-	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return nil
-	}
-	return err
 }
 
 // addAbandoned adds to ids the executions of old runs that did not clean up.
 func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
-	addIfAbandoned := func(id string) {
+	// Errors are ignored: a later run finds the executions on routers that do not respond now.
+	page, _ := admin.Executions(ctx, nc, wire.ExecutionsRequest{State: protocol.ExecutionOpen, After: scope.DiagnosisPrefix})
+	for i := range page.Executions {
+		id := page.Executions[i].Execution
 		if at, ok := parseStartTime(id); ok && time.Since(at) > abandonedAge {
 			ids[id] = true
 		}
-	}
-	q := wire.ExecutionsRequest{After: scope.DiagnosisPrefix}
-	if page, err := mesh.Call(ctx, nc, wire.OpExecutions, q); err == nil {
-		for i := range page.Executions {
-			addIfAbandoned(page.Executions[i].Execution)
-		}
-	}
-	// Errors are ignored: a later run finds the executions on routers that do not respond now.
-	stored, _ := admin.RouterExecutions(ctx, nc, q)
-	for i := range stored {
-		addIfAbandoned(stored[i].Execution)
 	}
 }

@@ -58,6 +58,8 @@ type Publish struct {
 	// Segment identifies the period between two broker migrations of the queue in which the message
 	// was published, or is 0. RemoteStore.Segment later returns it.
 	Segment ledger.Key
+	// Refusal, if set, is returned instead of storing the message. The repetition of a stored publish still succeeds.
+	Refusal error
 	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
 }
@@ -142,6 +144,13 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// false if the entry has already left the queue.
 	Retry(e *Entry, meta Meta) bool
 	DeadLetter(e *Entry, meta Meta) bool
+}
+
+// Checker is a Store that can validate a publish without storing it.
+type Checker interface {
+	// Check returns the error that Publish would return now, or else the bytes that the message would take in
+	// the ledger's next commit.
+	Check(p Publish) (size int, err error)
 }
 
 // QueueMetadataKey returns the key of the ledger metadata entry that records a queue on the broker
@@ -254,6 +263,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Queues() iter.Seq2[string, []int64]
 	// HasQueue reports whether Queues includes the queue.
 	HasQueue(queue string) bool
+	// Delays returns the retry delays that Queues reports for the queue.
+	Delays(queue string) []int64
 	// InTransit returns the number of delayed messages that are due and that the broker may still
 	// be moving back to the queue. The driver's Depth does not count them.
 	InTransit(queue string) int

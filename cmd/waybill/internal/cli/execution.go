@@ -3,18 +3,20 @@ package cli
 import (
 	"context"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 type executionCmd struct {
-	Ls     executionLsCmd     `cmd:"" help:"List executions (pipeline runs) with message counts."`
-	Wait   executionWaitCmd   `cmd:"" help:"Wait until an execution (a pipeline run) has finished."`
-	Close  executionCloseCmd  `cmd:"" help:"Refuse new messages for an execution (a pipeline run)."`
-	Purge  executionPurgeCmd  `cmd:"" help:"Close a pipeline run's queues and discard their messages."`
-	Reopen executionReopenCmd `cmd:"" help:"Accept messages for a closed pipeline run again."`
+	Ls    executionLsCmd    `cmd:"" help:"List executions (pipeline runs) with message counts."`
+	Wait  executionWaitCmd  `cmd:"" help:"Wait until an execution (a pipeline run) has finished."`
+	Close executionCloseCmd `cmd:"" help:"Refuse new messages for an execution (a pipeline run)."`
+	Purge executionPurgeCmd `cmd:"" help:"Close a pipeline run's queues and discard their messages."`
 }
 
 type executionLsCmd struct{ watchFlags }
@@ -22,7 +24,7 @@ type executionLsCmd struct{ watchFlags }
 func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := withAdmin(a, requestTimeout, admin.AllExecutions)
+	page, err := request(a, admin.AllExecutions, wire.ExecutionsRequest{})
 	if err != nil {
 		return err
 	}
@@ -33,17 +35,14 @@ func (c *executionLsCmd) list(a *app) error {
 		empty = "no executions on the shards that responded"
 	}
 	return a.show(all, func() {
-		g := newGrid("EXECUTION", "STATE", "QUEUES", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS")
+		g := newGrid("EXECUTION", "STATE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS")
 		for _, e := range all {
 			state := string(e.State)
-			if e.State == wire.ExecutionDeleted {
-				state += ", reusable " + until(e.Until)
-			}
 			ready, delayed, dead := counts(&wire.QueueInfo{Ready: e.Ready, Delayed: e.Delayed, Dead: e.Dead, PartialReason: e.PartialReason})
-			g.row(e.Execution, state, e.Queues, ready, e.InFlight, delayed, dead, e.InHandover, e.Consumers)
+			g.row(e.Execution, state, ready, e.InFlight, delayed, dead, e.InHandover, e.Consumers)
 		}
 		a.printGrid(g, empty)
-		printPartialReasons(a, all, func(e *admin.ExecutionInfo) string { return e.PartialReason })
+		printPartialReasons(a, all, func(e *protocol.ExecutionStatus) string { return e.PartialReason })
 	})
 }
 
@@ -85,37 +84,18 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 			return err
 		}
 	}
-	var closed wire.Execution
-	err := a.withProgress("dropped", left, func() (err error) {
-		closed, err = call(a, wire.OpExecutionClose, wire.ExecutionCloseRequest{Execution: id, Purge: purge})
-		return err
+	closed, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.ExecutionStatus, error) {
+		if purge {
+			return admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
+		}
+		return admin.CloseExecution(ctx, nc, id, clientwire.ExecutionCloseRequest{})
 	})
 	if err != nil {
 		return err
 	}
-	if isUnknown {
-		a.hintf("unknown execution %q was closed in advance; if the id is misspelled, undo this with %s and list the executions with %s",
-			id, a.command("execution reopen "+id), a.command("execution ls"))
-	}
-	return a.show(closed, func() {
-		switch {
-		case closed.State == wire.ExecutionDeleted:
-			a.printf("%s is closed and has no messages left; the id can be reused %s", id, until(closed.Until))
-		case closed.PartialReason != "":
-			a.printf("%s no longer accepts messages; its remaining message count is %s: %s", id, unknown, printable(closed.PartialReason))
-			if purge {
-				a.hintf("the remaining messages will be discarded when the broker is available")
-			}
-		case purge:
-			a.printf("%s is closed; %s left and will be discarded when in-flight work ends", id, plural(closed.Remaining, "message is", "messages are"))
-		default:
-			a.printf("%s no longer accepts messages; %s still stored", id, plural(closed.Remaining, "message is", "messages are"))
-			a.hintf("list them: %s; discard them: %s", a.command("queue ls --execution "+id), a.command("execution purge "+id))
-		}
-	})
+	return a.show(closed, func() { a.printf("%s: %s", id, closed.State) })
 }
 
-// countMessages returns the number of messages stored for an execution.
 func countMessages(a *app, id string) (n int64, err error) {
 	page, err := queues(a, id)
 	for i := range page.Queues {
@@ -123,19 +103,4 @@ func countMessages(a *app, id string) (n int64, err error) {
 		n += q.Ready + q.InFlight + q.Delayed + q.Dead + q.InHandover
 	}
 	return n, err
-}
-
-type executionReopenCmd struct {
-	Execution string `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
-}
-
-func (c *executionReopenCmd) Run(a *app) error {
-	_, err := call(a, wire.OpExecutionReopen, wire.ExecutionReopenRequest{Execution: c.Execution})
-	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages\n  next: list executions with %s", c.Execution, a.command("execution ls"))
-	}
-	if err != nil {
-		return err
-	}
-	return a.show(protocol.Empty{}, func() { a.printf("%s accepts messages again", c.Execution) })
 }

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -61,8 +59,8 @@ func printFinished(a *app, status *protocol.ExecutionStatus) {
 	}
 	a.printf("%s has finished with %s", status.Execution, plural(status.Dead, "dead letter", "dead letters"))
 	g := newGrid("QUEUE", "DEAD")
-	for _, queue := range slices.Sorted(maps.Keys(status.DeadByQueue)) {
-		g.row(queue, status.DeadByQueue[queue])
+	for _, r := range status.Routes {
+		g.row(r.Route, r.Dead)
 	}
 	g.write(a.stdout)
 }

@@ -165,7 +165,7 @@ func (c *workerCache) footprints(user string) map[string]footprint {
 	byWorker := map[string]footprint{}
 	for id, doc := range c.workers {
 		if doc.User == user {
-			byWorker[id] = footprint{1, len(doc.Subscriptions) + len(doc.Suspended), len(doc.Functions)}
+			byWorker[id] = footprint{1, len(doc.Subscriptions), len(doc.Functions)}
 		}
 	}
 	return byWorker

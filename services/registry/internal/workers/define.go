@@ -115,3 +115,11 @@ func checkSubscribers(cache *workerCache, queue string, next protocol.QueueOptio
 	}
 	return warnings, nil
 }
+
+// ForgetOptions deletes the stored options of an execution's queues. Registered subscriptions keep their own copy.
+func (d *Directory) ForgetOptions(ctx context.Context, q wire.ForgetOptionsRequest) (protocol.Empty, error) {
+	if err := scope.CheckExecution(q.Execution); err != nil {
+		return protocol.Empty{}, err
+	}
+	return protocol.Empty{}, d.store.dropPoliciesBefore(ctx, q.Execution, q.Before)
+}

@@ -31,8 +31,6 @@ const (
 type workerDoc struct {
 	kvdoc.Header
 	wire.Worker
-	// Suspended lists the worker's subscriptions to deleted executions.
-	Suspended []wire.Subscription `json:"suspended,omitempty"`
 	// LastRegistration is the last registration revision of a worker that deregistered.
 	LastRegistration uint64 `json:"deregistered_revision,omitempty"`
 	// UserCreated is the creation time of the worker's user. It distinguishes that user from a later
@@ -141,12 +139,7 @@ func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revisi
 	return err
 }
 
-// dropPolicies removes the stored options of an execution's queues.
-func (s *store) dropPolicies(ctx context.Context, execution string) error {
-	return s.bucket.Purge(ctx, policyKey+execution+".>")
-}
-
-// dropPoliciesBefore is like dropPolicies, but keeps the options that were changed at or after t.
+// dropPoliciesBefore removes the options of an execution's queues that were last changed before t.
 func (s *store) dropPoliciesBefore(ctx context.Context, execution string, t time.Time) error {
 	keys, err := s.bucket.Keys(ctx, policyKey+execution+".>")
 	if err != nil {

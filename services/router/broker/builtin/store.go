@@ -20,8 +20,29 @@ type Store struct {
 
 // Publish stores a message at attempt 1, in a single record for all its queues.
 func (s *Store) Publish(p broker.Publish) error {
+	dedup, err := s.prepare(&p)
+	if err != nil {
+		return err
+	}
+	return s.ledger.Accept(p.Message, s.metas, dedup, p.Tag)
+}
+
+// Check implements broker.Checker.
+func (s *Store) Check(p broker.Publish) (size int, err error) {
+	dedup, err := s.prepare(&p)
+	if err != nil {
+		return 0, err
+	}
+	return s.ledger.CheckAccept(p.Message, s.metas, dedup)
+}
+
+// prepare fills s.metas and returns p's deduplication key, or nil if it has none.
+func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
+	if p.Refusal != nil && !s.IsDuplicate(*p) {
+		return nil, p.Refusal
+	}
 	if size, limit := len(p.Message.Body), s.ledger.MaxPayload(); size > limit {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d on the builtin broker: store it elsewhere and publish a reference", size, limit)
+		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d on the builtin broker: store it elsewhere and publish a reference", size, limit)
 	}
 	s.metas = s.metas[:0]
 	if p.Topic == "" {
@@ -35,13 +56,13 @@ func (s *Store) Publish(p broker.Publish) error {
 	}
 	var dedup *ledger.DedupKey
 	if p.Dedup != "" {
-		d := dedupKey(&p)
+		d := dedupKey(p)
 		dedup = &d
 		if clientwire.IsGeneratedDedupID(p.Dedup) && s.ledger.IsDedupNearlyFull() && !s.ledger.IsDuplicate(d) {
-			return broker.ErrDedupReserved
+			return nil, broker.ErrDedupReserved
 		}
 	}
-	return s.ledger.Accept(p.Message, s.metas, dedup, p.Tag)
+	return dedup, nil
 }
 
 func dedupKey(p *broker.Publish) ledger.DedupKey {

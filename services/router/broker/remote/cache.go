@@ -199,3 +199,14 @@ func (d *dedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) 
 	}
 	first.waiters = nil
 }
+
+// Repeat arranges for p to receive the result of the publish that it repeats, and never lets it be written.
+func (d *dedupCache) Repeat(p *broker.Publish, shard broker.Shard) error {
+	if first, known := d.all.get(newDedupKey(p)); known && first.retryable {
+		return protocol.Errorf(protocol.CodeTimeout, "an earlier attempt may or may not have stored the message, and it cannot be repeated: %s", protocol.AsError(p.Refusal).Message)
+	}
+	if !d.IsDuplicate(p) || !d.Deduplicate(p, shard) {
+		return p.Refusal
+	}
+	return nil
+}

@@ -54,15 +54,36 @@ type destination struct{ queue, topic string }
 
 // Publish writes a message to its queue or topic.
 func (s *publisher) Publish(p broker.Publish) error {
+	if p.Refusal != nil {
+		return s.dedups.Repeat(&p, s.shard)
+	}
+	x, err := s.prepare(p)
+	if err == nil && !s.dedups.IsDuplicate(&p) {
+		err = s.owner.pressure.admit(&x.out)
+	}
+	if err == nil && !s.dedups.Deduplicate(&p, s.shard) {
+		s.write(x)
+	}
+	return err
+}
+
+// Check implements broker.Checker.
+func (s *publisher) Check(p broker.Publish) (int, error) {
+	_, err := s.prepare(p)
+	return 0, err
+}
+
+// prepare encodes a publish, or returns the reason that the broker cannot take it now.
+func (s *publisher) prepare(p broker.Publish) (*pendingPublish, error) {
 	if err := s.conn.Unavailable(); err != nil {
-		return err
+		return nil, err
 	}
 	if s.conn.Backlog()+s.blockedBytes > maxBacklog {
-		return errOverload
+		return nil, errOverload
 	}
 	to, err := s.destinationQueues(&p)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	s.dedups.ReuseID(&p)
 	x := &pendingPublish{Publish: p, queues: to, meta: message.Meta{Attempt: 1, Spans: p.Spans}}
@@ -79,16 +100,10 @@ func (s *publisher) Publish(p broker.Publish) error {
 		x.out.To = queueHandles(to)
 	}
 	if err := s.conn.Encode(&x.out); err != nil {
-		return err
+		return nil, err
 	}
-	if err := s.owner.pressure.admit(&x.out); err != nil && !s.dedups.IsDuplicate(&p) {
-		return err
-	}
-	if s.dedups.Deduplicate(&p, s.shard) {
-		return nil
-	}
-	s.write(x)
-	return nil
+
+	return x, nil
 }
 
 func (s *publisher) destinationQueues(p *broker.Publish) ([]*queueState, error) {

@@ -302,3 +302,6 @@ func (s *pubSubStore) MaxPriority(string) (uint8, bool) { return 0, false }
 
 // MarkReleased does nothing, because no message is ever delayed.
 func (s *pubSubStore) MarkReleased(_ []driver.StoredMessage, _ string, done func(error)) { done(nil) }
+
+// Delays returns nil, because the broker delays no messages.
+func (s *pubSubStore) Delays(string) []int64 { return nil }

@@ -184,6 +184,14 @@ func (s *topology) Queues() iter.Seq2[string, []int64] {
 // HasQueue reports whether the shard has used the queue.
 func (s *topology) HasQueue(queue string) bool { return s.queues[queue] != nil }
 
+// Delays returns the retry delays that a queue has used, in milliseconds.
+func (s *topology) Delays(queue string) []int64 {
+	if p := s.queues[queue]; p != nil {
+		return p.delays()
+	}
+	return nil
+}
+
 // isReady reports whether the queue can receive messages. Its metadata must be committed first, or
 // the next shard owner might not find the queue and its messages.
 func (p *queueState) isReady(epoch uint64) bool {

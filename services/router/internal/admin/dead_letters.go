@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"sync"
 
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
@@ -154,6 +155,19 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	if request := trace.SpanContextFromContext(ctx); a.Tracer != nil && request.IsSampled() {
 		v.Decide = a.traceDecisions(request, rq.QueueName, v.Decide)
 	}
+	// The queue's execution must not succeed after a discard, even if the router crashes during it.
+	var abandonErr error
+	decide, abandon := v.Decide, sync.OnceFunc(func() { abandonErr = a.Shard.Abandon(ctx, rq.QueueName) })
+	v.Decide = func(m *driver.StoredMessage) driver.Action {
+		action := decide(m)
+		if action == driver.Discard {
+			abandon()
+		}
+		if abandonErr != nil {
+			return driver.Stop
+		}
+		return action
+	}
 	end := a.Shard.BeginAdminOp(rq.QueueName)
 	result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
 	counter := ledger.Discarded
@@ -161,6 +175,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		counter = ledger.Redriven
 	}
 	end(counter, result.Changed, err != nil && action == driver.Discard)
+	if err == nil {
+		err = abandonErr
+	}
 	return result, err
 }
 

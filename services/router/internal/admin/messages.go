@@ -29,6 +29,8 @@ type MessageShard interface {
 	Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error)
 	// MarkReleased durably records that delayed messages on a broker are due now.
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
+	// Abandon durably records that a dead letter of the queue is about to be discarded.
+	Abandon(ctx context.Context, queue string) error
 	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,
 	// because an operator is changing the queue. end adds n to counter. uncertain means that the
 	// broker may have removed more than n messages.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -86,30 +85,4 @@ func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []wire.
 		q.Dead += depth.Dead
 		return nil
 	})
-}
-
-// ListExecutions returns the message counts of this router's shards by execution.
-func (r *Reports) ListExecutions(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionCountsPage, error) {
-	s := &survey{r.HeldShards(ctx)}
-	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) {
-		return shard.ListQueues(ctx, wire.QueuesRequest{})
-	})
-	if err != nil {
-		return wire.ExecutionCountsPage{}, err
-	}
-	queues := slices.Concat(found...)
-	page := shardhost.ByExecution(queues, q)
-	if r.Pool.HasBrokers() { // query the brokers only for the executions on this page, and sum those again
-		listed := make(map[string]bool, len(page.Executions))
-		for i := range page.Executions {
-			listed[page.Executions[i].Execution] = true
-		}
-		queues = slices.DeleteFunc(queues, func(q wire.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
-		if err := r.addRemoteDepths(ctx, s, queues); err != nil {
-			return page, err
-		}
-		page.Executions = shardhost.ByExecution(queues, q).Executions
-	}
-	page.Instance, page.ShardCoverage = r.Instance, r.coverage(s)
-	return page, nil
 }

@@ -194,11 +194,7 @@ func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.
 			return driver.VisitResult{More: true, Next: after}, nil
 		}
 		v := s.newVisit(after, func(*driver.StoredMessage) driver.Action {
-			switch {
-			case rq.ExecutionClosed && action == driver.Redrive:
-				reply.Refused++
-				return driver.Keep
-			case selected >= q.Limit:
+			if selected >= q.Limit {
 				return driver.Stop
 			}
 			selected++

@@ -255,7 +255,7 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns
 // one reply per shard, which is zero if that request failed, and the first error.
 func send[R any](ctx context.Context, c *Coordinator, selector wire.QueuesRequest, verb string, request any) ([]R, error) {
-	shards := shardhost.NewRouterShards(c.ShardCount()).Select(selector.Queue, selector.Topic)
+	shards := shardhost.NewRouterShards(c.ShardCount()).Select(selector.Queue, selector.Topic, selector.Execution)
 	return mesh.FanOut(shards, func(shard string) (R, error) { return mesh.RequestOwner[R](ctx, c.Conn, shard, verb, request) })
 }
 

@@ -8,17 +8,21 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// pauseKeyPrefix, followed by a queue name, is the ledger metadata key of a pauseRecord.
+// pauseKeyPrefix, followed by a queue name, is the ledger metadata key of a pauseRecord. The name of a
+// queue without a route stands for the future queues of its execution.
 const pauseKeyPrefix = "paused/"
 
 // pauseRecord is the stored state of a paused queue.
 type pauseRecord struct {
 	At    time.Time `json:"at"`
 	Actor string    `json:"actor,omitempty"`
+
+	isInherited bool // from the execution, and not stored
 }
 
 // PauseStep asks a shard to pause or resume queues.
@@ -37,21 +41,67 @@ type Pauses struct {
 	Log    *slog.Logger
 	Ledger stores.Metadata
 
-	byQueue map[string]pauseRecord
+	byQueue, byExecution map[string]pauseRecord
 }
 
 // Restore pauses the queues that a previous owner of the shard has paused. It must run before any
 // consumer is attached.
 func (p *Pauses) Restore() {
-	p.byQueue = make(map[string]pauseRecord)
+	p.byQueue, p.byExecution = make(map[string]pauseRecord), make(map[string]pauseRecord)
 	for name, value := range stores.WithPrefix(p.Ledger, pauseKeyPrefix) {
 		var record pauseRecord
 		if err := json.Unmarshal(value, &record); err != nil {
 			p.Log.Error("failed to read who paused the queue; it stays paused", "queue", name, "error", err)
 		}
+		if execution := scope.ExecutionOf(name); name == scope.ScopedName(execution, "") {
+			p.byExecution[execution] = record
+			continue
+		}
 		p.byQueue[name] = record
 		p.Queues.GetOrCreate(name).SetPaused(true)
 	}
+	for name := range p.Queues.Names() {
+		p.Inherit(name)
+	}
+}
+
+// Inherit pauses a new queue if its execution is paused.
+func (p *Pauses) Inherit(name string) {
+	if record, paused := p.byExecution[scope.ExecutionOf(name)]; paused && !p.HasOwn(name) {
+		record.isInherited = true
+		p.byQueue[name] = record
+		p.Queues.Lookup(name).SetPaused(true)
+	}
+}
+
+// HasOwn reports whether a queue's pause is stored under its own name.
+func (p *Pauses) HasOwn(name string) bool {
+	record, paused := p.byQueue[name]
+	return paused && !record.isInherited
+}
+
+// HasExecution reports whether an execution is paused.
+func (p *Pauses) HasExecution(execution string) bool {
+	_, paused := p.byExecution[execution]
+	return paused
+}
+
+// SetExecution pauses or resumes the future queues of an execution.
+func (p *Pauses) SetExecution(execution string, paused bool, actor string) error {
+	if p.HasExecution(execution) == paused {
+		return nil
+	}
+	return p.store(p.byExecution, execution, scope.ScopedName(execution, ""), paused, actor)
+}
+
+// store stages the pause of the named queue, or its end, and records it in records under key.
+func (p *Pauses) store(records map[string]pauseRecord, key, name string, paused bool, actor string) error {
+	if !paused {
+		delete(records, key)
+		return p.Ledger.PutMetadata(pauseKeyPrefix+name, nil, nil)
+	}
+	records[key] = pauseRecord{At: time.Unix(0, p.Clock.Wall).UTC(), Actor: actor}
+	return stores.PutJSON(p.Ledger, pauseKeyPrefix+name, new(records[key]), nil)
 }
 
 // Pause pauses the selected queues and returns once that is committed. It returns UNSUPPORTED if their
@@ -68,6 +118,9 @@ func (p *Pauses) Resume(ctx context.Context, r PauseStep) (wire.QueuePauseReply,
 func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (wire.QueuePauseReply, error) {
 	var reply wire.QueuePauseReply
 	err := p.Commit(ctx, func() error {
+		if execution := scope.ExecutionOf(r.Queue); !paused && p.HasExecution(execution) {
+			return protocol.Errorf(protocol.CodeConflict, "cannot resume %s while execution %s is paused: resume the execution, and pause single queues instead", r.Queue, execution)
+		}
 		selected := p.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
 		if r.HasDeadLetters {
 			selected = []*queue.Queue{p.Queues.GetOrCreate(r.Queue)}
@@ -87,7 +140,10 @@ func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (wire.Queu
 			}
 			reply.Changed++
 		}
-		return nil
+		if r.Execution == "" || paused && len(selected) == 0 {
+			return nil
+		}
+		return p.SetExecution(r.Execution, paused, r.Actor)
 	})
 	if err != nil {
 		return wire.QueuePauseReply{}, err
@@ -96,19 +152,10 @@ func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (wire.Queu
 }
 
 func (p *Pauses) set(q *queue.Queue, paused bool, actor string) error {
-	var record *pauseRecord
-	if paused {
-		record = &pauseRecord{At: time.Unix(0, p.Clock.Wall).UTC(), Actor: actor}
-	}
-	if err := stores.PutJSON(p.Ledger, pauseKeyPrefix+q.Name, record, nil); err != nil {
+	if err := p.store(p.byQueue, q.Name, q.Name, paused, actor); err != nil {
 		return err
 	}
 	q.SetPaused(paused)
-	if paused {
-		p.byQueue[q.Name] = *record
-	} else {
-		delete(p.byQueue, q.Name)
-	}
 	if q.TotalConcurrency() > 0 { // a removed queue has no consumer, and must not be declared on its broker again
 		p.refresh(q)
 	}

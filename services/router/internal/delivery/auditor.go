@@ -50,6 +50,8 @@ type Auditor struct {
 	// Request asks a worker for its report without waiting for the reply. The reply must be passed
 	// to Recovery.HandleReport with the given clock time.
 	Request func(worker string, now int64, q clientwire.InFlightRequest) error
+	// Send publishes body as JSON without waiting.
+	Send func(subject, reply string, body any) error
 	// WorkerByID returns a registered worker, or nil.
 	WorkerByID func(id string) *workers.Worker
 
@@ -178,17 +180,10 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 		au.audited[w] = max(last, requested)
 	}
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
-	for _, f := range inFlight.Completed {
-		if f.Outcome == protocol.Cancelled {
-			continue // after a failover, w may receive the same token again, so this counts only as an omission
-		}
-		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {
-			reported[t] = true
-			au.Tracker.finishCanceled(t)
-			if au.awaitsOutcome(t) {
-				au.Outcomes.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
-			}
-		}
+	if missed := au.applyCompleted(w, inFlight.Completed, reported); len(missed) > 0 {
+		inFlight.Running = append(inFlight.Running, missed...)
+		// The next report repeats the request if it is lost.
+		_ = au.Send(clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
 	}
 	for _, text := range inFlight.Running {
 		if t, ok := au.Tracker.signer.Verify(text); ok {
@@ -198,6 +193,28 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	}
 	au.requeueUnreported(w, requested, reported)
 	return w
+}
+
+// applyCompleted applies the outcomes that the shard has missed, and adds their tokens to reported. It returns the
+// tokens of the missed acknowledgments that have follow-ups, which a report does not contain.
+func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.CompletedDelivery, reported map[token.Token]bool) (missed []string) {
+	for _, f := range completed {
+		t, ok := au.Tracker.signer.Verify(f.Token)
+		// After a failover, w may receive the token of a cancelled delivery again, so that counts only as an omission.
+		if !ok || reported[t] || f.Outcome == protocol.Cancelled {
+			continue
+		}
+		reported[t] = true
+		au.Tracker.finishCanceled(t)
+		switch {
+		case !au.awaitsOutcome(t):
+		case f.FollowUps:
+			missed = append(missed, f.Token)
+		default:
+			au.Outcomes.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
+		}
+	}
+	return missed
 }
 
 // awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report

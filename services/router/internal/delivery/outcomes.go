@@ -4,7 +4,6 @@ import (
 	"log/slog"
 	"math/bits"
 	"sync/atomic"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
-	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Outcomes applies the workers' replies to the deliveries that they identify.
@@ -37,6 +35,8 @@ type Outcomes struct {
 	Tracker    *Tracker
 	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
 	UpdateDemand func(q *queue.Queue)
+	// Emit receives each acknowledgment that has a frame of follow-ups.
+	Emit func(a Ack, followUps []byte)
 
 	malformedFrames uint64
 }
@@ -72,7 +72,7 @@ func (oc *Outcomes) applyFrame(b []byte) {
 			return
 		}
 		if t, ok := oc.Tracker.signer.Verify(o.Token); ok {
-			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs})
+			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs, followUps: o.FollowUps})
 		}
 	}
 }
@@ -104,7 +104,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	case queue.StateOf(e) == queue.StateSettled, inFlight && d.stage != stageRunning:
 		oc.countSuperseded(e)
 	case result.outcome == protocol.Acknowledged && (isCurrent(t, e) || oc.acceptsLateAck(e)):
-		oc.settleAcknowledged(e, result.worker)
+		oc.acknowledge(e, result)
 	case !isCurrent(t, e):
 		oc.countSuperseded(e)
 	case inFlight:
@@ -138,28 +138,6 @@ func (oc *Outcomes) countSuperseded(e *broker.Entry) {
 		return
 	}
 	oc.Queues.Count(oc.Queues.Of(e), ledger.Superseded)
-}
-
-// settleAcknowledged settles e as acknowledged by w, which is nil if unknown.
-func (oc *Outcomes) settleAcknowledged(e *broker.Entry, w *workers.Worker) {
-	q, duration := oc.Queues.Of(e), int64(0)
-	if d, ok := DeliveryOf(e); ok {
-		w, duration = d.Consumer.Worker, oc.Clock.Now-d.Started
-		d.Consumer.ResetBackoff()
-		d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
-		d.endSpan(protocol.Acknowledged, "")
-		d.observeOutcome(oc.Clock)
-		oc.Tracker.releaseCapacity(d)
-		oc.Tracker.Free(e)
-	} else {
-		oc.Backlog.Unlink(e)
-	}
-	oc.Tracker.ForgetRequeues(e)
-	oc.Backlog.Settle(e, q, ledger.Acknowledged)
-	if w != nil {
-		oc.Ledger.SetSettledBy(e, &w.LedgerRef, time.Duration(duration))
-	}
-	oc.Queues.CountWith(e, ledger.Delivered)
 }
 
 // finishUnacknowledged requeues a canceled delivery and requests a retry action for any other

@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -17,6 +18,7 @@ type deliveryResult struct {
 	outcome      protocol.Outcome
 	errorText    string          // set for a failure
 	retryAfterMs int64           // minimum delay before a retry
+	followUps    []byte          // a frame, or nil; used only with an acknowledgment
 	worker       *workers.Worker // the reporting worker; nil if unknown
 }
 
@@ -29,7 +31,11 @@ func parseOutcome(m *nats.Msg) deliveryResult {
 	outcome := sanitizeOutcome(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
 	failure := cmp.Or(m.Header.Get(protocol.HeaderServiceError), m.Header.Get(protocol.HeaderServiceErrorCode))
 	if outcome == protocol.Acknowledged || outcome == "" && failure == "" {
-		return deliveryResult{outcome: protocol.Acknowledged}
+		result := deliveryResult{outcome: protocol.Acknowledged}
+		if m.Header.Get(clientwire.HeaderFollowUps) != "" {
+			result.followUps = m.Data
+		}
+		return result
 	}
 	return deliveryResult{
 		outcome: cmp.Or(outcome, protocol.Failed), errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),

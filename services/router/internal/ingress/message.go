@@ -76,6 +76,9 @@ func (p *request) computeSize() {
 // parseHeaders validates the publisher's headers. It moves the deduplication, schedule and ordering
 // headers into p and stores the others with the message.
 func (p *request) parseHeaders(h nats.Header, now time.Time) error {
+	if parent := popHeader(h, clientwire.HeaderParent); len(parent) > 0 {
+		p.Parent = parent[0]
+	}
 	if err := p.extractUnique(h); err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // maxRoutes limits the route cache of a subscription.
-const maxRoutes = 1 << 16
+const maxRoutes = 1 << 14
 
 // maxShardRoutes replaces maxRoutes for a subscription that serves one shard. It is smaller because
 // a router has many such subscriptions.

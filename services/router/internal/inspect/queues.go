@@ -40,6 +40,8 @@ type Inspector struct {
 	Stalls     *stall.Detector
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
+	// QueuesOf returns the names of the queues of an execution.
+	QueuesOf func(execution string) []string
 	// DescribePause adds the time and the actor of a paused queue to info.
 	DescribePause func(info *wire.QueueInfo)
 }
@@ -50,24 +52,34 @@ func (in *Inspector) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
 }
 
 func (in *Inspector) listByName(r wire.QueuesRequest) []wire.QueueInfo {
-	if r.Queue != "" {
-		if at := in.Ledger.Queue(r.Queue); at != nil {
-			return []wire.QueueInfo{in.withPolicy(in.describeQueue(at))}
-		}
-		if q := in.Queues.Lookup(r.Queue); q != nil && (in.isListed(q) || in.Stores.IsOnRemote(r.Queue)) {
-			return []wire.QueueInfo{in.withPolicy(in.info(q))}
-		}
-		return nil
-	}
 	var infos []wire.QueueInfo
-	for at := range in.Ledger.Queues() {
-		if shardhost.MatchesRequest(at.Name, &r) {
+	add := func(name string) {
+		if r.Queue == "" && !shardhost.MatchesRequest(name, &r) {
+			return
+		}
+		if at := in.Ledger.Queue(name); at != nil {
 			infos = append(infos, in.describeQueue(at))
+		} else if q := in.Queues.Lookup(name); q != nil && (in.isListed(q) || in.Stores.IsOnRemote(name)) {
+			infos = append(infos, in.info(q))
 		}
 	}
-	for name, q := range in.Queues.All() {
-		if in.Ledger.Queue(name) == nil && (in.isListed(q) || in.Stores.IsOnRemote(name)) && shardhost.MatchesRequest(name, &r) {
-			infos = append(infos, in.info(q))
+	switch {
+	case r.Queue != "":
+		if add(r.Queue); infos != nil {
+			infos[0] = in.withPolicy(infos[0])
+		}
+	case r.Execution != "":
+		for _, name := range in.QueuesOf(r.Execution) {
+			add(name)
+		}
+	default:
+		for at := range in.Ledger.Queues() {
+			add(at.Name)
+		}
+		for name := range in.Queues.Names() {
+			if in.Ledger.Queue(name) == nil {
+				add(name)
+			}
 		}
 	}
 	return infos
@@ -85,6 +97,9 @@ func (in *Inspector) withPolicy(info wire.QueueInfo) wire.QueueInfo {
 // isListed reports whether a queue without messages appears in listings. It does if it has a
 // consumer, is paused, is bound to a topic, or was explicitly defined.
 func (in *Inspector) isListed(q *queue.Queue) bool {
+	if q.HasEnded() {
+		return false
+	}
 	return len(q.Consumers) > 0 || q.IsPaused() || q.OwnOptions().Defined || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
 }
 
@@ -107,7 +122,7 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 // info describes the queue for listings.
 func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
-		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), InHandover: q.InHandover(), Consumers: len(q.Consumers),
+		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), InHandover: q.InHandover(), Consumers: q.ConsumerCount(),
 		RateLimits: q.Limiter.Limits(),
 	}
 	if q.Jobs != nil {

@@ -31,6 +31,17 @@ func (l Limits) CheckQueue(queue string, messages, bytes, size int64) error {
 	return nil
 }
 
+// CheckQueueReserve returns QUOTA_EXCEEDED if a queue holds factor times one of its limits.
+func (l Limits) CheckQueueReserve(factor float64, queue string, messages, bytes int64) error {
+	switch {
+	case Ratio(messages, l.QueueMessages) >= factor:
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_messages and its reserve: start a worker for it, or raise the limit", queue)
+	case Ratio(bytes, l.QueueBytes) >= factor:
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_bytes and its reserve: start a worker for it, or raise the limit", queue)
+	}
+	return nil
+}
+
 // Enforcer tracks the load of the whole mesh and its free storage. It is safe for concurrent use.
 type Enforcer struct {
 	Limits Limits
@@ -85,6 +96,33 @@ func (e *Enforcer) CheckMesh(n, size int64) error {
 	return nil
 }
 
+// CheckReserve returns QUOTA_EXCEEDED if the mesh holds factor times one of its limits, or its disk has no room for
+// size bytes. held and user are the backlogs of the destination and of the publishing user.
+func (e *Enforcer) CheckReserve(factor float64, held, user wire.Usage, size int64) error {
+	memory, storage := e.Tracker.Ratios(quota.WithShare(held, user))
+	var messages, bytes int64
+	if e.Limits.TotalMessages+e.Limits.TotalBytes > 0 {
+		messages, bytes = e.meshLoad()
+	}
+	for _, limit := range []usedLimit{
+		{"the memory quota", memory},
+		{"the storage quota", storage},
+		{"limits.total_messages", Ratio(messages, e.Limits.TotalMessages)},
+		{"limits.total_bytes", Ratio(bytes, e.Limits.TotalBytes)},
+	} {
+		if limit.used >= factor {
+			return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has used up %s and its reserve: start workers, discard dead letters, cancel executions, or raise the limit", limit.name)
+		}
+	}
+	return e.reserve.admit(size)
+}
+
+// usedLimit is the used fraction of a limit.
+type usedLimit struct {
+	name string
+	used float64
+}
+
 // spareRatio is the part of each limit that the mesh may fill on its own initiative. The rest stays free
 // for publishes.
 const spareRatio = 0.5
@@ -94,10 +132,7 @@ const spareRatio = 0.5
 func (e *Enforcer) CheckSpare(held wire.Usage, queueBytes, n, size int64) error {
 	messages, bytes := e.meshLoad()
 	memory, storage := e.Tracker.Ratios(held)
-	for _, limit := range []struct {
-		name string
-		used float64
-	}{
+	for _, limit := range []usedLimit{
 		{"the memory quota", memory},
 		{"the storage quota", storage},
 		{"limits.queue_bytes", Ratio(queueBytes+size, e.Limits.QueueBytes)},

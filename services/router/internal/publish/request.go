@@ -30,6 +30,7 @@ type Request struct {
 	Dedup   string  // deduplication id; empty if there is none
 	Unique  *Unique // nil unless the publish has a unique key
 	Due     int64   // Unix nanoseconds; 0 means immediately
+	Parent  string  // see clientwire.HeaderParent
 	Reply   string
 	Size    int64      // bytes of headers and body
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
@@ -57,9 +58,6 @@ type Route struct {
 	Queue      string // either Queue or Topic is set
 	Topic      string
 	NamedQueue string // short name of a named queue; Queue holds its full name
-
-	// ShardState caches the shard's queue. It is accessed only on the shard's goroutine.
-	ShardState any
 
 	spanDestination *tracing.Destination // created on first use
 	latencies       *latency.Route       // looked up on first use

@@ -33,6 +33,8 @@ type Backlog struct {
 	Queues *Table
 	// OnUniqueAcknowledged is called when a worker has acknowledged an entry that has a unique key.
 	OnUniqueAcknowledged func(e *broker.Entry)
+	// OnSettling, unless nil, is called for each settlement in the named queue.
+	OnSettling func(queue string)
 
 	paused          ready.Heap // entries that are not due, by due time
 	prefetchedBytes int        // size of the bodies loaded ahead of delivery
@@ -265,6 +267,9 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 // redeliver e after later messages of the group.
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	SetState(e, StateSettled)
+	if bl.OnSettling != nil {
+		bl.OnSettling(q.Name)
+	}
 	if e.Unique && counter == ledger.Acknowledged {
 		bl.OnUniqueAcknowledged(e)
 	}

@@ -52,6 +52,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 	for id, c := range previous {
 		if now[id] != c {
 			c.Source.detach(c)
+			cs.Queues.Routes.replaceConsumer(c.Source)
 			cs.UpdateDemand(c.Source)
 			cs.OnConsumerDetached(c.Source)
 		}

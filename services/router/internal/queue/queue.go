@@ -66,6 +66,7 @@ type Queue struct {
 	Kind  scope.Kind
 
 	awaitsLoad bool // listed in Backlog.waiting
+	isDormant  bool // see Routes.TrimIdle
 	inRound    bool // listed among the queues that the shard will dispatch next
 	// predatesOwner is set if a previous owner of the shard may have delivered messages of the queue.
 	predatesOwner bool
@@ -181,8 +182,12 @@ func (q *Queue) StoredSize() (messages, bytes int64) {
 // IsIdle reports whether the queue has no operation in progress, and no consumer other than those that
 // serve all executions.
 func (q *Queue) IsIdle() bool {
-	hasOwnConsumer := slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.shared == nil })
-	return !hasOwnConsumer && !q.hasMessagesInTransit() && !q.inRound && q.counts == nil && !q.IsHeld()
+	return !q.HasOwnConsumer() && !q.hasMessagesInTransit() && !q.inRound && q.counts == nil && !q.IsHeld()
+}
+
+// HasOwnConsumer reports whether a worker has subscribed to this queue in particular.
+func (q *Queue) HasOwnConsumer() bool {
+	return slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.shared == nil })
 }
 
 // Store returns the store that receives new publishes. Use stores.Set.Of for an existing entry.
@@ -215,6 +220,9 @@ func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
 
 // Link associates q with its state in the ledger.
 func (q *Queue) Link(at *broker.Queue) { q.Stored, at.OwnerState = at, q }
+
+// Unlink reverses Link, after the ledger has deleted the queue.
+func (q *Queue) Unlink() { q.Stored = nil }
 
 // IsRemote reports whether the queue's publishes go to a remote broker.
 func (q *Queue) IsRemote() bool { return q.table != nil && q.store != q.table.Stores.Builtin }

@@ -28,6 +28,8 @@ type Routes struct {
 	byWorker   map[*workers.Worker]map[string]*routeSubscription // by subscription id
 	created    []*Queue                                          // new queues that ServeNewQueues has not seen
 	reserved   []*Consumer                                       // consumers that have taken a slot since ReleaseUnusedSlots
+	awake      map[*Queue]struct{}                               // the queues that TrimIdle has to check
+	nextTrim   int64                                             // when it does so next
 	nextSweep  int64                                             // when ExpireOptions runs next, as a clock.Clock value
 }
 
@@ -43,7 +45,7 @@ type routeSubscription struct {
 
 func (rs *Routes) open(tb *Table) {
 	rs.table, rs.options = tb, make(map[string]routeOptions)
-	rs.ownOptions = make(map[*Queue]*wire.StoredOptions)
+	rs.ownOptions, rs.awake = make(map[*Queue]*wire.StoredOptions), make(map[*Queue]struct{})
 	rs.byRoute = make(map[string]map[*routeSubscription]struct{})
 	rs.byWorker = make(map[*workers.Worker]map[string]*routeSubscription)
 }
@@ -110,6 +112,7 @@ func (rs *Routes) SyncWorker(w workers.RouteWorker) {
 	for name, q := range rs.table.byName {
 		if execution, route := splitRouteQueue(name); changed[route] != nil {
 			rs.apply(q, execution, changed[route])
+			rs.replaceConsumer(q)
 		}
 	}
 }
@@ -148,6 +151,9 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 			}
 			continue
 		}
+		if i < 0 && q.isDormant && q.TotalConcurrency() > 0 {
+			continue
+		}
 		sub := s.Subscription
 		sub.Queue, sub.Execution = q.Name, execution
 		if i < 0 {
@@ -158,6 +164,9 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 		c.update(sub)
 		c.ResetBackoff()
 	}
+	if len(q.Consumers) > 1 && execution != "" {
+		rs.awake[q] = struct{}{}
+	}
 	q.rebuildFilters()
 	q.setOwnOptions(q.OwnOptions()) // the route's options may have changed
 	q.ApplyOptions()
@@ -165,16 +174,6 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 		rs.UpdateDemand(q)
 	}
 	rs.table.MarkDispatchable(q)
-}
-
-// OnReopened consumes the queues of a reopened execution again. A purge may have deleted them from a
-// remote broker while their consumers stayed attached.
-func (rs *Routes) OnReopened(execution string) {
-	for route := range rs.byRoute {
-		if q := rs.table.Lookup(scope.ScopedName(execution, route)); q != nil && len(q.Consumers) > 0 {
-			rs.UpdateDemand(q)
-		}
-	}
 }
 
 // ConsumerCount returns the number of subscriptions to all executions that serve the named queue, even if

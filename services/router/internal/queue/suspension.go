@@ -18,7 +18,14 @@ type suspension struct {
 	paused      bool
 	hold        Hold
 	heldForMove bool
+	ended       bool
 }
+
+// HasEnded reports whether the queue's execution accepts no more messages. Its consumers then use no remote broker.
+func (s *suspension) HasEnded() bool { return s.ended }
+
+// SetEnded sets the result of HasEnded.
+func (s *suspension) SetEnded(ended bool) { s.ended = ended }
 
 // IsPaused reports whether an operator has paused the queue.
 func (s *suspension) IsPaused() bool { return s.paused }

@@ -178,6 +178,7 @@ func (tb *Table) Remove(q *Queue) {
 	}
 	tb.ClearOptions(q)
 	delete(tb.Routes.ownOptions, q)
+	delete(tb.Routes.awake, q)
 	if q.Limiter != nil {
 		q.Limiter = nil
 		tb.removeRateTimers(q)
@@ -192,6 +193,7 @@ func (tb *Table) MarkDispatchable(q *Queue) {
 	if q.inRound || q.deliverableCount() == 0 || len(q.Consumers) == 0 && q.Jobs == nil {
 		return
 	}
+	tb.Routes.wake(q)
 	q.inRound = true
 	if tb.roundLast != nil {
 		tb.roundLast.nextInRound = q

@@ -40,6 +40,9 @@ type Env struct {
 	HandoverTargets *Targets
 	Limits          *limits.Enforcer
 	StallThreshold  time.Duration // see stall.Detector
+	SummaryBytes    int64         // for the summaries of the executions in all shards
+	// ParseFollowUps validates a frame of follow-ups.
+	ParseFollowUps func(execution string, frame []byte) ([]publish.Request, error)
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

@@ -376,27 +376,6 @@ func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.Val
 	return callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) { done(sh.inspector.Validate(q)) })
 }
 
-// SetExecutionState applies a change of an execution's state and replies with its remaining
-// messages.
-func (o *Handle) SetExecutionState(ctx context.Context, q wire.CloseRequest) (wire.CloseReply, error) {
-	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.CloseReply, error)) {
-		if err := sh.tombstones.Apply(q, func(r wire.CloseReply) { done(r, nil) }); err != nil {
-			done(wire.CloseReply{}, err)
-			return
-		}
-		if q.State == wire.ExecutionOpen {
-			sh.queues.Routes.OnReopened(q.Execution)
-		}
-		if q.State == wire.ExecutionPurged && len(sh.stores.Remotes) > 0 {
-			sh.Purge(q.Execution) // remote brokers may have messages even if the ledger has none
-		}
-	})
-	if err == nil {
-		err = o.addRemoteLiveCount(ctx, q.Execution, &reply)
-	}
-	return reply, err
-}
-
 // result is the value and error of an operation on the shard's goroutine.
 type result[R any] struct {
 	value R

@@ -35,13 +35,14 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 // AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n dead
 // letters of size bytes in total.
 func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) error {
-	refusal, err := queryShard(ctx, o, func(sh *shard) error {
-		if err := sh.tombstones.CheckOpen(queue); err != nil {
+	return o.commit(ctx, func() error {
+		sh := o.shard
+		if err := cmp.Or(sh.executions.CheckOpen(queue, ""), sh.admission.CheckImport(queue, n, size)); err != nil {
 			return err
 		}
-		return sh.admission.CheckImport(queue, n, size)
+		sh.executions.ExpectImport(queue, n)
+		return nil
 	})
-	return cmp.Or(err, refusal)
 }
 
 // HeldKeys returns those of keys that a pending message of the queue holds.
@@ -108,6 +109,10 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 				sh.blocks.Recheck(queue)
 			}
 			resume(uncertain)
+			if n > 0 || uncertain {
+				sh.executions.Track(queue)
+				sh.executions.Touch(queue)
+			}
 		}))
 	}
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/move"
-	"github.com/waybill-mq/waybill/services/router/internal/progress"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -15,7 +14,6 @@ type Controls struct {
 	Peeker   control.Peeker
 	Purger   control.Purger
 	Canceler control.Canceler
-	Progress progress.Reporter
 	Mover    move.Mover
 }
 
@@ -48,14 +46,12 @@ func (sh *shard) wireControls() {
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
 		},
-		Progress: progress.Reporter{
-			Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, ListQueues: sh.inspector.ListQueues, Expect: sh.accounts.Expect, Exec: sh.handle.exec,
-		},
+
 		Mover: move.Mover{
 			Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Reader: &sh.reader,
 			Segments: &sh.segments, Transferrer: &sh.transferrer, Exec: sh.handle.exec, Commit: sh.handle.commit,
 			ListQueues: sh.inspector.ListQueues, UpdateDemand: sh.demand.Update, HoldsLease: sh.holdsLease,
-			IsPurged: sh.tombstones.IsPurged, Admit: sh.admission.CheckImport, Return: sh.Returned,
+			IsPurged: sh.executions.IsPurged, Admit: sh.admission.CheckImport, Return: sh.Returned,
 			BeginAdminOp: sh.accounts.BeginAdminOp, HasPendingShortfall: sh.accounts.HasPendingShortfall,
 			HasBlocks: sh.blocks.HasAny, RecheckBlocks: sh.blocks.Recheck, StoreDeadLetter: sh.handle.StoreDeadLetter,
 		},

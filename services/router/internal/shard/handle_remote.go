@@ -2,12 +2,8 @@ package shard
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -19,14 +15,10 @@ func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpoo
 	for i := range all {
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
-		rq.ExecutionClosed = sh.tombstones.CheckOpen(rq.QueueName) != nil
 		rq.Consumed = q != nil && (q.Demand().Window > 0 || q.IsPaused() && rq.Live > 0)
 	}
 	return all
 }
-
-// errBrokerUnavailable wraps the error of a broker that cannot be queried.
-var errBrokerUnavailable = errors.New("broker unavailable")
 
 // remoteQueueDepth is a remote queue with its depth.
 type remoteQueueDepth struct {
@@ -50,9 +42,6 @@ func (o *Handle) stableDepths(ctx context.Context, match func(queue string) bool
 			at := remoteQueueDepth{Queue: before[i]}
 			if !at.Capabilities().TopicsOnly { // pub/sub brokers store no messages
 				at.Depth, err = at.DepthWithTimeout(ctx)
-			}
-			if protocol.CodeOf(err) == protocol.CodeUnavailable {
-				err = fmt.Errorf("%w: %w", errBrokerUnavailable, err)
 			}
 			all = append(all, at)
 		}
@@ -93,28 +82,6 @@ func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int
 		}
 		return n
 	})
-}
-
-// addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
-// counted twice, which only delays finalizing the execution.
-func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply *wire.CloseReply) error {
-	if !o.env.Brokers.HasBrokers() {
-		return nil
-	}
-	remote, err := o.stableDepths(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
-	if errors.Is(err, errBrokerUnavailable) {
-		reply.Live, reply.PartialReason = reply.Live+1, protocol.AsError(err).Message
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	for i := range remote {
-		reply.Live += remote[i].Live + remote[i].Ready + remote[i].Delayed + remote[i].Dead
-	}
-	n, err := outstanding(ctx, o, remote)
-	reply.Live += n
-	return err
 }
 
 // countOrPurgeRemoteJobs adds a job queue's jobs on remote brokers to reply, and deletes the remote

@@ -5,7 +5,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // Opened restores the shard's state from its replayed ledger.
@@ -29,9 +28,11 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	configured := sh.queues.RestoreOptions()
 	sh.bindings.Restore()
 	for e := range led.Entries() {
-		sh.restoreEntry(e)
+		if !sh.forwardCompletion(e) {
+			sh.restoreEntry(e)
+		}
 	}
-	sh.tombstones.Open(led, sh)
+	sh.executions.Open()
 	sh.migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
 	sh.recovery.Begin()
 	for _, q := range configured {
@@ -74,7 +75,9 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.queues.ReleaseThrottled()
 	sh.consumers.Tick()
 	sh.mover.Tick()
-	sh.nextTombstoneExpiry = sh.tombstones.Tick(now)
+	sh.emitter.Tick()
+	sh.queues.FlushCounts()
+	sh.executions.Tick()
 	if sh.diversions.Resume() {
 		sh.recovery.Tick()
 	}
@@ -88,6 +91,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.controls.Mover.Tick()
 	sh.quarantine.Tick()
 	sh.queues.Routes.ExpireOptions()
+	sh.queues.Routes.TrimIdle()
 	sh.expirer.Tick()
 	sh.keys.Tick()
 	sh.queues.Routes.ServeNewQueues()
@@ -117,22 +121,13 @@ const idleInterval = 10 * time.Second
 func (sh *shard) nextTick() int64 {
 	next := min(
 		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
-		sh.nextTombstoneDeadline(), sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
+		sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
-		sh.queues.NextRateDeadline(),
+		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
-}
-
-// nextTombstoneDeadline returns when the shard's next tombstone (the record of a closed execution)
-// expires, as a clock.Clock value.
-func (sh *shard) nextTombstoneDeadline() int64 {
-	if sh.nextTombstoneExpiry.IsZero() {
-		return clock.Never
-	}
-	return sh.clock.Now + int64(sh.nextTombstoneExpiry.Sub(time.Unix(0, sh.clock.Wall)))
 }
 
 // drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
@@ -149,6 +144,7 @@ func (sh *shard) drain() {
 func (sh *shard) Closed(_ error, tags []any) {
 	sh.stager.RefuseAll(tags)
 	sh.bindings.Waiters.FailWaiters()
+	sh.executions.Close()
 	sh.stores.Close()
 	sh.receipts.Flush()
 	sh.tracker.Close()

@@ -2,29 +2,12 @@ package shard
 
 import (
 	"context"
-	"iter"
 
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
-
-// Purge discards the shard's messages of an execution. Running handlers continue, but their
-// outcomes are ignored. A message whose retry decision is pending is discarded once the decision
-// arrives or is committed.
-func (sh *shard) Purge(execution string) {
-	inExecution := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }
-	for e := range sh.stores.EntriesIn(inExecution) {
-		sh.tracker.Discard(e)
-	}
-	sh.accounts.PurgeExecution(execution)
-}
-
-// KnownQueues returns the names of the queues for which the shard has state, including queues that
-// only have consumers.
-func (sh *shard) KnownQueues() iter.Seq[string] { return sh.queues.Names() }
 
 // DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
 func (sh *shard) DeleteQueue(name string) bool {
@@ -43,6 +26,7 @@ func (sh *shard) DeleteQueue(name string) bool {
 	sh.queues.Remove(q)
 	sh.admission.Forget(q)
 	sh.accounts.Forget(name)
+	sh.executions.Untrack(name)
 	return true
 }
 

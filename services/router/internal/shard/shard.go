@@ -8,15 +8,16 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
+	"github.com/waybill-mq/waybill/services/router/internal/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
@@ -32,13 +33,13 @@ import (
 // shard owns one ledger and connects the components that serve its queues. It runs on the ledger's
 // goroutine, so neither it nor its components need locks. Other goroutines use its Handle.
 type shard struct {
-	env                 *Env
-	handle              *Handle
-	ledger              *ledger.Ledger
-	builtinStore        *builtin.Store
-	clock               clock.Tick
-	tombstones          tombstone.Set
-	nextTombstoneExpiry time.Time // when the next record of a closed execution expires; zero if none does
+	env          *Env
+	handle       *Handle
+	ledger       *ledger.Ledger
+	builtinStore *builtin.Store
+	clock        clock.Tick
+	executions   execution.Table
+	emitter      followup.Emitter
 
 	stores stores.Set
 
@@ -104,7 +105,7 @@ type funcEvent func(sh *shard)
 //  4. The selector picks an entry and a consumer (dispatch). The sender signs a token and sends
 //     the message, and the tracker starts its timeout.
 //  5. The worker's outcome arrives here and is matched to its delivery.
-//  6. An acknowledged entry is settled in its store. Its FIFO group then advances (Settled).
+//  6. An acknowledged entry is settled in its store, with its follow-ups. Its FIFO group then advances (Settled).
 //  7. For any other outcome, the decider requests an action from the retry service. The entry then
 //     returns to its queue (Returned), or is delayed or dead-lettered (HandoverStarted).
 func (sh *shard) Handle(events []event) {
@@ -135,7 +136,7 @@ func (sh *shard) Committed(c *ledger.Commit) {
 	case broker.CommitNotifier:
 		tag.Committed()
 	default:
-		if !sh.tombstones.Committed(tag) {
+		if len(c.Entries) == 0 || !sh.forwardCompletion(c.Entries[0]) {
 			sh.builtinStore.Committed(c)
 		}
 	}
@@ -158,10 +159,11 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 		sh.spiller.OnArrived(q)
 		sh.queues.ApplyArrivalOptions(q, e, m)
 	}
+	sh.executions.Start(q.Name)
 	sh.expirer.Track(e, m)
 	sh.blocks.SetLocation(e, true, false)
 	switch {
-	case sh.tombstones.RecordArrival(q.Name):
+	case sh.executions.IsPurged(q.Name):
 		sh.tracker.Discard(e)
 		return
 	case sh.bindings.IsDefunct(q):
@@ -194,7 +196,7 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	sh.expirer.Track(e, nil)
 	sh.blocks.SetLocation(e, true, false)
 	switch {
-	case sh.tombstones.RecordArrival(q.Name):
+	case sh.executions.IsPurged(q.Name):
 		sh.tracker.Discard(e)
 	case sh.bindings.IsDefunct(q):
 		sh.orphans.Add(e, q)
@@ -209,7 +211,7 @@ func (sh *shard) onAdopted(e *broker.Entry) {
 	sh.expirer.Track(e, nil)
 	sh.blocks.SetLocation(e, true, false)
 	switch {
-	case sh.tombstones.RecordArrival(q.Name):
+	case sh.executions.IsPurged(q.Name):
 		sh.tracker.Discard(e)
 	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
 		sh.backlog.Unlink(e)
@@ -240,7 +242,7 @@ func (sh *shard) dispatch() bool {
 		if q == nil {
 			return false
 		}
-		if q.Deciding() < sh.decider.QueueLimit() && sh.selector.DeliverNext(q) {
+		if q.Deciding() < sh.decider.QueueLimit() && !sh.emitter.Blocks(q) && sh.selector.DeliverNext(q) {
 			sh.queues.MarkDispatchable(q)
 		}
 		if sh.sender.IsStalled() {
@@ -282,7 +284,7 @@ func (sh *shard) Returned(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.tracker.Free(e)
 	switch {
-	case sh.tombstones.IsPurged(q.Name):
+	case sh.executions.IsPurged(q.Name):
 		sh.tracker.Discard(e)
 		return
 	case sh.bindings.IsDefunct(q):
@@ -310,6 +312,7 @@ func (sh *shard) HandoverStarted(e *broker.Entry) {
 // HandoverDone records that e's handover has completed.
 func (sh *shard) HandoverDone(e *broker.Entry) {
 	sh.queues.Of(e).EndHandover()
+	sh.executions.Touch(e.Queue.Name)
 	sh.blocks.SetLocation(e, false, false)
 }
 

@@ -37,6 +37,7 @@ func (sh *shard) wire() {
 	sh.wireStalls()
 	sh.wireRequests()
 	sh.wireControls()
+	sh.wireExecutions()
 }
 
 func (sh *shard) wireQueues() {
@@ -46,17 +47,17 @@ func (sh *shard) wireQueues() {
 	}
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
-		OnCreated: sh.tombstones.TrackQueue, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
+		OnCreated: sh.onQueueCreated, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
 		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries,
 		Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
 	}
 	sh.backlog = queue.Backlog{
-		Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
+		Clock: &sh.clock, OnSettling: sh.executions.Touch, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
 	}
 	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive}
 	sh.consumers = queue.Consumers{
 		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
-		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.bindings.OnConsumerDetached,
+		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.onConsumerDetached,
 	}
 	sh.jobs = queue.JobRouter{
 		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues,
@@ -81,12 +82,12 @@ func (sh *shard) wireDelivery() {
 	sh.outcomes = delivery.Outcomes{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
-		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update,
+		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
 		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
-		Request: sh.requestReport, WorkerByID: sh.env.Workers.Worker,
+		Request: sh.requestReport, Send: sh.env.PublishJSON, WorkerByID: sh.env.Workers.Worker,
 	}
 	sh.recovery = delivery.Recovery{Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor}
 	sh.quarantine = delivery.Quarantine{
@@ -110,7 +111,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,
-		Blocks: &sh.blocks, Diversions: &sh.diversions, IsPurged: sh.tombstones.IsPurged,
+		Blocks: &sh.blocks, Diversions: &sh.diversions, IsPurged: sh.executions.IsPurged,
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
@@ -179,7 +180,7 @@ func (sh *shard) wireStalls() {
 	observer := &stall.Observer{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Depth: sh.env.Depths.Get,
 		ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers, AwaitedBroker: sh.segments.AwaitedBroker,
-		IsOverdue: delivery.IsOverdue, SpillErr: sh.spiller.Err, Storage: sh.storageState,
+		IsOverdue: delivery.IsOverdue, SpillErr: sh.spiller.Err, FollowUpErr: sh.emitter.Err, Storage: sh.storageState,
 	}
 	sh.stalls = stall.Detector{Clock: &sh.clock, Log: sh.env.Log, Threshold: sh.env.StallThreshold, Symptoms: observer.Symptoms}
 }
@@ -200,8 +201,8 @@ func (sh *shard) wireRequests() {
 	sh.stager = staging.Stager{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
 		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
-		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.tombstones.CheckOpen,
-		DeleteQueue: sh.DeleteQueue, Keys: &sh.keys,
+		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.checkOpen, OnStaged: sh.onStaged,
+		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys,
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
@@ -214,7 +215,7 @@ func (sh *shard) wireRequests() {
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
-		DescribePause: sh.controls.Pauses.Describe, Stalls: &sh.stalls,
+		DescribePause: sh.controls.Pauses.Describe, Stalls: &sh.stalls, QueuesOf: sh.executions.QueuesOf,
 	}
 }
 
@@ -249,7 +250,7 @@ func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts
 // outstandingEntries returns the entries of q that are paused, in flight or awaiting a decision or a unique key,
 // and so may return to the queue.
 func (sh *shard) outstandingEntries(q *queue.Queue) []*broker.Entry {
-	all := sh.keys.Awaiting(q)
+	all := append(sh.keys.Awaiting(q), sh.emitter.Entries(q)...)
 	for _, e := range slices.Concat(sh.backlog.PausedEntries(), sh.pausedAdmin.Uncommitted()) {
 		if sh.queues.Of(e) == q && !queue.IsScheduled(e) {
 			all = append(all, e)

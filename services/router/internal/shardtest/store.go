@@ -241,3 +241,6 @@ func (*Broker) Durability(string) string { return protocol.DurabilityInterval }
 
 // ValidateName accepts every name.
 func (*Broker) ValidateName(string) error { return nil }
+
+// Delays returns nil.
+func (s *Store) Delays(string) []int64 { return nil }

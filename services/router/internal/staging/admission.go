@@ -103,9 +103,16 @@ func (ad *Admission) shareOf(p *Publication, copies int64) quota.Share {
 	if !ad.Limits.PerUser || user == "" || copies == 0 {
 		return quota.Share{}
 	}
+	return quota.Share{User: user, Usage: ad.usageOf(user).Add(ledger.EstimateUsage(copies, copies*p.Size))}
+}
+
+// usageOf returns a user's backlog in the whole mesh, or zero if no share of the quotas applies.
+func (ad *Admission) usageOf(user string) wire.Usage {
+	if !ad.Limits.PerUser || user == "" {
+		return wire.Usage{}
+	}
 	hash := message.PublisherHash(user)
-	held := ad.Usage.UsageElsewhere(hash).Add(ad.Ledger.PublisherUsage(hash)).Add(ad.stagedByUser[user])
-	return quota.Share{User: user, Usage: held.Add(ledger.EstimateUsage(copies, copies*p.Size))}
+	return ad.Usage.UsageElsewhere(hash).Add(ad.Ledger.PublisherUsage(hash)).Add(ad.stagedByUser[user])
 }
 
 // addStagedForUser adds copies of p, or removes them if the number is negative, in the uncommitted

@@ -33,6 +33,7 @@ type Publication struct {
 	receiptStore   broker.Store   // the first store that it was sent to; nil if none
 	currentStore   broker.Store   // the store that is currently storing it
 	durability     string         // the weakest level among its stores; empty if nothing was stored
+	done           func(error)    // receives the result of a follow-up instead of a publisher; may be nil
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -61,8 +62,12 @@ type Stager struct {
 	Receipts  *Receipts
 	// LeaseState returns the state of this router's lease on the shard.
 	LeaseState func() lease.State
-	// CheckOpen returns an error if a queue's execution is closed.
-	CheckOpen func(queueName string) error
+	// CheckOpen returns an error if the execution of a publish is closed to it.
+	CheckOpen func(r *publish.Request) error
+	// OnStaged is called after a publish to a queue was passed to its store.
+	OnStaged func(r *publish.Request)
+	// HasOwnPause reports whether a queue is paused other than through its execution.
+	HasOwnPause func(name string) bool
 	// DeleteQueue deletes the shard's state for a queue.
 	DeleteQueue func(name string) bool
 
@@ -155,10 +160,10 @@ func (st *Stager) stage(p *Publication) error {
 	if p.Route.Topic != "" {
 		return st.stageTopic(p)
 	}
-	if err := st.CheckOpen(p.Route.Queue); err != nil {
-		return err
+	if err := st.CheckOpen(&p.Request); err != nil {
+		return st.stageRepeat(p, err)
 	}
-	q := st.queueForRoute(p.Route)
+	q := st.Queues.GetOrCreate(p.Route.Queue)
 	if err := st.Jobs.EnsureDefined(q); err != nil {
 		return err
 	}
@@ -168,11 +173,38 @@ func (st *Stager) stage(p *Publication) error {
 		}
 	}
 	if err := cmp.Or(checkPublishSupport(q.Remote(), p), st.Admission.admit(p, q)); err != nil {
-		if q.Stored == nil && q.Jobs == nil && !q.IsPaused() && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
-			st.DeleteQueue(q.Name) // refused publishes to new queues must not use up memory
-		}
+		st.DeleteIfUnused(q.Name)
 		return err
 	}
+	if err := st.store(p, q, st.prepare(p, q)); err != nil {
+		return err
+	}
+	st.OnStaged(&p.Request)
+	return nil
+}
+
+// stageRepeat arranges for the original receipt if p repeats a stored publish, and otherwise returns refusal.
+func (st *Stager) stageRepeat(p *Publication, refusal error) error {
+	if !st.Admission.isRepeat(p) {
+		return refusal
+	}
+	p.Unique = nil
+	q := st.Queues.GetOrCreate(p.Route.Queue)
+	out := st.prepare(p, q)
+	out.Refusal = refusal
+	return st.store(p, q, out)
+}
+
+// DeleteIfUnused deletes a queue that exists only because of a refused publish, which must not use up memory.
+func (st *Stager) DeleteIfUnused(name string) {
+	q := st.Queues.Lookup(name)
+	if q != nil && q.Stored == nil && q.Jobs == nil && !st.HasOwnPause(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(name) {
+		st.DeleteQueue(name)
+	}
+}
+
+// prepare applies q's options to p, selects its store, and returns the request for that store.
+func (st *Stager) prepare(p *Publication, q *queue.Queue) broker.Publish {
 	st.Queues.Routes.ServeNewQueues() // before the publish declares the queue on a remote broker
 	st.applyOptions(p, q)
 	st.applyPriorityField(p, q)
@@ -181,8 +213,13 @@ func (st *Stager) stage(p *Publication) error {
 	if p.Unique != nil {
 		out.UniqueKey = &p.Unique.Key
 	}
-	p.receiptStore = st.Stores.DedupStore(out, publishStore(st.Stores, q, p.Due))
-	p.currentStore = p.receiptStore
+	p.currentStore = st.Stores.DedupStore(out, publishStore(st.Stores, q, p.Due))
+	return out
+}
+
+// store passes out, the result of prepare, to p's store.
+func (st *Stager) store(p *Publication, q *queue.Queue, out broker.Publish) error {
+	p.receiptStore = p.currentStore
 	if err := p.receiptStore.Publish(out); err != nil {
 		return err
 	}
@@ -192,16 +229,6 @@ func (st *Stager) stage(p *Publication) error {
 	st.Admission.addStaged(p, 1, q)
 	st.addPending(p, 1)
 	return nil
-}
-
-// queueForRoute returns r's queue and caches it in r.
-func (st *Stager) queueForRoute(r *publish.Route) *queue.Queue {
-	q, ok := r.ShardState.(*queue.Queue)
-	if !ok || !st.Queues.Owns(q) {
-		q = st.Queues.GetOrCreate(r.Queue)
-		r.ShardState = q
-	}
-	return q
 }
 
 // publishStore returns the store for a publish. Scheduled messages always go to builtin.
@@ -291,13 +318,16 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 		st.onPartStored(p, r)
 		return
 	}
-	q := st.queueForRoute(p.Route)
+	q := st.Queues.GetOrCreate(p.Route.Queue)
 	st.Admission.addStaged(p, -1, q)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
 	if r.Duplicate {
 		st.Queues.Count(q, ledger.Deduplicated)
 	}
-	st.Receipts.ack(p, r, len(q.Consumers))
+	st.Receipts.ack(p, r, q.ConsumerCount())
+	if p.done != nil {
+		p.done(nil)
+	}
 }
 
 // OnRejected replies with an error to a publish that a store did not accept.
@@ -310,9 +340,13 @@ func (st *Stager) OnRejected(tag any, err error) {
 	if p.Route.Topic != "" {
 		st.finishTopicPublish(p)
 	} else {
-		q := st.queueForRoute(p.Route)
+		q := st.Queues.GetOrCreate(p.Route.Queue)
 		st.Admission.addStaged(p, -1, q)
 		st.Segments.OnPublishFinished(q, p.stagedAt)
+	}
+	if p.done != nil {
+		p.done(err)
+		return
 	}
 	st.producers.fail(p.Stamp, p.Route, err)
 	st.Replier.Refuse(&p.Request, err)

@@ -9,6 +9,8 @@ import (
 
 var errUniqueTopic = protocol.Errorf(protocol.CodeInvalidArgs, "topics do not support unique keys; the message was not stored: omit the key, or publish to a queue or enqueue a job")
 
+var errUniqueDelayedFIFO = protocol.Errorf(protocol.CodeUnsupported, "a FIFO queue with delay_ms does not support unique keys; the message was not stored: omit the key, or reset the option")
+
 // keptPublish is a publish that is not stored because a pending message holds its unique key.
 type keptPublish struct {
 	stager *Stager
@@ -22,8 +24,8 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 		p.Unique = nil // the store replies with the receipt of the original
 		return false, nil
 	}
-	if q := st.queueForRoute(p.Route); q.IsFIFO() && q.Policy.DelayMs.Value > 0 { // it would wait in the shard, and overtake those in the retry service
-		return false, protocol.Errorf(protocol.CodeUnsupported, "a FIFO queue with delay_ms does not support unique keys; the message was not stored: omit the key, or reset the option")
+	if q := st.Queues.GetOrCreate(p.Route.Queue); q.IsFIFO() && q.Policy.DelayMs.Value > 0 { // it would wait in the shard, and overtake those in the retry service
+		return false, errUniqueDelayedFIFO
 	}
 	if p.Unique.Holder, p.Unique.IsHeld = st.Keys.Holder(p.Route.Queue, p.Unique.Key); !p.Unique.IsHeld || p.Unique.Replace {
 		return false, nil
@@ -37,11 +39,11 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 // Committed sends the receipt.
 func (k keptPublish) Committed() {
 	st := k.stager
-	q := st.queueForRoute(k.Route)
+	q := st.Queues.GetOrCreate(k.Route.Queue)
 	st.Queues.Count(q, ledger.Deduplicated)
 	k.currentStore = st.Stores.Builtin
 	st.Receipts.recordDurability(k.Publication)
-	st.Receipts.ack(k.Publication, broker.Receipt{Duplicate: true, ID: k.Unique.Holder}, len(q.Consumers))
+	st.Receipts.ack(k.Publication, broker.Receipt{Duplicate: true, ID: k.Unique.Holder}, q.ConsumerCount())
 }
 
 // appendUniqueResult adds the result of a unique key to an encoded protocol.PublishAck.

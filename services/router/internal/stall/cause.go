@@ -19,6 +19,9 @@ func (c *check) explain(e *evidence) (cause wire.StallCause, detail string) {
 	case c.storage.Err != nil:
 		return wire.StallStorageUnavailable, describe(c.storage.Err)
 	}
+	if err := c.FollowUpErr(e.queue); err != nil {
+		return wire.StallFollowUpsRefused, describe(err)
+	}
 	for i := range e.remotes {
 		if cause, detail = e.remotes[i].explainFault(); cause != "" {
 			return cause, detail

@@ -30,6 +30,8 @@ type Observer struct {
 	IsOverdue func(e *broker.Entry) bool
 	// SpillErr returns the reason that blocked messages cannot leave a queue's full prefetch window, or nil.
 	SpillErr func(q *queue.Queue) error
+	// FollowUpErr returns the reason that the follow-ups of a queue's handlers are refused, or nil.
+	FollowUpErr func(q *queue.Queue) error
 	// Storage returns the state of the shard's ledger.
 	Storage func() Storage
 }

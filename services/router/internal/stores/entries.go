@@ -136,24 +136,37 @@ func (ss *Set) LiveHistories(id protocol.MessageID) (all []wire.History) {
 	return all
 }
 
-// RemoteQueues returns snapshots of the shard's matching remote queues. It leaves ExecutionClosed and
-// Consumed unset.
+// RemoteQueues returns snapshots of the shard's matching remote queues. It leaves Consumed unset.
 func (ss *Set) RemoteQueues(match func(queue string) bool) (all []brokerpool.Queue) {
 	for _, r := range ss.Remotes {
-		for queue, delays := range r.Store.Queues() {
+		for queue := range r.Store.Queues() {
 			if match(queue) {
-				all = append(all, brokerpool.Queue{
-					Broker: r.Broker, QueueName: queue, Delays: delays, Live: int64(r.Store.LiveCount(queue)), InTransit: int64(r.Store.InTransit(queue)),
-				})
+				all = append(all, r.snapshot(queue))
 			}
 		}
 	}
 	return all
 }
 
+// BrokersOf returns a snapshot of a queue for each remote broker that has it.
+func (ss *Set) BrokersOf(queue string) (all []brokerpool.Queue) {
+	for _, r := range slices.Backward(ss.Remotes) { // a reconfigured broker has two connections for a while, of which the last is current
+		if r.Store.HasQueue(queue) && !slices.ContainsFunc(all, func(other brokerpool.Queue) bool { return other.ID == r.ID }) {
+			all = append(all, r.snapshot(queue))
+		}
+	}
+	return all
+}
+
+func (r *Remote) snapshot(queue string) brokerpool.Queue {
+	return brokerpool.Queue{
+		Broker: r.Broker, QueueName: queue, Delays: r.Store.Delays(queue), Live: int64(r.Store.LiveCount(queue)), InTransit: int64(r.Store.InTransit(queue)),
+	}
+}
+
 // QueryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
 func (ss *Set) QueryDepth(r *Remote, name string, done func(driver.Depth, error)) {
-	delays := r.Delays(name)
+	delays := r.Store.Delays(name)
 	ss.Spawn(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()

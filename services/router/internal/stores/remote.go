@@ -49,16 +49,6 @@ func (r *Remote) EntriesOf(name string) (all []*broker.Entry) {
 	return all
 }
 
-// Delays returns the retry delays, in milliseconds, that a queue has used on the broker.
-func (r *Remote) Delays(name string) []int64 {
-	for queue, delays := range r.Store.Queues() {
-		if queue == name {
-			return delays
-		}
-	}
-	return nil
-}
-
 // AckTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
 type AckTemplate struct {
 	stream string // precedes the sequence number

@@ -23,8 +23,6 @@ type Queue struct {
 	Delays    []int64
 	Live      int64 // received by the shard and not settled
 	InTransit int64 // delayed messages that the broker may be moving back into the queue
-	// ExecutionClosed is set if the queue's execution is closed, which forbids redrives.
-	ExecutionClosed bool
 	// Consumed is set if the shard is consuming from the queue.
 	Consumed bool
 }

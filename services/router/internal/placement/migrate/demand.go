@@ -18,7 +18,7 @@ type Demand struct {
 // cannot be delivered to their brokers. For a migrating FIFO queue, it stops consuming from a
 // broker whose messages must wait for those on an earlier one.
 func (dm *Demand) Update(q *queue.Queue) {
-	if len(dm.Stores.Remotes) == 0 {
+	if len(dm.Stores.Remotes) == 0 || q.HasEnded() {
 		return
 	}
 	d := q.Demand()

@@ -223,7 +223,7 @@ func brokerHasNoOtherDeliveries(ctx context.Context, r *stores.Remote, queueName
 func (dc *DrainChecker) queryBrokers(q *queue.Queue, sources []*stores.Remote, predicate func(ctx context.Context, r *stores.Remote, queueName string, d driver.Depth) bool, done func(ok bool)) {
 	delays := make([][]int64, len(sources))
 	for i, r := range sources {
-		delays[i] = r.Delays(q.Name)
+		delays[i] = r.Store.Delays(q.Name)
 	}
 	all := slices.Clone(sources)
 	countersAgree := len(dc.Segments.of(q)) == 0 || dc.countersShowDrained(q, dc.Segments.of(q)[dc.Segments.of(q).activeIndex()])

@@ -136,11 +136,11 @@ func (as *Accounts) persistMissing(queueName string, n int64) {
 // tracks reports whether a durable broker has the queue. Diagnostic queues are exempt.
 func (as *Accounts) tracks(queueName string) bool {
 	has := func(r *stores.Remote) bool { return r.Caps.Durable && r.Store.HasQueue(queueName) }
-	return CountsInStats(queueName) && (slices.ContainsFunc(as.Stores.Remotes, has) || as.pendingBrokerOf(queueName) != "")
+	return CountsInStats(queueName) && (slices.ContainsFunc(as.Stores.Remotes, has) || as.PendingBrokerOf(queueName) != "")
 }
 
-// pendingBrokerOf returns the name of a broker that has the queue and is not connected yet, or "".
-func (as *Accounts) pendingBrokerOf(queueName string) string {
+// PendingBrokerOf returns the name of a broker that has the queue and is not connected yet, or "".
+func (as *Accounts) PendingBrokerOf(queueName string) string {
 	for _, b := range as.Stores.Placement.Pending {
 		if as.Ledger.Metadata(broker.QueueMetadataKey(b.ID, queueName)) != nil {
 			return b.Name
@@ -211,7 +211,7 @@ func (as *Accounts) close(queueName, reason string) {
 
 // BrokerRetired updates the account of a queue that was on the retired broker.
 func (as *Accounts) BrokerRetired(queueName, id string) {
-	if !as.Stores.IsOnRemote(queueName) && as.pendingBrokerOf(queueName) == "" {
+	if !as.Stores.IsOnRemote(queueName) && as.PendingBrokerOf(queueName) == "" {
 		as.close(queueName, "broker retired")
 		return
 	}

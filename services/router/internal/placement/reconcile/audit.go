@@ -31,7 +31,7 @@ func (as *Accounts) Audit(ctx context.Context) (wire.LedgerAudit, error) {
 			if n := as.unverified(q.Name); n > 0 && !q.OnBroker {
 				queues = append(queues, wire.AuditOnBroker{Queue: q.Name, Unverified: n})
 			}
-			if name := as.pendingBrokerOf(q.Name); name != "" {
+			if name := as.PendingBrokerOf(q.Name); name != "" {
 				q.OnBroker, unavailable = true, append(unavailable, name)
 			}
 			// A queue that has just left its broker may look unbalanced because its final counter

@@ -63,7 +63,7 @@ func (as *Accounts) checkQueues(ctx context.Context, match func(queue string) bo
 // runCheck samples one queue. It repeats the sample if the counters are adjusted meanwhile.
 func (as *Accounts) runCheck(ctx context.Context, c *queueCheck) error {
 	err := as.Exec(ctx, func() {
-		c.before, c.unavailable = as.state(c.queue), as.pendingBrokerOf(c.queue)
+		c.before, c.unavailable = as.state(c.queue), as.PendingBrokerOf(c.queue)
 	})
 	if err != nil {
 		return err

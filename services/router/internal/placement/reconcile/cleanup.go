@@ -1,23 +1,9 @@
 package reconcile
 
 import (
-	"maps"
-
-	"github.com/waybill-mq/waybill/internal/shard/tombstone"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
-
-// PurgeExecution deletes an execution's queues from all remote brokers.
-func (as *Accounts) PurgeExecution(execution string) {
-	for _, r := range as.Stores.Remotes {
-		for name := range maps.Collect(r.Store.Queues()) { // a copy, because the loop deletes queues
-			if tombstone.ExecutionOf(name) == execution {
-				as.DeleteRemoteQueue(name)
-			}
-		}
-	}
-}
 
 // DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
 func (as *Accounts) DeleteRemoteQueue(name string) {

@@ -31,6 +31,8 @@ func (as *Accounts) Expect(queueName string) Expectation {
 	case time.Since(a.recoveredAt) < window:
 		// The crash may have lost the count of a message that the broker still assigns to the old connection.
 		e.Unreliable = "its shard failed over less than " + window.String() + " ago"
+	case !a.recoveredAt.IsZero() && as.state(queueName).Receiving:
+		e.Unreliable = "its counters were affected by a failover and its broker has just sent a message"
 	}
 	return e
 }

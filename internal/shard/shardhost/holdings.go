@@ -1,0 +1,86 @@
+package shardhost
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// HoldingsRequest returns the request with which the owner of an execution counts or removes its messages in a retry
+// or DLQ shard. purge discards those of an execution's messages that are not in a handover.
+func HoldingsRequest[O Owner[O]](purge func(owner O, execution string)) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
+	handle := func(ctx context.Context, shard *Shard[O], q wire.HoldingsRequest) (wire.HoldingsReply, error) {
+		if err := scope.CheckExecution(q.Execution); err != nil {
+			return wire.HoldingsReply{}, err
+		}
+		if q.Confirm || q.Purge || q.Forget {
+			_, err := AwaitResult(ctx, shard, func(owner O, reply func(AdminBatchResult, error)) {
+				if err := changeHoldings(owner.Ledger(), q, func() { purge(owner, q.Execution) }); err != nil {
+					reply(AdminBatchResult{}, err)
+					return
+				}
+				b := &BatchTracker{Reply: func(r AdminBatchResult) { reply(r, nil) }}
+				b.Stage(owner.Ledger().PutMetadata("barrier", nil, b) == nil)
+				b.FinishStaging()
+			})
+			if err != nil {
+				return wire.HoldingsReply{}, err
+			}
+		}
+		return Query(ctx, shard, func(owner O) wire.HoldingsReply { return holdingsOf(owner, q.Execution) })
+	}
+	return Request[O, wire.HoldingsRequest, wire.HoldingsReply]{Verb: wire.VerbHoldings, Handle: handle}
+}
+
+func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func()) error {
+	if (q.Purge || q.Forget) && time.Now().After(q.Expires) {
+		return protocol.Errorf(protocol.CodeUnavailable, "the request expired in transit: if this persists, synchronize the clocks of the services")
+	}
+	queues := l.QueuesOf(q.Execution)
+	if q.Purge && slices.ContainsFunc(queues, func(at *ledger.Queue) bool { return at.Live > 0 }) {
+		purge()
+	}
+	if q.Forget {
+		for _, at := range queues {
+			l.DeleteQueue(at.Name)
+		}
+	}
+	return nil
+}
+
+func holdingsOf[O Owner[O]](owner O, execution string) wire.HoldingsReply {
+	reply := wire.HoldingsReply{Routes: map[string]wire.Holding{}}
+	for _, at := range owner.Ledger().QueuesOf(execution) {
+		returning, c := owner.InHandover(at), &at.Counters
+		reply.Routes[scope.Template(at.Name)] = wire.Holding{
+			Stored: at.Live - returning, Returning: returning,
+			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]), Lost: int64(c[ledger.WrittenOff]),
+		}
+	}
+	return reply
+}
+
+// NotifyIfEmptied sends wire.VerbEmptied if c has discarded the last message of an execution's queue.
+func (l *RouterShards) NotifyIfEmptied(c *ledger.Commit) {
+	if c.Kind != ledger.KindSettle || l.conn == nil || !l.Known() {
+		return
+	}
+	q := c.Entries[0].Queue
+	if q.Live > 0 || scope.ExecutionOf(q.Name) == "" {
+		return
+	}
+	if emptied := (emptiedQueue{q, c.Seq}); l.lastEmptied.Swap(emptied) != emptied { // a commit is reported once for each message
+		_ = l.conn.Publish(wire.OwnerSubject(l.ForQueue(q.Name), wire.VerbEmptied), []byte(q.Name)) // the router's next check covers a lost hint
+	}
+}
+
+// emptiedQueue identifies the commit that emptied a queue.
+type emptiedQueue struct {
+	queue *ledger.Queue
+	seq   uint64
+}

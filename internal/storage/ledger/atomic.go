@@ -1,0 +1,43 @@
+package ledger
+
+import "github.com/waybill-mq/waybill/internal/storage/message"
+
+// atomicReserve is the part of a frame that Atomically keeps free for the frame's header, a settlement and counters.
+const atomicReserve = 8 << 10
+
+// MaxAtomicSize returns the largest size that Atomically accepts.
+func (l *Ledger) MaxAtomicSize() int { return 2*l.stage.maxBatch - atomicReserve }
+
+// CheckAccept returns the encoded size of a message, or the error that Accept would return. It stages nothing.
+func (l *Ledger) CheckAccept(m *message.Message, metas []message.Meta, dedup *DedupKey) (size int, err error) {
+	if _, err := l.stage.acceptSize(m, m.Size(), metas); err != nil {
+		return 0, err
+	}
+	if dedup != nil && l.isDedupFull() && !l.IsDuplicate(*dedup) {
+		return 0, errDedupFull
+	}
+	const bodyPrefix = 5
+	withoutBody := *m
+	withoutBody.Body = nil
+	l.stage.scratch = appendAccept(l.stage.scratch[:0], &withoutBody, metas, nil, dedup, 0)
+	return len(l.stage.scratch) + bodyPrefix + len(m.Body), nil
+}
+
+// Atomically puts all records that stageAll stages into one commit. size is their encoded size, apart from one
+// settlement. Within stageAll, Accept does not fail for a message that has just passed CheckAccept.
+func (l *Ledger) Atomically(size int, stageAll func()) {
+	s := l.stage
+	b := s.batchFor(size)
+	s.pinned = b
+	stageAll()
+	s.pinned, b.eager = nil, true
+	switch n := b.length(); {
+	case n == 0:
+		s.batches = s.batches[:len(s.batches)-1]
+	case n > s.maxBatch:
+		s.seal(b)
+	}
+}
+
+// Backlog returns the size in bytes of the records that are queued for a commit or being committed.
+func (l *Ledger) Backlog() int { return int(l.stage.backlog.Load()) }

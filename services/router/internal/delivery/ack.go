@@ -1,0 +1,107 @@
+package delivery
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Ack is an accepted acknowledgment whose follow-ups are not stored yet. Its message has left the worker, but stays in
+// flight without a timeout until one of Settle, Reject, Requeue and Discard is called.
+type Ack struct {
+	Entry  *broker.Entry
+	Queue  *queue.Queue
+	Worker *workers.Worker // nil if unknown
+
+	outcomes *Outcomes
+	duration time.Duration
+}
+
+// acceptAck ends the delivery of e, which w has acknowledged. w is nil if unknown.
+func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
+	a := Ack{Entry: e, Queue: oc.Queues.Of(e), Worker: w, outcomes: oc}
+	d, ok := DeliveryOf(e)
+	if !ok {
+		oc.Backlog.Unlink(e)
+		return a
+	}
+	a.Worker, a.duration = d.Consumer.Worker, time.Duration(oc.Clock.Now-d.Started)
+	d.Consumer.ResetBackoff()
+	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
+	d.observeOutcome(oc.Clock)
+	d.handlerTime = nil
+	oc.Tracker.releaseCapacity(d)
+	return a
+}
+
+// acknowledge settles e, after its follow-ups if it has any.
+func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
+	a := oc.acceptAck(e, result.worker)
+	if len(result.followUps) == 0 {
+		a.Settle()
+		return
+	}
+	d, ok := DeliveryOf(e)
+	if !ok {
+		d = oc.Tracker.newDelivery(e, a.Queue)
+	}
+	d.stage, d.Outcome = stageRecording, protocol.Acknowledged
+	oc.Tracker.unrecorded.Add(1)
+	oc.Emit(a, result.followUps)
+}
+
+// IsValid reports whether the message can still be settled. If not, its broker delivers it again, and the caller must
+// only call Discard.
+func (a *Ack) IsValid() bool {
+	return IsRecording(a.Entry) && a.outcomes.Stores.Entry(a.Entry.Key) == a.Entry
+}
+
+// Settle removes the message as acknowledged.
+func (a *Ack) Settle() {
+	oc, e := a.outcomes, a.Entry
+	if d, ok := DeliveryOf(e); ok {
+		d.endSpan(protocol.Acknowledged, "")
+	}
+	oc.Tracker.Free(e)
+	oc.Tracker.ForgetRequeues(e)
+	oc.Backlog.Settle(e, a.Queue, ledger.Acknowledged)
+	if a.Worker != nil {
+		oc.Ledger.SetSettledBy(e, &a.Worker.LedgerRef, a.duration)
+	}
+	oc.Queues.CountWith(e, ledger.Delivered)
+}
+
+// Reject turns the acknowledgment into a rejection with the given error text.
+func (a *Ack) Reject(text string) {
+	d, _ := DeliveryOf(a.Entry)
+	a.outcomes.Tracker.unrecorded.Add(-1)
+	a.outcomes.Tracker.fail(d, protocol.Rejected, truncateErrorText(text))
+}
+
+// Requeue returns the message to its position in the queue without consuming an attempt.
+func (a *Ack) Requeue() {
+	a.outcomes.Tracker.Free(a.Entry)
+	a.Queue.Add(a.Entry)
+}
+
+// Discard discards the message, or forgets it if the acknowledgment is no longer valid.
+func (a *Ack) Discard() {
+	if tr := a.outcomes.Tracker; a.IsValid() {
+		tr.Free(a.Entry)
+		tr.Discard(a.Entry)
+	} else if IsRecording(a.Entry) {
+		tr.Drop(a.Entry)
+	}
+}
+
+// QueueOfRunning returns the queue of the delivery with the given token, or "" if that delivery has ended.
+func (au *Auditor) QueueOfRunning(deliveryToken string) string {
+	if t, ok := au.Tracker.signer.Verify(deliveryToken); ok && au.awaitsOutcome(t) {
+		return au.Stores.Entry(t.Key).Queue.Name
+	}
+	return ""
+}

@@ -1,0 +1,173 @@
+package execution
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+const (
+	// cancelWait is how long the reply to a cancellation waits for the deletion of the messages.
+	cancelWait = 5 * time.Second
+	// replyTimeout limits a request to another router, in addition to the time for which it may wait.
+	replyTimeout = 2*brokerpool.QueryTimeout + 2*time.Second
+	maxPage      = 1000
+)
+
+// API serves the clients' requests on one router, and passes each to the shard that owns its execution.
+type API struct {
+	Conn   *nats.Conn
+	Leases *lease.Manager
+	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
+	Local func(index int) *Table
+	// ParseCompletion validates a completion message.
+	ParseCompletion func(execution string, c *clientwire.Completion) (*publish.Request, error)
+}
+
+// Serve adds the endpoints to s.
+func (a *API) Serve(s *mesh.Service) error {
+	return errors.Join(
+		mesh.NamedEndpoint(s, "execution-status", clientwire.SubjectExecutionStatus, a.status),
+		mesh.NamedEndpoint(s, "execution-close", clientwire.SubjectExecutionClose, a.close),
+		mesh.NamedEndpoint(s, "execution-cancel", clientwire.SubjectExecutionCancel, a.cancel),
+		mesh.Handle(s, wire.OpExecutions, a.list),
+	)
+}
+
+func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, WaitMs: q.WaitMs})
+}
+
+func (a *API) cancel(ctx context.Context, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
+	if err := shardhost.CheckActor(q.Actor); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Cancel: true, CancelledBy: q.Actor, WaitMs: cancelWait.Milliseconds()})
+}
+
+func (a *API) close(ctx context.Context, id string, q clientwire.ExecutionCloseRequest) (_ protocol.ExecutionStatus, err error) {
+	request := wire.ExecutionRequest{Execution: id, Close: true, WaitMs: q.WaitMs}
+	if q.Completion != nil {
+		if request.Completion, err = a.completion(ctx, id, q.Completion); err != nil {
+			return protocol.ExecutionStatus{}, err
+		}
+	}
+	return a.send(ctx, request)
+}
+
+// completion validates c and returns its stored form.
+func (a *API) completion(ctx context.Context, id string, c *clientwire.Completion) (*wire.Completion, error) {
+	p, err := a.ParseCompletion(id, c)
+	if err != nil {
+		return nil, err
+	}
+	p.Message.Publisher = mesh.UserOf(ctx)
+	for _, name := range []string{protocol.HeaderTraceparent, protocol.HeaderTracestate, protocol.HeaderBaggage} {
+		delete(c.Headers, name)
+	}
+	canonical, err := json.Marshal(c)
+	return &wire.Completion{Queue: p.Route.Queue, Message: message.Encode(&p.Message), Always: c.Always, Digest: xxhash.Sum64(canonical)}, err
+}
+
+// send passes q to the owner of its execution, and waits while there is none.
+func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+	if err := cmp.Or(scope.CheckExecution(q.Execution), scope.CheckReserved(q.Execution)); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	if limit := clientwire.MaxExecutionWait.Milliseconds(); q.WaitMs < 0 || q.WaitMs > limit {
+		return protocol.ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", q.WaitMs, limit)
+	}
+	index := shardmap.ExecutionIndex(q.Execution, a.Leases.Total())
+	shard := shardmap.Name("router", index)
+	if t := a.Local(index); t != nil {
+		if status, err := lease.RequireHeld(a.Leases, shard, t.Handle)(ctx, q); !mesh.IsUnavailable(err) {
+			return status, err
+		}
+	}
+	ctx, done := mesh.Park(ctx)
+	defer done()
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
+	defer cancel()
+	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (protocol.ExecutionStatus, error) {
+		return mesh.Query[protocol.ExecutionStatus](ctx, a.Conn, wire.OwnerSubject(shard, wire.VerbExecution), q)
+	})
+}
+
+// row is one execution of a listing.
+type row struct {
+	key    string
+	id     string
+	table  *Table
+	status *protocol.ExecutionStatus // nil if the execution has expired
+}
+
+// list returns a page of the executions in this router's shards.
+func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
+	page := wire.ExecutionsPage{ShardCoverage: wire.ShardCoverage{Total: a.Leases.Total()}}
+	var tables []*Table
+	for i := range page.Total {
+		if t := a.Local(i); t != nil {
+			tables = append(tables, t)
+		}
+	}
+	tables = lease.FilterHeld(ctx, a.Leases, tables)
+	rows := selectRows(ctx, tables, &q)
+	if limit := min(cmp.Or(max(q.Limit, 0), maxPage), maxPage); len(rows) > limit {
+		rows, page.More = rows[:limit], true
+	}
+	began := time.Now()
+	_ = brokerpool.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
+		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, false, began)
+		if v.status.Routes, v.status.Warnings = nil, nil; err == nil {
+			r.status = &v.status
+		}
+		return err
+	})
+	for _, r := range rows {
+		if r.status != nil {
+			page.Executions = append(page.Executions, *r.status)
+		}
+	}
+	for _, t := range tables {
+		if t.checks.ctx.Err() == nil {
+			page.Shards = append(page.Shards, t.Name())
+		}
+	}
+	return page, ctx.Err()
+}
+
+// selectRows returns the executions that match q, in order.
+func selectRows(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (rows []*row) {
+	for _, t := range tables {
+		all, _ := t.list(ctx) // fails only if the shard has closed or ctx has ended
+		for _, e := range all {
+			if q.State != "" && q.State != e.State {
+				continue
+			}
+			if key := q.SortKey(e.Execution, timeOf(e.started)); key > q.After {
+				rows = append(rows, &row{key: key, id: e.Execution, table: t})
+			}
+		}
+	}
+	slices.SortFunc(rows, func(a, b *row) int { return strings.Compare(a.key, b.key) })
+	return rows
+}

@@ -1,0 +1,161 @@
+package execution
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+)
+
+// importTimeout is how long after its admission an import can still arrive in the DLQ shard.
+const importTimeout = 2 * time.Minute
+
+// census counts the messages of an execution. Table.count adds those in the shard. If the census is partial,
+// Services.complete then adds the others, outside the shard's goroutine.
+//
+// A message enters or leaves another place only by way of the shard, or by being discarded there. If the shard has
+// no message before and after the queries, and has counted no change between them, then they have missed none.
+type census struct {
+	id     string
+	state  protocol.ExecutionState
+	routes map[string]*routeCensus
+	stamp  uint64 // changes when the record does, or a message enters or leaves the shard
+
+	isPartial  bool // other services or brokers may hold messages
+	isStale    bool // the shard has changed since the count
+	isSettling bool // a settlement that the count relies on is not committed
+	purge      bool
+	abandoned  bool
+	imports    int64 // admitted imports that may still arrive
+	takenAt    time.Time
+	doubt      string // see protocol.ExecutionStatus.PartialReason
+}
+
+// routeCensus counts the messages of one queue.
+type routeCensus struct {
+	protocol.ExecutionCounts
+	brokers   []brokerpool.Queue
+	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
+	isMissing bool                  // its brokers have lost messages
+}
+
+func (c *census) route(name string) *routeCensus {
+	if c.routes[name] == nil {
+		c.routes[name] = new(routeCensus)
+	}
+	return c.routes[name]
+}
+
+func (c *census) total() (sum protocol.ExecutionCounts) {
+	for _, r := range c.routes {
+		sum.Published += r.Published
+		sum.Acknowledged += r.Acknowledged
+		sum.FailedAttempts += r.FailedAttempts
+		sum.Discarded += r.Discarded
+		sum.Ready += r.Ready
+		sum.InFlight += r.InFlight
+		sum.Delayed += r.Delayed
+		sum.InHandover += r.InHandover
+		sum.Dead += r.Dead
+		sum.Consumers += r.Consumers
+	}
+	return sum
+}
+
+// isIdle reports whether the execution certainly has no messages other than dead letters.
+func (c *census) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
+
+// usedRoutes returns the first routes that have had a message.
+func (c *census) usedRoutes() []string {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(c.routes)), func(name string) bool {
+		return c.routes[name].ExecutionCounts == protocol.ExecutionCounts{Consumers: c.routes[name].Consumers}
+	})
+	return names[:min(len(names), protocol.MaxStatusRoutes)]
+}
+
+// count counts r's messages in the shard.
+func (t *Table) count(r *run) *census {
+	c := &census{id: r.id, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
+	if r.Summary != nil {
+		return c
+	}
+	c.routes, c.isPartial = make(map[string]*routeCensus, len(r.queues)), r.Elsewhere
+	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
+		c.imports = r.Imports
+	}
+	for _, name := range r.queues {
+		t.countQueue(c, name)
+	}
+	return c
+}
+
+func (t *Table) countQueue(c *census, name string) {
+	rc, n := c.route(scope.Template(name)), t.Queues.Counters(name)
+	rc.Published, rc.Acknowledged = int64(n[ledger.Published]), int64(n[ledger.Acknowledged])
+	rc.FailedAttempts, rc.Discarded = int64(n[ledger.Failed]+n[ledger.Rejected]), int64(n[ledger.Discarded])
+	rc.Ready = t.held(name)
+	if q := t.Queues.Lookup(name); q != nil {
+		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
+		rc.Ready, rc.Consumers = max(0, rc.Ready-rc.InFlight-rc.Delayed-rc.InHandover), int64(q.ConsumerCount())
+	} else {
+		rc.Consumers = int64(t.Queues.Routes.ConsumerCount(name))
+	}
+	if at := t.Ledger.Queue(name); at != nil && at.Live > 0 {
+		c.isSettling = true
+	}
+	if rc.brokers = t.Stores.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
+		rc.expected = t.Accounts.Expect(name)
+	}
+	if pending := t.Accounts.PendingBrokerOf(name); pending != "" {
+		c.doubt = "broker " + pending + " is not connected (check `waybill broker ls`)"
+	} else if rc.expected.Unreliable != "" {
+		c.doubt = "queue " + name + " cannot be counted yet, because " + rc.expected.Unreliable
+	}
+	// On a remote broker, retries, dead letters and redrives are not handovers.
+	c.stamp += uint64(ledger.TotalIn(n)+ledger.TotalOut(n)) + n[ledger.Delivered] + n[ledger.Retried] + n[ledger.DeadLettered] + n[ledger.Redriven]
+	c.isPartial = c.isPartial || n[ledger.HandoversSent] > 0 || len(rc.brokers) > 0
+	c.abandoned = c.abandoned || n[ledger.WrittenOff] > 0
+}
+
+// held returns the number of a queue's messages that the shard is storing, or has and is not settling.
+func (t *Table) held(name string) int64 {
+	n := t.Ledger.Unsettled(name) + int64(t.Stores.LiveCount(name))
+	if q := t.Queues.Lookup(name); q != nil {
+		n += q.Staged()
+	}
+	return n
+}
+
+// isBusy reports whether the shard itself has a message of r.
+func (t *Table) isBusy(r *run) bool {
+	isRunning := func(name string) bool {
+		q := t.Queues.Lookup(name)
+		return q != nil && (q.InFlight() > 0 || q.Staged() > 0)
+	}
+	return slices.ContainsFunc(r.queues, isRunning) || // the usual case, and much cheaper
+		slices.ContainsFunc(r.queues, func(name string) bool { return t.held(name) > 0 })
+}
+
+// revalidate compares a completed census with the shard's present state.
+func (t *Table) revalidate(r *run, c *census) {
+	now := t.count(r)
+	c.isStale = now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
+	c.doubt = cmp.Or(c.doubt, now.doubt)
+}
+
+// brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".
+func (t *Table) brokerOf(name string) string {
+	for _, r := range t.Stores.Remotes {
+		if r.Store.HasQueue(name) || t.Ledger.Metadata(broker.QueueMetadataKey(r.ID, name)) != nil {
+			return r.Name()
+		}
+	}
+	return t.Accounts.PendingBrokerOf(name)
+}

@@ -1,0 +1,205 @@
+package execution
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+)
+
+// An execution is checked when one of its messages finishes. Timers cover the changes that cause no event, or whose
+// hint can be lost. Their interval doubles from minCheckInterval up to the limit that applies.
+const (
+	minCheckInterval = 25 * time.Millisecond
+	pollInterval     = 2 * time.Second // a remote broker has messages, or a query has failed
+	hintInterval     = time.Minute     // the shard or the retry service has messages
+	failedInterval   = time.Hour       // only dead letters remain
+)
+
+// maxQueries limits the concurrent queries of a shard's checks.
+const maxQueries = 32
+
+// checks schedules the checks of a shard's executions.
+type checks struct {
+	due      []*run
+	timers   clock.Timers[checkTimer]
+	queries  int
+	deferred []*run // they wait for a query to finish
+
+	ctx    context.Context //nolint:containedctx // the shard's lifetime
+	cancel context.CancelFunc
+}
+
+// checkState is the part of a run that checks uses.
+type checkState struct {
+	isDue      bool // listed in checks.due, or touched while it is querying
+	isQuerying bool // or listed in checks.deferred
+	interval   time.Duration
+	checkAt    int64 // of its current timer, or 0
+}
+
+type checkTimer struct {
+	at int64
+	id string
+}
+
+// Before orders timers by their time.
+func (c checkTimer) Before(other checkTimer) bool { return c.at < other.at }
+
+// Touch schedules a check of a queue's execution, because a message or a consumer has left the queue.
+func (t *Table) Touch(queueName string) {
+	if r := t.of(queueName); r != nil {
+		t.touch(r)
+	}
+}
+
+func (t *Table) touch(r *run) {
+	r.interval = 0
+	t.checks.add(r)
+}
+
+func (c *checks) add(r *run) {
+	if r.isDue || r.State == protocol.ExecutionOpen && r.changed == nil {
+		return
+	}
+	if r.isDue = true; !r.isQuerying {
+		c.due = append(c.due, r)
+	}
+}
+
+// checkLater starts r's timer.
+func (t *Table) checkLater(r *run, limit time.Duration) {
+	r.interval = min(max(2*r.interval, minCheckInterval), limit)
+	if at := t.Clock.Now + int64(r.interval); r.checkAt == 0 || at < r.checkAt {
+		r.checkAt = at
+		t.checks.timers.Add(checkTimer{at, r.id})
+	}
+}
+
+// Tick runs the checks that are due, and expires summaries.
+func (t *Table) Tick() {
+	c := &t.checks
+	for len(c.timers) > 0 && c.timers[0].at <= t.Clock.Now {
+		timer := c.timers.RemoveFirst()
+		if r := t.active[timer.id]; r != nil && r.checkAt == timer.at {
+			r.checkAt = 0
+			c.add(r)
+		}
+	}
+	for n := c.queries; n < maxQueries && len(c.deferred) > 0; n++ {
+		c.due, c.deferred = append(c.due, c.deferred[0]), c.deferred[1:]
+	}
+	due := c.due
+	c.due = nil
+	for _, r := range slices.Backward(due) { // deferred checks come first
+		r.isDue, r.isQuerying = false, false
+		if t.active[r.id] == r && r.uncommitted == 0 { // a commit schedules another check
+			t.check(r)
+		}
+	}
+	t.expireSummaries()
+}
+
+// NextDeadline returns when Tick must run next. Summaries may expire a few seconds late.
+func (t *Table) NextDeadline() int64 {
+	switch c := &t.checks; {
+	case len(c.due) > 0, len(c.deferred) > 0 && c.queries < maxQueries:
+		return t.Clock.Now
+	case len(c.timers) > 0:
+		return c.timers[0].at
+	default:
+		return clock.Never
+	}
+}
+
+// query calls work on another goroutine, and then done on the shard's. If too many queries are running, it calls
+// neither, and checks r again later.
+func (t *Table) query(r *run, work func(ctx context.Context), done func()) {
+	c := &t.checks
+	if r.isDue { // the check itself has caused another one
+		return
+	}
+	if r.isQuerying = true; c.queries >= maxQueries {
+		c.deferred = append(c.deferred, r)
+		return
+	}
+	c.queries++
+	t.Stores.Spawn(func() {
+		ctx, cancel := context.WithTimeout(c.ctx, brokerpool.QueryTimeout)
+		defer cancel()
+		work(ctx)
+		t.Stores.Post(func() {
+			c.queries--
+			if r.isQuerying = false; r.isDue {
+				c.due = append(c.due, r)
+			}
+			done()
+		})
+	})
+}
+
+// check takes the next step toward r's outcome or the deletion of its queues.
+func (t *Table) check(r *run) {
+	if r.waitedUntil < t.Clock.Now {
+		r.notify() // an open execution is checked only while a request waits
+	}
+	if r.isSealed() {
+		t.discard(r)
+	}
+	switch {
+	case r.Summary != nil:
+		t.cleanUp(r)
+	case r.State == "":
+		if len(r.queues) == 0 {
+			delete(t.active, r.id)
+		}
+	case !t.isBusy(r) || r.purging:
+		t.takeCensus(r)
+	case r.State == protocol.ExecutionFailed:
+		t.resume(r)
+	default:
+		t.checkLater(r, t.checkLimit(r))
+	}
+}
+
+func (t *Table) checkLimit(r *run) time.Duration {
+	if slices.ContainsFunc(r.queues, t.Stores.IsOnRemote) {
+		return pollInterval
+	}
+	return hintInterval
+}
+
+func (t *Table) takeCensus(r *run) {
+	c := t.count(r)
+	if !c.isPartial {
+		t.finishCheck(r, c)
+		return
+	}
+	t.query(r, func(ctx context.Context) { t.Services.complete(ctx, c) }, func() {
+		t.revalidate(r, c)
+		t.finishCheck(r, c)
+	})
+}
+
+func (t *Table) finishCheck(r *run, c *census) {
+	t.conclude(r, c)
+	isFailed := r.State == protocol.ExecutionFailed
+	switch {
+	case r.uncommitted > 0:
+	case c.isIdle() && isFailed:
+		r.interval = failedInterval
+		t.checkLater(r, failedInterval)
+		r.notify()
+	case c.isIdle() && r.State == protocol.ExecutionOpen:
+		r.notify()
+	case isFailed && r.changed == nil:
+		t.checkLater(r, hintInterval)
+	case c.doubt != "" || c.total().InHandover > 0:
+		t.checkLater(r, pollInterval)
+	default:
+		t.checkLater(r, t.checkLimit(r))
+	}
+}

@@ -1,0 +1,137 @@
+package execution
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// discard removes the messages of a cancelled execution from the shard, and the queues of any that accepts no more
+// messages from the remote brokers.
+func (t *Table) discard(r *run) {
+	if r.purging && t.isBusy(r) {
+		t.Shard.Purge(r.id, r.cancelledBy)
+	}
+	for _, name := range r.queues {
+		if t.Stores.IsOnRemote(name) && t.Queues.GetOrCreate(name).Staged() == 0 { // an unconfirmed publish could declare the queue again
+			t.Accounts.DeleteRemoteQueue(name)
+		}
+	}
+}
+
+// cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
+func (t *Table) cleanUp(r *run) {
+	var configured []*queue.Queue
+	mustCommit := false
+	for _, name := range slices.Clone(r.queues) {
+		q, at := t.Queues.Lookup(name), t.Ledger.Queue(name)
+		switch {
+		case t.held(name) > 0 || t.Stores.IsOnRemote(name):
+		case t.Ledger.Uncommitted(name) != [ledger.NumCounters]uint64{}:
+			mustCommit = true
+		case at != nil:
+			t.Ledger.DeleteQueue(name)
+			mustCommit = true
+		case q == nil:
+			t.Untrack(name)
+		case q.HasOwnConsumer():
+			q.Unlink()
+		case q.HasOptions():
+			configured = append(configured, q)
+		default:
+			t.Shard.DeleteQueue(name)
+		}
+	}
+	switch {
+	case mustCommit:
+		t.flush(r)
+	case r.Elsewhere:
+		t.forgetHoldings(r)
+	case len(configured) > 0:
+		t.forgetOptions(r, configured)
+	case !t.isClean(r):
+		t.checkLater(r, pollInterval)
+	default:
+		t.release(r)
+	}
+}
+
+// release frees the memory of r, which is clean.
+func (t *Table) release(r *run) {
+	r.notify()
+	switch {
+	case len(r.queues) > 0:
+	case isDiagnostic(r.id): // its id is never reused
+		t.forget(r)
+	default:
+		delete(t.active, r.id)
+	}
+}
+
+// isClean reports whether cleanUp has nothing left to delete.
+func (t *Table) isClean(r *run) bool {
+	return !r.Elsewhere && !slices.ContainsFunc(r.queues, func(name string) bool {
+		q := t.Queues.Lookup(name)
+		return q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != ""
+	})
+}
+
+// forgetHoldings deletes r's queues from the retry and DLQ shards.
+func (t *Table) forgetHoldings(r *run) {
+	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
+	var isDeleted bool
+	t.query(r, func(ctx context.Context) {
+		delayed, dead, err := t.Services.holdings(ctx, q)
+		isDeleted = err == nil && len(delayed.Routes)+len(dead.Routes) == 0
+	}, func() {
+		if !isDeleted {
+			t.checkLater(r, hintInterval)
+			return
+		}
+		r.Elsewhere = false
+		t.put(r)
+	})
+}
+
+// forgetOptions deletes the options of queues from the registry, and then from the shard.
+func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
+	newest := slices.MaxFunc(queues, func(a, b *queue.Queue) int { return a.OwnOptions().UpdatedAt.Compare(b.OwnOptions().UpdatedAt) })
+	request := wire.ForgetOptionsRequest{Execution: r.id, Before: newest.OwnOptions().UpdatedAt.Add(time.Nanosecond)}
+	var err error
+	t.query(r, func(ctx context.Context) { _, err = mesh.Call(ctx, t.Services.Conn, wire.OpForgetOptions, request) }, func() {
+		for _, q := range queues {
+			if err == nil && !q.HasOwnConsumer() && q.OwnOptions().UpdatedAt.Before(request.Before) {
+				t.Queues.ClearOptions(q)
+			}
+		}
+		t.checkLater(r, hintInterval)
+	})
+}
+
+// forget deletes r's summary, which frees its id.
+func (t *Table) forget(r *run) {
+	r.ExecutionRecord, r.purging = wire.ExecutionRecord{}, false
+	t.put(r)
+}
+
+// maxExpiriesPerTick keeps the expiry of many summaries from delaying deliveries.
+const maxExpiriesPerTick = 4096
+
+func (t *Table) expireSummaries() {
+	for range maxExpiriesPerTick {
+		s, ok := t.summaries.takeExpired(t.Clock, t.SummaryBytes)
+		if !ok {
+			return
+		}
+		if r := t.lookup(s.Execution); t.isClean(r) && !r.isQuerying {
+			t.forget(r)
+		} else {
+			t.summaries.add(r, s.size, t.Clock.Now)
+		}
+	}
+}

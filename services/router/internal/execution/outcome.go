@@ -1,0 +1,236 @@
+package execution
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const maxWarnings = 10
+
+// close stages the closing of r.
+func (t *Table) close(r *run, completion *wire.Completion) error {
+	if r.isClosed() {
+		if completion != nil && completion.Digest != r.Digest {
+			return protocol.Errorf(protocol.CodeConflict, "execution %s is already closed (%s) without this completion message, which was not stored: wait for the execution, and then publish the message", r.id, r.State)
+		}
+		return nil
+	}
+	if r.State == "" || completion != nil {
+		if err := t.Shard.AdmitRecord(); err != nil {
+			return err
+		}
+	}
+	t.open(r)
+	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
+	if completion != nil {
+		r.Completion, r.Digest = completion, completion.Digest
+	}
+	t.put(r)
+	return nil
+}
+
+// cancel stages the cancellation of r. Its messages are discarded after the commit.
+func (t *Table) cancel(r *run, actor string) error {
+	switch r.State {
+	case protocol.ExecutionCancelled:
+		return nil
+	case protocol.ExecutionSucceeded:
+		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
+	case "":
+		if err := t.Shard.AdmitRecord(); err != nil {
+			return err
+		}
+		t.open(r)
+	default:
+	}
+	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
+	if c := r.Completion; c != nil && (!c.Always || scope.ExecutionOf(c.Queue) != "") {
+		r.Completion = nil
+	}
+	if r.Summary != nil {
+		t.summaries.update(r)
+	}
+	t.put(r)
+	r.notify()
+	return nil
+}
+
+// conclude stages the change of state, if any, that follows from a census.
+func (t *Table) conclude(r *run, c *census) {
+	if r.Summary != nil || r.publishing || c.isStale {
+		return
+	}
+	total := c.total()
+	if r.State != protocol.ExecutionCancelled {
+		r.Abandoned = r.Abandoned || c.abandoned
+	}
+	switch {
+	case r.State == "":
+		if total.Pending()+total.Dead > 0 { // only a broker knows of them
+			t.open(r)
+			t.put(r)
+		}
+	case r.State == protocol.ExecutionFailed && total.Pending() > 0:
+		t.resume(r)
+	case !c.isIdle(), r.State == protocol.ExecutionOpen:
+	case r.State == protocol.ExecutionCancelled:
+		if c.purge && total.Dead == 0 {
+			t.end(r, c, protocol.ExecutionCancelled)
+		}
+	case total.Dead == 0 && !r.Abandoned:
+		t.end(r, c, protocol.ExecutionSucceeded)
+	case total.Dead == 0 || r.State != protocol.ExecutionFailed:
+		t.end(r, c, protocol.ExecutionFailed)
+	}
+}
+
+// resume stages that a failed execution has messages again.
+func (t *Table) resume(r *run) {
+	r.State, r.Ended = protocol.ExecutionClosed, 0
+	t.put(r)
+}
+
+// end stages the outcome of r, in one commit with its completion message. If that message is for r itself, the outcome
+// waits until it has been handled.
+func (t *Table) end(r *run, c *census, outcome protocol.ExecutionState) {
+	t.Ledger.Atomically(2*ledger.MaxMetadataSize, func() {
+		if completion := r.Completion; completion != nil && (completion.Always || outcome == protocol.ExecutionSucceeded) {
+			if err := t.publishCompletion(r, outcome); err != nil {
+				c.doubt = "failed to store the completion message: " + protocol.AsError(err).Message
+				return
+			}
+			if r.Completion, r.publishing = nil, scope.ExecutionOf(completion.Queue) != ""; r.publishing {
+				t.resume(r)
+				return
+			}
+		}
+		if r.State != outcome {
+			r.State, r.Ended = outcome, t.nowMs()
+		}
+		if c.total().Dead > 0 {
+			t.put(r)
+		} else {
+			t.summarize(r, c)
+		}
+		r.afterCommit(r.notify)
+	})
+}
+
+func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error {
+	m, err := message.Decode(r.Completion.Message)
+	if err != nil {
+		return err
+	}
+	if m.ID, err = uuid.NewV7(); err != nil {
+		return err
+	}
+	if m.PublishedAt = t.Clock.Wall; m.Headers == nil {
+		m.Headers = make(map[string][]string)
+	}
+	m.Headers[protocol.HeaderCompletedExecution], m.Headers[protocol.HeaderExecutionOutcome] = []string{r.id}, []string{string(outcome)}
+	return t.Shard.PublishCompletion(r.Completion.Queue, m)
+}
+
+// summarize stages r's final counts, after which its queues can be deleted.
+func (t *Table) summarize(r *run, c *census) {
+	totals := func(n protocol.ExecutionCounts) [4]int64 {
+		return [4]int64{n.Published, n.Acknowledged, n.FailedAttempts, n.Discarded}
+	}
+	r.Summary = map[string][4]int64{"": totals(c.total())}
+	for _, name := range c.usedRoutes() {
+		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
+	}
+	r.Completion, r.Elsewhere = nil, c.isPartial
+	t.summaries.add(r, t.put(r), t.Clock.Now)
+	t.Shard.ForgetPause(r.id)
+}
+
+// status describes r, with the counts of c unless r has a summary.
+func (t *Table) status(r *run, c *census) protocol.ExecutionStatus {
+	s := protocol.ExecutionStatus{
+		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, CompletionPending: r.Completion != nil,
+		StartedAt: timeOf(r.Started), ClosedAt: timeOf(r.Closed), EndedAt: timeOf(r.Ended),
+	}
+	if r.Summary != nil {
+		r.addSummary(&s)
+	} else {
+		t.addCensus(&s, c)
+	}
+	for i := range s.Routes {
+		for _, edge := range r.Edges {
+			if edge[0] == s.Routes[i].Route {
+				s.Routes[i].Next = append(s.Routes[i].Next, edge[1])
+			}
+		}
+	}
+	if r.State == protocol.ExecutionCancelled {
+		s.Finished, s.DeletionPending = true, r.Summary == nil || !t.isClean(r)
+		for _, name := range r.queues {
+			if broker := t.brokerOf(name); broker != "" && s.PartialReason == "" {
+				s.PartialReason = "broker " + broker + " has not confirmed the deletion of " + name
+			}
+		}
+	}
+	if s.PartialReason != "" {
+		s.Warnings = slices.Insert(s.Warnings, 0, s.PartialReason)
+	}
+	return s
+}
+
+func (r *run) addSummary(s *protocol.ExecutionStatus) {
+	s.Finished = true
+	for _, name := range slices.Sorted(maps.Keys(r.Summary)) {
+		n := r.Summary[name]
+		counts := protocol.ExecutionCounts{Published: n[0], Acknowledged: n[1], FailedAttempts: n[2], Discarded: n[3]}
+		if name == "" {
+			s.ExecutionCounts = counts
+		} else {
+			s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: counts})
+		}
+	}
+}
+
+func (t *Table) addCensus(s *protocol.ExecutionStatus, c *census) {
+	s.ExecutionCounts, s.PartialReason, s.Finished = c.total(), c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
+	for _, name := range c.usedRoutes() {
+		s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts})
+	}
+	for _, route := range slices.Sorted(maps.Keys(c.routes)) {
+		name := scope.ScopedName(c.id, route)
+		if obstacle := t.obstacle(name, c.routes[route]); obstacle != "" && len(s.Warnings) < maxWarnings {
+			s.Warnings = append(s.Warnings, "queue "+name+" "+obstacle)
+		}
+	}
+}
+
+func (t *Table) obstacle(name string, r *routeCensus) string {
+	switch q := t.Queues.Lookup(name); {
+	case r.isMissing:
+		return "is missing messages on its broker: run `waybill mesh reconcile`"
+	case r.Ready == 0:
+		return ""
+	case q != nil && q.IsPaused():
+		return "is paused: resume it with `waybill queue resume`"
+	case r.Consumers == 0 || q == nil:
+		return "has no consumer: start a worker for its route"
+	default:
+		return t.Shard.Obstacle(q)
+	}
+}
+
+func timeOf(ms int64) time.Time {
+	if ms == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(ms).UTC()
+}

@@ -1,0 +1,143 @@
+package execution
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// view is the result of Table.observe.
+type view struct {
+	status  protocol.ExecutionStatus
+	changed <-chan struct{} // set if the request waits
+}
+
+// Handle applies a request, and returns the status of its execution once that is committed.
+func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+	if err := scope.CheckExecution(q.Execution); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
+	v, err := t.observe(ctx, &q, true, time.Now())
+	if err != nil || v.changed == nil {
+		return v.status, err
+	}
+	parked, done := mesh.Park(ctx)
+	defer done()
+	parked, cancel := context.WithDeadline(parked, deadline)
+	defer cancel()
+	for last := v.status; ; last = v.status {
+		select {
+		case <-v.changed:
+		case <-parked.Done():
+			q.WaitMs = 0
+		case <-t.checks.ctx.Done():
+			return last, publish.ErrShardMoving
+		}
+		v, err = t.observe(ctx, &q, false, time.Now())
+		if q.Cancel && protocol.CodeOf(err) == protocol.CodeNotFound { // a diagnostic execution leaves no summary
+			return protocol.ExecutionStatus{Execution: last.Execution, State: last.State, Finished: true, StartedAt: last.StartedAt}, nil
+		}
+		if err != nil || v.changed == nil {
+			return v.status, err
+		}
+	}
+}
+
+// observe takes a census and returns the resulting status. If isFirst is set, it first applies the change that q
+// requests. Its queries end brokerpool.QueryTimeout after began.
+func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst bool, began time.Time) (view, error) {
+	var (
+		c       *census
+		v       view
+		refusal error
+	)
+	err := t.Shard.Call(ctx, func(done func()) {
+		r := t.lookup(q.Execution)
+		if isFirst {
+			refusal = t.apply(r, q)
+		}
+		if c = t.count(r); refusal == nil && !c.isPartial {
+			v, refusal = t.view(r, c, q)
+		}
+		r.afterCommit(done)
+	})
+	if err == nil && refusal == nil && c.isPartial {
+		querying, cancel := context.WithDeadline(ctx, began.Add(brokerpool.QueryTimeout))
+		defer cancel()
+		t.Services.complete(querying, c)
+		err = t.Shard.Call(ctx, func(done func()) {
+			r := t.lookup(q.Execution)
+			t.revalidate(r, c)
+			v, refusal = t.view(r, c, q)
+			r.afterCommit(done)
+		})
+	}
+	if err != nil {
+		return view{}, err
+	}
+	return v, refusal
+}
+
+func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
+	switch {
+	case q.Cancel:
+		return t.cancel(r, q.CancelledBy)
+	case q.Close:
+		return t.close(r, q.Completion)
+	default:
+		return nil
+	}
+}
+
+func (t *Table) view(r *run, c *census, q *wire.ExecutionRequest) (view, error) {
+	t.conclude(r, c)
+	switch {
+	case r.State != "":
+	case c.doubt != "":
+		return view{}, protocol.Errorf(protocol.CodeNotFound, "execution %s has no known message, but %s", r.id, c.doubt)
+	default:
+		return view{}, protocol.Errorf(protocol.CodeNotFound,
+			"execution %s has never had a message, or its summary has expired: check the id, and wait for it only after its first publish is confirmed", r.id)
+	}
+	v := view{status: t.status(r, c)}
+	if v.status.Finished && c.isSettling && r.State == protocol.ExecutionOpen {
+		t.flush(r)
+	}
+	if q.WaitMs > 0 && (!v.status.Finished || q.Cancel && v.status.DeletionPending) {
+		if r.changed == nil {
+			r.changed = make(chan struct{})
+		}
+		v.changed = r.changed
+		r.waitedUntil = max(r.waitedUntil, t.Clock.Now+q.WaitMs*int64(time.Millisecond))
+		t.checkLater(r, minCheckInterval)
+	}
+	return v, nil
+}
+
+// list returns the executions that have started.
+func (t *Table) list(ctx context.Context) ([]listing, error) {
+	var all []listing
+	err := t.Shard.Call(ctx, func(done func()) {
+		all = make([]listing, 0, len(t.active)+len(t.summaries.list))
+		for _, r := range t.active {
+			if r.State != "" && r.Summary == nil {
+				all = append(all, r.listed())
+			}
+		}
+		for i := range t.summaries.list {
+			all = append(all, t.summaries.list[i].listing)
+		}
+		done()
+	})
+	if err != nil {
+		return nil, err
+	}
+	return all, nil
+}

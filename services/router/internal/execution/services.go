@@ -1,0 +1,105 @@
+package execution
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+)
+
+// requestValidity is how long a request to remove an execution's messages stays valid. With
+// clientwire.MaxClockSkew, it is less than minRetention.
+const requestValidity = time.Minute
+
+// Services queries the other places that hold an execution's state. Its methods block.
+type Services struct {
+	Conn *nats.Conn
+	// Holders returns the shard's retry and DLQ shards, or empty names if they are not known yet.
+	Holders func() (retry, dlq string)
+}
+
+// complete adds the messages outside the shard to c. It sets c.doubt if they are not known when ctx ends.
+func (s Services) complete(ctx context.Context, c *census) {
+	// A dead letter is removed from a broker only after the dlq service has stored it, so brokers come first.
+	remote := slices.DeleteFunc(slices.Collect(maps.Values(c.routes)), func(r *routeCensus) bool { return len(r.brokers) == 0 })
+	brokerErr := brokerpool.QueryEach(remote, func(r *routeCensus) error { return r.addDepths(ctx) })
+
+	q := wire.HoldingsRequest{Execution: c.id, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
+	delayed, dead, err := s.holdings(ctx, q)
+	mayEnd := c.state == protocol.ExecutionClosed || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
+	if q.Confirm = cmp.Or(brokerErr, err) == nil && mayEnd && c.isIdle() && !hasStored(delayed); q.Confirm {
+		delayed, dead, err = s.holdings(ctx, q)
+	}
+	c.addHoldings(delayed, dead)
+	if err = cmp.Or(brokerErr, err); err != nil {
+		c.doubt = protocol.AsError(err).Message
+	}
+}
+
+func hasStored(reply wire.HoldingsReply) bool {
+	for _, h := range reply.Routes {
+		if h.Stored > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *census) addHoldings(delayed, dead wire.HoldingsReply) {
+	for name, h := range delayed.Routes {
+		r := c.route(name)
+		r.Delayed, r.InHandover, r.Discarded = r.Delayed+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
+		c.abandoned = c.abandoned || h.Lost > 0
+	}
+	for name, h := range dead.Routes {
+		r := c.route(name)
+		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
+		c.abandoned, c.imports = c.abandoned || h.Discarded+h.Lost > 0, c.imports-h.Imported
+	}
+	if c.imports > 0 {
+		c.doubt = "an import of dead letters has not finished"
+	}
+}
+
+func (r *routeCensus) addDepths(ctx context.Context) error {
+	isIdle := r.Pending() == 0
+	var seen, unacked int64
+	for i := range r.brokers {
+		d, err := r.brokers[i].AdjustedDepth(ctx)
+		if err != nil {
+			return err
+		}
+		r.Ready, r.Delayed, r.Dead = r.Ready+d.Ready, r.Delayed+d.Delayed, r.Dead+d.Dead
+		seen, unacked = seen+d.Ready+d.Delayed+d.Dead, unacked+d.Unacked
+	}
+	// A broker omits a message from its depth while sending it to the shard or moving it between its own queues.
+	if unseen := max(unacked, r.expected.Messages-seen); isIdle && unseen > 0 {
+		r.InHandover, r.isMissing = unseen, r.expected.Missing > 0
+	}
+	return nil
+}
+
+// holdings sends q to the retry shard and the DLQ shard.
+func (s Services) holdings(ctx context.Context, q wire.HoldingsRequest) (delayed, dead wire.HoldingsReply, err error) {
+	retry, dlq := s.Holders()
+	if retry == "" {
+		return delayed, dead, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet")
+	}
+	replies, err := mesh.FanOut([]string{retry, dlq}, func(shard string) (wire.HoldingsReply, error) {
+		reply, err := mesh.Query[wire.HoldingsReply](ctx, s.Conn, wire.OwnerSubject(shard, wire.VerbHoldings), q)
+		if err != nil {
+			err = protocol.Errorf(protocol.CodeUnavailable, "shard %s of the %s service is unavailable: %s", shard, shardmap.ServiceOf(shard), protocol.AsError(err).Message)
+		}
+		return reply, err
+	})
+	return replies[0], replies[1], err
+}

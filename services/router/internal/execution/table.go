@@ -1,0 +1,328 @@
+// Package execution keeps the state of the executions that a router shard owns, and determines their outcomes.
+//
+// All queues of an execution are in one router shard, so at most one retry shard and one DLQ shard hold its other
+// messages. The owner counts its own messages first, and queries those shards and the remote brokers only if the
+// execution has used them. See docs/decisions/0046-executions-in-one-shard.md.
+package execution
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// maxEdgeBytes limits the encoded edges of a record, which must fit into one metadata entry.
+const maxEdgeBytes = 8 << 10
+
+// Table holds the executions of one shard. Methods that take a context wait for the shard's goroutine and must not be
+// called on it. All other methods must.
+type Table struct {
+	Clock    *clock.Tick
+	Log      *slog.Logger
+	Ledger   *ledger.Ledger
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Accounts *reconcile.Accounts
+	Shard    Shard
+	Services Services
+	// SummaryBytes limits the memory of the summaries.
+	SummaryBytes int64
+
+	// active holds the executions that have queues or have not ended. Any other exists only as a record in the ledger.
+	active    map[string]*run
+	summaries summaries
+	checks    checks
+}
+
+// Shard is the part of a router shard that a Table controls.
+type Shard interface {
+	// Call runs f on the shard's goroutine and waits until done is called.
+	Call(ctx context.Context, f func(done func())) error
+	// AdmitRecord returns an error if the mesh has no room for another record.
+	AdmitRecord() error
+	// PublishCompletion stages m in the ledger, for a queue of any shard.
+	PublishCompletion(queueName string, m *message.Message) error
+	// Purge discards those of an execution's messages in the shard that can be discarded now.
+	Purge(execution, actor string)
+	// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
+	DeleteQueue(name string) bool
+	// SetEnded stops or restarts the use of a queue's remote brokers.
+	SetEnded(q *queue.Queue, ended bool)
+	// IsPaused reports whether an execution is paused, and ForgetPause ends that pause.
+	IsPaused(execution string) bool
+	ForgetPause(execution string)
+	// Obstacle returns a predicate that explains why the ready messages of q are not handled, or "".
+	Obstacle(q *queue.Queue) string
+}
+
+// run is the state of one execution. Its State is empty if it has queues but has not started.
+type run struct {
+	wire.ExecutionRecord
+	checkState
+
+	id     string
+	queues []string // sorted; they have state in the shard, in its ledger or on a remote broker
+
+	version     uint64 // increases with each write of the record
+	uncommitted int
+	onCommit    []func()      // called when no write is uncommitted anymore
+	changed     chan struct{} // closed when a waiting request should look again; nil if none waits
+	waitedUntil int64         // when the last waiting request ends, as a clock.Clock value
+
+	publishing  bool // its completion message is being committed
+	purging     bool // its cancellation is committed
+	cancelledBy string
+}
+
+// Open resumes the work of the shard's previous owner. It must be called after the messages are restored.
+func (t *Table) Open() {
+	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background())
+	for at := range t.Ledger.Queues() {
+		t.Track(at.Name)
+		if ledger.TotalIn(&at.Counters) > 0 {
+			t.Start(at.Name) // a crash can separate the first message from the record
+		}
+	}
+	for key, value := range t.Ledger.AllMetadata() {
+		if name, ok := broker.ParseQueueMetadataKey(key); ok {
+			t.Track(name)
+		}
+		if id, ok := strings.CutPrefix(key, wire.ExecutionKeyPrefix); ok {
+			t.restore(t.lookup(id), len(value))
+		}
+	}
+	t.summaries.sort()
+}
+
+func (t *Table) restore(r *run, size int) {
+	if r.Summary != nil {
+		t.summaries.add(r, size, t.Clock.Now)
+	}
+	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || isDiagnostic(r.id) {
+		t.touch(t.activate(r))
+	}
+}
+
+// Name returns the name of the shard. It is safe for concurrent use.
+func (t *Table) Name() string { return t.Ledger.Name() }
+
+// Close ends the queries in progress.
+func (t *Table) Close() { t.checks.cancel() }
+
+// lookup returns the state of an execution, without adding it to the active ones.
+func (t *Table) lookup(id string) *run {
+	if r := t.active[id]; r != nil {
+		return r
+	}
+	r := &run{id: id}
+	if value := t.Ledger.Metadata(wire.ExecutionKeyPrefix + id); value != nil {
+		if err := json.Unmarshal(value, &r.ExecutionRecord); err != nil {
+			t.Log.Error("failed to read execution record", "execution", id, "error", err)
+		}
+	}
+	r.purging = r.State == protocol.ExecutionCancelled
+	return r
+}
+
+func (t *Table) activate(r *run) *run {
+	if t.active == nil {
+		t.active = make(map[string]*run)
+	}
+	t.active[r.id] = r
+	return r
+}
+
+// of returns the active execution of a queue, or nil.
+func (t *Table) of(queueName string) *run { return t.active[scope.ExecutionOf(queueName)] }
+
+// Track adds a queue to its execution, if it belongs to one.
+func (t *Table) Track(queueName string) {
+	id := scope.ExecutionOf(queueName)
+	if id == "" {
+		return
+	}
+	r := t.activate(t.lookup(id))
+	if i, found := slices.BinarySearch(r.queues, queueName); !found {
+		r.queues = slices.Insert(r.queues, i, queueName)
+	}
+	if q := t.Queues.Lookup(queueName); q != nil && r.isSealed() {
+		t.Shard.SetEnded(q, true)
+		t.touch(r)
+	}
+}
+
+// Untrack removes a queue from its execution, unless it still has state.
+func (t *Table) Untrack(queueName string) {
+	r := t.of(queueName)
+	if r == nil || t.Queues.Lookup(queueName) != nil || t.Ledger.Queue(queueName) != nil || t.brokerOf(queueName) != "" {
+		return
+	}
+	if i, found := slices.BinarySearch(r.queues, queueName); found {
+		r.queues = slices.Delete(r.queues, i, i+1)
+		t.touch(r)
+	}
+}
+
+// QueuesOf returns the names of an execution's queues. The caller must not modify the slice.
+func (t *Table) QueuesOf(id string) []string {
+	if r := t.active[id]; r != nil {
+		return r.queues
+	}
+	return nil
+}
+
+// Start records that a queue has a new message. That opens an execution, or resumes one that has failed.
+func (t *Table) Start(queueName string) {
+	switch r := t.of(queueName); {
+	case r == nil:
+	case r.State == "":
+		t.open(r)
+		t.put(r)
+	case r.State == protocol.ExecutionFailed:
+		t.touch(r)
+	}
+}
+
+func (t *Table) open(r *run) {
+	if r.State == "" {
+		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
+	}
+}
+
+func (t *Table) nowMs() int64 { return t.Clock.Wall / int64(time.Millisecond) }
+
+// isSealed reports whether r accepts no message from any source.
+func (r *run) isSealed() bool { return r.purging || r.Summary != nil }
+
+func (r *run) isClosed() bool { return r.State != "" && r.State != protocol.ExecutionOpen }
+
+// CheckOpen returns EXECUTION_CLOSED unless a queue accepts a message. parent is the queue of the running handler that
+// publishes the message, or "" for any other publisher.
+func (t *Table) CheckOpen(queueName, parent string) error {
+	id := scope.ExecutionOf(queueName)
+	if id == "" {
+		return nil
+	}
+	switch r := t.lookup(id); {
+	case !r.isClosed(), scope.ExecutionOf(parent) == id && !r.isSealed():
+		return nil
+	case r.State == protocol.ExecutionClosed:
+		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed and accepts messages only from its running handlers: emit the message from a handler, or use another execution id", id)
+	default:
+		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed (%s) and accepts no messages: use another execution id", id, r.State)
+	}
+}
+
+// IsPurged reports whether a queue's execution is cancelled, so that its messages must be discarded.
+func (t *Table) IsPurged(queueName string) bool {
+	r := t.of(queueName)
+	return r != nil && r.purging
+}
+
+// Link records that a handler of one queue has published to another queue of its execution.
+func (t *Table) Link(from, to string) {
+	r, edge := t.of(from), [2]string{scope.Template(from), scope.Template(to)}
+	if r == nil || r.id != scope.ExecutionOf(to) || slices.Contains(r.Edges, edge) {
+		return
+	}
+	size := 0
+	for _, e := range r.Edges {
+		size += len(e[0]) + len(e[1]) + len(`["",""],`)
+	}
+	if size < maxEdgeBytes {
+		r.Edges = append(r.Edges, edge)
+		t.put(r)
+	}
+}
+
+// ExpectImport stages that the dlq service is about to store n imported dead letters of a queue.
+func (t *Table) ExpectImport(queueName string, n int64) {
+	if id := scope.ExecutionOf(queueName); id != "" {
+		r := t.lookup(id)
+		t.open(r)
+		r.Elsewhere, r.Imports, r.ImportedAt = true, r.Imports+n, t.nowMs()
+		t.put(r)
+	}
+}
+
+// Abandon stages that a dead letter of a queue is about to be discarded from a remote broker.
+func (t *Table) Abandon(queueName string) {
+	if r := t.of(queueName); r != nil && !r.isSealed() {
+		t.open(r)
+		r.Abandoned = true
+		t.put(r)
+	}
+}
+
+// put stages r's record, or its deletion if r has no State. It returns the size of the record.
+func (t *Table) put(r *run) int {
+	var value []byte
+	if r.State != "" {
+		value, _ = json.Marshal(&r.ExecutionRecord) //nolint:errchkjson // a record has only strings and integers
+	}
+	r.version++
+	t.stage(r, wire.ExecutionKeyPrefix+r.id, value)
+	return len(value)
+}
+
+// flush commits the ledger's pending changes without delay, as if they were a write of r's record.
+func (t *Table) flush(r *run) { t.stage(r, "barrier", nil) }
+
+func (t *Table) stage(r *run, key string, value []byte) {
+	t.activate(r)
+	if err := t.Ledger.PutMetadata(key, value, broker.OnCommit(func() { t.committed(r) })); err != nil {
+		t.Log.Error("failed to persist execution record", "execution", r.id, "error", err)
+		return
+	}
+	r.uncommitted++
+}
+
+func (t *Table) committed(r *run) {
+	if r.uncommitted--; r.uncommitted > 0 {
+		return
+	}
+	r.publishing, r.purging = false, r.State == protocol.ExecutionCancelled
+	for _, name := range r.queues {
+		if q := t.Queues.Lookup(name); q != nil {
+			t.Shard.SetEnded(q, r.isSealed())
+		}
+	}
+	for _, f := range r.onCommit {
+		f()
+	}
+	r.onCommit = nil
+	t.touch(r)
+}
+
+// afterCommit calls f once r's record is committed.
+func (r *run) afterCommit(f func()) {
+	if r.uncommitted == 0 {
+		f()
+		return
+	}
+	r.onCommit = append(r.onCommit, f)
+}
+
+// notify wakes the waiting requests.
+func (r *run) notify() {
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
+	}
+}
+
+func isDiagnostic(id string) bool { return strings.HasPrefix(id, scope.DiagnosisPrefix) }

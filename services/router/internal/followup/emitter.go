@@ -1,0 +1,331 @@
+// Package followup stores the messages that a handler emits, together with its acknowledgment.
+//
+// Follow-ups for remote brokers are written first. Once those are confirmed, the others are staged in one ledger
+// commit. That commit also settles the handler's message, or precedes its settlement on a remote broker.
+package followup
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	// refusalDelay is the pause before follow-ups are offered again to a full quota or a failing broker.
+	refusalDelay = 100 * time.Millisecond
+	// busyDelay is the pause while the ledger has more than maxBacklog uncommitted bytes, or commits a migration.
+	busyDelay  = 5 * time.Millisecond
+	maxBacklog = 16 << 20
+	// maxLineLength is the number of unfinished acknowledgments at which a queue stops dispatching.
+	maxLineLength = 1024
+	// maxWaitingBytes limits the memory of a shard's waiting follow-ups. Further ones are dropped, and their
+	// message is delivered again once there is room for them.
+	maxWaitingBytes = 16 << 20
+	// messageOverhead approximates the memory of a follow-up, excluding its headers and body.
+	messageOverhead = 512
+)
+
+var errBusy = errors.New("the ledger is busy")
+
+// Emitter stores the follow-ups of one shard.
+type Emitter struct {
+	Clock      *clock.Tick
+	Ledger     *ledger.Ledger
+	Queues     *queue.Table
+	Stager     *staging.Stager
+	Executions *execution.Table
+	// Parse validates a frame of follow-ups.
+	Parse func(execution string, frame []byte) ([]publish.Request, error)
+
+	lines        map[*queue.Queue]*line
+	waitingBytes int64
+	nextTick     int64
+}
+
+// line holds the unfinished acknowledgments of one queue, oldest first.
+type line struct {
+	batches []*batch
+	err     error // why one of them cannot continue before retryAt, or nil
+	retryAt int64
+}
+
+// batch is an acknowledgment with its follow-ups.
+type batch struct {
+	delivery.Ack
+	staging.FollowUps
+	messages    []*staging.Publication // those that are not stored yet; an element is nil once it is confirmed
+	unconfirmed int                    // writes in progress
+	err         error                  // the first error of those writes
+	memory      int64                  // its part of Emitter.waitingBytes
+	hasStarted  bool                   // a follow-up was passed to a store
+	isCommitted bool                   // only the settlement on a remote broker remains
+	isDropped   bool                   // see maxWaitingBytes
+}
+
+// Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
+// nothing, if a follow-up is invalid.
+func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
+	b, err := em.newBatch(a, frame)
+	if err != nil {
+		em.reject(b, err)
+		return
+	}
+	l := em.lines[a.Queue]
+	if l == nil || l.err == nil {
+		var isDone bool
+		if isDone, err = em.advance(b); isDone {
+			return
+		}
+	}
+	if l == nil {
+		if l = new(line); em.lines == nil {
+			em.lines = make(map[*queue.Queue]*line)
+		}
+		em.lines[a.Queue] = l
+	}
+	if b.isDropped = !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
+		b.messages = nil
+		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
+			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
+		}
+	} else {
+		b.memory = b.Bytes + b.Count*messageOverhead
+	}
+	l.batches, em.waitingBytes = append(l.batches, b), em.waitingBytes+b.memory
+	if err != nil {
+		em.block(l, err)
+	}
+}
+
+func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
+	b := &batch{Ack: a, FollowUps: staging.FollowUps{Parent: a.Entry, Targets: map[string]int64{}}}
+	requests, err := em.Parse(scope.ExecutionOf(a.Queue.Name), frame)
+	if a.Worker != nil {
+		if user, _ := clientwire.SplitWorker(a.Worker.ID); user != protocol.LocalUser {
+			b.User = user
+		}
+	}
+	for i := range requests {
+		p := &staging.Publication{Request: requests[i]}
+		p.Message.Publisher = b.User
+		b.messages, b.Count, b.Bytes = append(b.messages, p), b.Count+1, b.Bytes+p.Size
+		b.Targets[p.Route.Queue]++
+		b.IsScheduled = b.IsScheduled || p.Due > 0
+	}
+	return b, err
+}
+
+func (em *Emitter) reject(b *batch, err error) {
+	b.Reject("the handler's follow-ups were refused: " + protocol.AsError(err).Error())
+	for name := range b.Targets {
+		em.Stager.DeleteIfUnused(name)
+	}
+}
+
+func (em *Emitter) block(l *line, err error) {
+	l.err, l.retryAt = err, em.Clock.Now+int64(refusalDelay)
+	if errors.Is(err, errBusy) {
+		l.retryAt = em.Clock.Now + int64(busyDelay)
+	}
+	em.nextTick = min(em.nextTick, l.retryAt)
+}
+
+// advance takes b's next step. It returns an error if that must be repeated later.
+func (em *Emitter) advance(b *batch) (isDone bool, err error) {
+	if b.unconfirmed > 0 {
+		return false, nil
+	}
+	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) {
+		b.Discard()
+		return true, nil
+	}
+	if b.isCommitted {
+		b.Settle()
+		return true, nil
+	}
+	b.messages = slices.DeleteFunc(b.messages, func(p *staging.Publication) bool { return p == nil })
+	if err, b.err = b.err, nil; err == nil {
+		isDone, err = em.store(b)
+	}
+	switch protocol.CodeOf(err) {
+	case protocol.CodePayloadTooLarge, protocol.CodeUnsupported, protocol.CodeInvalidName, protocol.CodeInvalidArgs, protocol.CodeReservedHeader, protocol.CodeExecutionClosed:
+		em.reject(b, err)
+		return true, nil
+	default:
+		return isDone, err
+	}
+}
+
+// store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
+func (em *Emitter) store(b *batch) (isDone bool, err error) {
+	if !b.hasStarted {
+		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.Stager.AdmitFollowUps(&b.FollowUps)); err != nil {
+			return false, err
+		}
+	}
+	if em.Ledger.Backlog() > maxBacklog || em.Stager.AwaitsMigration(&b.FollowUps) {
+		return false, errBusy
+	}
+	size, remote, err := em.check(b)
+	if err != nil {
+		return false, err
+	}
+	if b.isDropped {
+		b.Requeue()
+		return true, nil
+	}
+	for name := range b.Targets {
+		em.Executions.Link(b.Queue.Name, name)
+	}
+	if len(remote) > 0 {
+		return false, em.storeRemote(b, remote)
+	}
+	return em.storeInLedger(b, size)
+}
+
+// check returns the size of b's follow-ups in the ledger, and the indexes of those for remote brokers.
+func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
+	for i, p := range b.messages {
+		n, isRemote, err := em.Stager.CheckFollowUp(p)
+		if err != nil {
+			return 0, nil, err
+		}
+		if size += n; isRemote {
+			remote = append(remote, i)
+		}
+	}
+	if limit := em.Ledger.MaxAtomicSize(); size > limit {
+		return 0, nil, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups of %d bytes exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
+	}
+	return size, remote, nil
+}
+
+// storeRemote starts the writes. A repeated write keeps its message id, so a second copy is recognized on delivery.
+func (em *Emitter) storeRemote(b *batch, indexes []int) error {
+	for _, i := range indexes {
+		err := em.Stager.StoreFollowUp(b.messages[i], func(err error) {
+			if b.err = cmp.Or(b.err, err); err == nil {
+				b.messages[i] = nil
+			}
+			em.confirmed(b)
+		})
+		if err != nil && b.unconfirmed == 0 {
+			return err
+		}
+		if b.err = err; err != nil {
+			break
+		}
+		b.unconfirmed, b.hasStarted = b.unconfirmed+1, true
+	}
+	return nil
+}
+
+func (em *Emitter) confirmed(b *batch) {
+	if b.unconfirmed--; b.unconfirmed == 0 {
+		em.nextTick = 0
+	}
+}
+
+func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool, err error) {
+	isDone = !stores.IsRemote(b.Entry)
+	em.Ledger.Atomically(size, func() {
+		for i, p := range b.messages {
+			if err = em.Stager.StoreFollowUp(p, nil); err != nil { // CheckFollowUp rules this out
+				return
+			}
+			b.messages[i] = nil
+		}
+		if isDone {
+			b.Settle()
+			return
+		}
+		// The commit also holds the counts of the remote follow-ups, without which a later owner could miss them.
+		b.unconfirmed, b.hasStarted, b.isCommitted = 1, true, true
+		err = stores.AfterCommit(em.Ledger, func() { em.confirmed(b) })
+	})
+	return isDone && err == nil, err
+}
+
+// Tick continues the acknowledgments whose writes have finished or whose pause has ended.
+func (em *Emitter) Tick() {
+	if em.Clock.Now < em.NextDeadline() {
+		return
+	}
+	em.nextTick = clock.Never
+	for q, l := range em.lines {
+		if l.err != nil && em.Clock.Now < l.retryAt {
+			em.nextTick = min(em.nextTick, l.retryAt)
+			continue
+		}
+		l.err = nil
+		var kept []*batch // a step can call Entries, so the line must stay intact
+		for _, b := range l.batches {
+			if l.err != nil || !em.resume(l, b) {
+				kept = append(kept, b)
+			}
+		}
+		l.batches = kept
+		if len(l.batches) == 0 {
+			delete(em.lines, q)
+		}
+		em.Queues.MarkDispatchable(q)
+	}
+}
+
+func (em *Emitter) resume(l *line, b *batch) (isDone bool) {
+	isDone, err := em.advance(b)
+	if isDone {
+		em.waitingBytes -= b.memory
+	} else if err != nil {
+		em.block(l, err)
+	}
+	return isDone
+}
+
+// NextDeadline returns when Tick must run next.
+func (em *Emitter) NextDeadline() int64 {
+	if len(em.lines) == 0 {
+		return clock.Never
+	}
+	return em.nextTick
+}
+
+// Blocks reports whether q must deliver nothing until earlier follow-ups are stored.
+func (em *Emitter) Blocks(q *queue.Queue) bool {
+	l := em.lines[q]
+	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waitingBytes > maxWaitingBytes)
+}
+
+// Err returns the reason that follow-ups from q's handlers are refused for now, or nil.
+func (em *Emitter) Err(q *queue.Queue) error {
+	if l := em.lines[q]; l != nil && !errors.Is(l.err, errBusy) {
+		return l.err
+	}
+	return nil
+}
+
+// Entries returns q's messages whose follow-ups are not stored yet.
+func (em *Emitter) Entries(q *queue.Queue) (all []*broker.Entry) {
+	if l := em.lines[q]; l != nil {
+		for _, b := range l.batches {
+			if b.IsValid() {
+				all = append(all, b.Entry)
+			}
+		}
+	}
+	return all
+}

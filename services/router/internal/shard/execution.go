@@ -1,0 +1,161 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/followup"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// Executions returns the executions of the open shard.
+func (o *Handle) Executions() *execution.Table { return &o.shard.executions }
+
+// HandleEmptied passes a wire.VerbEmptied hint to the shard.
+func (o *Handle) HandleEmptied(m *nats.Msg) {
+	o.send(funcEvent(func(sh *shard) { sh.executions.Touch(string(m.Data)) }))
+}
+
+// Abandon durably records that a dead letter of the queue is about to be discarded.
+func (o *Handle) Abandon(ctx context.Context, queueName string) error {
+	if scope.ExecutionOf(queueName) == "" {
+		return nil
+	}
+	return o.commit(ctx, func() error {
+		o.shard.executions.Abandon(queueName)
+		return nil
+	})
+}
+
+func (sh *shard) wireExecutions() {
+	sh.executions = execution.Table{
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
+		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
+		Services: execution.Services{Conn: sh.env.Conn, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) }},
+	}
+	sh.emitter = followup.Emitter{
+		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
+	}
+}
+
+func (sh *shard) onQueueCreated(name string) {
+	sh.executions.Track(name)
+	sh.controls.Pauses.Inherit(name)
+}
+
+func (sh *shard) onConsumerDetached(q *queue.Queue) {
+	sh.bindings.OnConsumerDetached(q)
+	sh.executions.Touch(q.Name)
+}
+
+func (sh *shard) checkOpen(r *publish.Request) error {
+	return sh.executions.CheckOpen(r.Route.Queue, sh.auditor.QueueOfRunning(r.Parent))
+}
+
+func (sh *shard) onStaged(r *publish.Request) {
+	sh.executions.Start(r.Route.Queue)
+	if r.Parent != "" {
+		sh.executions.Link(sh.auditor.QueueOfRunning(r.Parent), r.Route.Queue)
+	}
+}
+
+// ownerOf returns the router shard of a named queue if that is not this one, and "" for any other queue.
+func (sh *shard) ownerOf(name string) string {
+	if _, isNamed := scope.NamedQueue(name); isNamed {
+		if index := shardmap.Index(name, sh.env.Leases.Total()); index != sh.handle.index {
+			return shardmap.Name("router", index)
+		}
+	}
+	return ""
+}
+
+// forwardCompletion reports whether e is a completion message for another shard. If so, it starts e's handover, or
+// deletes e's queue from this ledger once that is done.
+func (sh *shard) forwardCompletion(e *ledger.Entry) bool {
+	if e.Queue.OwnerState != nil {
+		return false
+	}
+	owner := sh.ownerOf(e.Queue.Name)
+	if owner != "" && !sh.ledger.Decide(e, owner, sh.ledger.Meta(e), nil) {
+		sh.ledger.DeleteQueue(e.Queue.Name)
+	}
+	return owner != ""
+}
+
+// executionShard implements execution.Shard.
+type executionShard struct{ *shard }
+
+func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
+	_, err := callShard(ctx, sh.handle, func(_ *shard, done func(struct{}, error)) { f(func() { done(struct{}{}, nil) }) })
+	return err
+}
+
+func (sh executionShard) AdmitRecord() error {
+	return sh.admission.CheckRecord()
+}
+
+func (sh executionShard) PublishCompletion(name string, m *message.Message) error {
+	named, isNamed := scope.NamedQueue(name)
+	if !isNamed {
+		return sh.stager.StoreCompletion(name, m)
+	}
+	meta := message.Meta{Queue: name, Attempt: 1}
+	if d, err := sh.env.Definitions.Get(named); err == nil && d.DelayMs.Value > 0 {
+		meta.Due = sh.clock.Wall + d.DelayMs.Value*int64(time.Millisecond)
+	}
+	return sh.ledger.Accept(m, []message.Meta{meta}, nil, nil)
+}
+
+// Purge also signals the running handlers. A message whose retry decision or follow-ups are pending is discarded by
+// the component that holds it.
+func (sh executionShard) Purge(id, actor string) {
+	for e := range sh.stores.EntriesIn(func(q *ledger.Queue) bool { return scope.ExecutionOf(q.Name) == id }) {
+		if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
+			signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
+			_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", signal) // the outcome is ignored anyway
+		}
+	}
+}
+
+func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
+	if q.HasEnded() == ended {
+		return
+	}
+	if q.SetEnded(ended); !ended {
+		sh.controls.Pauses.Forget(q.Name)
+		sh.demand.Update(q)
+	}
+}
+
+func (sh executionShard) IsPaused(id string) bool { return sh.controls.Pauses.HasExecution(id) }
+
+func (sh executionShard) ForgetPause(id string) {
+	_ = sh.controls.Pauses.SetExecution(id, false, "") // a deletion cannot exceed the size limit
+}
+
+func (sh executionShard) Obstacle(q *queue.Queue) string {
+	if err := sh.emitter.Err(q); err != nil {
+		return fmt.Sprintf("is stalled (%s): %s", wire.StallFollowUpsRefused, redact.Text(protocol.AsError(err).Message))
+	}
+	if q.IsFIFO() && sh.blocks.HasAny(q.Name) {
+		return "has a FIFO group that is blocked by a dead letter: redrive or discard the dead letter"
+	}
+	if stall := sh.stalls.Stall(q.Name); stall != nil {
+		return fmt.Sprintf("is stalled (%s): check `waybill queue ls`", stall.Cause)
+	}
+	return ""
+}

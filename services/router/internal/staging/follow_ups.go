@@ -1,0 +1,116 @@
+package staging
+
+import (
+	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Follow-ups may exceed the quotas, so that a pipeline whose publishers have filled them can still drain. The
+// factors apply to the usage before an acknowledgment's follow-ups, which are admitted together.
+const (
+	reserveFactor = 1.25
+	// idleReserveFactor applies if the next stages have no messages. Otherwise an early stage could use up the
+	// reserve that the later ones need to finish its messages.
+	idleReserveFactor = 1.5
+)
+
+// FollowUps describes the follow-ups of one acknowledgment.
+type FollowUps struct {
+	Parent       *broker.Entry
+	User         string
+	Targets      map[string]int64 // number of messages by queue
+	Count, Bytes int64
+	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
+}
+
+// AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up.
+func (st *Stager) AdmitFollowUps(f *FollowUps) error {
+	ad, factor, usesLedger := st.Admission, idleReserveFactor, f.IsScheduled
+	var held wire.Usage
+	for name := range f.Targets {
+		q := st.Queues.GetOrTemporary(name)
+		usesLedger = usesLedger || !q.IsRemote()
+		messages, bytes := q.StoredSize()
+		if held = held.Add(ledger.EstimateUsage(messages, bytes)); messages > 0 {
+			factor = reserveFactor
+		}
+		if ad.Limits.Limits.QueueMessages > 0 && q.IsRemote() && st.Queues.Lookup(name) != nil {
+			messages += ad.remoteDepth(q) - q.Staged()
+		}
+		replacesParent := name == f.Parent.Queue.Name && f.Targets[name] == 1
+		if err := ad.Limits.Limits.CheckQueueReserve(reserveFactor, name, messages, bytes); err != nil && !replacesParent {
+			return err
+		}
+	}
+	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !stores.IsRemote(f.Parent) {
+		return nil // the backlog of the mesh does not grow
+	}
+	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes)
+}
+
+// AwaitsMigration reports whether the follow-ups must wait for the commit of a queue's migration to another broker.
+func (st *Stager) AwaitsMigration(f *FollowUps) bool {
+	for name := range f.Targets {
+		st.Segments.BeforePublish(name)
+	}
+	return st.Segments.HasUncommitted()
+}
+
+// CheckFollowUp returns the error with which StoreFollowUp would refuse p now. Otherwise it returns the size that p
+// would have in the ledger, or reports that p goes to a remote broker.
+func (st *Stager) CheckFollowUp(p *Publication) (size int, isRemote bool, err error) {
+	q := st.Queues.GetOrCreate(p.Route.Queue)
+	if err := checkPublishSupport(q.Remote(), p); err != nil {
+		return 0, false, err
+	}
+	out := st.prepare(p, q)
+	if p.Unique != nil && q.IsFIFO() && q.Policy.DelayMs.Value > 0 {
+		return 0, false, errUniqueDelayedFIFO
+	}
+	if isRemote = p.currentStore != st.Stores.Builtin; isRemote && st.LeaseState() != lease.Held {
+		return 0, false, publish.ErrNoLease
+	}
+	if checker, ok := p.currentStore.(broker.Checker); ok {
+		size, err = checker.Check(out)
+	}
+	return size, isRemote, err
+}
+
+// StoreFollowUp passes p to its store without checking the quotas. done, unless nil, receives the store's result.
+func (st *Stager) StoreFollowUp(p *Publication, done func(error)) error {
+	q := st.Queues.GetOrCreate(p.Route.Queue)
+	if p.Unique != nil {
+		if kept, err := st.checkKey(p); kept || err != nil {
+			return err
+		}
+	}
+	if estimate := st.Admission.depths[q]; estimate != nil {
+		estimate.admit()
+	}
+	p.done = done
+	return st.store(p, q, st.prepare(p, q))
+}
+
+// StoreCompletion stages the completion message of an execution in the ledger, whichever broker its queue uses.
+func (st *Stager) StoreCompletion(queueName string, m *message.Message) error {
+	p := &Publication{Request: publish.Request{Message: *m, Route: &publish.Route{Queue: queueName}, Size: int64(m.Size())}}
+	q := st.Queues.GetOrCreate(queueName)
+	out := st.prepare(p, q)
+	p.currentStore = st.Stores.Builtin
+	return st.store(p, q, out)
+}
+
+// CheckRecord returns QUOTA_EXCEEDED if the mesh has no room for the record of an execution. Records use the reserve,
+// so that a publisher that has filled a quota can still close its execution.
+func (ad *Admission) CheckRecord() error {
+	if memory, storage := ad.Limits.Tracker.Ratios(wire.Usage{}); max(memory, storage) >= idleReserveFactor {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has used up its memory or storage quota and the reserve; the execution was not changed: try again when the backlog has drained")
+	}
+	return nil
+}
