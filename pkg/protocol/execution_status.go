@@ -43,8 +43,8 @@ type ExecutionStatus struct {
 	Finished bool `json:"finished"`
 	// Paused reports that an operator has paused the execution, including its future routes.
 	Paused bool `json:"paused,omitempty"`
-	// Abandoned reports that a dead letter was discarded or has expired, or that the loss of a message was
-	// accepted. The execution can then no longer succeed.
+	// Abandoned reports that a dead letter was discarded or has expired, that a queue was purged, or that the loss of a
+	// message was accepted. The execution can then no longer succeed.
 	Abandoned bool `json:"abandoned,omitempty"`
 	// CompletionPending reports that the execution has a completion message that is not published yet.
 	CompletionPending bool `json:"completion_pending,omitempty"`

@@ -53,24 +53,24 @@ func AllExecutions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest)
 
 // ExecutionStatus sends a request to clientwire.SubjectExecutionStatus.
 func ExecutionStatus(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
-	return requestExecution(ctx, nc, clientwire.SubjectExecutionStatus, id, q)
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionStatus, id, q, q.WaitMs == 0)
 }
 
 // CloseExecution sends a request to clientwire.SubjectExecutionClose.
 func CloseExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCloseRequest) (protocol.ExecutionStatus, error) {
-	return requestExecution(ctx, nc, clientwire.SubjectExecutionClose, id, q)
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionClose, id, q, q.WaitMs == 0)
 }
 
 // CancelExecution sends a request to clientwire.SubjectExecutionCancel.
 func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
-	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q)
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, false)
 }
 
-func requestExecution(ctx context.Context, nc *nats.Conn, prefix, id string, q any) (protocol.ExecutionStatus, error) {
+func requestExecution(ctx context.Context, nc *nats.Conn, prefix, id string, q any, isPrompt bool) (protocol.ExecutionStatus, error) {
 	if err := scope.CheckExecution(id); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	if prefix == clientwire.SubjectExecutionCancel { // a second copy would appear in the audit log
+	if !isPrompt { // a query would take the wait for a lost request, and send it again
 		return mesh.Request[protocol.ExecutionStatus](ctx, nc, prefix+id, q)
 	}
 	return mesh.Query[protocol.ExecutionStatus](ctx, nc, prefix+id, q)

@@ -153,13 +153,15 @@ func (t *Table) check(r *run) {
 	case r.Summary != nil:
 		t.cleanUp(r)
 	case r.State == "":
+		for _, name := range slices.Clone(r.queues) {
+			t.Shard.DeleteIfUnused(name)
+		}
 		if len(r.queues) == 0 {
+			t.Shard.ForgetPause(r.id)
 			delete(t.active, r.id)
 		}
 	case !t.isBusy(r) || r.purging:
 		t.takeCensus(r)
-	case r.State == protocol.ExecutionFailed:
-		t.resume(r)
 	default:
 		t.checkLater(r, t.checkLimit(r))
 	}

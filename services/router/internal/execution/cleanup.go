@@ -14,7 +14,11 @@ import (
 // discard removes the messages of a cancelled execution from the shard, and the queues of any that accepts no more
 // messages from the remote brokers.
 func (t *Table) discard(r *run) {
-	if r.purging && t.isBusy(r) {
+	isDiscardable := func(name string) bool { // Purge scans all messages of the shard
+		q := t.Queues.Lookup(name)
+		return q != nil && t.held(name) > q.Staged()+q.InHandover()+int64(q.Deciding())
+	}
+	if r.purging && slices.ContainsFunc(r.queues, isDiscardable) {
 		t.Shard.Purge(r.id, r.cancelledBy)
 	}
 	for _, name := range r.queues {
@@ -132,6 +136,7 @@ func (t *Table) expireSummaries() {
 			t.forget(r)
 		} else {
 			t.summaries.add(r, s.size, t.Clock.Now)
+			t.touch(t.activate(r))
 		}
 	}
 }

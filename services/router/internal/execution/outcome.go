@@ -25,10 +25,8 @@ func (t *Table) close(r *run, completion *wire.Completion) error {
 		}
 		return nil
 	}
-	if r.State == "" || completion != nil {
-		if err := t.Shard.AdmitRecord(); err != nil {
-			return err
-		}
+	if err := t.admit(r, completion); err != nil {
+		return err
 	}
 	t.open(r)
 	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
@@ -39,6 +37,21 @@ func (t *Table) close(r *run, completion *wire.Completion) error {
 	return nil
 }
 
+// admit returns an error if there is no room to store r with the given completion, which may be nil.
+func (t *Table) admit(r *run, completion *wire.Completion) error {
+	if r.State == "" && t.summaries.bytes > 2*t.SummaryBytes && !isDiagnostic(r.id) {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
+	}
+	if completion == nil {
+		return nil
+	}
+	m, err := message.Decode(completion.Message)
+	if err != nil {
+		return err
+	}
+	return t.Shard.AdmitCompletion(m.Publisher, r.State == "")
+}
+
 // cancel stages the cancellation of r. Its messages are discarded after the commit.
 func (t *Table) cancel(r *run, actor string) error {
 	switch r.State {
@@ -47,7 +60,7 @@ func (t *Table) cancel(r *run, actor string) error {
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
-		if err := t.Shard.AdmitRecord(); err != nil {
+		if err := t.admit(r, nil); err != nil {
 			return err
 		}
 		t.open(r)
@@ -80,17 +93,22 @@ func (t *Table) conclude(r *run, c *census) {
 			t.open(r)
 			t.put(r)
 		}
-	case r.State == protocol.ExecutionFailed && total.Pending() > 0:
+	case r.State == protocol.ExecutionFailed && total.Ready+total.InFlight+total.Delayed > 0:
 		t.resume(r)
 	case !c.isIdle(), r.State == protocol.ExecutionOpen:
 	case r.State == protocol.ExecutionCancelled:
 		if c.purge && total.Dead == 0 {
 			t.end(r, c, protocol.ExecutionCancelled)
 		}
-	case total.Dead == 0 && !r.Abandoned:
-		t.end(r, c, protocol.ExecutionSucceeded)
-	case total.Dead == 0 || r.State != protocol.ExecutionFailed:
+	case r.State == protocol.ExecutionFailed:
+		if total.Dead == 0 { // they are gone without a redrive, which would have resumed r
+			r.Abandoned = true
+			t.end(r, c, protocol.ExecutionFailed)
+		}
+	case total.Dead > 0 || r.Abandoned:
 		t.end(r, c, protocol.ExecutionFailed)
+	default:
+		t.end(r, c, protocol.ExecutionSucceeded)
 	}
 }
 

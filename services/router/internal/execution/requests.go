@@ -101,7 +101,7 @@ func (t *Table) view(r *run, c *census, q *wire.ExecutionRequest) (view, error) 
 	switch {
 	case r.State != "":
 	case c.doubt != "":
-		return view{}, protocol.Errorf(protocol.CodeNotFound, "execution %s has no known message, but %s", r.id, c.doubt)
+		return view{}, protocol.Errorf(protocol.CodeUnavailable, "execution %s has no known message, but %s", r.id, c.doubt)
 	default:
 		return view{}, protocol.Errorf(protocol.CodeNotFound,
 			"execution %s has never had a message, or its summary has expired: check the id, and wait for it only after its first publish is confirmed", r.id)

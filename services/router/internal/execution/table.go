@@ -52,14 +52,17 @@ type Table struct {
 type Shard interface {
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
-	// AdmitRecord returns an error if the mesh has no room for another record.
-	AdmitRecord() error
+	// AdmitCompletion returns an error if there is no room for a user's completion message. isNew means that its
+	// execution has no messages.
+	AdmitCompletion(user string, isNew bool) error
 	// PublishCompletion stages m in the ledger, for a queue of any shard.
 	PublishCompletion(queueName string, m *message.Message) error
 	// Purge discards those of an execution's messages in the shard that can be discarded now.
 	Purge(execution, actor string)
 	// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
 	DeleteQueue(name string) bool
+	// DeleteIfUnused deletes a queue that has neither messages, consumers nor options.
+	DeleteIfUnused(name string)
 	// SetEnded stops or restarts the use of a queue's remote brokers.
 	SetEnded(q *queue.Queue, ended bool)
 	// IsPaused reports whether an execution is paused, and ForgetPause ends that pause.
@@ -93,8 +96,8 @@ func (t *Table) Open() {
 	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background())
 	for at := range t.Ledger.Queues() {
 		t.Track(at.Name)
-		if ledger.TotalIn(&at.Counters) > 0 {
-			t.Start(at.Name) // a crash can separate the first message from the record
+		if r := t.of(at.Name); r != nil && (at.Live > 0 || r.State == "" && ledger.TotalIn(&at.Counters) > 0) {
+			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}
 	for key, value := range t.Ledger.AllMetadata() {
@@ -192,8 +195,8 @@ func (t *Table) Start(queueName string) {
 	case r.State == "":
 		t.open(r)
 		t.put(r)
-	case r.State == protocol.ExecutionFailed:
-		t.touch(r)
+	case r.State == protocol.ExecutionFailed && r.Summary == nil:
+		t.resume(r)
 	}
 }
 
@@ -233,20 +236,29 @@ func (t *Table) IsPurged(queueName string) bool {
 	return r != nil && r.purging
 }
 
-// Link records that a handler of one queue has published to another queue of its execution.
-func (t *Table) Link(from, to string) {
-	r, edge := t.of(from), [2]string{scope.Template(from), scope.Template(to)}
-	if r == nil || r.id != scope.ExecutionOf(to) || slices.Contains(r.Edges, edge) {
+// Link records that a handler of one queue has published to other queues of its execution.
+func (t *Table) Link(from string, to ...string) {
+	r := t.of(from)
+	if r == nil {
 		return
 	}
-	size := 0
+	known := len(r.Edges)
+	for _, name := range to {
+		edge := [2]string{scope.Template(from), scope.Template(name)}
+		if r.id == scope.ExecutionOf(name) && !slices.Contains(r.Edges, edge) && r.edgeBytes() < maxEdgeBytes {
+			r.Edges = append(r.Edges, edge)
+		}
+	}
+	if len(r.Edges) > known {
+		t.put(r)
+	}
+}
+
+func (r *run) edgeBytes() (size int) {
 	for _, e := range r.Edges {
 		size += len(e[0]) + len(e[1]) + len(`["",""],`)
 	}
-	if size < maxEdgeBytes {
-		r.Edges = append(r.Edges, edge)
-		t.put(r)
-	}
+	return size
 }
 
 // ExpectImport stages that the dlq service is about to store n imported dead letters of a queue.
@@ -259,9 +271,9 @@ func (t *Table) ExpectImport(queueName string, n int64) {
 	}
 }
 
-// Abandon stages that a dead letter of a queue is about to be discarded from a remote broker.
+// Abandon stages that a queue's execution cannot succeed, because messages are about to be removed unhandled.
 func (t *Table) Abandon(queueName string) {
-	if r := t.of(queueName); r != nil && !r.isSealed() {
+	if r := t.of(queueName); r != nil && !r.isSealed() && !r.Abandoned {
 		t.open(r)
 		r.Abandoned = true
 		t.put(r)

@@ -7,6 +7,7 @@ package followup
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -188,13 +189,11 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	for name := range b.Targets {
-		em.Executions.Link(b.Queue.Name, name)
-	}
+	em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
 	}
-	return em.storeInLedger(b, size)
+	return em.storeInLedger(b, size), nil
 }
 
 // check returns the size of b's follow-ups in the ledger, and the indexes of those for remote brokers.
@@ -214,24 +213,60 @@ func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
 	return size, remote, nil
 }
 
-// storeRemote starts the writes. A repeated write keeps its message id, so a second copy is recognized on delivery.
-func (em *Emitter) storeRemote(b *batch, indexes []int) error {
+// storeRemote starts the writes of the given follow-ups. A broker can refuse one write and accept the next, so those of
+// one message group are written one at a time. A repeated write keeps its message id, by which a second copy is
+// recognized on delivery.
+func (em *Emitter) storeRemote(b *batch, indexes []int) (err error) {
+	var chains [][]int
+	byGroup := make(map[[2]string]int) // index of the chain, by queue and group
 	for _, i := range indexes {
-		err := em.Stager.StoreFollowUp(b.messages[i], func(err error) {
-			if b.err = cmp.Or(b.err, err); err == nil {
-				b.messages[i] = nil
-			}
-			em.confirmed(b)
-		})
-		if err != nil && b.unconfirmed == 0 {
-			return err
+		p := b.messages[i]
+		q, key := em.Queues.GetOrCreate(p.Route.Queue), [2]string{p.Route.Queue, p.Message.Group}
+		if q.Policy.Serial.Value {
+			key[1] = ""
 		}
-		if b.err = err; err != nil {
-			break
+		if n, found := byGroup[key]; found && (q.IsFIFO() || p.Message.Group != "") {
+			chains[n] = append(chains[n], i)
+		} else {
+			byGroup[key], chains = len(chains), append(chains, []int{i})
 		}
-		b.unconfirmed, b.hasStarted = b.unconfirmed+1, true
 	}
-	return nil
+	for _, chain := range chains {
+		if b.err == nil {
+			em.write(b, chain)
+		}
+	}
+	if b.unconfirmed == 0 {
+		err, b.err = b.err, nil
+	}
+	return err
+}
+
+// write writes the first follow-up of a chain, and the next one when that is confirmed.
+func (em *Emitter) write(b *batch, chain []int) {
+	done := func(err error) { // a store can call this before it returns
+		if b.err = cmp.Or(b.err, err); err == nil {
+			b.messages[chain[0]] = nil
+		}
+		if len(chain) > 1 && b.err == nil && em.canWrite(b, chain[1]) {
+			em.write(b, chain[1:])
+		}
+		em.confirmed(b)
+	}
+	b.unconfirmed++
+	if err := em.Stager.StoreFollowUp(b.messages[chain[0]], done); err != nil {
+		done(err)
+	}
+	b.hasStarted = b.hasStarted || b.err == nil
+}
+
+// canWrite reports whether a follow-up can still go straight to a remote broker. If not, advance takes over.
+func (em *Emitter) canWrite(b *batch, i int) bool {
+	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Stager.AwaitsMigration(&b.FollowUps) {
+		return false
+	}
+	_, isRemote, err := em.Stager.CheckFollowUp(b.messages[i])
+	return isRemote && err == nil
 }
 
 func (em *Emitter) confirmed(b *batch) {
@@ -240,24 +275,26 @@ func (em *Emitter) confirmed(b *batch) {
 	}
 }
 
-func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool, err error) {
+// storeInLedger stages b's remaining follow-ups, and reports whether it has settled b's message with them.
+func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 	isDone = !stores.IsRemote(b.Entry)
 	em.Ledger.Atomically(size, func() {
-		for i, p := range b.messages {
-			if err = em.Stager.StoreFollowUp(p, nil); err != nil { // CheckFollowUp rules this out
-				return
-			}
-			b.messages[i] = nil
-		}
 		if isDone {
-			b.Settle()
-			return
+			b.Settle() // first, which frees the message's unique key for a follow-up
 		}
-		// The commit also holds the counts of the remote follow-ups, without which a later owner could miss them.
-		b.unconfirmed, b.hasStarted, b.isCommitted = 1, true, true
-		err = stores.AfterCommit(em.Ledger, func() { em.confirmed(b) })
+		for _, p := range b.messages {
+			if err := em.Stager.StoreFollowUp(p, nil); err != nil { // CheckFollowUp rules this out
+				em.Queues.EntryLogger(b.Entry).Error("failed to store a follow-up", "error", err)
+				em.Executions.Abandon(b.Queue.Name)
+			}
+		}
+		if !isDone {
+			// The commit also holds the counts of the remote follow-ups, without which a later owner could miss them.
+			b.unconfirmed, b.hasStarted, b.isCommitted = 1, true, true
+			_ = stores.AfterCommit(em.Ledger, func() { em.confirmed(b) }) // it writes no value that could be too large
+		}
 	})
-	return isDone && err == nil, err
+	return isDone
 }
 
 // Tick continues the acknowledgments whose writes have finished or whose pause has ended.

@@ -96,25 +96,32 @@ func (e *Enforcer) CheckMesh(n, size int64) error {
 	return nil
 }
 
-// CheckReserve returns QUOTA_EXCEEDED if the mesh holds factor times one of its limits, or its disk has no room for
-// size bytes. held and user are the backlogs of the destination and of the publishing user.
+// CheckReserve returns QUOTA_EXCEEDED if the mesh holds factor times its memory or storage quota, or its disk has no
+// room for size bytes. held and user are the backlogs of the destination and of the publishing user.
 func (e *Enforcer) CheckReserve(factor float64, held, user wire.Usage, size int64) error {
 	memory, storage := e.Tracker.Ratios(quota.WithShare(held, user))
-	var messages, bytes int64
-	if e.Limits.TotalMessages+e.Limits.TotalBytes > 0 {
-		messages, bytes = e.meshLoad()
-	}
-	for _, limit := range []usedLimit{
-		{"the memory quota", memory},
-		{"the storage quota", storage},
-		{"limits.total_messages", Ratio(messages, e.Limits.TotalMessages)},
-		{"limits.total_bytes", Ratio(bytes, e.Limits.TotalBytes)},
-	} {
-		if limit.used >= factor {
-			return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has used up %s and its reserve: start workers, discard dead letters, cancel executions, or raise the limit", limit.name)
-		}
+	if err := checkReserve(factor, usedLimit{"the memory quota", memory}, usedLimit{"the storage quota", storage}); err != nil {
+		return err
 	}
 	return e.reserve.admit(size)
+}
+
+// CheckTotalsReserve returns QUOTA_EXCEEDED if the mesh holds factor times one of its configured totals.
+func (e *Enforcer) CheckTotalsReserve(factor float64) error {
+	if e.Limits.TotalMessages+e.Limits.TotalBytes == 0 {
+		return nil
+	}
+	messages, bytes := e.meshLoad()
+	return checkReserve(factor, usedLimit{"limits.total_messages", Ratio(messages, e.Limits.TotalMessages)}, usedLimit{"limits.total_bytes", Ratio(bytes, e.Limits.TotalBytes)})
+}
+
+func checkReserve(factor float64, limits ...usedLimit) error {
+	for _, limit := range limits {
+		if limit.used >= factor {
+			return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh uses %.0f%% of %s: start workers, discard dead letters, cancel executions, or raise the limit", 100*limit.used, limit.name)
+		}
+	}
+	return nil
 }
 
 // usedLimit is the used fraction of a limit.

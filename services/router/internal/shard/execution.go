@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -16,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -62,6 +64,19 @@ func (sh *shard) onConsumerDetached(q *queue.Queue) {
 	sh.executions.Touch(q.Name)
 }
 
+// discardForPurge discards a message of a queue that an operator is purging.
+func (sh *shard) discardForPurge(e *broker.Entry) bool {
+	sh.executions.Abandon(e.Queue.Name)
+	return sh.tracker.Discard(e)
+}
+
+func (sh *shard) onBrokerRetired(name, id string) {
+	before := sh.accounts.ExpectedOnBrokers(name)
+	if sh.accounts.BrokerRetired(name, id); sh.accounts.ExpectedOnBrokers(name) < before { // the retirement was forced
+		sh.executions.Abandon(name)
+	}
+}
+
 func (sh *shard) checkOpen(r *publish.Request) error {
 	return sh.executions.CheckOpen(r.Route.Queue, sh.auditor.QueueOfRunning(r.Parent))
 }
@@ -104,9 +119,11 @@ func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
 	return err
 }
 
-func (sh executionShard) AdmitRecord() error {
-	return sh.admission.CheckRecord()
+func (sh executionShard) AdmitCompletion(user string, isNew bool) error {
+	return sh.admission.CheckCompletion(user, isNew)
 }
+
+func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(name) }
 
 func (sh executionShard) PublishCompletion(name string, m *message.Message) error {
 	named, isNamed := scope.NamedQueue(name)
@@ -123,7 +140,8 @@ func (sh executionShard) PublishCompletion(name string, m *message.Message) erro
 // Purge also signals the running handlers. A message whose retry decision or follow-ups are pending is discarded by
 // the component that holds it.
 func (sh executionShard) Purge(id, actor string) {
-	for e := range sh.stores.EntriesIn(func(q *ledger.Queue) bool { return scope.ExecutionOf(q.Name) == id }) {
+	prefix := scope.ScopedName(id, "")
+	for e := range sh.stores.EntriesIn(func(q *ledger.Queue) bool { return strings.HasPrefix(q.Name, prefix) }) {
 		if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
 			signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
 			_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", signal) // the outcome is ignored anyway

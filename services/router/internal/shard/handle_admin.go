@@ -113,6 +113,9 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 				sh.executions.Track(queue)
 				sh.executions.Touch(queue)
 			}
+			if n > 0 && counter == ledger.Redriven {
+				sh.executions.Start(queue)
+			}
 		}))
 	}
 }

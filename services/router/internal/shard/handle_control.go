@@ -42,7 +42,7 @@ func (sh *shard) wireControls() {
 	sh.controls = Controls{
 		Pauses: control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker: control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Ledger: sh.ledger, Reader: &sh.reader},
-		Purger: control.Purger{Shard: base, Discard: sh.tracker.Discard, Outstanding: sh.accounts.Outstanding},
+		Purger: control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
 		},

@@ -172,7 +172,7 @@ func (sh *shard) wirePlacement() {
 	sh.migrator = migrate.Migrator{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Bindings: &sh.bindings, Segments: &sh.segments, Demand: &sh.demand, Drains: &sh.drains, Lost: sh.Lost,
-		BrokerRetired: sh.accounts.BrokerRetired,
+		BrokerRetired: sh.onBrokerRetired,
 	}
 }
 

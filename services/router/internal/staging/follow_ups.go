@@ -1,11 +1,12 @@
 package staging
 
 import (
+	"cmp"
+
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -15,8 +16,8 @@ import (
 // factors apply to the usage before an acknowledgment's follow-ups, which are admitted together.
 const (
 	reserveFactor = 1.25
-	// idleReserveFactor applies if the next stages have no messages. Otherwise an early stage could use up the
-	// reserve that the later ones need to finish its messages.
+	// idleReserveFactor applies to memory and storage if the next stages have no messages, and no configured total does
+	// then. Otherwise an early stage could use up the reserve that the later ones need to finish its messages.
 	idleReserveFactor = 1.5
 )
 
@@ -37,6 +38,9 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 		q := st.Queues.GetOrTemporary(name)
 		usesLedger = usesLedger || !q.IsRemote()
 		messages, bytes := q.StoredSize()
+		if q.Stored == f.Parent.Queue {
+			messages, bytes = messages-1, bytes-int64(f.Parent.Size)
+		}
 		if held = held.Add(ledger.EstimateUsage(messages, bytes)); messages > 0 {
 			factor = reserveFactor
 		}
@@ -50,6 +54,9 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	}
 	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !stores.IsRemote(f.Parent) {
 		return nil // the backlog of the mesh does not grow
+	}
+	if err := ad.Limits.CheckTotalsReserve(factor); err != nil && factor != idleReserveFactor {
+		return err
 	}
 	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes)
 }
@@ -106,11 +113,11 @@ func (st *Stager) StoreCompletion(queueName string, m *message.Message) error {
 	return st.store(p, q, out)
 }
 
-// CheckRecord returns QUOTA_EXCEEDED if the mesh has no room for the record of an execution. Records use the reserve,
-// so that a publisher that has filled a quota can still close its execution.
-func (ad *Admission) CheckRecord() error {
-	if memory, storage := ad.Limits.Tracker.Ratios(wire.Usage{}); max(memory, storage) >= idleReserveFactor {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has used up its memory or storage quota and the reserve; the execution was not changed: try again when the backlog has drained")
+// CheckCompletion returns QUOTA_EXCEEDED if the mesh has no room for a user's completion message. Unless its execution
+// is new, it uses the reserve, so that a publisher that has filled a quota can still close the execution.
+func (ad *Admission) CheckCompletion(user string, isNew bool) error {
+	if isNew {
+		return cmp.Or(ad.Limits.CheckTotalsReserve(1), ad.Limits.CheckReserve(1, wire.Usage{}, ad.usageOf(user), 0))
 	}
-	return nil
+	return ad.Limits.CheckReserve(idleReserveFactor, wire.Usage{}, ad.usageOf(user), 0)
 }

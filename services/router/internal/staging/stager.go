@@ -321,7 +321,7 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	st.Admission.addStaged(p, -1, q)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
-	if r.Duplicate {
+	if r.Duplicate && !q.HasEnded() {
 		st.Queues.Count(q, ledger.Deduplicated)
 	}
 	st.Receipts.ack(p, r, q.ConsumerCount())

@@ -19,10 +19,11 @@ type Expectation struct {
 // background check samples the queue, which eventually corrects counters that are too high.
 func (as *Accounts) Expect(queueName string) Expectation {
 	e := Expectation{Messages: as.Outstanding(queueName)}
-	a := as.byQueue[queueName]
-	if a == nil || !as.tracks(queueName) {
+	if !as.tracks(queueName) {
 		return e
 	}
+	s := as.state(queueName)
+	a := s.account
 	e.Missing = a.Missing
 	window := max(balance.Window, as.Stores.RequeueTimeout(queueName))
 	switch {
@@ -31,8 +32,8 @@ func (as *Accounts) Expect(queueName string) Expectation {
 	case time.Since(a.recoveredAt) < window:
 		// The crash may have lost the count of a message that the broker still assigns to the old connection.
 		e.Unreliable = "its shard failed over less than " + window.String() + " ago"
-	case !a.recoveredAt.IsZero() && as.state(queueName).Receiving:
-		e.Unreliable = "its counters were affected by a failover and its broker has just sent a message"
+	case s.Receiving && (!a.recoveredAt.IsZero() || s.Unconfirmed || s.expected < 0):
+		e.Unreliable = "its counters may be too low and its broker has just sent a message"
 	}
 	return e
 }
