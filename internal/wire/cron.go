@@ -28,10 +28,15 @@ type ScheduleSpec struct {
 	Cron string `json:"cron"`
 	// TimeZone is the IANA name of the zone in which Cron is evaluated. The default is UTC.
 	TimeZone string `json:"time_zone,omitempty"`
-	// Exactly one of Queue and Topic must be set. Queue is an execution's queue, such as run-1/parse, or
+	// Exactly one of Queue, Topic and Start must be set. Queue is an execution's queue, such as run-1/parse, or
 	// a named queue. Replies have its full name.
 	Queue string `json:"queue,omitempty"`
 	Topic string `json:"topic,omitempty"`
+	// Start is a route. Each tick publishes to it in a new execution, such as <Name>-20270328T010000Z, and then
+	// closes that execution.
+	Start string `json:"start,omitempty"`
+	// OnSuccess, with Start, is the route that receives an empty completion message.
+	OnSuccess string `json:"on_success,omitempty"`
 	// Function is required for a named queue, and Namespace then defaults to DefaultNamespace.
 	Function  string `json:"function,omitempty"`
 	Namespace string `json:"namespace,omitempty"`

@@ -46,7 +46,8 @@ const (
 
 // Restrictions confines a producer or worker to the listed names. The zero value permits
 // everything. Otherwise an empty list permits nothing of its kind, and the entry "*" permits all of
-// its kind. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>".
+// its kind. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>". An entry of
+// Executions that ends in "*", such as "acme-*", permits every id with that prefix.
 type Restrictions struct {
 	Executions []string `json:"executions,omitempty"`
 	Topics     []string `json:"topics,omitempty"`

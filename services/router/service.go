@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
@@ -115,6 +116,7 @@ type Service struct {
 	maxPayload ingress.PayloadLimit
 	mesh       *mesh.Service
 	host       *host
+	users      *users.Cache
 
 	lifecycle mesh.Lifecycle
 }
@@ -156,7 +158,7 @@ func (s *Service) Start(ctx context.Context) (err error) {
 			err = errors.Join(err, s.Stop(ctx))
 		}
 	}()
-	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.join, s.wire, s.loadConfig, s.acquireShards, s.startBackground, s.serve} {
+	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.join, s.watchUsers, s.wire, s.loadConfig, s.acquireShards, s.startBackground, s.serve} {
 		if err := step(ctx); err != nil {
 			return err
 		}

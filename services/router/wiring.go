@@ -12,6 +12,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -38,6 +40,25 @@ import (
 
 // instrumentationName is the OpenTelemetry scope name of the router's spans.
 const instrumentationName = "github.com/waybill-mq/waybill/services/router"
+
+// watchUsers starts following the users' restrictions.
+func (s *Service) watchUsers(ctx context.Context) error {
+	js, err := jetstream.New(s.conn)
+	if err != nil {
+		return err
+	}
+	store, err := users.Open(ctx, js, s.log)
+	if err != nil {
+		return err
+	}
+	s.users = users.NewCache(store, s.log)
+	s.lifecycle.Go("users", s.users.Run)
+	return nil
+}
+
+func (s *Service) checkExecution(user, id string) error {
+	return s.users.CheckName(context.Background(), user, access.Execution, id)
+}
 
 // wire creates the router's components and connects them to each other. It starts none of them.
 func (s *Service) wire(context.Context) error {
@@ -68,7 +89,7 @@ func (s *Service) wire(context.Context) error {
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
-		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
+		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload, CheckExecution: s.checkExecution,
 		ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definition: env.Definitions.Get, LeaseState: env.Leases.LeaseState,
 	})
 	env.ParseFollowUps, env.SummaryBytes = h.ingress.ParseFollowUps, execution.SummaryBytes(o.MemoryLimit)
@@ -192,7 +213,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {

@@ -41,13 +41,13 @@ func (f *freezer) Read(p []byte) (int, error) {
 	return f.Conn.Read(p)
 }
 
-// routeOnShardOf returns a route of the execution whose queue is on the same router shard as the topic.
-func routeOnShardOf(t *testing.T, c conn, execution, topic string) string {
+// executionOnShardOf returns an execution with the prefix that is on the same router shard as the topic.
+func executionOnShardOf(t *testing.T, c conn, prefix, topic string) string {
 	t.Helper()
 	shards := request[clientwire.ShardInfo](t, c, clientwire.SubjectShardInfo, protocol.Empty{}).Shards
 	for i := 0; ; i++ {
-		if route := fmt.Sprint("r", i); clientwire.ShardOf(scope.ScopedName(execution, route), shards) == clientwire.ShardOf(topic, shards) {
-			return route
+		if id := fmt.Sprint(prefix, i); clientwire.ShardOf(scope.ScopedName(id, "r"), shards) == clientwire.ShardOf(topic, shards) {
+			return id
 		}
 	}
 }
@@ -56,8 +56,9 @@ func TestOverload_FanOutToFrozenWorkerLeavesOthersWorking(t *testing.T) {
 	const limit, size, window = 1000, 256 << 10, 128 // the default limits are 1,000 observers and 32 MiB
 	m := secured.Start(t)
 	attacker := tenant(t, m, "a", nil)
-	a, b, admin := connect(t, m, attacker), connect(t, m, tenant(t, m, "b", nil)), connect(t, m, m.Admin)
-	victim := startWorker(t, b, "w", clientwire.SubscriptionSpec{Execution: "b", Route: routeOnShardOf(t, b, "b", "a")})
+	a, admin := connect(t, m, attacker), connect(t, m, m.Admin)
+	b := connect(t, m, m.AddUser(t, "b", wire.RoleWorker, wire.Restrictions{Executions: []string{"b*"}}))
+	victim := startWorker(t, b, "w", clientwire.SubscriptionSpec{Execution: executionOnShardOf(t, b, "b", "a"), Route: "r"})
 
 	wantLimit(t, register(t, a, clientwire.RegisterRequest{WorkerID: "all", Subscriptions: observers("a", "o", 3*limit)}), "a", wire.LimitObservers)
 	for first := 0; first < limit; first += 100 {

@@ -43,13 +43,13 @@ var endpoints = map[audience][]string{
 		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status", "wb.v1.upgrade.status",
 		"wb.v1.registry.workers", "wb.v1.registry.subscriptions", "wb.v1.registry.functions", "wb.v1.registry.policy",
 		"wb.v1.registry.observers", "wb.v1.registry.config", "wb.v1.registry.config.history", "wb.v1.registry.definitions",
-		"wb.v1.registry.executions", "wb.v1.registry.schedules",
+		"wb.v1.registry.schedules",
 		"wb.v1.router.executions", "wb.v1.router.queues", "wb.v1.router.history", "wb.v1.router.brokers",
 		"wb.v1.router.queue.peek",
 		"wb.v1.router.shard.*.entry", "wb.v1.router.shard.*.broker-history", "wb.v1.router.shard.*.audit",
-		"wb.v1.retry.executions", "wb.v1.retry.queues", "wb.v1.retry.history", "wb.v1.retry.list", "wb.v1.retry.shard.*.audit",
+		"wb.v1.retry.queues", "wb.v1.retry.history", "wb.v1.retry.list", "wb.v1.retry.shard.*.audit",
 		"wb.v1.dlq.search", "wb.v1.dlq.causes",
-		"wb.v1.dlq.executions", "wb.v1.dlq.queues", "wb.v1.dlq.history", "wb.v1.dlq.list", "wb.v1.dlq.show", "wb.v1.dlq.shard.*.audit",
+		"wb.v1.dlq.queues", "wb.v1.dlq.history", "wb.v1.dlq.list", "wb.v1.dlq.show", "wb.v1.dlq.shard.*.audit",
 		"wb.v1.task.list", "wb.v1.task.show",
 		"wb.v1.gateway.webhooks", "wb.v1.gateway.webhook.show",
 		"wb.v1.fn.default.engine::queue::list_topics", "wb.v1.fn.default.engine::queue::topic_stats",
@@ -58,7 +58,7 @@ var endpoints = map[audience][]string{
 	},
 	operators: {
 		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
-		"wb.v1.registry.execution.close", "wb.v1.registry.execution.reopen", "wb.v1.router.shard.*.accept-loss",
+		"wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
 		"wb.v1.dlq.edit", "wb.v1.dlq.import",
 		"wb.v1.router.queue.pause", "wb.v1.router.queue.resume", "wb.v1.router.queue.purge", "wb.v1.router.cancel",
@@ -73,24 +73,24 @@ var endpoints = map[audience][]string{
 		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize", "wb.v1.task.start.move",
 	},
 	internal: {
-		"wb.v1.router.shard.*.progress", "wb.v1.retry.shard.*.progress", "wb.v1.dlq.shard.*.progress",
+		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",
 		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
 		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
 		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
-		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure", "wb.v1.router.shard.*.close",
+		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",
 		"wb.v1.router.shard.*.pause", "wb.v1.router.shard.*.resume", "wb.v1.router.shard.*.peek", "wb.v1.router.shard.*.purge", "wb.v1.router.shard.*.cancel",
 		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue",
 		"wb.v1.router.shard.*.set-options",
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply",
 		"wb.v1.router.shard.*.delayed-list", "wb.v1.router.shard.*.delayed-op",
 		"wb.v1.router.shard.*.paused-list", "wb.v1.router.shard.*.paused-op",
-		"wb.v1.retry.shard.*.list", "wb.v1.retry.shard.*.op", "wb.v1.retry.shard.*.close",
+		"wb.v1.retry.shard.*.list", "wb.v1.retry.shard.*.op",
 		"wb.v1.dlq.shard.*.search", "wb.v1.dlq.shard.*.causes", "wb.v1.dlq.shard.*.apply",
 		"wb.v1.dlq.shard.*.bounds", "wb.v1.dlq.shard.*.exists",
-		"wb.v1.dlq.shard.*.close",
+		"wb.v1.registry.options.forget",
 		"wb.v1.dlq.shard.*.locate", "wb.v1.dlq.shard.*.edit", "wb.v1.dlq.shard.*.store", "wb.v1.dlq.shard.*.expire",
 		"wb.v1.router.shard.*.dlq-admit", "wb.v1.router.shard.*.dlq-transfer", "wb.v1.router.shard.*.dlq-expire",
 		"wb.v1.fn.*.queue::on-message", "wb.v1.fn.*.queue::on-engine-change",
@@ -102,12 +102,13 @@ var endpoints = map[audience][]string{
 }
 
 // executionStatus is the endpoint whose last token is an execution that a restriction applies to.
-const executionStatus = "wb.v1.registry.execution.status.*"
+const executionStatus = "wb.v1.execution.status.*"
 
 // destinations are the endpoints whose subjects contain names that a restriction applies to.
 var destinations = []string{
 	"wb.v1.pub.queue.>", "wb.v1.pub.topic.>", "wb.v1.pub.job.>",
 	"wb.v1.shard.*.queue.>", "wb.v1.shard.*.topic.>", "wb.v1.shard.*.job.>",
+	"wb.v1.execution.close.*", "wb.v1.execution.cancel.*",
 }
 
 // clientSubjects are the patterns of the mesh's subscriptions that depend on its clients. The table
@@ -140,6 +141,7 @@ var directSubjects = []grant{
 	{"wb.v1.user.ME.worker.w.probe", internal, workers},
 	{"wb.v1.user.ME.worker.w.inflight", internal, workers},
 	{"wb.v1.user.ME.worker.w.cancel", internal, workers},
+	{"wb.v1.user.ME.worker.w.resend", internal, workers},
 	{"wb.v1.fn.a.f", producers, workers},
 	{"wb.v1.fn.a.>", producers, workers},
 	{"wb.v1.fn.b.f", unrestrictedProducers, unrestrictedWorkers},

@@ -15,7 +15,7 @@ func TestValidate_RejectsInvalidUsers(t *testing.T) {
 		user wire.User
 		want protocol.Code
 	}{
-		"patterns":                {wire.User{Name: "a-1", Role: worker, Restrictions: r{Executions: []string{"*"}, Topics: []string{"a.*.>"}}}, ""},
+		"patterns":                {wire.User{Name: "a-1", Role: worker, Restrictions: r{Executions: []string{"*", "acme-*"}, Topics: []string{"a.*.>"}}}, ""},
 		"dot in the name":         {wire.User{Name: "a.b", Role: worker}, protocol.CodeInvalidName},
 		"slash in the name":       {wire.User{Name: "a/b", Role: worker}, protocol.CodeInvalidName},
 		"newline in the name":     {wire.User{Name: "a\n", Role: worker}, protocol.CodeInvalidName},
@@ -25,6 +25,8 @@ func TestValidate_RejectsInvalidUsers(t *testing.T) {
 		"queue without namespace": {wire.User{Name: "a", Role: worker, Restrictions: r{Queues: []string{"a"}}}, protocol.CodeInvalidArgs},
 		"empty execution":         {wire.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{""}}}, protocol.CodeInvalidName},
 		"wildcard execution":      {wire.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{">"}}}, protocol.CodeInvalidName},
+		"inner *":                 {wire.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{"a*b*"}}}, protocol.CodeInvalidName},
+		"namespace prefix":        {wire.User{Name: "a", Role: worker, Restrictions: r{Namespaces: []string{"a*"}}}, protocol.CodeInvalidName},
 		"inner >":                 {wire.User{Name: "a", Role: worker, Restrictions: r{Topics: []string{">.a"}}}, protocol.CodeInvalidName},
 		"too many":                {wire.User{Name: "a", Role: worker, Restrictions: r{Topics: slices.Repeat([]string{"a"}, maxRestrictions+1)}}, protocol.CodeInvalidArgs},
 	} {
@@ -97,5 +99,17 @@ func TestPermissionsOf_ConfineRestrictedUser(t *testing.T) {
 		if got := p.Publish.Allows(clientwire.Prefix + subject); got != want {
 			t.Errorf("publish to %s: got %t, want %t", subject, got, want)
 		}
+	}
+}
+
+func TestPermits_MatchesPrefixOfExecutionsOnly(t *testing.T) {
+	r := wire.Restrictions{Executions: []string{"acme-*", "x"}, Topics: []string{"a.*"}}
+	for name, want := range map[string]bool{"acme-": true, "acme-1": true, "x": true, "acme": false, "xacme-1": false, "*": false, "": false} {
+		if got := Permits(r, Execution, name); got != want {
+			t.Errorf("execution %q: got %t, want %t", name, got, want)
+		}
+	}
+	if Permits(r, Topic, "a.b.c") {
+		t.Error("got the topic a.b.c permitted by a.*, want only one more token")
 	}
 }

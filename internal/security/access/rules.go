@@ -116,11 +116,20 @@ func inDefaultNamespace(function string) string {
 func toNothing(string, wire.Restrictions) []string { return nil }
 
 func toExecutions(subject string, r wire.Restrictions) []string {
-	return expand(subject, r.Executions, ".>")
+	return expand(subject, executionTokens(r), ".>")
 }
 
 func toExecutionIDs(subject string, r wire.Restrictions) []string {
-	return expand(strings.TrimSuffix(subject, "*"), r.Executions, "")
+	return expand(strings.TrimSuffix(subject, "*"), executionTokens(r), "")
+}
+
+// executionTokens returns the subject tokens that cover the permitted executions. NATS cannot match a part of a
+// token, so a prefix takes a wildcard, and only the router enforces it.
+func executionTokens(r wire.Restrictions) []string {
+	if slices.ContainsFunc(r.Executions, func(pattern string) bool { return strings.HasSuffix(pattern, "*") }) {
+		return []string{"*"}
+	}
+	return r.Executions
 }
 
 func toTopics(subject string, r wire.Restrictions) []string {

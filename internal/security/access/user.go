@@ -53,7 +53,12 @@ func (k Kind) permitted(r wire.Restrictions) []string {
 
 // Permits reports whether r permits a name of the given kind.
 func Permits(r wire.Restrictions, kind Kind, name string) bool {
-	return r.IsZero() || slices.ContainsFunc(dottedPatterns(kind.permitted(r)), func(pattern string) bool { return matches(pattern, name) })
+	return r.IsZero() || slices.ContainsFunc(kind.permitted(r), func(pattern string) bool {
+		if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && (kind == Execution || prefix == "") {
+			return name != "" && strings.HasPrefix(name, prefix)
+		}
+		return matches(pattern, name)
+	})
 }
 
 // CheckName returns FORBIDDEN unless the user's restrictions permit a name of the given kind.
@@ -121,7 +126,7 @@ func Validate(u *wire.User) error {
 	}
 	return cmp.Or(
 		validateLimits(u),
-		validateList(Execution, r.Executions, scope.CheckExecution),
+		validateList(Execution, r.Executions, checkExecutionPattern),
 		validateList(Namespace, r.Namespaces, scope.CheckNamespace),
 		validateList(Topic, r.Topics, withWildcards(scope.CheckTopic)),
 		validateList(Queue, r.Queues, withWildcards(scope.CheckQueue)),
@@ -138,6 +143,10 @@ func validateList(kind Kind, names []string, check func(string) error) error {
 		}
 	}
 	return nil
+}
+
+func checkExecutionPattern(pattern string) error {
+	return scope.CheckExecution(strings.TrimSuffix(pattern, "*"))
 }
 
 // withWildcards returns a check that also accepts "*" as any token and ">" as the last token.

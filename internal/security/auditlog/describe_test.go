@@ -55,10 +55,9 @@ var samples = map[string]struct {
 	wire.OpTaskResume.Subject:     {wire.TaskResumeRequest{ID: "t", Rate: 10}, wire.Task{}, "task=t rate=10", "total=0"},
 	wire.OpTaskCancel.Subject:     {wire.TaskRequest{ID: "t"}, wire.Task{}, "task=t", "total=0"},
 	wire.OpObserverRemove.Subject: {wire.ObserverRemoveRequest{Queue: "t::@g"}, wire.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
-	wire.OpExecutionClose.Subject: {
-		wire.ExecutionCloseRequest{Execution: "e", Purge: true}, wire.Execution{State: wire.ExecutionDeleted}, "execution=e purge=true", "state=deleted",
+	clientwire.SubjectExecutionCancel + "*": {
+		wire.ExecutionRequest{Execution: "e"}, protocol.ExecutionStatus{State: protocol.ExecutionCancelled}, "execution=e", "state=cancelled",
 	},
-	wire.OpExecutionReopen.Subject: {wire.ExecutionReopenRequest{Execution: "e"}, protocol.Empty{}, "execution=e", ""},
 	wire.OpWebhookSet.Subject: {
 		wire.WebhookSetRequest{Name: "w", Secret: secret, WebhookSpec: wire.WebhookSpec{URL: "https://h/" + secret, Topic: "t"}},
 		wire.Webhook{Revision: 1},
@@ -151,7 +150,7 @@ func TestEntry_SkipsRequestsThatAreNotChanges(t *testing.T) {
 		"same definition":      {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}}, false},
 		"failed definition":    {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}, Err: refused}, true},
 		"shard without a loss": {Operation{Request: wire.AcceptLossRequest{}, Reply: wire.AcceptLossReply{}}, false},
-		"diagnostic cleanup":   {Operation{Request: wire.ExecutionCloseRequest{Execution: "waybill-diagnosis-1"}}, false},
+		"diagnostic cleanup":   {Operation{Request: wire.ExecutionRequest{Execution: "waybill-diagnosis-1"}}, false},
 	} {
 		if _, got := newEntry(&test.op); got != test.want {
 			t.Errorf("%s: got recorded %t, want %t", name, got, test.want)

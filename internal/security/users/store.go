@@ -107,13 +107,17 @@ func (s *Store) Sender(ctx context.Context, required wire.Role) (*wire.User, err
 	}
 	u, err := s.Get(ctx, name)
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return nil, protocol.Errorf(protocol.CodeForbidden,
-			"user %s does not exist in this mesh: an admin can create it with `waybill user add %s --role %s` (add --external if an external NATS server authenticates it)", name, name, required)
+		return nil, unknownSender(name, required)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return u, access.CheckRole(u, required)
+}
+
+func unknownSender(name string, required wire.Role) error {
+	return protocol.Errorf(protocol.CodeForbidden,
+		"user %s does not exist in this mesh: an admin can create it with `waybill user add %s --role %s` (add --external if an external NATS server authenticates it)", name, name, required)
 }
 
 // List returns all users, ordered by name.
@@ -258,8 +262,16 @@ func RemoveAll(ctx context.Context, js jetstream.JetStream) error {
 // Watch calls changed after each change of a user until ctx ends. It also calls changed at the
 // start and about once a minute, in case it missed a change. Calls may be concurrent.
 func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
+	s.watch(ctx, func(string) {}, changed, onError)
+}
+
+// watch is like Watch, but first passes the name of each existing or changed user to found.
+func (s *Store) watch(ctx context.Context, found func(name string), changed func(), onError func(error)) {
 	w := mesh.Watcher{KV: s.bucket.KV, Keys: userKey + "*", OnSynced: changed, OnError: onError}
-	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
+	w.OnEntry = func(_ context.Context, entry jetstream.KeyValueEntry, initial bool) {
+		if entry.Operation() == jetstream.KeyValuePut {
+			found(strings.TrimPrefix(entry.Key(), userKey))
+		}
 		if !initial {
 			changed()
 		}

@@ -30,10 +30,10 @@ func TestReference_AccessIsCurrent(t *testing.T) {
 
 func (p *page) roles() {
 	purposes := map[wire.Role]string{
-		wire.RoleProducer: "Publish messages, enqueue jobs and call functions",
+		wire.RoleProducer: "Publish messages, enqueue jobs, call functions, and close, cancel and wait for executions",
 		wire.RoleWorker:   "Handle messages, serve functions and define named queues",
 		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
-		wire.RoleOperator: "Redrive, discard and delete messages, close executions, manage webhooks and read the audit log",
+		wire.RoleOperator: "Redrive, discard and delete messages, manage webhooks and read the audit log",
 		wire.RoleAdmin:    "Change the configuration, manage users and take backups, which contain all payloads and secrets",
 		wire.RoleService:  "Use every subject, including storage. Only for the mesh's own service programs",
 	}
@@ -58,13 +58,13 @@ func (p *page) restrictions() {
 		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
 		"The name `*` permits all names of its kind. Each list holds at most 64 names.")
 	p.table([][]string{
-		{"`--execution`", "Publishing to and consuming the execution's queues, and waiting for it", "No"},
+		{"`--execution`", "Publishing to and consuming the execution's queues, and closing, cancelling and waiting for it", "A prefix, such as `acme-*`"},
 		{"`--topic`", "Publishing to, observing and listening to the topic", "Yes"},
 		{"`--queue`", "Enqueuing to, receiving jobs from and defining the named queue", "Yes"},
 		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
 	}, "Flag of `waybill user add`", "Permits", "Patterns")
-	p.text("In a pattern, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
-		"A job needs both its named queue and its namespace. " +
+	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
+		"A job needs both its named queue and its namespace, even as the completion message of an execution. " +
 		"A restricted user cannot call the built-in functions that publish or enqueue, because NATS cannot check a destination in the body.")
 }
 
@@ -115,6 +115,7 @@ func (p *page) restrictedSubjects() {
 	}})
 	p.heading(2, "Subjects of a restricted worker")
 	p.text("A worker with one restriction of each kind can publish to these subjects. " +
+		"With a prefix, `EXECUTION` is `*`, and the router checks the id. " +
 		"The registry checks the names in its registrations and queue definitions. `waybill user permissions NAME` prints the subjects of any user.")
 	p.code("text", strings.Join(allowed.Publish.Allow, "\n"))
 	p.text("It can subscribe to these subjects:")

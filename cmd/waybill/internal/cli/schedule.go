@@ -21,6 +21,8 @@ type scheduleAddCmd struct {
 	Payload   string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty, or null for a job."`
 	Queue     string   `help:"Publish to this queue: EXECUTION/ROUTE, or a named queue with --function." placeholder:"QUEUE" xor:"destination"`
 	Topic     string   `help:"Publish to this topic." placeholder:"TOPIC" xor:"destination"`
+	Start     string   `help:"Start a new execution NAME-TIME at each tick: publish to this route of it, then close it." placeholder:"ROUTE" xor:"destination"`
+	OnSuccess string   `help:"With --start: publish an empty message to this route when all other messages of the execution have succeeded." placeholder:"ROUTE"`
 	Function  string   `help:"With a named queue: id of the function that runs the jobs." placeholder:"FUNCTION"`
 	Namespace string   `help:"With --function: namespace of the function. Default: the namespace named default." placeholder:"NAMESPACE"`
 	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
@@ -38,7 +40,8 @@ func (c *scheduleAddCmd) Run(a *app) error {
 		return err
 	}
 	reply, err := call(a, wire.OpScheduleAdd, wire.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: wire.ScheduleSpec{
-		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace, Payload: data, Headers: headers,
+		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace,
+		Start: c.Start, OnSuccess: c.OnSuccess, Payload: data, Headers: headers,
 	}})
 	if err != nil {
 		return err
@@ -88,6 +91,9 @@ func (c *scheduleRmCmd) Run(a *app) error {
 }
 
 func scheduleDestination(s *wire.Schedule) string {
+	if s.Start != "" {
+		return scope.ScopedName(s.Name+"-TIME", s.Start)
+	}
 	if s.Function != "" {
 		return s.Queue + " (" + s.Namespace + "/" + s.Function + ")"
 	}

@@ -29,7 +29,7 @@ type userCmd struct {
 // restrictionFlags are not split at commas, because that would drop an empty value and leave the
 // user unrestricted.
 type restrictionFlags struct {
-	Execution []string `sep:"none" help:"Let the user use the queues of this execution (one run of a pipeline). Repeatable." placeholder:"ID"`
+	Execution []string `sep:"none" help:"Let the user use the queues of this execution (one run of a pipeline), or of those with a prefix such as 'acme-*'. Repeatable." placeholder:"ID"`
 	Topic     []string `sep:"none" help:"Let the user use this topic, or those matching a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
 	Queue     []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
 	Namespace []string `sep:"none" help:"Let the user use the functions in this namespace. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -57,6 +58,21 @@ func (p ShardPublisher) Publish(ctx context.Context, info clientwire.ShardInfo, 
 	return ack.MessageID, nil
 }
 
+// Status implements Publisher.
+func (p ShardPublisher) Status(ctx context.Context, execution string) (protocol.ExecutionStatus, error) {
+	status, err := admin.ExecutionStatus(ctx, p.Conn, execution, clientwire.ExecutionStatusRequest{})
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return protocol.ExecutionStatus{}, nil
+	}
+	return status, err
+}
+
+// Close implements Publisher.
+func (p ShardPublisher) Close(ctx context.Context, execution string, completion *clientwire.Completion) error {
+	_, err := admin.CloseExecution(ctx, p.Conn, execution, clientwire.ExecutionCloseRequest{Completion: completion})
+	return err
+}
+
 // request sends msg and waits for the reply. Unlike nats.Conn.RequestMsg, it keeps the reply subject.
 func (p ShardPublisher) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
 	replies, err := p.Conn.SubscribeSync(msg.Reply)
@@ -93,6 +109,9 @@ func encode(inbox string, info clientwire.ShardInfo, t Tick) (*nats.Msg, error) 
 	if queue, isNamed := scope.NamedQueue(s.Queue); isNamed {
 		subject, shardKey = clientwire.PublishJobSubject(s.Namespace, queue), s.Queue
 		msg.Header.Set(protocol.HeaderFunction, s.Function)
+	} else if s.Start != "" {
+		id := executionID(s.Name, t.Time)
+		subject, shardKey = clientwire.PublishQueueSubject(id, s.Start), scope.ScopedName(id, s.Start)
 	} else if s.Queue != "" {
 		execution, route, err := scope.ParseScoped(s.Queue)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -47,6 +48,10 @@ type Publisher interface {
 	// Publish sends a tick once and returns its message id. The routers must deduplicate it by schedule
 	// name, time and salt, and must refuse it from clientwire.PublishTTL after the time in info.
 	Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error)
+	// Status returns the status of an execution, which is zero if the execution is unknown.
+	Status(ctx context.Context, execution string) (protocol.ExecutionStatus, error)
+	// Close closes an execution. completion may be nil.
+	Close(ctx context.Context, execution string, completion *clientwire.Completion) error
 }
 
 // Tick is one run of a schedule.
@@ -169,7 +174,8 @@ func (r *Runner) runLoop(ctx context.Context, l *loop, stop <-chan struct{}) {
 	}
 }
 
-// step attempts a schedule's pending tick if it is due and unclaimed. It returns the time until the next step.
+// step closes the execution of a finished tick, or else attempts the pending tick if it is due and unclaimed.
+// It returns the time until the next step.
 func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	reading, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -178,7 +184,13 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 		return 0, err
 	}
 	l.failing.Store(rec.Failing)
+	if i := slices.IndexFunc(rec.Unclosed, rec.canClose); i >= 0 {
+		return r.closeStep(ctx, rec, i)
+	}
 	if rec.Removed {
+		if len(rec.Unclosed) > 0 {
+			return maxSleep, nil
+		}
 		_ = r.bucket.PurgeThrough(reading, keyPrefix+l.name, rec.revision) // the watch reports a remaining record again
 	}
 	if !rec.exists() {
@@ -209,6 +221,10 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	querying, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	info, err := r.publisher.ShardInfo(querying)
+	isRepeat := rec.unclosedAt(tick) != nil
+	if err == nil && rec.Start != "" {
+		rec.expectExecution(tick)
+	}
 	if claimErr := r.claim(ctx, rec, first, tick); claimErr != nil {
 		return claimErr
 	}
@@ -217,6 +233,14 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	}
 	publishing, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
+	if isRepeat { // an execution outlasts the deduplication id of its message
+		switch status, err := r.publisher.Status(publishing, executionID(rec.Name, tick)); {
+		case err != nil:
+			return r.recordFailure(ctx, rec, tick, protocol.Errorf(protocol.CodeUnavailable, "failed to check whether the tick has started its execution (%v)", err))
+		case status.Published > 0:
+			return r.recordSuccess(ctx, rec.Name, tick, "")
+		}
+	}
 	id, err := r.publisher.Publish(publishing, info, Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User, Salt: rec.Salt})
 	if err != nil {
 		return r.recordFailure(ctx, rec, tick, err)
@@ -255,6 +279,9 @@ func (r *Runner) recordSuccess(ctx context.Context, name string, tick time.Time,
 			return false, nil
 		}
 		rec.Cursor, rec.NotBefore = tick, time.Time{}
+		if u := rec.unclosedAt(tick); u != nil {
+			u.UncertainUntil = time.Time{}
+		}
 		rec.LastRun, rec.LastMessageID, rec.Failing = tick, messageID, false
 		rec.LastError, rec.LastErrorAt = rec.LossError, rec.LossAt
 		return true, nil
@@ -274,7 +301,7 @@ func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time,
 	rec.Failing, rec.LastError, rec.LastErrorAt = true, truncate(cause.Error(), maxErrorBytes), now
 	switch protocol.CodeOf(cause) {
 	case protocol.CodeUnavailable, protocol.CodeTimeout, protocol.CodeQuotaExceeded, protocol.CodeLimitExceeded, protocol.CodeInternal:
-		rec.NotBefore = now.Add(min(max(now.Sub(tick)/backoffDivisor, minBackoff), maxBackoff))
+		rec.NotBefore = retryTime(now, tick)
 	default:
 		rec.Cursor, rec.NotBefore = tick, time.Time{}
 		rec.LossError, rec.LossAt = rec.LastError, now
@@ -282,4 +309,8 @@ func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time,
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	return save(ctx, r.bucket, rec)
+}
+
+func retryTime(now, tick time.Time) time.Time {
+	return now.Add(min(max(now.Sub(tick)/backoffDivisor, minBackoff), maxBackoff))
 }

@@ -99,6 +99,9 @@ type fakeRouter struct {
 	seen     map[string]time.Time // by deduplication id
 	ticks    []string             // of the stored messages
 	payloads []string
+	subjects []string
+	closed   []string // the executions, each with its completion route
+	closeErr error
 	// intercept, if set, handles the next publish. It calls store to pass the publish on.
 	intercept func(ctx context.Context, store func() error) error
 }
@@ -121,6 +124,7 @@ func (f *fakeRouter) Publish(ctx context.Context, info clientwire.ShardInfo, t T
 		}
 		if f.refusal == nil && time.Since(f.seen[id]) > protocol.DedupWindow {
 			f.seen[id] = time.Now()
+			f.subjects = append(f.subjects, msg.Subject)
 			f.ticks, f.payloads = append(f.ticks, msg.Header.Get(wire.HeaderScheduleTick)), append(f.payloads, string(msg.Data))
 		}
 		return f.refusal

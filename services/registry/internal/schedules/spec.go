@@ -34,10 +34,26 @@ func normalize(s *wire.ScheduleSpec) error {
 	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkContent(s))
 }
 
+// normalizeStart validates the destination of a schedule that starts executions.
+func normalizeStart(s *wire.ScheduleSpec) (err error) {
+	if s.Start == "" || s.Queue+s.Topic+s.Function+s.Namespace != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule that starts executions or has a completion route needs a start route, and no queue, topic, function or namespace")
+	}
+	if limit := scope.MaxToken - len(executionID("", time.Time{})); len(s.Name) > limit {
+		return protocol.Errorf(protocol.CodeInvalidName, "the schedule name %.100q is too long to begin an execution id: use at most %d characters", s.Name, limit)
+	}
+	if s.Start, err = scope.BareRoute(s.Start); err == nil && s.OnSuccess != "" {
+		s.OnSuccess, err = scope.BareRoute(s.OnSuccess)
+	}
+	return cmp.Or(err, scope.CheckReserved(executionID(s.Name, time.Time{})))
+}
+
 func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 	switch {
+	case s.Start+s.OnSuccess != "":
+		return normalizeStart(s)
 	case (s.Queue == "") == (s.Topic == ""):
-		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule needs exactly one destination: set either a queue or a topic")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule needs exactly one destination: set a queue, a topic or a start route")
 	case s.Topic != "":
 		s.Topic, err = scope.Topic(s.Topic)
 	default:
@@ -100,5 +116,5 @@ func haveSameTicks(a, b *wire.ScheduleSpec) bool {
 // haveSameMessage reports whether two normalized definitions have the same destination and content.
 func haveSameMessage(a, b *wire.ScheduleSpec) bool {
 	return a.Queue == b.Queue && a.Topic == b.Topic && a.Function == b.Function && a.Namespace == b.Namespace &&
-		bytes.Equal(a.Payload, b.Payload) && maps.Equal(a.Headers, b.Headers)
+		a.Start == b.Start && a.OnSuccess == b.OnSuccess && bytes.Equal(a.Payload, b.Payload) && maps.Equal(a.Headers, b.Headers)
 }

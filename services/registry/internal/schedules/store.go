@@ -58,7 +58,9 @@ type record struct {
 	// tick is published, so an error that a retry has overcome disappears.
 	LossError string    `json:"loss_error,omitempty"`
 	LossAt    time.Time `json:"loss_at,omitzero"`
-	// Removed marks a record that is about to be purged.
+	// Unclosed lists the executions that ticks may have started and that are not known to be closed.
+	Unclosed []unclosed `json:"unclosed,omitempty"`
+	// Removed marks a record that is purged once Unclosed is empty.
 	Removed bool `json:"removed,omitempty"`
 
 	revision uint64 // 0 if the key does not exist
@@ -157,7 +159,7 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 }
 
 // checkQueue returns an error if the queue with this full name would refuse every tick. The name is empty
-// for a topic.
+// for a topic or a start route.
 func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) error {
 	if name, isNamed := scope.NamedQueue(queue); isNamed {
 		return s.CheckJob(ctx, name, payload)
@@ -241,11 +243,11 @@ func (s *Store) remove(ctx context.Context, q wire.ScheduleRemoveRequest) (proto
 		if !r.exists() {
 			return false, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
 		}
-		*r = record{Header: r.Header, Removed: true, revision: r.revision}
+		*r = record{Header: r.Header, Removed: true, Unclosed: r.Unclosed, revision: r.revision}
 		r.Name = q.Name
 		return true, nil
 	})
-	if err == nil {
+	if err == nil && len(r.Unclosed) == 0 {
 		_ = s.Bucket.PurgeThrough(ctx, keyPrefix+q.Name, r.revision) // if this fails, a Runner purges the record
 	}
 	return protocol.Empty{}, err

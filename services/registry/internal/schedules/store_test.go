@@ -16,10 +16,13 @@ import (
 func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		for code, changes := range map[protocol.Code][]string{
-			protocol.CodeInvalidName: {`"name": "a.b"`, `"name": ""`, `"queue": "a b/c"`, `"queue": "jobs", "function": "a b"`},
+			protocol.CodeInvalidName: {
+				`"name": "a.b"`, `"name": ""`, `"queue": "a b/c"`, `"queue": "jobs", "function": "a b"`,
+				`"queue": "", "start": "a b"`, `"queue": "", "start": "r", "on_success": "a b"`, `"queue": "", "start": "r", "name": "` + strings.Repeat("x", 48) + `"`,
+			},
 			protocol.CodeInvalidArgs: {
 				`"cron": ""`, `"cron": "* * * *"`, `"cron": "TZ=UTC"`, `"cron": "@every 5s"`, `"cron": "0 0 30 2 *"`, `"cron": ", * * * * *"`,
-				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`,
+				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`, `"start": "r"`, `"on_success": "r"`,
 				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
 			},
 			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`},

@@ -13,6 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -37,6 +39,7 @@ const (
 type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
+	Users  *users.Cache
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
 	// ParseCompletion validates a completion message.
@@ -76,6 +79,12 @@ func (a *API) close(ctx context.Context, id string, q clientwire.ExecutionCloseR
 
 // completion validates c and returns its stored form.
 func (a *API) completion(ctx context.Context, id string, c *clientwire.Completion) (*wire.Completion, error) {
+	if user := mesh.UserOf(ctx); c.Queue != "" { // before parsing, which reveals whether the queue is defined
+		namespace := cmp.Or(c.Namespace, protocol.DefaultNamespace)
+		if err := cmp.Or(a.Users.CheckName(ctx, user, access.Queue, c.Queue), a.Users.CheckName(ctx, user, access.Namespace, namespace)); err != nil {
+			return nil, err
+		}
+	}
 	p, err := a.ParseCompletion(id, c)
 	if err != nil {
 		return nil, err
@@ -91,6 +100,9 @@ func (a *API) completion(ctx context.Context, id string, c *clientwire.Completio
 // send passes q to the owner of its execution, and waits while there is none.
 func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	if err := cmp.Or(scope.CheckExecution(q.Execution), scope.CheckReserved(q.Execution)); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	if err := a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, q.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	if limit := clientwire.MaxExecutionWait.Milliseconds(); q.WaitMs < 0 || q.WaitMs > limit {

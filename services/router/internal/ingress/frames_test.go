@@ -59,3 +59,24 @@ func TestFrame_InvalidFrameStoresNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestPublish_ChecksExecutionOnEveryPath(t *testing.T) {
+	const reply = "_INBOX_eve.p.1-0-99.a"
+	f := newFixture(t)
+	plain := &nats.Msg{Subject: clientwire.PublishQueueSubject("run", "step"), Reply: reply}
+	for _, m := range []*nats.Msg{
+		plain,
+		{Subject: "wb.v1.router.shard.router-00.pub.run.step", Reply: reply},
+		toShard(reply, nil),
+		toShard("_INBOX_eve.p.frame-1", frame.AppendPublish(nil, "1-0-99.a", nil, nil)),
+	} {
+		f.receive(m)
+		f.expectRefusal(reply, protocol.CodeForbidden)
+	}
+	f.detach()
+	f.receive(plain)
+	f.expectRefusal(reply, protocol.CodeForbidden)
+	if got := len(f.submitted) + len(f.rejected); got != 0 {
+		t.Errorf("got %d publishes at the shard, want 0", got)
+	}
+}

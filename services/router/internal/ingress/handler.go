@@ -59,6 +59,9 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats
 		return
 	}
 	h.opts.Replier.RefusePublish(m.Reply, err)
+	if r.execution != "" && protocol.CodeOf(err) == protocol.CodeForbidden {
+		return // a record would use the buffer of another user's queue
+	}
 	if stamp.Sequence != 0 { // record the number, or the producer's next publish would appear to be out of order
 		shard.RecordRejection(&r.Route, stamp, err)
 	}
@@ -107,6 +110,11 @@ func (h *handler) servesCalls() bool { return h.prefix == "" }
 func (h *handler) admit(m *nats.Msg, r *route, fill func(*request, PayloadLimit) error) error {
 	if r.err != nil {
 		return r.err
+	}
+	if user := clientwire.UserOfInbox(m.Reply); user != "" && r.execution != "" { // NATS cannot enforce a prefix
+		if err := h.opts.CheckExecution(user, r.execution); err != nil {
+			return err
+		}
 	}
 	if h.Draining() {
 		return publish.ErrDraining

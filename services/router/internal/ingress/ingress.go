@@ -49,6 +49,8 @@ type Options struct {
 	ProbeInbox string
 	// Definition returns the definition of a named queue.
 	Definition func(name string) (*protocol.QueueOptions, error)
+	// CheckExecution returns an error unless a user may publish to an execution. It is called for each message.
+	CheckExecution func(user, execution string) error
 	// LeaseState returns the state of this router's lease on a shard.
 	LeaseState func(shard string) lease.State
 }

@@ -46,6 +46,12 @@ func newFixture(t *testing.T) *fixture {
 	f, log := &fixture{t: t, lease: lease.Held}, slog.New(slog.DiscardHandler)
 	f.Ingress = New(Options{
 		Conn: f, Replier: publish.NewReplier(f, log), Log: log, MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.",
+		CheckExecution: func(user, _ string) error {
+			if user == "eve" {
+				return protocol.Errorf(protocol.CodeForbidden, "not permitted")
+			}
+			return nil
+		},
 		LeaseState: func(string) lease.State { return f.lease },
 		Definition: func(name string) (*protocol.QueueOptions, error) {
 			if name != "jobs" {

@@ -22,7 +22,8 @@ const maxShardRoutes = maxRoutes / 16
 type route struct {
 	publish.Route
 
-	target *target
+	target    *target
+	execution string // empty for a topic or a named queue
 	// namespace is the value of protocol.HeaderNamespace for a job subject. It is nil for the default
 	// namespace. All jobs of the route share the slice, so it must not be modified.
 	namespace []string
@@ -59,7 +60,7 @@ func (in *Ingress) resolveQueue(rest string) *route {
 		return &route{err: err}
 	}
 	queue := scope.ScopedName(execution, name)
-	return &route{Route: publish.Route{Queue: queue}, target: in.targetOf(shardmap.Index, queue)}
+	return &route{Route: publish.Route{Queue: queue}, execution: execution, target: in.targetOf(shardmap.Index, queue)}
 }
 
 // resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.

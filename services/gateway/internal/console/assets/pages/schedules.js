@@ -27,7 +27,7 @@ function addSchedule() {
         field('Cron expression', input('cron', { required: true, placeholder: '30 2 * * mon-fri' }), 'Minute, hour, day, month, weekday'),
         field('Time zone', input('time_zone', { value: Intl.DateTimeFormat().resolvedOptions().timeZone, placeholder: 'UTC' }))),
       h('div.columns',
-        field('Publish to', select({ name: 'kind' }, [['queue', 'Queue'], ['topic', 'Topic']], 'queue')),
+        field('Publish to', select({ name: 'kind' }, [['queue', 'Queue'], ['topic', 'Topic'], ['start', 'Route of a new execution']], 'queue')),
         field('Destination', input('destination', { required: true, placeholder: 'run-1/parse' }))),
       h('div.columns',
         field('Function', input('function'), 'Only for a named queue'),
@@ -51,7 +51,10 @@ const removeSchedule = ({ name }) => openDialog({
   submit: () => request('DELETE', `/schedules/${encodeURIComponent(name)}`).then(() => `Removed the schedule ${name}`),
 });
 
-const destination = (s) => (s.topic ? [s.topic, h('small', 'Topic')] : [queueLink(s.queue), s.function && h('small', `${s.namespace}/${s.function}`)]);
+function destination(s) {
+  if (s.start) return [s.start, h('small', `New execution per tick${s.on_success ? `, then ${s.on_success}` : ''}`)];
+  return s.topic ? [s.topic, h('small', 'Topic')] : [queueLink(s.queue), s.function && h('small', `${s.namespace}/${s.function}`)];
+}
 
 function lastRun(s) {
   if (!s.last_run) return h('span.muted', 'Never');
@@ -68,7 +71,7 @@ export function schedulesPage({ signal }) {
     interval: 5000,
     load: () => get('/schedules', {}, signal),
     render: ({ schedules }) => h('section.card', table({
-      rows: schedules.filter((s) => matchesFilter(s.name, s.topic ?? queueName(s.queue), s.function)),
+      rows: schedules.filter((s) => matchesFilter(s.name, s.start ?? s.topic ?? queueName(s.queue), s.function)),
       key: (s) => s.name,
       empty: schedules.length ? noMatches() : emptyState('No schedules yet', ['Add one with ', h('code', 'waybill schedule add'), '.'], 'calendar'),
       columns: [

@@ -1,0 +1,117 @@
+package security_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/test/harness/secured"
+)
+
+// NATS permits these users every execution, so only the services separate them.
+func TestExecutionPrefix_ConfinesUser(t *testing.T) {
+	t.Parallel()
+	m := &tenants{Mesh: secured.Start(t)}
+	a, b := only("a"), only("b")
+	a.Executions, b.Executions = []string{"a-*"}, []string{"b-*"}
+	m.alice, m.bob = m.AddUser(t, "alice", wire.RoleWorker, a), m.AddUser(t, "bob", wire.RoleWorker, b)
+	t.Run("Requests", m.attackWithExecutionRequests)
+	t.Run("AllExecutions", m.attackWithAllExecutions)
+	t.Run("Completions", m.attackWithCompletions)
+	t.Run("Parent", m.attackWithParent)
+	t.Run("FollowUps", m.attackWithFollowUps)
+}
+
+func (c conn) wantCode(t *testing.T, subject string, header nats.Header, body string, want protocol.Code) {
+	t.Helper()
+	if got := c.errorCode(t, subject, header, body); got != want {
+		t.Errorf("%s sent %q to %s: got code %q, want %q", c.user, body, subject, got, want)
+	}
+}
+
+func (m *tenants) attackWithExecutionRequests(t *testing.T) {
+	ctx, sdk, alice := meshtest.Context(t), connectSDK(t, m.Mesh, m.alice), connect(t, m.Mesh, m.alice)
+	for name, want := range ownAndForeign {
+		id := name + "-requests"
+		for i, err := range []error{
+			errorOf(sdk.Publish(ctx, client.Queue(id, "r"), nil)),
+			errorOf(sdk.Work(ctx, id, "idle", func(context.Context, *client.Delivery) error { return nil })),
+		} {
+			if (err == nil) != (want == "") || protocol.CodeOf(err) != want {
+				t.Errorf("operation %d on %s: got %v, want code %q", i, id, err, want)
+			}
+		}
+		alice.wantCode(t, clientwire.PublishQueueSubject(id, "r"), nil, "x", want)
+		for _, prefix := range []string{clientwire.SubjectExecutionStatus, clientwire.SubjectExecutionClose, clientwire.SubjectExecutionCancel} {
+			alice.wantCode(t, prefix+id, nats.Header{wire.HeaderUser: {"bob"}}, "{}", want)
+		}
+	}
+	connect(t, m.Mesh, m.bob).wantCode(t, clientwire.SubjectExecutionStatus+"b-requests", nil, "{}", protocol.CodeNotFound)
+}
+
+func (m *tenants) attackWithAllExecutions(t *testing.T) {
+	alice, bob := connect(t, m.Mesh, m.alice), connect(t, m.Mesh, m.bob)
+	w := startWorker(t, alice, "all", clientwire.SubscriptionSpec{AllExecutions: true, Route: "shared"})
+	bob.wantCode(t, clientwire.PublishQueueSubject("b-all", "shared"), nil, "foreign", "")
+	alice.wantCode(t, clientwire.PublishQueueSubject("a-all", "shared"), nil, "own", "")
+	d := w.next(t)
+	w.acknowledge(t, alice, d)
+	status := request[protocol.ExecutionStatus](t, bob, clientwire.SubjectExecutionStatus+"b-all", protocol.Empty{})
+	if string(d.Data) != "own" || status.Ready != 1 {
+		t.Errorf("got the delivery %q and bob's status %+v, want alice's own message and 1 ready", d.Data, status)
+	}
+}
+
+func (m *tenants) attackWithCompletions(t *testing.T) {
+	alice := connect(t, m.Mesh, m.alice)
+	alice.wantCode(t, clientwire.SubjectDefine, nil, `{"queue": "a", "config": {}}`, "")
+	for fields, want := range map[string]protocol.Code{
+		`"queue": "a", "namespace": "a", "function": "f"`:                                        "",
+		`"queue": "b", "namespace": "a", "function": "f"`:                                        protocol.CodeForbidden,
+		`"queue": "a", "namespace": "b", "function": "f"`:                                        protocol.CodeForbidden,
+		`"queue": "a", "function": "f"`:                                                          protocol.CodeForbidden,
+		`"queue": "a", "namespace": "a", "function": "iii::durable::publish"`:                    protocol.CodeForbidden,
+		`"queue": "a", "namespace": "a", "function": "f", "headers": {"Waybill-Namespace": "b"}`: protocol.CodeReservedHeader,
+		`"route": "/queue/b-1/r"`:                                                                protocol.CodeInvalidName,
+	} {
+		alice.wantCode(t, clientwire.SubjectExecutionClose+"a-completed", nil, `{"completion": {"data": "e30=", `+fields+`}}`, want)
+	}
+}
+
+// The token of a delivery opens only its own execution, and only for a user that may use it.
+func (m *tenants) attackWithParent(t *testing.T) {
+	alice := connect(t, m.Mesh, m.alice)
+	bob := startWorker(t, connect(t, m.Mesh, m.bob), "parent", clientwire.SubscriptionSpec{Execution: "b-parent", Route: "r"})
+	d := bob.hold(t)
+	parent, neighbor := nats.Header{clientwire.HeaderParent: {d.token}}, executionOnShardOf(t, alice, "a-parent", "b-parent")
+	alice.wantCode(t, clientwire.PublishQueueSubject(neighbor, "r"), nil, "x", "")
+	alice.wantCode(t, clientwire.SubjectExecutionClose+neighbor, nil, "{}", "")
+	bob.wantCode(t, clientwire.SubjectExecutionClose+"b-parent", nil, "{}", "")
+
+	alice.wantCode(t, clientwire.PublishQueueSubject("b-parent", "next"), parent, "x", protocol.CodeForbidden)
+	alice.wantCode(t, clientwire.PublishQueueSubject(neighbor, "next"), parent, "x", protocol.CodeExecutionClosed)
+	bob.wantCode(t, clientwire.PublishQueueSubject("b-parent", "next"), parent, "x", "")
+	bob.acknowledge(t, bob.conn, d)
+}
+
+func (m *tenants) attackWithFollowUps(t *testing.T) {
+	alice := startWorker(t, connect(t, m.Mesh, m.alice), "emitter", clientwire.SubscriptionSpec{Execution: "a-emit", Route: "r"})
+	for _, route := range []string{"next", "/queue/b-emit/r", "x/queue/b-emit/r"} {
+		check(t, alice.PublishMsg(&nats.Msg{
+			Subject: alice.hold(t).Reply, Header: nats.Header{clientwire.HeaderFollowUps: {"1"}},
+			Data: frame.AppendFollowUp(nil, &frame.FollowUp{Route: route}),
+		}))
+	}
+	meshtest.Eventually(t, "one follow-up is stored and two messages are rejected", func() bool {
+		status := request[protocol.ExecutionStatus](t, alice.conn, clientwire.SubjectExecutionStatus+"a-emit", protocol.Empty{})
+		return status.Ready == 1 && status.Dead == 2
+	})
+	connect(t, m.Mesh, m.bob).wantCode(t, clientwire.SubjectExecutionStatus+"b-emit", nil, "{}", protocol.CodeNotFound)
+}
