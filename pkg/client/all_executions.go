@@ -11,7 +11,7 @@ import (
 // WorkAll subscribes h to a route in every execution (run of a pipeline), including those that start
 // later. The executions take turns, and Concurrency limits the handlers of all of them together. Its
 // default is protocol.DefaultConcurrency. Delivery.Execution names each message's execution, and
-// Delivery.Publish publishes within it.
+// Delivery.Emit adds messages to it.
 //
 // Queue options, such as FIFO, apply to the route's queue in each execution, unless a worker of that
 // execution alone (see Work) has set them. A restricted user receives only the executions that it may
@@ -32,8 +32,9 @@ func (c *Client) WorkAll(ctx context.Context, route string, h Handler, opts ...W
 	return c.subscribe(ctx, spec, h)
 }
 
-// Publish publishes a follow-up message to a route of the delivery's execution, or to /topic/<topic>. It
-// uses the client that received the delivery. Pass the handler's context to continue its trace.
+// Publish immediately publishes a message to a route of the delivery's execution, or to /topic/<topic>. Each
+// attempt of the handler publishes it again, so prefer Emit for the next stage of a pipeline. A closed execution
+// accepts the message while the handler is running. Pass the handler's context to continue its trace.
 //
 // In addition to the errors of Client.Publish, it returns INVALID_NAME for a queue of another execution,
 // and INVALID_ARGS if the delivery has no execution or did not come from a client.
@@ -47,6 +48,6 @@ func (d *Delivery) Publish(ctx context.Context, name string, data []byte, opts .
 	case d.Execution == "":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "cannot publish to route %.200q: the delivery belongs to no execution; use Client.Publish and name one", name)
 	default:
-		return w.c.Publish(ctx, Queue(d.Execution, name), data, opts...)
+		return w.c.Publish(&deliveryContext{ctx, d}, Queue(d.Execution, name), data, opts...)
 	}
 }

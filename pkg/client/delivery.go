@@ -19,7 +19,7 @@ import (
 
 // Handler processes one delivery. Its return value settles the delivery:
 //
-//   - nil acknowledges the message.
+//   - nil acknowledges the message, and stores the follow-ups from Delivery.Emit.
 //   - Reject(err) dead-letters the message immediately.
 //   - Any other error, or a panic, fails the attempt. The message is retried with backoff until its
 //     attempts are exhausted, and is then dead-lettered with the error's text.
@@ -57,6 +57,9 @@ type Delivery struct {
 	watch        watchEntry  // state for enforcing the timeout; accessed only by the watchdog
 
 	assignment assignment
+
+handlerCtx deliveryContext // set when the handler starts
+emitted followUpBuffer
 }
 
 // newDelivery builds a Delivery from its wire form f and starts its timeout.
@@ -160,6 +163,7 @@ type settlement struct {
 	outcome protocol.Outcome
 	text    string
 	after   time.Duration // minimum delay before the next attempt
+followUps []byte // a frame; only an acknowledgment has one
 }
 
 func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }

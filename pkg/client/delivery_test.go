@@ -32,7 +32,7 @@ func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
 		if tc.stopping {
 			cancel(errShutdown)
 		}
-		if got := outcomeOf(ctx, tc.err); got != tc.want {
+		if got := outcomeOf(ctx, tc.err); !reflect.DeepEqual(got, tc.want) {
 			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
 		}
 		cancel(nil)

@@ -71,7 +71,7 @@ func (c *Client) onDenied(subject string) bool {
 	_, destination, _ := strings.Cut(rest, ".")
 	err := c.publishForbidden(destination)
 	for _, p := range c.openPublishers() {
-		p.deny(subject, err)
+		p.deny(clientwire.Prefix+"pub."+destination, err)
 	}
 	return true
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestPollExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
+func TestAwaitExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var warnings []string
 		start := time.Now()
-		got, err := pollExecution(t.Context(), func() (ExecutionStatus, error) {
+		got, err := awaitExecution(t.Context(), func(wait time.Duration) (ExecutionStatus, error) {
+waitFor(t.Context(), nil, wait)
 			switch elapsed := time.Since(start); {
 			case elapsed < time.Second:
 				return ExecutionStatus{Execution: "e", Warnings: []string{"starting"}}, nil
@@ -24,7 +25,7 @@ func TestPollExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 			case elapsed < time.Hour:
 				return ExecutionStatus{}, protocol.Errorf(protocol.CodeUnavailable, "outage")
 			}
-			return ExecutionStatus{Execution: "e", Finished: true, Dead: 1}, nil
+			return ExecutionStatus{Execution: "e", Finished: true, ExecutionCounts: protocol.ExecutionCounts{Dead: 1}}, nil
 		}, func(warning string) { warnings = append(warnings, warning) })
 		if want := []string{"paused", "outage"}; err != nil || got.Dead != 1 || !slices.Equal(warnings, want) {
 			t.Errorf("got %+v, %v and the warnings %q, want one dead letter and %q", got, err, warnings, want)
@@ -32,12 +33,12 @@ func TestPollExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 	})
 }
 
-func TestPollExecution_ExplainsTimeout(t *testing.T) {
+func TestAwaitExecution_ExplainsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		got, err := pollExecution(ctx, func() (ExecutionStatus, error) {
-			return ExecutionStatus{Execution: "e", Ready: 2, Warnings: []string{"paused"}}, nil
+		got, err := awaitExecution(ctx, func(time.Duration) (ExecutionStatus, error) {
+			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"paused"}}, nil
 		}, func(string) {})
 		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.HasSuffix(err.Error(), "2 ready, 0 in flight, 0 delayed, 0 in handover; paused") || got.Ready != 2 {
 			t.Errorf("got %+v and %v, want the latest status and a TIMEOUT that describes it", got, err)
@@ -45,8 +46,8 @@ func TestPollExecution_ExplainsTimeout(t *testing.T) {
 	})
 }
 
-func TestPollExecution_FailsIfFirstRequestFails(t *testing.T) {
-	_, err := pollExecution(t.Context(), func() (ExecutionStatus, error) {
+func TestAwaitExecution_FailsIfFirstRequestFails(t *testing.T) {
+	_, err := awaitExecution(t.Context(), func(time.Duration) (ExecutionStatus, error) {
 		return ExecutionStatus{}, protocol.Errorf(protocol.CodeUnavailable, "no responders")
 	}, nil)
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {

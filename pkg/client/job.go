@@ -23,6 +23,7 @@ func Job(queue, namespace, function string) Destination {
 		subject:  clientwire.PublishJobSubject(namespace, queue),
 		shardKey: scope.JobsQueue(queue),
 		function: function,
+namespace: namespace,
 	}
 }
 

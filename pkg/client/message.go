@@ -16,8 +16,9 @@ import (
 // Destination identifies where a message is published. Create one with Queue, Topic or Job.
 type Destination struct {
 	subject  string
-	shardKey string // hashed to select the shard
+	shardKey string // selects the shard; the full name of a queue
 	function string // id of a job's function; empty for other messages
+namespace string // of function
 	err      error
 }
 
@@ -85,6 +86,14 @@ type Message struct {
 
 // PublishOption sets a field of the Message being published.
 type PublishOption func(m *Message)
+
+func newMessage(to Destination, data []byte, opts []PublishOption) Message {
+m := Message{To: to, Data: data}
+for _, opt := range opts {
+opt(&m)
+}
+return m
+}
 
 // Header sets an entry of Message.Headers.
 func Header(name, value string) PublishOption {

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
-// outboxBytes is the batch size at which put flushes synchronously.
+// outboxBytes is the approximate size limit of a batch. A larger outcome gets a frame of its own.
 const outboxBytes = 64 << 10
 
 // outbox batches delivery outcomes into one NATS message (a frame) per shard. Outcomes that are
@@ -38,15 +38,14 @@ func newOutbox(nc *nats.Conn) *outbox {
 
 // put queues an outcome for sending.
 func (o *outbox) put(shard string, outcome *frame.Outcome) {
-	if o.append(shard, outcome) >= outboxBytes {
-		o.flush()
-		return
-	}
+	for !o.append(shard, outcome) {
+o.flush()
+}
 	trySignal(o.wake)
 }
 
-// append adds an outcome to the shard's batch and returns the batch's size in bytes.
-func (o *outbox) append(shard string, outcome *frame.Outcome) int {
+// append adds an outcome to the shard's batch. It returns false if the batch has no room for it.
+func (o *outbox) append(shard string, outcome *frame.Outcome) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	x := o.shards[shard]
@@ -56,9 +55,11 @@ func (o *outbox) append(shard string, outcome *frame.Outcome) int {
 	}
 	if len(x.frame) == 0 {
 		o.pending = append(o.pending, x)
-	}
+} else if len(x.frame)+len(outcome.Text)+len(outcome.FollowUps) > outboxBytes {
+return false
+}
 	x.frame = frame.AppendOutcome(x.frame, outcome)
-	return len(x.frame)
+	return true
 }
 
 // run sends queued outcomes until ctx is done.
@@ -81,6 +82,9 @@ func (o *outbox) flush() {
 	defer o.sending.Unlock()
 	for x := o.next(); x != nil; x = o.next() {
 		_ = o.nc.Publish(x.subject, x.spare)
+if cap(x.spare) > 2*outboxBytes {
+x.spare = nil
+}
 	}
 }
 

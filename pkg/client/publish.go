@@ -31,11 +31,7 @@ type Result struct {
 // been stored; publishing it again is safe if you set a DedupID. The same applies to context.Canceled.
 // If ctx is already done, Publish sends nothing.
 func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts ...PublishOption) (*Receipt, error) {
-	m := Message{To: to, Data: data}
-	for _, opt := range opts {
-		opt(&m)
-	}
-	return c.publishWithRetry(ctx, c.sender.unordered, m)
+	return c.publishWithRetry(ctx, c.sender.unordered, newMessage(to, data, opts))
 }
 
 // PublishAs is like Publish, but the history of the message shows publisher in place of the client's

@@ -76,8 +76,9 @@ type call struct {
 	since   time.Time
 	done    func(*Receipt, error)
 	span    trace.Span // nil if not traced
-	subject string
-	claimed atomic.Bool
+	subject string // without the user and the shard
+shards int // the shard count that the latest attempt assumed
+claimed atomic.Bool
 	denied  bool // NATS denied subject; set before done is called
 
 	destination string // the queue or topic, within which publishes keep their order
@@ -134,7 +135,7 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 	p.coalescer = newCoalescer(c.nc.PublishMsg, p.shouldCoalesce)
 	if c.clustered {
 		p.resender = &resender{
-			publish: p.coalescer.send, expiry: func(now time.Time) int64 { return c.shards.latest.Load().expiry(now) },
+			publish: p.sendAttempt, expiry: func(now time.Time) int64 { return c.shards.latest.Load().expiry(now) },
 			pipelines: make(map[pipelineKey]*pipeline), dedupFull: make(map[string]time.Time),
 		}
 	}
@@ -254,7 +255,8 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 	if err != nil {
 		return nil, nil, err
 	}
-	resend := p.resender != nil && from.ordered
+	setParent(ctx, m.To, msg)
+resend := p.resender != nil && from.ordered
 	for {
 		slot, err := p.acquireSlot(ctx)
 		if err != nil {
@@ -268,8 +270,8 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 			}
 			return nil, nil, err
 		}
-		msg.Subject = clientwire.UserShardSubject(p.c.user, clientwire.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
-		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: msg.Subject, destination: m.To.shardKey}
+		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: m.To.subject, destination: m.To.shardKey}
+p.address(c, msg, info.Shards)
 		if resend {
 			c.attempts = &attempts{msg: msg, unsampled: p.c.isUnsampled(ctx, msg), ownID: m.DedupID != ""}
 			return c, msg, p.enqueue(ctx, from, c)
@@ -289,6 +291,19 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		}
 		p.c.markDisconnected()
 	}
+}
+
+// address sets the subject of msg, an attempt of c, for a mesh with the given number of shards.
+func (p *Publisher) address(c *call, msg *nats.Msg, shards int) {
+if c.shards != shards {
+c.shards, msg.Subject = shards, clientwire.UserShardSubject(p.c.user, clientwire.ShardOf(c.destination, shards), c.subject)
+}
+}
+
+// sendAttempt sends an attempt of the resender. A restore may have changed the shard count since the previous one.
+func (p *Publisher) sendAttempt(c *call, msg *nats.Msg) error {
+p.address(c, msg, p.c.shards.latest.Load().Shards)
+return p.coalescer.send(c, msg)
 }
 
 // shardInfo returns the shard count and the routers' time. If resend is set, it accepts information
@@ -456,7 +471,7 @@ func (p *Publisher) complete(requestID string, msg *nats.Msg) {
 		receipt.Duplicate = receipt.Duplicate && !generated || receipt.KeyHeld
 		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
-		p.c.shards.invalidate() // the publish may have expired because the cached router clock is wrong
+		p.c.shards.invalidate() // the cached router clock or shard count may be wrong
 	}
 	if err != nil && c.attempts != nil && p.resender.retries(c, msg.Subject, err) {
 		return

@@ -32,8 +32,11 @@ func parseReceipt(msg *nats.Msg, previous *Receipt) (*Receipt, error) {
 		return &reply.Receipt, nil
 	}
 	if e := protocol.ParseErrorBody(msg.Data); e != nil {
-		return nil, e
-	}
+if e.Code == protocol.CodeInvalidArgs && strings.HasPrefix(e.Message, "wrong shard") {
+return nil, errResharded
+}
+return nil, e
+}
 	return nil, protocol.Errorf(protocol.CodeInternal, "the publish was rejected: %s", reply.Error)
 }
 

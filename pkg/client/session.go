@@ -295,6 +295,7 @@ func (p *session) start() error {
 		p.subject(clientwire.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
 		p.subject(clientwire.VerbInFlight): p.onInFlightRequest,
 		p.subject(clientwire.VerbCancel):   p.onCancelSignal,
+p.subject(clientwire.VerbResend): p.onResendRequest,
 		p.subject(clientwire.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
@@ -604,36 +605,8 @@ func (p *session) onDisconnect() {
 	}
 }
 
-// settle records a delivery's outcome and sends it. It does nothing if the delivery is already
-// settled.
-func (p *session) settle(j *deliveryRecord, end settlement) {
-	p.settling.RLock()
-	defer p.settling.RUnlock()
-	if p.tracker.finish(j, end) {
-		p.sendOutcome(j)
-	}
-}
 
-// sendOutcome queues a delivery's outcome for the next batch to its shard.
-func (p *session) sendOutcome(j *deliveryRecord) {
-	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
-	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
-}
 
-func (p *session) onInFlightRequest(msg *nats.Msg) {
-	var q clientwire.InFlightRequest
-	if err := json.Unmarshal(msg.Data, &q); err != nil {
-		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
-		return
-	}
-	p.tracker.observeOwner(q.Shard, q.Epoch)
-	claims, err := json.Marshal(p.tracker.inFlightReport(q.Shard, int(p.c.nc.MaxPayload()/2)))
-	if err != nil {
-		p.c.log.Error("failed to encode the in-flight report", "error", err)
-		return
-	}
-	p.respond(msg, claims)
-}
 
 func (p *session) respond(msg *nats.Msg, data []byte) {
 	if err := msg.Respond(data); err != nil {

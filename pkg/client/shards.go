@@ -22,6 +22,8 @@ const pollTimeout = 250 * time.Millisecond
 
 var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill mesh stats` or run `waybill up`)")
 
+var errResharded = protocol.Errorf(protocol.CodeUnavailable, "the number of shards has changed; the message was not stored: publish it again")
+
 // shardInfo holds the shard count and clock reading from a router, and the local time at which they
 // arrived.
 type shardInfo struct {

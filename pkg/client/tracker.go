@@ -13,7 +13,7 @@ import (
 const (
 	outcomeRetention    = time.Minute
 	maxRetainedOutcomes = 65536
-	maxRetainedBytes    = 16 << 20 // total size of keys and error texts
+	maxRetainedBytes    = 16 << 20 // total size of keys, error texts and follow-ups
 )
 
 // deliveryTracker records the running deliveries and the outcomes of the last minute. The key is a
@@ -45,6 +45,9 @@ type deliveryRecord struct {
 	seq        uint64          // sequence number of the outcome, starting at 1
 	next       *deliveryRecord // the record that finished next
 }
+
+// size returns the bytes that count toward maxRetainedBytes.
+func (j *deliveryRecord) size() int { return len(j.key) + len(j.text) + len(j.followUps) }
 
 // afterMs returns the minimum retry delay, rounded up to milliseconds.
 func (j *deliveryRecord) afterMs() int64 {
@@ -117,11 +120,11 @@ func (m *deliveryTracker) retain(j *deliveryRecord) {
 	}
 	m.newest = j
 	m.retained++
-	m.bytes += len(j.key) + len(j.text)
+	m.bytes += j.size()
 	for o := m.oldest; o != j && (j.finishedAt.Sub(o.finishedAt) > outcomeRetention || m.retained > maxRetainedOutcomes || m.bytes > maxRetainedBytes); o = m.oldest {
 		m.oldest = o.next
 		m.retained--
-		m.bytes -= len(o.key) + len(o.text)
+		m.bytes -= o.size()
 		if m.isCurrent(o) {
 			delete(m.records, o.key)
 		}
@@ -131,6 +134,16 @@ func (m *deliveryTracker) retain(j *deliveryRecord) {
 // isCurrent returns false if j was requeued and its delivery has started again. The caller must
 // hold m.mu.
 func (m *deliveryTracker) isCurrent(j *deliveryRecord) bool { return m.records[j.key] == j }
+
+// finished returns the record of a finished delivery, or nil.
+func (m *deliveryTracker) finished(key string) *deliveryRecord {
+m.mu.Lock()
+defer m.mu.Unlock()
+if j := m.records[key]; j != nil && j.worker == nil {
+return j
+}
+return nil
+}
 
 // drop deletes the record of an unfinished delivery without recording an outcome.
 func (m *deliveryTracker) drop(j *deliveryRecord) {
@@ -209,7 +222,9 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 	for i := len(finished) - 1; i >= 0 && limit > 0; i-- {
 		j := finished[i]
 		token := j.key[len(prefix):]
-		c.Completed = append(c.Completed, clientwire.CompletedDelivery{Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs()})
+		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
+Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
+})
 		limit -= len(token) + 2*len(j.text) + 64
 	}
 	return c

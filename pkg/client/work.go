@@ -198,19 +198,20 @@ func (w *Worker) run(d *Delivery) {
 	ctx, span := w.traceHandler(parent, d)
 	ctx, cancel := d.withDeadline(ctx)
 	defer cancel()
-	d.assignment.cancel = cancel
+	d.assignment.cancel, d.handlerCtx = cancel, deliveryContext{ctx, d}
 	w.watchdog.add(ctx, d)
 	defer w.watchdog.remove(d)
 	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}
 	defer func() {
 		endHandler(span, end)
+end.followUps = d.emitted.seal(end.outcome)
 		if d.assignment.ended.Swap(true) {
 			w.c.session.revalidator.discard(d)
 			return
 		}
 		w.c.session.settle(d.record, end)
 	}()
-	err := callRecovering(func() error { return w.handler(ctx, d) })
+	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
 	end = outcomeOf(ctx, err)
 	if end.outcome != protocol.Acknowledged && w.c.log.Enabled(ctx, slog.LevelDebug) {
 		w.deliveryLogger(ctx, d).DebugContext(ctx, "delivery not acknowledged", "outcome", end.outcome)

@@ -1,0 +1,55 @@
+package client
+
+import (
+"encoding/json"
+
+"github.com/nats-io/nats.go"
+
+"github.com/waybill-mq/waybill/pkg/x/clientwire"
+"github.com/waybill-mq/waybill/pkg/x/frame"
+)
+
+// settle records a delivery's outcome and sends it. It does nothing if the delivery is already
+// settled.
+func (p *session) settle(j *deliveryRecord, end settlement) {
+	p.settling.RLock()
+	defer p.settling.RUnlock()
+	if p.tracker.finish(j, end) {
+		p.sendOutcome(j)
+	}
+}
+
+// sendOutcome queues a delivery's outcome for the next batch to its shard.
+func (p *session) sendOutcome(j *deliveryRecord) {
+	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
+	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(), FollowUps: j.followUps})
+}
+
+func (p *session) onInFlightRequest(msg *nats.Msg) {
+	var q clientwire.InFlightRequest
+	if err := json.Unmarshal(msg.Data, &q); err != nil {
+		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
+		return
+	}
+	p.tracker.observeOwner(q.Shard, q.Epoch)
+	claims, err := json.Marshal(p.tracker.inFlightReport(q.Shard, int(p.c.nc.MaxPayload()/2)))
+	if err != nil {
+		p.c.log.Error("failed to encode the in-flight report", "error", err)
+		return
+	}
+	p.respond(msg, claims)
+}
+
+// onResendRequest repeats the acknowledgments whose follow-ups a router has not received.
+func (p *session) onResendRequest(msg *nats.Msg) {
+	var q clientwire.ResendRequest
+	if err := json.Unmarshal(msg.Data, &q); err != nil {
+		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
+		return
+	}
+	for _, token := range q.Tokens {
+		if j := p.tracker.finished(clientwire.SubjectOutcome + q.Shard + "." + token); j != nil {
+			p.sendOutcome(j)
+		}
+	}
+}
