@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"strings"
 	"sync"
 
@@ -107,4 +106,3 @@ func setParent(ctx context.Context, to Destination, msg *nats.Msg) {
 		setHeader(msg, clientwire.HeaderParent, lastToken(d.record.key))
 	}
 }
-

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"strconv"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
@@ -32,11 +33,11 @@ func parseReceipt(msg *nats.Msg, previous *Receipt) (*Receipt, error) {
 		return &reply.Receipt, nil
 	}
 	if e := protocol.ParseErrorBody(msg.Data); e != nil {
-if e.Code == protocol.CodeInvalidArgs && strings.HasPrefix(e.Message, "wrong shard") {
-return nil, errResharded
-}
-return nil, e
-}
+		if e.Code == protocol.CodeInvalidArgs && strings.HasPrefix(e.Message, "wrong shard") {
+			return nil, errResharded
+		}
+		return nil, e
+	}
 	return nil, protocol.Errorf(protocol.CodeInternal, "the publish was rejected: %s", reply.Error)
 }
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
 
@@ -295,7 +294,7 @@ func (p *session) start() error {
 		p.subject(clientwire.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
 		p.subject(clientwire.VerbInFlight): p.onInFlightRequest,
 		p.subject(clientwire.VerbCancel):   p.onCancelSignal,
-p.subject(clientwire.VerbResend): p.onResendRequest,
+		p.subject(clientwire.VerbResend):   p.onResendRequest,
 		p.subject(clientwire.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
@@ -604,9 +603,6 @@ func (p *session) onDisconnect() {
 		w.ready.shut()
 	}
 }
-
-
-
 
 func (p *session) respond(msg *nats.Msg, data []byte) {
 	if err := msg.Respond(data); err != nil {
