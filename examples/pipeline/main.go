@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"log"
 	"os"
 	"os/signal"
@@ -15,16 +16,18 @@ import (
 )
 
 func main() {
+	name := flag.String("name", "squares", "prefix of the execution ids, which must be unused")
+	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	address := cmp.Or(os.Getenv("WAYBILL_NATS"), "nats://127.0.0.1:4222")
-	if err := run(ctx, address, log.New(os.Stdout, "", 0)); err != nil {
+	if err := run(ctx, address, *name, log.New(os.Stdout, "", 0)); err != nil {
 		log.Fatal(err)
 	}
 }
 
-// run starts both executions and handles their messages until ctx is canceled.
-func run(ctx context.Context, address string, out *log.Logger) (err error) {
+// run starts two executions and waits for their outcomes.
+func run(ctx context.Context, address, name string, out *log.Logger) (err error) {
 	c, err := client.Connect(ctx, address)
 	if err != nil {
 		return err
@@ -32,13 +35,19 @@ func run(ctx context.Context, address string, out *log.Logger) (err error) {
 	defer func() { err = errors.Join(err, c.Close(context.WithoutCancel(ctx))) }()
 
 	p := pipeline{client: c, out: out}
-	if err := p.start(ctx, "run-1", "2", "3"); err != nil {
-		return err
+	executions := map[string][]string{name + "-1": {"2", "3"}, name + "-2": {"10", "ten"}}
+	for execution, inputs := range executions {
+		if err := p.start(ctx, execution, inputs...); err != nil {
+			return err
+		}
 	}
-	if err := p.start(ctx, "run-2", "10", "ten"); err != nil {
-		return err
+	for execution := range executions {
+		status, err := c.WaitExecution(ctx, execution)
+		if err != nil {
+			return err
+		}
+		out.Printf("%s: %s", execution, status.State)
 	}
-	<-ctx.Done()
 	return nil
 }
 
@@ -48,7 +57,7 @@ type pipeline struct {
 	out    *log.Logger
 }
 
-// start subscribes both stages for one execution and publishes its inputs.
+// start subscribes both stages for one execution, publishes its inputs and closes it.
 func (p pipeline) start(ctx context.Context, execution string, inputs ...string) error {
 	if _, err := p.client.Work(ctx, execution, "square", p.square); err != nil {
 		return err
@@ -63,19 +72,18 @@ func (p pipeline) start(ctx context.Context, execution string, inputs ...string)
 			return err
 		}
 	}
-	return nil
+	_, err = p.client.CloseExecution(ctx, execution)
+	return err
 }
 
-// square publishes the square of its input to the next stage.
-func (p pipeline) square(ctx context.Context, d *client.Delivery) error {
+// square emits the square of its input to the next stage.
+func (p pipeline) square(_ context.Context, d *client.Delivery) error {
 	n, err := strconv.Atoi(string(d.Data))
 	if err != nil {
 		p.out.Printf("%s: rejected %q", d.Execution, d.Data)
 		return client.Reject(err)
 	}
-	result := []byte(strconv.Itoa(n * n))
-	_, err = p.client.Publish(ctx, client.Queue(d.Execution, "store"), result, client.DedupID(d.ID))
-	return err
+	return d.Emit("store", []byte(strconv.Itoa(n*n)))
 }
 
 // store simulates a database that fails the first attempt of every write.

@@ -34,28 +34,13 @@ func TestTutorial_ShowsProgramOutput(t *testing.T) {
 	}
 	defer mesh.Stop(context.Background())
 
-	out := &lineRecorder{limit: len(want), full: cancel}
-	if err := run(ctx, mesh.NATS(), log.New(out, "", 0)); err != nil {
+	out := new(strings.Builder)
+	if err := run(ctx, mesh.NATS(), "squares", log.New(out, "", 0)); err != nil {
 		t.Fatal(err)
 	}
-	slices.Sort(out.lines)
-	if !slices.Equal(out.lines, want) {
-		t.Errorf("output = %q, want %q", out.lines, want)
+	if got := slices.Sorted(strings.Lines(out.String())); !slices.Equal(got, want) {
+		t.Errorf("output = %q, want %q", got, want)
 	}
-}
-
-// lineRecorder records the lines of a log.Logger and calls full when it has limit of them.
-type lineRecorder struct {
-	lines []string
-	limit int
-	full  func()
-}
-
-func (r *lineRecorder) Write(line []byte) (int, error) {
-	if r.lines = append(r.lines, string(line)); len(r.lines) == r.limit {
-		r.full()
-	}
-	return len(line), nil
 }
 
 // codeBlocks returns the tutorial's fenced blocks in the given language.

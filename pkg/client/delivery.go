@@ -58,8 +58,8 @@ type Delivery struct {
 
 	assignment assignment
 
-handlerCtx deliveryContext // set when the handler starts
-emitted followUpBuffer
+	handlerCtx deliveryContext // set when the handler starts
+	emitted    followUpBuffer
 }
 
 // newDelivery builds a Delivery from its wire form f and starts its timeout.
@@ -160,10 +160,10 @@ func (p *retryAfterError) Unwrap() error { return p.err }
 
 // settlement is the result of a delivery.
 type settlement struct {
-	outcome protocol.Outcome
-	text    string
-	after   time.Duration // minimum delay before the next attempt
-followUps []byte // a frame; only an acknowledgment has one
+	outcome   protocol.Outcome
+	text      string
+	after     time.Duration // minimum delay before the next attempt
+	followUps []byte        // a frame; only an acknowledgment has one
 }
 
 func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }

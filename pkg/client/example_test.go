@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -267,4 +268,40 @@ func ExampleClient_Enqueue() {
 	}
 	fmt.Println(<-sent)
 	// Output: attempt 1 of 5: {"to":"ada"}
+}
+
+func ExampleDelivery_Emit() {
+	ctx := context.Background()
+	c, err := client.Connect(ctx, os.Getenv("WAYBILL_NATS"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close(ctx)
+
+	const execution = "countdown-1"
+	_, err = c.Work(ctx, execution, "print", func(_ context.Context, d *client.Delivery) error {
+		word, rest, more := strings.Cut(string(d.Data), " ")
+		fmt.Println(word)
+		if !more {
+			return nil
+		}
+		return d.Emit("print", []byte(rest))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	queue := client.Queue(execution, "print")
+	if _, err := c.Publish(ctx, queue, []byte("two one")); err != nil {
+		log.Fatal(err)
+	}
+	if _, err := c.CloseExecution(ctx, execution, client.OnSuccess(queue, []byte("liftoff"))); err != nil {
+		log.Fatal(err)
+	}
+	status, err := c.WaitExecution(ctx, execution)
+	fmt.Println(status.State, err)
+	// Output:
+	// two
+	// one
+	// liftoff
+	// succeeded <nil>
 }

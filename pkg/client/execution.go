@@ -17,14 +17,14 @@ import (
 )
 
 const (
-// statusTimeout limits one status request, for which a router may query other services and remote brokers.
-statusTimeout = 25 * time.Second
-// firstWait and maxWait bound the time for which a router holds a request of WaitExecution. It replies as soon as
-// the execution finishes, so they only determine when warnings appear and when a lost request is noticed.
-firstWait = time.Second
-maxWait = 5 * time.Second
-// cancelWait allows for the time that a router spends deleting messages before it replies.
-cancelWait = 5 * time.Second
+	// statusTimeout limits one status request, for which a router may query other services and remote brokers.
+	statusTimeout = 25 * time.Second
+	// firstWait and maxWait bound the time for which a router holds a request of WaitExecution. It replies as soon as
+	// the execution finishes, so they only determine when warnings appear and when a lost request is noticed.
+	firstWait = time.Second
+	maxWait   = 5 * time.Second
+	// cancelWait allows for the time that a router spends deleting messages before it replies.
+	cancelWait = 5 * time.Second
 )
 
 // ExecutionStatus holds the state of an execution and its message counts, in total and per route.
@@ -33,58 +33,58 @@ type ExecutionStatus = protocol.ExecutionStatus
 // ExecutionStatus returns the progress of an execution, or its summary if it has ended. It returns NOT_FOUND if the
 // execution has never had a message and is not closed, or if its summary has expired.
 func (c *Client) ExecutionStatus(ctx context.Context, execution string) (ExecutionStatus, error) {
-return c.fetchStatus(ctx, execution, 0)
+	return c.fetchStatus(ctx, execution, 0)
 }
 
 func (c *Client) fetchStatus(ctx context.Context, execution string, wait time.Duration) (ExecutionStatus, error) {
-ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-defer cancel()
-return c.requestExecution(ctx, execution, executionRequest{
-verb: "read the status of", subject: clientwire.SubjectExecutionStatus, wait: wait, failsFast: !c.clustered,
-body: clientwire.ExecutionStatusRequest{WaitMs: wait.Milliseconds()},
-})
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	return c.requestExecution(ctx, execution, executionRequest{
+		verb: "read the status of", subject: clientwire.SubjectExecutionStatus, wait: wait, failsFast: !c.clustered,
+		body: clientwire.ExecutionStatusRequest{WaitMs: wait.Milliseconds()},
+	})
 }
 
 // CloseOption adds a completion message to CloseExecution. Create one with OnSuccess or OnEnd.
 type CloseOption struct {
-message Message
-always bool
+	message Message
+	always  bool
 }
 
 // OnSuccess publishes a completion message once all other messages of the execution have succeeded. to is a Job,
 // or a Queue of the same execution, which then ends only after this message. The data and headers are limited to
 // 32 KiB. A delay, an expiry, a DedupID and a UniqueKey are UNSUPPORTED.
 func OnSuccess(to Destination, data []byte, opts ...PublishOption) CloseOption {
-return CloseOption{message: newMessage(to, data, opts)}
+	return CloseOption{message: newMessage(to, data, opts)}
 }
 
 // OnEnd is like OnSuccess, but also publishes the message if the execution fails and, for a Job, if it is
 // cancelled. The header protocol.HeaderExecutionOutcome holds the outcome.
 func OnEnd(to Destination, data []byte, opts ...PublishOption) CloseOption {
-return CloseOption{message: newMessage(to, data, opts), always: true}
+	return CloseOption{message: newMessage(to, data, opts), always: true}
 }
 
 // completion validates o and returns its wire form.
 func (o *CloseOption) completion(ctx context.Context, execution string) (*clientwire.Completion, error) {
-msg, err := o.message.encode(ctx)
-if err != nil {
-return nil, err
-}
-to := o.message.To
-c := &clientwire.Completion{Route: to.routeIn(execution), Data: msg.Data, Headers: map[string]string{}, Always: o.always}
-switch {
-case o.message.JobReceipt != "":
-return nil, protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a JobReceipt; the execution was not closed: use a header")
-case to.function != "":
-c.Queue, c.Namespace, c.Function = strings.TrimPrefix(to.shardKey, scope.JobsPrefix), to.namespace, to.function
-delete(msg.Header, protocol.HeaderFunction)
-case c.Route == "":
-return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid destination of the completion message: use a client.Queue of execution %.200q, or a client.Job", execution)
-}
-for name, values := range msg.Header {
-c.Headers[name] = values[0]
-}
-return c, nil
+	msg, err := o.message.encode(ctx)
+	if err != nil {
+		return nil, err
+	}
+	to := o.message.To
+	c := &clientwire.Completion{Route: to.routeIn(execution), Data: msg.Data, Headers: map[string]string{}, Always: o.always}
+	switch {
+	case o.message.JobReceipt != "":
+		return nil, protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a JobReceipt; the execution was not closed: use a header")
+	case to.function != "":
+		c.Queue, c.Namespace, c.Function = strings.TrimPrefix(to.shardKey, scope.JobsPrefix), to.namespace, to.function
+		delete(msg.Header, protocol.HeaderFunction)
+	case c.Route == "":
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid destination of the completion message: use a client.Queue of execution %.200q, or a client.Job", execution)
+	}
+	for name, values := range msg.Header {
+		c.Headers[name] = values[0]
+	}
+	return c, nil
 }
 
 // CloseExecution declares that an execution has received all of its input, and returns without waiting for the
@@ -94,16 +94,16 @@ return c, nil
 // CloseExecution accepts at most one option. It is idempotent, and retries during an outage as Publish does. It
 // returns CONFLICT if the execution was already closed without the given completion message.
 func (c *Client) CloseExecution(ctx context.Context, execution string, opts ...CloseOption) (status ExecutionStatus, err error) {
-if len(opts) > 1 {
-return status, protocol.Errorf(protocol.CodeInvalidArgs, "an execution has at most one completion message: pass one OnSuccess or one OnEnd")
-}
-var q clientwire.ExecutionCloseRequest
-if len(opts) == 1 {
-if q.Completion, err = opts[0].completion(ctx, execution); err != nil {
-return status, err
-}
-}
-return c.requestExecution(ctx, execution, executionRequest{verb: "close", subject: clientwire.SubjectExecutionClose, body: q})
+	if len(opts) > 1 {
+		return status, protocol.Errorf(protocol.CodeInvalidArgs, "an execution has at most one completion message: pass one OnSuccess or one OnEnd")
+	}
+	var q clientwire.ExecutionCloseRequest
+	if len(opts) == 1 {
+		if q.Completion, err = opts[0].completion(ctx, execution); err != nil {
+			return status, err
+		}
+	}
+	return c.requestExecution(ctx, execution, executionRequest{verb: "close", subject: clientwire.SubjectExecutionClose, body: q})
 }
 
 // CancelExecution ends an execution for good. It discards all messages, including dead letters, and cancels the
@@ -112,41 +112,41 @@ return c.requestExecution(ctx, execution, executionRequest{verb: "close", subjec
 // CancelExecution is idempotent, and retries during an outage as Publish does. It returns CONFLICT if the execution
 // has succeeded.
 func (c *Client) CancelExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
-return c.requestExecution(ctx, execution, executionRequest{
-verb: "cancel", subject: clientwire.SubjectExecutionCancel, wait: cancelWait, body: clientwire.ExecutionCancelRequest{Actor: c.name},
-})
+	return c.requestExecution(ctx, execution, executionRequest{
+		verb: "cancel", subject: clientwire.SubjectExecutionCancel, wait: cancelWait, body: clientwire.ExecutionCancelRequest{Actor: c.name},
+	})
 }
 
 // executionRequest is an idempotent request whose reply is an ExecutionStatus.
 type executionRequest struct {
-verb string // describes the request in a FORBIDDEN error
-subject string // without the execution id
-body any
-wait time.Duration // how long the router may hold its reply
-failsFast bool // UNAVAILABLE and TIMEOUT are not retried
+	verb      string // describes the request in a FORBIDDEN error
+	subject   string // without the execution id
+	body      any
+	wait      time.Duration // how long the router may hold its reply
+	failsFast bool          // UNAVAILABLE and TIMEOUT are not retried
 }
 
 func (c *Client) requestExecution(ctx context.Context, execution string, q executionRequest) (status ExecutionStatus, _ error) {
-if err := scope.CheckExecution(execution); err != nil {
-return status, err
-}
-body, err := json.Marshal(q.body)
-if err != nil {
-return status, protocol.AsError(err)
-}
-ctx, cancel := c.withFailoverTimeout(ctx)
-defer cancel()
-retries := func(err error) bool { return !q.failsFast && isTransient(err) }
-reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
-return c.requestOnce(ctx, q.verb+" execution "+execution, &nats.Msg{Subject: q.subject + execution, Data: body})
-})
-if err != nil {
-return status, c.withOutageCause(err)
-}
-if err := json.Unmarshal(reply.Data, &status); err != nil {
-return ExecutionStatus{}, protocol.Errorf(protocol.CodeInternal, "invalid status of execution %s: %v", execution, err)
-}
-return status, nil
+	if err := scope.CheckExecution(execution); err != nil {
+		return status, err
+	}
+	body, err := json.Marshal(q.body)
+	if err != nil {
+		return status, protocol.AsError(err)
+	}
+	ctx, cancel := c.withFailoverTimeout(ctx)
+	defer cancel()
+	retries := func(err error) bool { return !q.failsFast && isTransient(err) }
+	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
+		return c.requestOnce(ctx, q.verb+" execution "+execution, &nats.Msg{Subject: q.subject + execution, Data: body})
+	})
+	if err != nil {
+		return status, c.withOutageCause(err)
+	}
+	if err := json.Unmarshal(reply.Data, &status); err != nil {
+		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInternal, "invalid status of execution %s: %v", execution, err)
+	}
+	return status, nil
 }
 
 // WaitExecution returns when a closed execution has ended, or when an open one has no ready, running or delayed
@@ -158,44 +158,44 @@ return status, nil
 // keeps waiting. If the deadline of ctx passes, it returns the latest status and a TIMEOUT error with those
 // warnings. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
 func (c *Client) WaitExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
-return awaitExecution(ctx,
-func(wait time.Duration) (ExecutionStatus, error) { return c.fetchStatus(ctx, execution, wait) },
-func(warning string) {
-c.log.Warn("the execution cannot finish yet", "execution", execution, "reason", warning)
-})
+	return awaitExecution(ctx,
+		func(wait time.Duration) (ExecutionStatus, error) { return c.fetchStatus(ctx, execution, wait) },
+		func(warning string) {
+			c.log.Warn("the execution cannot finish yet", "execution", execution, "reason", warning)
+		})
 }
 
 // awaitExecution calls fetch until the execution has finished. It passes each new warning to warn, except for
 // those of the first reply, when workers may still be starting.
 func awaitExecution(ctx context.Context, fetch func(wait time.Duration) (ExecutionStatus, error), warn func(string)) (ExecutionStatus, error) {
-latest, err := fetch(0)
-if err != nil || latest.Finished {
-return latest, err
-}
-var reported []string
-for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, maxWait) {
-next := time.Now().Add(repeatDelay)
-switch status, err := fetch(wait); {
-case err == nil && status.Finished:
-return status, nil
-case err == nil:
-latest = status
-case ctx.Err() != nil:
-continue
-case !isTransient(err), errors.Is(err, errClosed()):
-return latest, err
-default:
-latest.Warnings = []string{protocol.AsError(err).Message}
-}
-for _, warning := range latest.Warnings {
-if !slices.Contains(reported, warning) {
-warn(warning)
-}
-}
-reported = latest.Warnings
-waitFor(ctx, nil, time.Until(next))
-}
-counts := fmt.Sprintf("execution %s has not finished: %d ready, %d in flight, %d delayed, %d in handover",
-latest.Execution, latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
-return latest, contextError(ctx, strings.Join(append([]string{counts}, latest.Warnings...), "; "))
+	latest, err := fetch(0)
+	if err != nil || latest.Finished {
+		return latest, err
+	}
+	var reported []string
+	for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, maxWait) {
+		next := time.Now().Add(repeatDelay)
+		switch status, err := fetch(wait); {
+		case err == nil && status.Finished:
+			return status, nil
+		case err == nil:
+			latest = status
+		case ctx.Err() != nil:
+			continue
+		case !isTransient(err), errors.Is(err, errClosed()):
+			return latest, err
+		default:
+			latest.Warnings = []string{protocol.AsError(err).Message}
+		}
+		for _, warning := range latest.Warnings {
+			if !slices.Contains(reported, warning) {
+				warn(warning)
+			}
+		}
+		reported = latest.Warnings
+		waitFor(ctx, nil, time.Until(next))
+	}
+	counts := fmt.Sprintf("execution %s has not finished: %d ready, %d in flight, %d delayed, %d in handover",
+		latest.Execution, latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
+	return latest, contextError(ctx, strings.Join(append([]string{counts}, latest.Warnings...), "; "))
 }

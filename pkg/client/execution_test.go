@@ -16,7 +16,7 @@ func TestAwaitExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 		var warnings []string
 		start := time.Now()
 		got, err := awaitExecution(t.Context(), func(wait time.Duration) (ExecutionStatus, error) {
-waitFor(t.Context(), nil, wait)
+			waitFor(t.Context(), nil, wait)
 			switch elapsed := time.Since(start); {
 			case elapsed < time.Second:
 				return ExecutionStatus{Execution: "e", Warnings: []string{"starting"}}, nil

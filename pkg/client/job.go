@@ -20,10 +20,10 @@ func Job(queue, namespace, function string) Destination {
 		return Destination{err: err}
 	}
 	return Destination{
-		subject:  clientwire.PublishJobSubject(namespace, queue),
-		shardKey: scope.JobsQueue(queue),
-		function: function,
-namespace: namespace,
+		subject:   clientwire.PublishJobSubject(namespace, queue),
+		shardKey:  scope.JobsQueue(queue),
+		function:  function,
+		namespace: namespace,
 	}
 }
 

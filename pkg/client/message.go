@@ -15,11 +15,11 @@ import (
 
 // Destination identifies where a message is published. Create one with Queue, Topic or Job.
 type Destination struct {
-	subject  string
-	shardKey string // selects the shard; the full name of a queue
-	function string // id of a job's function; empty for other messages
-namespace string // of function
-	err      error
+	subject   string
+	shardKey  string // selects the shard; the full name of a queue
+	function  string // id of a job's function; empty for other messages
+	namespace string // of function
+	err       error
 }
 
 // Queue returns the destination for a route (a queue name) within an execution (one run of a
@@ -88,11 +88,11 @@ type Message struct {
 type PublishOption func(m *Message)
 
 func newMessage(to Destination, data []byte, opts []PublishOption) Message {
-m := Message{To: to, Data: data}
-for _, opt := range opts {
-opt(&m)
-}
-return m
+	m := Message{To: to, Data: data}
+	for _, opt := range opts {
+		opt(&m)
+	}
+	return m
 }
 
 // Header sets an entry of Message.Headers.

@@ -39,8 +39,8 @@ func newOutbox(nc *nats.Conn) *outbox {
 // put queues an outcome for sending.
 func (o *outbox) put(shard string, outcome *frame.Outcome) {
 	for !o.append(shard, outcome) {
-o.flush()
-}
+		o.flush()
+	}
 	trySignal(o.wake)
 }
 
@@ -55,9 +55,9 @@ func (o *outbox) append(shard string, outcome *frame.Outcome) bool {
 	}
 	if len(x.frame) == 0 {
 		o.pending = append(o.pending, x)
-} else if len(x.frame)+len(outcome.Text)+len(outcome.FollowUps) > outboxBytes {
-return false
-}
+	} else if len(x.frame)+len(outcome.Text)+len(outcome.FollowUps) > outboxBytes {
+		return false
+	}
 	x.frame = frame.AppendOutcome(x.frame, outcome)
 	return true
 }
@@ -82,9 +82,9 @@ func (o *outbox) flush() {
 	defer o.sending.Unlock()
 	for x := o.next(); x != nil; x = o.next() {
 		_ = o.nc.Publish(x.subject, x.spare)
-if cap(x.spare) > 2*outboxBytes {
-x.spare = nil
-}
+		if cap(x.spare) > 2*outboxBytes {
+			x.spare = nil
+		}
 	}
 }
 

@@ -1,12 +1,12 @@
 package client
 
 import (
-"encoding/json"
+	"encoding/json"
 
-"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go"
 
-"github.com/waybill-mq/waybill/pkg/x/clientwire"
-"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // settle records a delivery's outcome and sends it. It does nothing if the delivery is already

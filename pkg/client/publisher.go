@@ -76,9 +76,9 @@ type call struct {
 	since   time.Time
 	done    func(*Receipt, error)
 	span    trace.Span // nil if not traced
-	subject string // without the user and the shard
-shards int // the shard count that the latest attempt assumed
-claimed atomic.Bool
+	subject string     // without the user and the shard
+	shards  int        // the shard count that the latest attempt assumed
+	claimed atomic.Bool
 	denied  bool // NATS denied subject; set before done is called
 
 	destination string // the queue or topic, within which publishes keep their order
@@ -256,7 +256,7 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		return nil, nil, err
 	}
 	setParent(ctx, m.To, msg)
-resend := p.resender != nil && from.ordered
+	resend := p.resender != nil && from.ordered
 	for {
 		slot, err := p.acquireSlot(ctx)
 		if err != nil {
@@ -271,7 +271,7 @@ resend := p.resender != nil && from.ordered
 			return nil, nil, err
 		}
 		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: m.To.subject, destination: m.To.shardKey}
-p.address(c, msg, info.Shards)
+		p.address(c, msg, info.Shards)
 		if resend {
 			c.attempts = &attempts{msg: msg, unsampled: p.c.isUnsampled(ctx, msg), ownID: m.DedupID != ""}
 			return c, msg, p.enqueue(ctx, from, c)
@@ -295,15 +295,15 @@ p.address(c, msg, info.Shards)
 
 // address sets the subject of msg, an attempt of c, for a mesh with the given number of shards.
 func (p *Publisher) address(c *call, msg *nats.Msg, shards int) {
-if c.shards != shards {
-c.shards, msg.Subject = shards, clientwire.UserShardSubject(p.c.user, clientwire.ShardOf(c.destination, shards), c.subject)
-}
+	if c.shards != shards {
+		c.shards, msg.Subject = shards, clientwire.UserShardSubject(p.c.user, clientwire.ShardOf(c.destination, shards), c.subject)
+	}
 }
 
 // sendAttempt sends an attempt of the resender. A restore may have changed the shard count since the previous one.
 func (p *Publisher) sendAttempt(c *call, msg *nats.Msg) error {
-p.address(c, msg, p.c.shards.latest.Load().Shards)
-return p.coalescer.send(c, msg)
+	p.address(c, msg, p.c.shards.latest.Load().Shards)
+	return p.coalescer.send(c, msg)
 }
 
 // shardInfo returns the shard count and the routers' time. If resend is set, it accepts information

@@ -137,12 +137,12 @@ func (m *deliveryTracker) isCurrent(j *deliveryRecord) bool { return m.records[j
 
 // finished returns the record of a finished delivery, or nil.
 func (m *deliveryTracker) finished(key string) *deliveryRecord {
-m.mu.Lock()
-defer m.mu.Unlock()
-if j := m.records[key]; j != nil && j.worker == nil {
-return j
-}
-return nil
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if j := m.records[key]; j != nil && j.worker == nil {
+		return j
+	}
+	return nil
 }
 
 // drop deletes the record of an unfinished delivery without recording an outcome.
@@ -223,8 +223,8 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 		j := finished[i]
 		token := j.key[len(prefix):]
 		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
-Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
-})
+			Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
+		})
 		limit -= len(token) + 2*len(j.text) + 64
 	}
 	return c

@@ -204,7 +204,7 @@ func (w *Worker) run(d *Delivery) {
 	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}
 	defer func() {
 		endHandler(span, end)
-end.followUps = d.emitted.seal(end.outcome)
+		end.followUps = d.emitted.seal(end.outcome)
 		if d.assignment.ended.Swap(true) {
 			w.c.session.revalidator.discard(d)
 			return

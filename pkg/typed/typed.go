@@ -64,11 +64,11 @@ func (r Route[T]) WorkAll(ctx context.Context, c *client.Client, h Handler[T], o
 
 // Emit adds a follow-up for the route, which is stored when d is acknowledged. See client.Delivery.Emit.
 func (r Route[T]) Emit(d *client.Delivery, payload T, opts ...client.PublishOption) error {
-data, err := encode(payload)
-if err != nil {
-return err
-}
-return d.Emit(string(r), data, opts...)
+	data, err := encode(payload)
+	if err != nil {
+		return err
+	}
+	return d.Emit(string(r), data, opts...)
 }
 
 // PublishFrom immediately stores payload in the route's queue of d's execution. See client.Delivery.Publish.

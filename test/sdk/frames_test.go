@@ -3,6 +3,7 @@ package sdk_test
 import (
 	"context"
 	"errors"
+	"reflect"
 	"testing"
 	"time"
 
@@ -90,7 +91,7 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 		"b": {Token: "b", Outcome: protocol.Failed, Text: "no disk"},
 		"c": {Token: "c", Outcome: protocol.Rejected, Text: "no Go"},
 	} {
-		if got[token] != want {
+		if !reflect.DeepEqual(got[token], want) {
 			t.Errorf("%+v, want %+v", got[token], want)
 		}
 	}

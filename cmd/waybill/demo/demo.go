@@ -9,15 +9,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Options configures Start.
@@ -30,8 +27,6 @@ type Options struct {
 	Logger *slog.Logger
 	// Halfway, if not nil, is called once, by the handler that is about to parse the middle file.
 	Halfway func()
-	// Queues returns all queues of an execution. It is called again after UNAVAILABLE or TIMEOUT.
-	Queues func(execution string) ([]wire.QueueInfo, error)
 }
 
 // Run is a running demo. Its workers run until Close is called.
@@ -51,14 +46,16 @@ type Execution struct {
 	Got  Totals `json:"got"`
 	Want Totals `json:"want"`
 
-	client   *client.Client
+	// Status is the result of the latest Wait.
+	Status client.ExecutionStatus `json:"-"`
+
 	pipeline *pipeline
 }
 
 // Agrees reports whether the actual totals equal the expected ones.
 func (e *Execution) Agrees() bool { return e.Got == e.Want }
 
-// Start registers the workers of each execution and publishes its directory.
+// Start registers the workers of each execution, publishes its directory and closes it.
 func Start(ctx context.Context, o Options) (*Run, error) {
 	r := &Run{o: o}
 	for i, tree := range o.Trees {
@@ -94,11 +91,7 @@ func (r *Run) start(ctx context.Context, i int, tree string) error {
 	if err != nil {
 		return err
 	}
-	queue, err := scope.Scoped(c, id)
-	if err != nil {
-		return errors.Join(err, c.Close(ctx))
-	}
-	e := &Execution{ID: id, Tree: tree, client: c, pipeline: &pipeline{queue: queue, store: store, onParse: r.countParse}}
+	e := &Execution{ID: id, Tree: tree, pipeline: &pipeline{client: c, execution: id, store: store, onParse: r.countParse}}
 	r.executions = append(r.executions, e)
 	return e.pipeline.work(ctx)
 }
@@ -120,62 +113,45 @@ func executionID(tree string, i int) string {
 	return fmt.Sprintf("%.40s-%d", name, i+1)
 }
 
-// Wait waits until every message is acknowledged or dead-lettered, and returns the executions with
-// their actual and expected totals.
-func (r *Run) Wait(ctx context.Context) ([]*Execution, error) {
-	errs := make([]error, 2*len(r.executions))
-	var all sync.WaitGroup
-	for i, e := range r.executions {
-		all.Go(func() { e.Want, errs[2*i] = walk(e.Tree) })
-		all.Go(func() { e.Got, errs[2*i+1] = r.await(ctx, e) })
-	}
-	all.Wait()
-	return r.executions, errors.Join(errs...)
+// Executions returns one execution per tree.
+func (r *Run) Executions() []*Execution { return r.executions }
+
+// Status returns the progress of the execution with the given id.
+func (r *Run) Status(ctx context.Context, id string) (client.ExecutionStatus, error) {
+	return r.executions[0].pipeline.client.ExecutionStatus(ctx, id)
 }
 
-// await polls until the execution has no unsettled messages. It keeps polling during a failover.
-func (r *Run) await(ctx context.Context, e *Execution) (Totals, error) {
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		t, idle, err := r.poll(e)
-		if code := protocol.CodeOf(err); idle || err != nil && code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
-			return t, err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			if err != nil {
-				return t, err
-			}
-			return t, protocol.Errorf(protocol.CodeTimeout, "execution %s did not finish: %d of %d messages are neither acknowledged nor dead", e.ID, t.Published-t.Acknowledged-t.DeadLettered, t.Published)
-		}
-	}
+// Wait waits for the outcome of e and sets e.Status.
+func (e *Execution) Wait(ctx context.Context) (err error) {
+	e.Status, err = e.pipeline.client.WaitExecution(ctx, e.ID)
+	return err
 }
 
-func (r *Run) poll(e *Execution) (t Totals, idle bool, err error) {
-	queues, err := r.o.Queues(e.ID)
-	if err != nil {
-		return t, false, err
+// IsRecoverable reports whether e has failed only because of simulated storage failures, which end with a redrive.
+func (e *Execution) IsRecoverable() bool {
+	return slices.ContainsFunc(e.Status.Routes, func(r protocol.RouteStatus) bool {
+		return r.Route == routeStore && r.Dead > 0 && r.Dead == e.Status.Dead
+	})
+}
+
+// Count sets e.Got and e.Want after the last Wait.
+func (e *Execution) Count() (err error) {
+	s := &e.Status
+	e.Got = Totals{State: s.State, Published: s.Published, Acknowledged: s.Acknowledged, FailedAttempts: s.FailedAttempts, Dead: s.Dead}
+	if reported := e.pipeline.reported.Load(); reported != nil { // too low if the completion message came early
+		e.Got.Stored = *reported
+	} else if e.Got.Stored, err = e.pipeline.stored(); err != nil {
+		return err
 	}
-	unsettled := int64(0)
-	for i := range queues {
-		q := &queues[i]
-		t.add(q)
-		unsettled += q.Ready + q.InFlight + q.Delayed + q.InHandover
-	}
-	if unsettled > 0 || t.Published == 0 || t.Published != t.Acknowledged+t.DeadLettered {
-		return t, false, nil
-	}
-	t.Files, t.Functions, err = e.pipeline.stored()
-	return t, true, err
+	e.Want, err = walk(e.Tree)
+	return err
 }
 
 // Close stops the workers.
 func (r *Run) Close(ctx context.Context) error {
 	errs := make([]error, 0, len(r.executions))
 	for _, e := range r.executions {
-		errs = append(errs, e.client.Close(ctx))
+		errs = append(errs, e.pipeline.client.Close(ctx))
 	}
 	return errors.Join(errs...)
 }

@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,76 +10,80 @@ import (
 	"hash/fnv"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
-	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/typed"
 )
 
 // The pipeline's routes.
 const (
-	routeFind  = "find"
-	routeParse = "parse"
-	routeStore = "store"
+	routeFind   = "find"
+	routeParse  = "parse"
+	routeStore  = "store"
+	routeReport = "report" // receives the completion message
 )
+
+// filesPerPage keeps the follow-ups of one find message within their size limit.
+const filesPerPage = 500
 
 // pipeline finds Go files, parses them and stores their summaries, with one handler per route. Each
 // execution has its own pipeline.
 type pipeline struct {
-	queue   *client.Scoped
-	store   string // output directory
-	onParse func() // called before each file is parsed
+	client    *client.Client
+	execution string
+	store     string // output directory
+	onParse   func() // called before each file is parsed
+
+	reported atomic.Pointer[Stored] // set by the completion message
 }
 
-// work registers the three handlers.
+// work registers the handlers.
 func (p *pipeline) work(ctx context.Context) error {
 	for route, handler := range map[string]client.Handler{
-		routeFind: p.find, routeParse: p.parse, routeStore: p.save,
+		routeFind: typed.Decode(find), routeParse: p.parse, routeStore: p.save, routeReport: p.report,
 	} {
-		if _, err := p.queue.Subscribe(ctx, route, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
+		if _, err := p.client.Work(ctx, p.execution, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// begin publishes dir to the first route.
+// begin publishes the only input and closes the execution. The report runs when all other messages have succeeded.
 func (p *pipeline) begin(ctx context.Context, dir string) error {
-	_, err := p.queue.Publish(ctx, routeFind, []byte(dir))
+	if _, err := typed.Route[page](routeFind).Publish(ctx, p.client, p.execution, page{Dir: dir}); err != nil {
+		return err
+	}
+	_, err := p.client.CloseExecution(ctx, p.execution, client.OnSuccess(client.Queue(p.execution, routeReport), nil))
 	return err
 }
 
-// find publishes the path of each Go file below a directory. Deduplication ids make a retry
-// idempotent.
-func (p *pipeline) find(ctx context.Context, d *client.Delivery) error {
-	var files []string
-	err := goFiles(string(d.Data), func(path string) error {
-		files = append(files, path)
-		return nil
+// page selects up to filesPerPage of the Go files below a directory.
+type page struct {
+	Dir  string `json:"dir"`
+	Skip int    `json:"skip"`
+}
+
+// find emits the path of each file of a page, and a continuation if more files follow.
+func find(_ context.Context, d *client.Delivery, at page) error {
+	n, end := 0, at.Skip+filesPerPage
+	return goFiles(at.Dir, func(path string) error {
+		switch n++; {
+		case n <= at.Skip:
+			return nil
+		case n <= end:
+			return d.Emit(routeParse, []byte(path))
+		default:
+			return cmp.Or(typed.Route[page](routeFind).Emit(d, page{Dir: at.Dir, Skip: end}), filepath.SkipAll)
+		}
 	})
-	if err != nil {
-		return err
-	}
-	const concurrentPublishes = 256
-	for batch := range slices.Chunk(files, concurrentPublishes) {
-		errs := make([]error, len(batch))
-		var publishes sync.WaitGroup
-		for i, path := range batch {
-			publishes.Go(func() { _, errs[i] = p.queue.Publish(ctx, routeParse, []byte(path), client.DedupID(path)) })
-		}
-		publishes.Wait()
-		if err := errors.Join(errs...); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // parse summarizes one file. It rejects a file with a syntax error, because a retry cannot succeed.
-func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
+func (p *pipeline) parse(_ context.Context, d *client.Delivery) error {
 	p.onParse()
 	path := string(d.Data)
 	s, err := parse(path)
@@ -92,8 +97,7 @@ func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
 	if err != nil {
 		return err
 	}
-	_, err = p.queue.Publish(ctx, routeStore, body, client.DedupID(path))
-	return err
+	return d.Emit(routeStore, body)
 }
 
 // save stores one summary. It fails on purpose for the attempts that storeFailures selects, unless
@@ -112,7 +116,7 @@ func (p *pipeline) save(_ context.Context, d *client.Delivery) error {
 }
 
 // stored counts the files and functions in the store.
-func (p *pipeline) stored() (files, functions int, err error) {
+func (p *pipeline) stored() (total Stored, err error) {
 	names, err := filepath.Glob(filepath.Join(p.store, "*.json"))
 	for _, name := range names {
 		var s summary
@@ -121,18 +125,19 @@ func (p *pipeline) stored() (files, functions int, err error) {
 			err = json.Unmarshal(body, &s)
 		}
 		if err != nil {
-			return 0, 0, err
+			return total, err
 		}
-		files++
-		functions += s.Functions
+		total.Files++
+		total.Functions += s.Functions
 	}
-	return files, functions, err
+	return total, err
 }
 
-// add adds one queue's counters.
-func (t *Totals) add(q *wire.QueueInfo) {
-	t.Published += q.Counters[wire.CountPublished]
-	t.Acknowledged += q.Counters[wire.CountAcknowledged]
-	t.Retried += q.Counters[wire.CountRetried]
-	t.DeadLettered += q.Counters[wire.CountDeadLettered]
+// report is the fan-in stage. It sums up the store, which is complete by then.
+func (p *pipeline) report(context.Context, *client.Delivery) error {
+	total, err := p.stored()
+	if err == nil {
+		p.reported.CompareAndSwap(nil, &total)
+	}
+	return err
 }

@@ -22,7 +22,7 @@ func DefaultTrees(ctx context.Context) ([]string, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to find the Go toolchain (%v): specify two directories with Go source files", err)
 	}
 	src := filepath.Join(strings.TrimSpace(string(out)), "src")
-	return []string{filepath.Join(src, "go"), filepath.Join(src, "internal", "types")}, nil
+	return []string{filepath.Join(src, "net"), filepath.Join(src, "internal", "types")}, nil
 }
 
 // goFiles calls visit for each Go source file below dir.
@@ -89,40 +89,57 @@ func storeFailures(path string) int {
 	}
 }
 
-// Totals counts the outcomes of an execution's messages.
-type Totals struct {
-	Published    uint64 `json:"published"`
-	Acknowledged uint64 `json:"acknowledged"`
-	Retried      uint64 `json:"retried"`
-	DeadLettered uint64 `json:"dead_lettered"`
-	Files        int    `json:"files"`     // files stored
-	Functions    int    `json:"functions"` // functions in the stored files
+// Stored counts the files in the store, and their functions.
+type Stored struct {
+	Files     int `json:"files"`
+	Functions int `json:"functions"`
 }
 
-// walk computes the expected totals for dir without using the mesh.
+// Totals counts the outcomes of an execution's messages.
+type Totals struct {
+	Stored
+
+	State          protocol.ExecutionState `json:"state"`
+	Published      int64                   `json:"published"`
+	Acknowledged   int64                   `json:"acknowledged"`
+	FailedAttempts int64                   `json:"failed_attempts"`
+	Dead           int64                   `json:"dead"`
+}
+
+// walk computes the expected totals for dir without using the mesh. It assumes that the dead letters are redriven
+// unless a file has a syntax error.
 func walk(dir string) (Totals, error) {
-	t := Totals{Published: 1, Acknowledged: 1} // the first message, which names the directory
+	var t Totals
+	var files int64
+	var unstored Stored // until a redrive
 	err := goFiles(dir, func(path string) error {
-		t.Published++
+		files++
 		s, err := parse(path)
 		if err != nil {
-			t.DeadLettered++ // the parse handler rejects the file
-			return nil       //nolint:nilerr // a syntax error is an expected outcome
+			t.FailedAttempts++
+			t.Dead++   // the parse handler rejects the file
+			return nil //nolint:nilerr // a syntax error is an expected outcome
 		}
-		t.Acknowledged++
-		t.Published++
-		switch fails := storeFailures(path); {
-		case fails >= protocol.DefaultMaxRetries:
-			t.Retried += uint64(fails - 1)
-			t.DeadLettered++
-			return nil
-		default:
-			t.Retried += uint64(fails)
-			t.Acknowledged++
-			t.Files++
-			t.Functions += s.Functions
+		fails, sum := storeFailures(path), &t.Stored
+		if fails >= protocol.DefaultMaxRetries {
+			sum = &unstored
 		}
+		t.FailedAttempts += int64(fails)
+		sum.Files++
+		sum.Functions += s.Functions
 		return nil
 	})
+	pages := max(1, (files+filesPerPage-1)/filesPerPage)
+	t.Published = pages + files + int64(t.Files+unstored.Files)
+	if t.Dead > 0 {
+		t.State = protocol.ExecutionFailed
+		t.Dead += int64(unstored.Files)
+	} else {
+		t.State = protocol.ExecutionSucceeded
+		t.Published++ // the completion message
+		t.Files += unstored.Files
+		t.Functions += unstored.Functions
+	}
+	t.Acknowledged = t.Published - t.Dead
 	return t, err
 }

@@ -44,6 +44,7 @@ var outcomes = []frame.Outcome{
 	{Token: "t1", Outcome: protocol.Acknowledged},
 	{Token: "t2", Outcome: protocol.Failed, Text: "why", RetryAfterMs: 300},
 	{Token: "t3", Outcome: protocol.Cancelled},
+	{Token: "t4", Outcome: protocol.Acknowledged, FollowUps: frame.AppendFollowUp(nil, &frame.FollowUp{Route: "r"})},
 }
 
 func framed() []byte {
@@ -122,7 +123,7 @@ func TestEncoding_IsStable(t *testing.T) {
 }
 
 func TestOutcomes_IgnoreTrailingFields(t *testing.T) {
-	const later = "01" + "07" + "027431" + "00" + "00" + "00" + "ff" + "03" + "027432"
+	const later = "01" + "08" + "027431" + "00" + "00" + "00" + "00" + "ff" + "03" + "027432"
 	b, err := hex.DecodeString(later)
 	if err != nil {
 		t.Fatal(err)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -60,12 +59,16 @@ func (c *benchCmd) Run(a *app) error {
 		return err
 	}
 	defer nc.Close()
-	execution := diagnose.NewExecution()
+	executions := make([]string, c.Routes) // one per queue, because an execution uses only one shard
+	for i := range executions {
+		executions[i] = diagnose.NewExecution()
+	}
 	a.hintf("publishing and handling test messages for %v", c.Duration)
-	m, err := c.measure(a, execution)
+	m, err := c.measure(a, executions)
 	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), requestTimeout)
 	defer cancel()
-	if err := errors.Join(err, diagnose.Remove(cleanupCtx, nc, execution)); err != nil {
+	_, cleanupErr := mesh.FanOut(executions, func(id string) (struct{}, error) { return struct{}{}, diagnose.Remove(cleanupCtx, nc, id) })
+	if err := errors.Join(err, cleanupErr); err != nil {
 		return err
 	}
 	return a.show(m, func() { m.report(a) })
@@ -85,7 +88,6 @@ func msText(ms float64) string { return fmt.Sprintf("%.2f ms", ms) }
 // bench is a running measurement.
 type bench struct {
 	c                *client.Client
-	execution        string
 	routes           []client.Destination
 	body             []byte
 	handled          atomic.Int64
@@ -93,15 +95,15 @@ type bench struct {
 	measuringLatency atomic.Bool
 }
 
-func (c *benchCmd) measure(a *app, execution string) (m *benchResult, err error) {
+func (c *benchCmd) measure(a *app, executions []string) (m *benchResult, err error) {
 	cl, err := a.client(client.Name("waybill-bench"), client.DrainTimeout(time.Second))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, cl.Close(context.WithoutCancel(a.ctx))) }()
-	b := &bench{c: cl, execution: execution, body: make([]byte, c.Size), arrived: make(chan time.Time, 1)}
-	for i := range c.Routes {
-		if err := b.work(a.ctx, "r"+strconv.Itoa(i)); err != nil {
+	b := &bench{c: cl, body: make([]byte, c.Size), arrived: make(chan time.Time, 1)}
+	for _, execution := range executions {
+		if err := b.work(a.ctx, execution); err != nil {
 			return nil, err
 		}
 	}
@@ -112,9 +114,10 @@ func (c *benchCmd) measure(a *app, execution string) (m *benchResult, err error)
 	return m, b.throughput(a.ctx, c.Duration-c.Duration/4, m)
 }
 
-func (b *bench) work(ctx context.Context, route string) error {
-	b.routes = append(b.routes, client.Queue(b.execution, route))
-	_, err := b.c.Work(ctx, b.execution, route, func(context.Context, *client.Delivery) error {
+func (b *bench) work(ctx context.Context, execution string) error {
+	const route = "bench"
+	b.routes = append(b.routes, client.Queue(execution, route))
+	_, err := b.c.Work(ctx, execution, route, func(context.Context, *client.Delivery) error {
 		if b.measuringLatency.Load() {
 			select {
 			case b.arrived <- time.Now():

@@ -1,20 +1,20 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/demo"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // demoTimeout prevents a hang. The demo normally takes a few seconds.
@@ -64,35 +64,80 @@ func (c *demoCmd) Run(a *app) (err error) {
 // send runs the pipeline and prints its report. It calls halfway, unless it is nil, when half of the
 // files have been parsed. After a successful report, it calls then while the workers are still running.
 func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), then func() error) (err error) {
-	run, err := demo.Start(a.ctx, demo.Options{
-		NATS: a.flags.NATS, Trees: trees, Store: store, Logger: a.log(slog.LevelWarn), Halfway: halfway,
-		Queues: func(execution string) ([]wire.QueueInfo, error) {
-			page, err := queues(a, execution)
-			return page.Queues, cmp.Or(err, page.Missing.Err())
-		},
-	})
+	view := newLiveView(a)
+	o := demo.Options{NATS: a.flags.NATS, Trees: trees, Store: store, Logger: view.app.log(slog.LevelWarn)}
+	if halfway != nil {
+		o.Halfway = func() { view.suspend(halfway) }
+	}
+	run, err := demo.Start(a.ctx, o)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, run.Close(context.Background())) }()
 	a.printf("\nfinding, parsing and storing the Go files of %d directories, one execution each …", len(trees))
+	a.printf("each stage emits follow-ups to the next; the report stage runs once, when all others have succeeded")
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(a.ctx, demoTimeout)
 	defer cancel()
-	executions, err := run.Wait(ctx)
-	if err != nil {
+	if err := finishDemo(ctx, a, view, run); err != nil {
 		return err
 	}
-	a.printf("done in %v\n", time.Since(began).Round(10*time.Millisecond))
-	if err := c.report(a, executions); err != nil {
+	a.printf("\ndone in %v\n", time.Since(began).Round(10*time.Millisecond))
+	if err := c.report(a, run.Executions()); err != nil {
 		return err
 	}
 	return then()
 }
 
+// finishDemo waits for the executions, and then redrives those that a redrive makes succeed.
+func finishDemo(ctx context.Context, a *app, view *liveView, run *demo.Run) error {
+	if err := awaitDemo(ctx, a, view, run, run.Executions()...); err != nil {
+		return err
+	}
+	for _, e := range run.Executions() {
+		if !e.IsRecoverable() {
+			continue
+		}
+		a.printf("\nthe simulated storage failure is over; redriving the dead letters of %s …", e.ID)
+		if _, err := call(a, wire.OpDLQRedrive, wire.DLQOpRequest{Queue: scope.ScopedName(e.ID, "store"), Actor: "demo"}); err != nil {
+			return err
+		}
+		if err := awaitDemo(ctx, a, view, run, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitDemo shows the progress of the executions, and then prints their outcomes.
+func awaitDemo(ctx context.Context, a *app, view *liveView, run *demo.Run, executions ...*demo.Execution) error {
+	ids, errs := make([]string, len(executions)), make([]error, len(executions))
+	var waiting sync.WaitGroup
+	for i, e := range executions {
+		ids[i] = e.ID
+		waiting.Go(func() { errs[i] = e.Wait(ctx) })
+	}
+	stop := view.follow(ctx, run.Status, ids...)
+	waiting.Wait()
+	stop()
+	if err := errors.Join(errs...); err != nil || a.flags.JSON {
+		return err
+	}
+	for _, e := range executions {
+		a.printf("")
+		printFinished(a, &e.Status)
+	}
+	return nil
+}
+
 // report prints the results. It returns errDiffers if they differ from the totals computed without
 // the mesh.
 func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
+	for _, e := range executions {
+		if err := e.Count(); err != nil {
+			return err
+		}
+	}
 	letters, err := deadLetters(a, executions)
 	if err != nil {
 		return err
@@ -114,9 +159,9 @@ func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 }
 
 func printTotals(a *app, executions []*demo.Execution) {
-	g := newGrid("EXECUTION", "PUBLISHED", "ACKNOWLEDGED", "RETRIED", "DEAD-LETTERED", "DIRECTORY")
+	g := newGrid("EXECUTION", "STATE", "PUBLISHED", "ACKNOWLEDGED", "FAILURES", "DEAD", "DIRECTORY")
 	for _, e := range executions {
-		g.row(e.ID, e.Got.Published, e.Got.Acknowledged, e.Got.Retried, e.Got.DeadLettered, e.Tree)
+		g.row(e.ID, string(e.Got.State), e.Got.Published, e.Got.Acknowledged, e.Got.FailedAttempts, e.Got.Dead, e.Tree)
 	}
 	g.write(a.stdout)
 	a.printf("")
@@ -133,12 +178,12 @@ func printTotals(a *app, executions []*demo.Execution) {
 func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, error) {
 	var letters []protocol.DeadLetter
 	for _, e := range executions {
-		for _, route := range []string{"parse", "store"} {
-			name, err := admin.QueueName(e.ID + "/" + route)
-			if err != nil {
-				return nil, err
+		for i := range e.Status.Routes {
+			r := &e.Status.Routes[i]
+			if r.Dead == 0 {
+				continue
 			}
-			page, err := call(a, wire.OpDLQList, wire.DLQListRequest{Queue: name, Limit: 3})
+			page, err := call(a, wire.OpDLQList, wire.DLQListRequest{Queue: scope.ScopedName(e.ID, r.Route), Limit: 3})
 			if err != nil {
 				return nil, err
 			}
@@ -168,7 +213,7 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 // serve keeps the mesh and the demo's workers running until Ctrl-C.
 func serve(a *app, m *up.Mesh) error {
 	a.printf("\nrunning until Ctrl-C; open the console at %s/ or try these commands in another terminal:", m.HTTP())
-	for _, rest := range []string{"queue ls", "worker subscriptions", "dlq ls", "mesh stats"} {
+	for _, rest := range []string{"execution ls", "queue ls", "worker subscriptions", "dlq ls", "mesh stats"} {
 		a.printf("  %s", a.command(rest))
 	}
 	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())

@@ -200,7 +200,7 @@ func printApplied(a *app, kind messageKind, past string, reply wire.DLQOpReply) 
 		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.KeyHeld, "dead letter has", "dead letters have"))
 	}
 	if closed := reply.Refused - reply.KeyHeld; closed > 0 {
-		a.hintf("%s in closed executions and remained in the dead-letter queue", plural(closed, "dead letter is", "dead letters are"))
+		a.hintf("%s in cancelled executions and remained in the dead-letter queue", plural(closed, "dead letter is", "dead letters are"))
 	}
 }
 

@@ -39,7 +39,9 @@ type execHandler struct {
 // handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
-	err := c.run(ctx, d.Data, environment(d), &lockedWriter{mu: &c.mu, w: c.stdout})
+	err := withEmitFile(d, func(path string) error {
+		return c.run(ctx, d.Data, append(environment(d), "WAYBILL_EMIT="+path), &lockedWriter{mu: &c.mu, w: c.stdout})
+	})
 	c.report(d, began, err)
 	return err
 }
@@ -53,7 +55,7 @@ func (c *execHandler) report(d *client.Delivery, began time.Time, err error) {
 	_, _ = fmt.Fprintln(&lockedWriter{mu: &c.mu, w: c.stderr}, line)
 }
 
-// rejectedError is the error of a command that exited with exitRejected.
+// rejectedError is the error of a command that exited with exitRejected or wrote an invalid follow-up.
 type rejectedError struct{ error }
 
 // describeOutcome names the outcome of a delivery whose command returned err.

@@ -11,19 +11,24 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// errDeadLetters makes execution wait exit with ExitDeadLetters.
-var errDeadLetters = errors.New("the execution has dead letters")
+// These errors make execution wait exit with ExitFailed and ExitCancelled.
+var (
+	errExecutionFailed    = errors.New("not all messages of the execution have succeeded")
+	errExecutionCancelled = errors.New("the execution was cancelled")
+)
 
 type executionWaitCmd struct {
-	Execution string        `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
-	MaxWait   time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
+	executionArg
+
+	MaxWait time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
 }
 
 func (c *executionWaitCmd) Run(a *app) error {
 	if err := scope.CheckExecution(c.Execution); err != nil {
 		return err
 	}
-	conn, err := a.client()
+	view := newLiveView(a)
+	conn, err := view.app.client()
 	if err != nil {
 		return err
 	}
@@ -34,7 +39,9 @@ func (c *executionWaitCmd) Run(a *app) error {
 		ctx, cancel = context.WithTimeout(ctx, c.MaxWait)
 		defer cancel()
 	}
+	stop := view.follow(ctx, conn.ExecutionStatus, c.Execution)
 	status, err := conn.WaitExecution(ctx, c.Execution)
+	stop()
 	switch {
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("stopped waiting before execution %s finished", c.Execution)
@@ -42,25 +49,30 @@ func (c *executionWaitCmd) Run(a *app) error {
 		return err
 	case protocol.CodeOf(err) == protocol.CodeTimeout:
 		err = protocol.Errorf(protocol.CodeTimeout, "%s\n  next: list its queues with %s", protocol.AsError(err).Message, a.command("queue ls --execution "+c.Execution))
-	case err == nil && status.Dead > 0:
-		err = fmt.Errorf("%w\n  next: list them with %s", errDeadLetters, a.command("dlq ls --execution "+c.Execution))
+	case err == nil:
+		err = checkOutcome(a, &status)
 	}
 	return cmp.Or(a.show(status, func() { printFinished(a, &status) }), err)
 }
 
-// printFinished prints the dead letters of a finished execution, and nothing for another one.
-func printFinished(a *app, status *protocol.ExecutionStatus) {
-	if !status.Finished {
-		return
+// checkOutcome returns nil if a finished execution has succeeded, or would succeed if it were closed.
+func checkOutcome(a *app, s *protocol.ExecutionStatus) error {
+	switch {
+	case s.State == protocol.ExecutionCancelled:
+		return errExecutionCancelled
+	case s.Dead > 0:
+		return fmt.Errorf("%w\n  next: list its dead letters with %s", errExecutionFailed, a.command("dlq ls --execution "+s.Execution))
+	case s.State == protocol.ExecutionFailed, s.Abandoned:
+		return errExecutionFailed
+	default:
+		return nil
 	}
-	if status.Dead == 0 {
-		a.printf("%s has finished without dead letters", status.Execution)
-		return
+}
+
+// printFinished prints the outcome and the routes of a finished execution, and nothing for another one.
+func printFinished(a *app, s *protocol.ExecutionStatus) {
+	if s.Finished {
+		a.printf("%s", describeExecution(s))
+		writeRoutes(a.stdout, s)
 	}
-	a.printf("%s has finished with %s", status.Execution, plural(status.Dead, "dead letter", "dead letters"))
-	g := newGrid("QUEUE", "DEAD")
-	for _, r := range status.Routes {
-		g.row(r.Route, r.Dead)
-	}
-	g.write(a.stdout)
 }

@@ -50,7 +50,8 @@ Exit codes:
   7  the demo's totals differ
   8  reconcile is inconclusive
   9  the cluster is not healthy
- 10  the execution finished with dead letters
+ 10  the execution failed, or is idle with dead letters
+ 11  the execution was cancelled
 `
 
 // printHelp prints the help of the selected command, or the top-level help.
@@ -126,11 +127,11 @@ var examples = map[string]string{
 	"task resume": "waybill task resume k7c2mq4xne\nwaybill task resume k7c2mq4xne --rate 500 --max-failed 100",
 	"task cancel": "waybill task cancel k7c2mq4xne",
 
-	"execution ls":     "waybill execution ls --watch",
+	"execution ls":     "waybill execution ls --watch\nwaybill execution ls --state failed",
+	"execution show":   "waybill execution show run-1",
 	"execution wait":   "waybill execution wait run-1 --max-wait 10m",
-	"execution close":  "waybill execution close run-1",
-	"execution purge":  "waybill execution purge run-1",
-	"execution reopen": "waybill execution reopen run-1",
+	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --then report\nwaybill execution close run-1 --then default --function runs::notify --always",
+	"execution cancel": "waybill execution cancel run-1",
 
 	"queue pause":             "waybill queue pause run-1/parse\nwaybill queue pause --execution run-1",
 	"queue resume":            "waybill queue resume run-1/parse",
@@ -188,7 +189,7 @@ var details = map[string]string{
 	"config check":            "Does not need a running mesh.",
 	"config diff":             "Exits with 1 if there are differences.",
 	"message cancel":          "The message is counted as discarded, and is neither retried nor dead-lettered. A message that was published to a topic is cancelled for every subscriber. To delete a dead letter, use dlq discard; to end a bulk redrive, use task cancel. To reach a message inside a remote broker, pause its queue first; see waybill broker capabilities.",
-	"queue pause":             "Workers stay connected, and running handlers finish. The pause survives restarts. Queues that are created later are not affected.",
+	"queue pause":             "Workers stay connected, and running handlers finish. The pause survives restarts. Pausing an execution also pauses the routes that it uses later. Pausing a topic does not affect later subscribers.",
 	"queue peek":              "Messages are shown in delivery order. This consumes no attempt and changes no counter. To read the messages inside a remote broker, pause the queue first; see waybill broker capabilities.",
 	"queue purge":             "The messages are counted as discarded. In-flight messages and dead letters are kept.",
 	"message delayed cancel":  "The messages are counted as discarded.",
@@ -201,8 +202,11 @@ var details = map[string]string{
 	"dlq redrive":             "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is cancelled or fails. Ctrl-C leaves the task running.",
 	"dlq discard":             "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive.",
 	"pub job":                 "Returns when the job is stored.",
-	"execution purge":         "Discards the execution's ready messages, delayed messages and dead letters.",
-	"execution wait":          "Returns when the execution has no ready, running or delayed message. Exits with 0 if it has no dead letters, 10 if it has some, 5 after the timeout, and 6 if it has never had a message. Prints a warning and keeps waiting if a queue is paused, has no consumer or is blocked by a dead letter.",
+	"execution ls":            "DONE counts the acknowledged and the published messages. An execution that has ended stays listed until its summary expires, normally after 24 hours.",
+	"execution show":          "DONE counts the acknowledged and the published messages, and FAILURES the failed attempts. NEXT lists the routes to which a route's handlers have sent messages.",
+	"execution close":         "Refuses further publishes, except those of the execution's running handlers. Follow-ups, retries and redrives continue. The execution then succeeds, or fails if it has dead letters. Closing cannot be undone, and the id cannot be reused until its summary expires, normally after 24 hours.",
+	"execution cancel":        "Discards the execution's ready messages, delayed messages and dead letters, and cancels its running handlers. This cannot be undone. If a broker or service is unavailable, the command reports that the deletion is pending, and the mesh completes it later.",
+	"execution wait":          "Returns when a closed execution has ended, or an open one has no ready, running or delayed message. Shows the progress of each route on a terminal. Exits with 0 if the execution has succeeded or is idle without dead letters, 10 if it has failed, has dead letters or can no longer succeed, 11 if it was cancelled, 5 after the timeout, and 6 if it is unknown. Prints a warning and keeps waiting if a queue is paused, has no consumer or is blocked by a dead letter.",
 	"observer match":          "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
 	"init":                    "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
 	"observer rm":             "Also deletes the messages and dead letters in the removed queues.",
@@ -222,7 +226,7 @@ var details = map[string]string{
 	"user rm":                 "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed. The user's observer queues remain, and a new user with the same name inherits them.",
 	"user rotate":             "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old. If the current credentials have an expiry time, pass --expires or --no-expiry.",
 	"webhook rotate":          "HTTP requests are signed with both the old and the new secret for one day.",
-	"work":                    "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
+	"work":                    "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. To pass messages to the next stage, the command appends lines such as {\"route\":\"index\",\"text\":\"a.txt\"} to the file $WAYBILL_EMIT. They are stored only if it exits with 0.",
 }
 
 // addLongHelp sets each command's long help from details and examples.

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // terminal opens a pseudo-terminal. written returns the output it has received so far.
@@ -96,4 +97,24 @@ func TestProgress_HiddenWithoutTerminal(t *testing.T) {
 	if err := a.withProgress("redriven", path, func() error { return nil }); err != nil || out.Len() > 0 {
 		t.Errorf("%v, %q", err, out.String())
 	}
+}
+
+func TestLiveView_DrawsRoutesAndErasesThem(t *testing.T) {
+	tty, written := terminal(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	await := func(want string) {
+		for !strings.Contains(written(), want) {
+			if !mesh.Sleep(ctx, 10*time.Millisecond) {
+				t.Fatalf("got the terminal output %q, want %q in it", written(), want)
+			}
+		}
+	}
+	route := protocol.RouteStatus{Route: "parse", ExecutionCounts: protocol.ExecutionCounts{Published: 7, Acknowledged: 3}}
+	stop := newLiveView(&app{stderr: tty, flags: &globals{}}).follow(ctx, func(_ context.Context, id string) (protocol.ExecutionStatus, error) {
+		return protocol.ExecutionStatus{Execution: id, State: protocol.ExecutionClosed, Routes: []protocol.RouteStatus{route}}, nil
+	}, "run")
+	await("3/7")
+	stop()
+	await("\x1b[3A\x1b[J")
 }

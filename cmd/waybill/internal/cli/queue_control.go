@@ -56,6 +56,9 @@ func (t *queueTarget) setPaused(a *app, op func(context.Context, *nats.Conn, wir
 			text += "; " + plural(n, "queue was ", "queues were ") + state
 		}
 		a.printf("%s", text)
+		if s.Execution != "" {
+			a.printf("the future routes of %s are also %s", s.Execution, done)
+		}
 	})
 }
 

@@ -33,7 +33,8 @@ const (
 	ExitInconclusive = 8 // waybill mesh reconcile: a difference is neither proven to be a loss nor ruled out
 	ExitUnhealthy    = 9 // waybill cluster status: the cluster is degraded or unavailable
 
-	ExitDeadLetters = 10 // waybill execution wait: the execution has finished and has dead letters
+	ExitFailed    = 10 // waybill execution wait: the execution has failed, or is idle with dead letters
+	ExitCancelled = 11 // waybill execution wait: the execution was cancelled
 )
 
 type globals struct {
@@ -63,7 +64,7 @@ type commands struct {
 	Message   messageCmd   `cmd:"" group:"manage" help:"Trace, cancel and release messages."`
 	DLQ       dlqCmd       `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
 	Task      taskCmd      `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
-	Execution executionCmd `cmd:"" group:"manage" help:"Inspect, await and close executions (pipeline runs)."`
+	Execution executionCmd `cmd:"" group:"manage" help:"Inspect, await and end executions (pipeline runs)."`
 	Worker    workerCmd    `cmd:"" group:"manage" help:"Inspect connected workers and their subscriptions."`
 	Observer  observerCmd  `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook   webhookCmd   `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
@@ -194,8 +195,11 @@ func exitCode(err error) int {
 	if errors.Is(err, admin.ErrInconclusive) {
 		return ExitInconclusive
 	}
-	if errors.Is(err, errDeadLetters) {
-		return ExitDeadLetters
+	if errors.Is(err, errExecutionFailed) {
+		return ExitFailed
+	}
+	if errors.Is(err, errExecutionCancelled) {
+		return ExitCancelled
 	}
 	if errors.Is(err, errUnhealthy) {
 		return ExitUnhealthy

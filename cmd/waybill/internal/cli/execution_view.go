@@ -1,0 +1,152 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+
+	"golang.org/x/term"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const abandonedReason = "a dead letter was discarded or has expired, or a message was lost"
+
+// describeExecution returns a sentence about the state of an execution.
+func describeExecution(s *protocol.ExecutionStatus) string {
+	switch {
+	case s.DeletionPending:
+		return s.Execution + " is cancelled; deletion pending: " + cmp.Or(s.PartialReason, "some messages may still be stored")
+	case s.State == protocol.ExecutionCancelled:
+		return s.Execution + " is cancelled and has no messages left"
+	case s.State == protocol.ExecutionSucceeded:
+		return s.Execution + " has succeeded"
+	case s.State == protocol.ExecutionFailed && s.Abandoned:
+		return s.Execution + " has failed: " + abandonedReason
+	case s.PartialReason != "":
+		return s.Execution + " is " + describeExecutionState(s) + "; its counts are unknown: " + s.PartialReason
+	case s.State == protocol.ExecutionFailed:
+		return s.Execution + " has failed with " + deadLetterCount(s.Dead)
+	case s.Finished && s.Abandoned:
+		return s.Execution + " is open and idle, and cannot succeed: " + abandonedReason
+	case s.Finished:
+		return s.Execution + " is open and idle with " + deadLetterCount(s.Dead)
+	default:
+		return s.Execution + " is " + describeExecutionState(s) + " with " + plural(s.Pending(), "pending message", "pending messages")
+	}
+}
+
+func describeExecutionState(s *protocol.ExecutionStatus) string {
+	switch {
+	case s.DeletionPending:
+		return string(s.State) + " (deletion pending)"
+	case s.Paused:
+		return string(s.State) + " (paused)"
+	default:
+		return string(s.State)
+	}
+}
+
+// describeDone returns the acknowledged and the published messages as a fraction.
+func describeDone(n *protocol.ExecutionCounts) string {
+	return fmt.Sprintf("%v/%v", count(n.Acknowledged), count(n.Published))
+}
+
+// executionCounts is like counts, for s or one of its routes.
+func executionCounts(s *protocol.ExecutionStatus, n *protocol.ExecutionCounts) (ready, delayed, dead any) {
+	return counts(&wire.QueueInfo{Ready: n.Ready, Delayed: n.Delayed, Dead: n.Dead, PartialReason: s.PartialReason})
+}
+
+// writeRoutes writes a table of the routes of s, if it has any.
+func writeRoutes(w io.Writer, s *protocol.ExecutionStatus) {
+	if len(s.Routes) == 0 {
+		return
+	}
+	g := newGrid("ROUTE", "DONE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "FAILURES", "NEXT")
+	for i := range s.Routes {
+		r := &s.Routes[i]
+		ready, delayed, dead := executionCounts(s, &r.ExecutionCounts)
+		g.row(r.Route, describeDone(&r.ExecutionCounts), ready, r.InFlight, delayed, dead, r.FailedAttempts, abbreviateList(r.Next))
+	}
+	g.write(w)
+}
+
+// liveView redraws the progress of executions on stderr. It draws nothing with --json or without a terminal.
+type liveView struct {
+	tty *os.File // nil if the view is disabled
+	app app      // its stderr prints above the view
+
+	mu    sync.Mutex
+	lines int // on the screen
+}
+
+func newLiveView(a *app) *liveView {
+	v := &liveView{app: *a}
+	if tty, ok := a.stderr.(*os.File); ok && isTerminal(tty) && !a.flags.JSON {
+		v.tty, v.app.stderr = tty, v
+	}
+	return v
+}
+
+// follow shows the executions until stop is called, which erases the view.
+func (v *liveView) follow(ctx context.Context, status func(context.Context, string) (protocol.ExecutionStatus, error), ids ...string) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var drawing sync.WaitGroup
+	drawing.Go(func() {
+		for v.tty != nil && mesh.Sleep(ctx, progressEvery) {
+			var text strings.Builder
+			for _, id := range ids {
+				if s, err := status(ctx, id); err == nil { // the caller's wait reports errors
+					text.WriteString(describeExecution(&s) + "\n")
+					writeRoutes(&text, &s)
+				}
+			}
+			v.draw(text.String())
+		}
+	})
+	return func() {
+		cancel()
+		drawing.Wait()
+		v.suspend(func() {})
+	}
+}
+
+// draw replaces the view with text. It cuts text to the terminal's size, because lines that wrap or scroll
+// cannot be erased.
+func (v *liveView) draw(text string) {
+	width, height, err := term.GetSize(int(v.tty.Fd()))
+	if err != nil || min(width, height) < 2 {
+		width, height = 80, 24
+	}
+	v.suspend(func() {
+		for line := range strings.Lines(text) {
+			if v.lines < height-1 {
+				_, _ = fmt.Fprintln(v.tty, abbreviate(strings.TrimSuffix(line, "\n"), width-1))
+				v.lines++
+			}
+		}
+	})
+}
+
+// suspend erases the view and calls f, which may write to the terminal.
+func (v *liveView) suspend(f func()) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.lines > 0 {
+		_, _ = fmt.Fprintf(v.tty, "\r\x1b[%dA\x1b[J", v.lines)
+	}
+	v.lines = 0
+	f()
+}
+
+// Write prints p in place of the view, which the next refresh draws below it.
+func (v *liveView) Write(p []byte) (n int, err error) {
+	v.suspend(func() { n, err = v.tty.Write(p) })
+	return n, err
+}

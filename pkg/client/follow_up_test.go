@@ -1,0 +1,48 @@
+package client
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+)
+
+func TestFollowUpBuffer_KeepsAcceptedOnesAtLimit(t *testing.T) {
+	var b followUpBuffer
+	f, limit := &frame.FollowUp{Route: "parse", Body: make([]byte, 64)}, frame.MaxFollowUpsSize(8<<20)
+	accepted, stored := 0, 0
+	for accepted < limit && b.add(f, "run", limit) == nil {
+		accepted++
+	}
+	if err := b.add(f, "run", limit); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
+		t.Errorf("got %v, want PAYLOAD_TOO_LARGE", err)
+	}
+	for range frame.FollowUps(b.seal(protocol.Acknowledged)) {
+		stored++
+	}
+	if accepted < 10000 || stored != accepted {
+		t.Errorf("got %d of %d follow-ups, want all and at least 10,000", stored, accepted)
+	}
+}
+
+func TestTracker_EvictsOutcomeWithItsFollowUps(t *testing.T) {
+	m, followUps := newDeliveryTracker(), make([]byte, maxRetainedBytes/4)
+	for i := range 4 {
+		_, j := m.begin(strconv.Itoa(i), "shard", 1, new(Worker))
+		m.finish(j, settlement{outcome: protocol.Acknowledged, followUps: followUps})
+	}
+	if m.finished("0") != nil || m.retained != 3 {
+		t.Errorf("got %d outcomes, want the last 3", m.retained)
+	}
+}
+
+func TestOutbox_GivesLargeOutcomeItsOwnFrame(t *testing.T) {
+	small, large := &frame.Outcome{Token: "s"}, &frame.Outcome{Token: "l", FollowUps: make([]byte, outboxBytes)}
+	for _, pair := range [][2]*frame.Outcome{{small, large}, {large, small}} {
+		o := newOutbox(nil)
+		if first, second := o.append("shard", pair[0]), o.append("shard", pair[1]); !first || second {
+			t.Errorf("%s first: got %v and %v, want only the first accepted", pair[0].Token, first, second)
+		}
+	}
+}

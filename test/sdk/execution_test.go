@@ -1,0 +1,113 @@
+package sdk_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"reflect"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+)
+
+func TestEmit_AccompaniesEveryAcknowledgment(t *testing.T) {
+	const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+	s := startFakeMesh(t)
+	outcomes := s.outcomeMessages("shard")
+	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
+		data := []byte("x")
+		defer clear(data)
+		return d.Emit("/queue/run/next", data)
+	})
+	worker := clientwire.QualifyWorker(protocol.LocalUser, receive(t, s.registrations).WorkerID)
+	want := frame.AppendFollowUp(nil, &frame.FollowUp{Route: "next", Headers: nats.Header{"traceparent": {traceparent}}, Body: []byte("x")})
+	expect := func(when string) {
+		if got := framedOutcomes(t, outcomes, 1)["a"]; !bytes.Equal(got.FollowUps, want) {
+			t.Errorf("%s: got the follow-ups %q, want %q", when, got.FollowUps, want)
+		}
+	}
+	for _, when := range []string{"first delivery", "duplicate"} {
+		s.deliver(w, delivery{shard: "shard", token: "a", headers: map[string]string{"traceparent": traceparent}})
+		expect(when)
+	}
+	reply, err := s.nc.Request(clientwire.WorkerSubject(worker, clientwire.VerbInFlight), []byte(`{"shard":"shard"}`), testTimeout)
+	wantNoError(t, err)
+	if !bytes.Contains(reply.Data, []byte(`"follow_ups":true`)) {
+		t.Errorf("got the report %s, want follow_ups", reply.Data)
+	}
+	wantNoError(t, s.nc.Publish(clientwire.WorkerSubject(worker, clientwire.VerbResend), []byte(`{"shard":"shard","tokens":["unknown","a"]}`)))
+	expect("resend")
+}
+
+func TestEmit_DroppedOnFailureAndRefusedAfterReturn(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes, seen := s.outcomeMessages("shard"), make(chan *client.Delivery, 1)
+	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
+		seen <- d
+		return errors.Join(d.Emit("next", nil), errors.New("no disk"))
+	})
+	s.deliver(w, delivery{shard: "shard", token: "a"})
+	if got := framedOutcomes(t, outcomes, 1)["a"]; got.Text != "no disk" || len(got.FollowUps) > 0 {
+		t.Errorf("got %+v, want a failure without follow-ups", got)
+	}
+	d := receive(t, seen)
+	wantCode(t, d.Emit("next", nil), protocol.CodeInvalidArgs)
+	wantCode(t, d.Emit("/queue/another/next", nil), protocol.CodeInvalidName)
+	wantCode(t, d.Emit("next", nil, client.Header("Waybill-X", "y")), protocol.CodeReservedHeader)
+	wantCode(t, new(client.Delivery).Emit("next", nil), protocol.CodeInvalidArgs)
+}
+
+func TestPublish_NamesParentOnlyInOwnExecution(t *testing.T) {
+	s := startFakeMesh(t)
+	s.onPublish(func(m *nats.Msg) { s.respond(m, protocol.PublishAck{MessageID: m.Header.Get(clientwire.HeaderParent)}) })
+	c, outcomes := s.connect(), s.outcomes("shard")
+	w := s.work(c, func(ctx context.Context, _ *client.Delivery) error {
+		for execution, want := range map[string]string{"run": "a", "run2": ""} {
+			if got, err := c.Publish(ctx, client.Queue(execution, "next"), nil); err != nil || got.MessageID != want {
+				t.Errorf("%s: got %+v and %v, want the parent %q", execution, got, err, want)
+			}
+		}
+		return nil
+	})
+	s.deliver(w, delivery{shard: "shard", token: "a"})
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
+}
+
+func TestPublish_RetriesAfterWrongShard(t *testing.T) {
+	s := startFakeMesh(t)
+	accept := s.publishHandler()
+	s.onPublish(func(m *nats.Msg) {
+		s.onPublish(accept)
+		respondError(m, protocol.Errorf(protocol.CodeInvalidArgs, "wrong shard in subject %q", m.Subject))
+	})
+	wantNoError(t, second(s.connect().Publish(t.Context(), client.Queue("run", "step"), nil)))
+}
+
+func TestCloseExecution_RepeatsCompletionAfterOutage(t *testing.T) {
+	s := startFakeMesh(t)
+	requests := make(chan clientwire.ExecutionCloseRequest, 64)
+	s.on(clientwire.SubjectExecutionClose+"run", func(m *nats.Msg) {
+		var q clientwire.ExecutionCloseRequest
+		s.decode(m, &q)
+		if requests <- q; len(requests) == 1 {
+			respondError(m, protocol.Errorf(protocol.CodeUnavailable, "failover"))
+			return
+		}
+		s.respond(m, protocol.ExecutionStatus{})
+	})
+	s.flush()
+	c := s.connect()
+	wantCode(t, second(c.CloseExecution(t.Context(), "run", client.OnSuccess(client.Queue("run2", "r"), nil))), protocol.CodeInvalidArgs)
+	wantNoError(t, second(c.CloseExecution(t.Context(), "run", client.OnEnd(client.Job("q", "ns", "f"), []byte("1")))))
+	want := &clientwire.Completion{Queue: "q", Namespace: "ns", Function: "f", Data: []byte("1"), Always: true}
+	for range 2 {
+		if got := receive(t, requests).Completion; !reflect.DeepEqual(got, want) {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	}
+}
