@@ -78,12 +78,30 @@ channels:
       defineReply: {$ref: "#/components/messages/defineReply"}
       error: {$ref: "#/components/messages/error"}
   executionStatus:
-    address: wb.v1.registry.execution.status.{execution}
-    description: Reports whether an execution has finished. To wait for it, repeat the request with a backoff.
+    address: wb.v1.execution.status.{execution}
+    description: Returns the status of an execution. To wait for it, set wait_ms and renew the request.
     parameters:
       execution: {$ref: "#/components/parameters/execution"}
     messages:
-      request: {$ref: "#/components/messages/empty"}
+      request: {$ref: "#/components/messages/executionStatusRequest"}
+      status: {$ref: "#/components/messages/executionStatus"}
+      error: {$ref: "#/components/messages/error"}
+  executionClose:
+    address: wb.v1.execution.close.{execution}
+    description: Makes an execution refuse publishes from outside its handlers. It is idempotent.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/executionCloseRequest"}
+      status: {$ref: "#/components/messages/executionStatus"}
+      error: {$ref: "#/components/messages/error"}
+  executionCancel:
+    address: wb.v1.execution.cancel.{execution}
+    description: Ends an execution and discards its messages. It is idempotent.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/executionCancelRequest"}
       status: {$ref: "#/components/messages/executionStatus"}
       error: {$ref: "#/components/messages/error"}
   register:
@@ -127,6 +145,13 @@ channels:
     messages:
       request: {$ref: "#/components/messages/inflightRequest"}
       inflight: {$ref: "#/components/messages/inflight"}
+  resend:
+    address: wb.v1.worker.{worker}.resend
+    description: A router requests acknowledgments again whose follow-ups it lacks. The worker does not reply.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      request: {$ref: "#/components/messages/resendRequest"}
   cancel:
     address: wb.v1.worker.{worker}.cancel
     description: >-
@@ -216,6 +241,24 @@ operations:
       messages:
         - {$ref: "#/channels/executionStatus/messages/status"}
         - {$ref: "#/channels/executionStatus/messages/error"}
+  executionClose:
+    action: send
+    channel: {$ref: "#/channels/executionClose"}
+    messages: [{$ref: "#/channels/executionClose/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionClose"}
+      messages:
+        - {$ref: "#/channels/executionClose/messages/status"}
+        - {$ref: "#/channels/executionClose/messages/error"}
+  executionCancel:
+    action: send
+    channel: {$ref: "#/channels/executionCancel"}
+    messages: [{$ref: "#/channels/executionCancel/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionCancel"}
+      messages:
+        - {$ref: "#/channels/executionCancel/messages/status"}
+        - {$ref: "#/channels/executionCancel/messages/error"}
   publishToShard:
     action: send
     channel: {$ref: "#/channels/publishToShard"}
@@ -284,6 +327,10 @@ operations:
     reply:
       channel: {$ref: "#/channels/inflight"}
       messages: [{$ref: "#/channels/inflight/messages/inflight"}]
+  resendOutcomes:
+    action: receive
+    channel: {$ref: "#/channels/resend"}
+    messages: [{$ref: "#/channels/resend/messages/request"}]
   logWarning:
     action: receive
     channel: {$ref: "#/channels/warn"}
@@ -349,6 +396,14 @@ components:
       payload: {$ref: "#/components/schemas/ShardInfo"}
     executionStatus:
       payload: {$ref: "#/components/schemas/ExecutionStatus"}
+    executionStatusRequest:
+      payload: {$ref: "#/components/schemas/ExecutionStatusRequest"}
+    executionCloseRequest:
+      payload: {$ref: "#/components/schemas/ExecutionCloseRequest"}
+    executionCancelRequest:
+      payload: {$ref: "#/components/schemas/ExecutionCancelRequest"}
+    resendRequest:
+      payload: {$ref: "#/components/schemas/ResendRequest"}
     publishAck:
       payload: {$ref: "#/components/schemas/PublishAck"}
     register:
@@ -382,7 +437,7 @@ components:
       payload: {}
     outcome:
       contentType: text/plain
-      summary: The error text. It is ignored if the outcome is `acknowledged`.
+      summary: The error text. For `acknowledged`, it is a binary frame if Waybill-Follow-Ups is set, and otherwise ignored.
       headers: {$ref: "#/components/schemas/OutcomeHeaders"}
       payload: {type: string}
 
@@ -461,6 +516,9 @@ components:
         tracestate: {type: string}
         baggage: {type: string, maxLength: 8192}
         x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
+        Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
+        x-execution-id: {type: string, description: "Set by the mesh in a completion message."}
+        x-execution-outcome: {type: string, description: "Set by the mesh in a completion message: succeeded, failed or cancelled."}
         x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
         x-schedule-tick: {type: string, description: "Set by a cron schedule to the time of the tick, in RFC 3339 and UTC."}
 
@@ -675,19 +733,77 @@ components:
       properties:
         known: {type: boolean, description: "If false, the worker must register again with the next revision."}
 
-    ExecutionStatus:
+    ExecutionStatusRequest:
       type: object
-      required: [execution, finished, ready, in_flight, delayed, in_handover, dead]
       properties:
-        execution: {type: string}
-        finished: {type: boolean, description: "The execution has no messages other than dead letters. Counts of zero do not imply this."}
+        wait_ms: {type: integer, minimum: 0, description: "Delays the reply until the status is finished, for at most this long. The limit is 10000."}
+
+    ExecutionCloseRequest:
+      type: object
+      properties:
+        completion: {$ref: "#/components/schemas/Completion"}
+        wait_ms: {type: integer, minimum: 0, description: "As in ExecutionStatusRequest."}
+
+    Completion:
+      type: object
+      description: A message that is published when all others have succeeded. Set route, or queue and function.
+      properties:
+        route: {type: string}
+        queue: {type: string}
+        function: {type: string}
+        namespace: {type: string, default: default}
+        data: {type: string, description: "The payload in base64."}
+        headers: {type: object, additionalProperties: {type: string}}
+        always: {type: boolean, description: "Also publishes the message if the execution fails and, for a job, if it is cancelled."}
+
+    ExecutionCancelRequest:
+      type: object
+      properties:
+        actor: {type: string, description: "Who cancels. The authenticated user replaces it."}
+
+    RouteStatus:
+      type: object
+      required: [route, published, acknowledged, failed_attempts, discarded, ready, in_flight, delayed, in_handover, dead, consumers]
+      properties:
+        route: {type: string}
+        published: {type: integer}
+        acknowledged: {type: integer}
+        failed_attempts: {type: integer}
+        discarded: {type: integer}
         ready: {type: integer}
         in_flight: {type: integer}
         delayed: {type: integer}
         in_handover: {type: integer}
         dead: {type: integer}
-        dead_by_queue: {type: object, additionalProperties: {type: integer}, description: "The dead letters of up to 100 queues, by full name."}
-        partial_reason: {type: string, description: "Why the counts may be too low."}
+        consumers: {type: integer}
+        next: {type: array, items: {type: string}, description: "The routes to which this route's handlers have sent messages."}
+
+    ExecutionStatus:
+      type: object
+      required: [execution, state, finished, started_at, published, acknowledged, failed_attempts, discarded, ready, in_flight, delayed, in_handover, dead, consumers]
+      properties:
+        execution: {type: string}
+        state: {type: string, examples: [open, closed, succeeded, failed, cancelled]}
+        finished: {type: boolean, description: "The execution has ended, or is open and idle. Counts of zero do not imply this."}
+        paused: {type: boolean}
+        abandoned: {type: boolean, description: "The execution can no longer succeed, for example because a dead letter was discarded."}
+        completion_pending: {type: boolean, description: "The completion message is not published yet."}
+        deletion_pending: {type: boolean, description: "Messages of the cancelled execution may still be stored."}
+        started_at: {type: string, format: date-time}
+        closed_at: {type: string, format: date-time}
+        ended_at: {type: string, format: date-time}
+        published: {type: integer}
+        acknowledged: {type: integer}
+        failed_attempts: {type: integer}
+        discarded: {type: integer}
+        ready: {type: integer}
+        in_flight: {type: integer}
+        delayed: {type: integer}
+        in_handover: {type: integer}
+        dead: {type: integer}
+        consumers: {type: integer}
+        routes: {type: array, maxItems: 64, items: {$ref: "#/components/schemas/RouteStatus"}}
+        partial_reason: {type: string, description: "Why the counts may be wrong."}
         warnings: {type: array, items: {type: string}, description: "The conditions that keep the execution from finishing."}
 
     ShardInfo:
@@ -743,6 +859,14 @@ components:
         outcome: {$ref: "#/components/schemas/Outcome"}
         error: {type: string}
         retry_after_ms: {type: integer, minimum: 0, description: "Same as the Waybill-Retry-After-Ms header."}
+        follow_ups: {type: boolean, description: "The acknowledgment had follow-ups. The router never applies it without them."}
+
+    ResendRequest:
+      type: object
+      required: [shard, tokens]
+      properties:
+        shard: {type: string}
+        tokens: {type: array, items: {type: string}}
 
     Outcome:
       type: string
@@ -780,6 +904,7 @@ components:
       properties:
         Waybill-Outcome: {$ref: "#/components/schemas/Outcome"}
         Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "Minimum delay before the next attempt. Applies only to `failed`."}
+        Waybill-Follow-Ups: {type: string, minLength: 1, description: "Marks an acknowledgment whose body is a follow-up frame."}
         Waybill-Error: {type: string, description: "The error text on one line. The body takes precedence."}
         Nats-Service-Error: {type: string}
         Nats-Service-Error-Code: {type: string}

@@ -22,7 +22,7 @@ with waybill.connect_sync(os.environ.get("WAYBILL_NATS", "nats://127.0.0.1:4222"
         if delivery.attempt == 1:
             raise ConnectionError("the payment provider is unreachable")  # retried after the backoff
         print(f"charged order {order['id']} on attempt {delivery.attempt}", flush=True)
-        client.publish(waybill.Queue("shop", "ship"), delivery.data, dedup_id=delivery.id)
+        delivery.emit("ship", delivery.data)  # stored only if this attempt succeeds
 
     client.work("shop", "charge", charge, max_retries=3, backoff=0.5)
     print("waiting for orders", flush=True)

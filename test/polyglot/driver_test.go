@@ -68,6 +68,7 @@ type instruction struct {
 	Times   int             `json:"times,omitempty"`
 	DelayMs int             `json:"delay_ms,omitempty"`
 	Command json.RawMessage `json:"command,omitempty"`
+	Emit    json.RawMessage `json:"emit,omitempty"`
 }
 
 func (i instruction) String() string { return string(encode(i)) }
@@ -82,6 +83,9 @@ func encode(v any) json.RawMessage {
 	}
 	return text
 }
+
+// routeCounts holds the published, acknowledged and dead messages of each route of an execution.
+type routeCounts map[string][3]int64
 
 // event is a line that a driver prints: a reply, a handler event or a span.
 type event struct {
@@ -99,7 +103,8 @@ type event struct {
 	Changed   bool          `json:"changed,omitempty"`
 	Output    string        `json:"output,omitempty"`
 
-	Dead map[string]int64 `json:"dead,omitempty"`
+	State  protocol.ExecutionState `json:"state,omitempty"`
+	Routes routeCounts             `json:"routes,omitempty"`
 
 	Ref        string `json:"ref,omitempty"`
 	Name       string `json:"name,omitempty"`

@@ -55,6 +55,8 @@ type command struct {
 	Options                                   commandOptions
 	DrainTimeout                              *milliseconds `json:"drain_timeout_ms"`
 	Timeout                                   milliseconds  `json:"timeout_ms"`
+	OnSuccess                                 *message      `json:"on_success"`
+	OnEnd                                     *message      `json:"on_end"`
 }
 
 type milliseconds int64
@@ -102,6 +104,13 @@ func (m *message) convert() client.Message {
 		converted.To = client.Job(m.To.Queue, m.To.Namespace, m.To.Function)
 	}
 	return converted
+}
+
+// apply is a publish option that sets all fields of m except its destination.
+func (m *message) apply(target *client.Message) {
+	converted := m.convert()
+	converted.To = target.To
+	*target = converted
 }
 
 type commandOptions struct {
@@ -266,8 +275,8 @@ func (r *commandRunner) dispatch(ctx context.Context, c *command) (reply event, 
 		err = stop(ctx)
 	case "define":
 		reply.Changed, err = r.client().Define(ctx, c.Queue, c.Options.forQueue()...)
-	case "wait":
-		reply.Dead, err = r.wait(ctx, c)
+	case "status", "wait", "close", "cancel":
+		return statusReply(r.requestExecution(ctx, c))
 	case "call":
 		reply.Output, err = r.call(ctx, c)
 	case "release":
@@ -308,15 +317,14 @@ func receiptReply(receipt *client.Receipt, err error) (event, error) {
 
 func (r *commandRunner) publish(ctx context.Context, m *message) (*client.Receipt, error) {
 	converted := m.convert()
-	options := func(to *client.Message) { converted.To = to.To; *to = converted }
 	if m.To.Name == nil {
-		return r.client().Publish(ctx, converted.To, converted.Data, options)
+		return r.client().Publish(ctx, converted.To, converted.Data, m.apply)
 	}
 	scoped, err := scope.Scoped(r.client(), m.To.Execution)
 	if err != nil {
 		return nil, err
 	}
-	return scoped.Publish(ctx, *m.To.Name, converted.Data, options)
+	return scoped.Publish(ctx, *m.To.Name, converted.Data, m.apply)
 }
 
 func (r *commandRunner) publishMany(ctx context.Context, messages []message) []event {
@@ -368,11 +376,33 @@ func (r *commandRunner) handle(ctx context.Context, c *command) error {
 	return err
 }
 
-func (r *commandRunner) wait(ctx context.Context, c *command) (map[string]int64, error) {
+func (r *commandRunner) requestExecution(ctx context.Context, c *command) (protocol.ExecutionStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout.duration(), time.Hour))
 	defer cancel()
-	status, err := r.client().WaitExecution(ctx, c.Execution)
-	return status.DeadByQueue, err
+	switch c.Op {
+	case "status":
+		return r.client().ExecutionStatus(ctx, c.Execution)
+	case "wait":
+		return r.client().WaitExecution(ctx, c.Execution)
+	case "cancel":
+		return r.client().CancelExecution(ctx, c.Execution)
+	}
+	var opts []client.CloseOption
+	if m := c.OnSuccess; m != nil {
+		opts = append(opts, client.OnSuccess(m.convert().To, []byte(m.Data), m.apply))
+	}
+	if m := c.OnEnd; m != nil {
+		opts = append(opts, client.OnEnd(m.convert().To, []byte(m.Data), m.apply))
+	}
+	return r.client().CloseExecution(ctx, c.Execution, opts...)
+}
+
+func statusReply(status protocol.ExecutionStatus, err error) (event, error) {
+	reply := event{State: status.State, Routes: routeCounts{}}
+	for _, r := range status.Routes {
+		reply.Routes[r.Route] = [3]int64{r.Published, r.Acknowledged, r.Dead}
+	}
+	return reply, err
 }
 
 func (r *commandRunner) call(ctx context.Context, c *command) (string, error) {
@@ -419,11 +449,37 @@ func (r *commandRunner) obey(ctx context.Context, ref string, payload []byte, d 
 		e.Receipt, e.Header = d.Header(protocol.HeaderReceipt), d.Header("x-test")
 	}
 	emit(e)
+	if err := emitFollowUps(d, i.Emit); err != nil {
+		e.Result = new(withError(event{}, err))
+	}
 	if err := r.act(ctx, &i, &e); err != nil {
 		return err
 	}
 	e.Event = "end"
 	emit(e)
+	return nil
+}
+
+func emitFollowUps(d *client.Delivery, list json.RawMessage) error {
+	if list == nil {
+		return nil
+	}
+	var followUps []struct {
+		message
+
+		Route  string
+		Copies int
+	}
+	if err := json.Unmarshal(list, &followUps); err != nil {
+		return err
+	}
+	for _, f := range followUps {
+		for range max(f.Copies, 1) {
+			if err := d.Emit(f.Route, []byte(f.Data), f.apply); err != nil {
+				return err
+			}
+		}
+	}
 	return nil
 }
 

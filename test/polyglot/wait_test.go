@@ -3,7 +3,6 @@
 package polyglot_test
 
 import (
-	"maps"
 	"strings"
 	"testing"
 
@@ -32,8 +31,6 @@ func TestWaitExecution_CoversEveryStage(t *testing.T) {
 		for _, route := range []string{"c", "b", "a"} {
 			d.work(l.name, route, quickRetries)
 		}
-		if got, want := d.reply(waiting), map[string]int64{"/queue/" + l.name + "/c": 1}; got.Code != "" || !maps.Equal(got.Dead, want) {
-			t.Errorf("got %s, want the dead letters %v", got, want)
-		}
+		checkStatus(t, d.reply(waiting), protocol.ExecutionOpen, routeCounts{"a": {1, 1, 0}, "b": {1, 1, 0}, "c": {1, 0, 1}})
 	})
 }

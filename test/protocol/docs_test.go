@@ -145,7 +145,7 @@ func TestDocs_MatchSubjects(t *testing.T) {
 	program := []string{
 		"SubjectShard", "SubjectShardInfo",
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectRegister", "SubjectDeregister",
-		"SubjectRevalidate", "SubjectExecutionStatus",
+		"SubjectRevalidate", "SubjectExecutionStatus", "SubjectExecutionClose", "SubjectExecutionCancel",
 	}
 	used := map[string]bool{}
 	for _, channel := range object(t, asyncAPI(t), "channels") {

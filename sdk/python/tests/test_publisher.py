@@ -33,6 +33,9 @@ class FakePublisher:
     def refresh(self, now):
         pass
 
+    def invalidate(self):
+        self.is_invalidated = True
+
     def remove(self, pipeline):
         pass
 
@@ -98,3 +101,10 @@ class PipelineTest(unittest.TestCase):
         self.pipeline.check(monotonic() + 2)
         self.pipeline.check(monotonic() + 4)
         self.assertEqual(self.take_sent(), ["0-0 =0", "0-0 0"])
+
+    def test_wrong_shard_refreshes_shard_count_and_repeats_publish(self):
+        self.start(1)
+        self.answer(0, WaybillError(Code.INVALID_ARGS, "wrong shard in subject"))
+        self.assertTrue(self.publisher.is_invalidated)
+        self.pipeline.check(monotonic() + 2)
+        self.assertEqual((self.results(), self.take_sent()), ([None], ["0-0 =0", "0-0 =0"]))

@@ -8,7 +8,8 @@ import { Connection, localUser } from "./connection.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
 import { Dialer } from "./dialer.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
-import { type ExecutionStatus, pollStatus, requestStatus, statusTimeoutMs } from "./execution.js";
+import { awaitFinished, encodeCompletion, type ExecutionStatus, requestExecution } from "./execution.js";
+import { FollowUps } from "./follow-ups.js";
 import {
   callFunction,
   type FunctionHandler,
@@ -21,6 +22,7 @@ import { type Destination, destinationRule, encodeHeaders, encodeJson, encodePay
 import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "./names.js";
 import {
+  type CloseExecutionOptions,
   type ConnectOptions,
   type DefineOptions,
   encodeQueueOptions,
@@ -107,6 +109,7 @@ export async function connect(
  */
 export class Client {
   readonly #connection: Connection;
+  readonly #name: string;
   readonly #namespace: string;
   readonly #tracing: Tracing;
   readonly #publisher: Publisher;
@@ -117,6 +120,7 @@ export class Client {
   /** @internal */
   constructor(connection: Connection, name: string, options: ConnectOptions) {
     this.#connection = connection;
+    this.#name = name;
     this.#namespace = options.namespace ?? "default";
     this.#tracing = new Tracing(options.tracerProvider);
     this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name);
@@ -213,26 +217,47 @@ export class Client {
   /**
    * Resolves with the current status of an execution. The default timeout is 25 s.
    *
-   * @throws NOT_FOUND if the execution has never had a message and is not closed.
+   * @throws NOT_FOUND if the execution has never had a message and is not closed, or its summary has expired.
    */
   async executionStatus(execution: string, options: RequestOptions = {}): Promise<ExecutionStatus> {
     checkOptions("executionStatus", options, rules.request);
-    const limit = limitOf(options.timeoutMs ?? statusTimeoutMs, options.signal);
-    return requestStatus(this.#connection, checkName("execution", execution), limit);
+    return requestExecution(this.#connection, "status", checkName("execution", execution), {}, options);
   }
 
   /**
-   * Resolves when an execution has no ready, running or delayed message. Dead letters are not an error. It never
-   * resolves between two stages of a pipeline, provided that each handler awaits its publishes. If the execution cannot
-   * finish, for example because a queue is paused, it logs a warning and keeps waiting. There is no default timeout.
+   * Makes an execution refuse publishes from outside its handlers, so that it ends after its remaining messages. It is
+   * idempotent and does not wait for the end. The default timeout is 25 s.
    *
-   * @throws TIMEOUT, with those warnings, and the errors of `executionStatus`. It outlasts any outage after the first
-   * reply.
+   * @throws CONFLICT if the execution was already closed without the given completion message.
+   */
+  async closeExecution(execution: string, options: CloseExecutionOptions = {}): Promise<ExecutionStatus> {
+    checkOptions("closeExecution", options, rules.closeExecution);
+    const completion = encodeCompletion(checkName("execution", execution), options);
+    return requestExecution(this.#connection, "close", execution, { completion }, options);
+  }
+
+  /**
+   * Ends an execution and discards its messages and dead letters. The default timeout is 25 s.
+   *
+   * @throws CONFLICT if the execution has succeeded.
+   */
+  async cancelExecution(execution: string, options: RequestOptions = {}): Promise<ExecutionStatus> {
+    checkOptions("cancelExecution", options, rules.request);
+    checkName("execution", execution);
+    return requestExecution(this.#connection, "cancel", execution, { actor: this.#name }, options);
+  }
+
+  /**
+   * Resolves when an execution has ended or, if it is open, is idle. Check `state`: a failure does not reject. If the
+   * execution cannot finish, for example because a queue is paused, it logs a warning and keeps waiting. There is no
+   * default timeout.
+   *
+   * @throws TIMEOUT, with those warnings, and the errors of `executionStatus`. It outlasts any outage.
    */
   async waitExecution(execution: string, options: RequestOptions = {}): Promise<ExecutionStatus> {
     checkOptions("waitExecution", options, rules.request);
     const limit = limitOf(options.timeoutMs ?? Infinity, options.signal);
-    return pollStatus(this.#connection, checkName("execution", execution), limit);
+    return awaitFinished(this.#connection, checkName("execution", execution), limit);
   }
 
   /**
@@ -255,8 +280,8 @@ export class Client {
 
   /**
    * Subscribes a handler to a route in every present and future execution that the client's user may use. The
-   * executions take turns, and `concurrency` (default 10) applies to all of them together. Publish follow-up messages
-   * with `client.scoped(delivery.execution)`.
+   * executions take turns, and `concurrency` (default 10) applies to all of them together. Send messages to the next
+   * stage with `Delivery.emit`.
    *
    * @throws UNSUPPORTED if the mesh is too old, and the errors of `work`.
    */
@@ -414,6 +439,8 @@ export class Client {
     const unsampled = traced !== undefined && isUnsampled(traced.ctx);
     const carrier = traced && !unsampled ? inject(traced.ctx) : undefined;
     if (carrier) for (const [name, value] of Object.entries(carrier)) (headers ??= newHeaders()).set(name, value);
+    const parent = FollowUps.parentFor(to);
+    if (parent) (headers ??= newHeaders()).set("Waybill-Parent", parent);
     const timeoutMs = request.timeoutMs ?? this.#connection.defaultTimeoutMs;
     const hasDedupId = message.dedupId !== undefined;
     const result = this.#publisher.publish(

@@ -9,6 +9,7 @@ import {
   shuttingDown,
 } from "./delivery.js";
 import { WaybillError } from "./errors.js";
+import { FollowUps } from "./follow-ups.js";
 import type { Settlement } from "./frames.js";
 import { Limiter } from "./limiter.js";
 import { queuePrefix } from "./names.js";
@@ -123,11 +124,14 @@ export class Consumer {
     const { execution } = attempt.wire;
     const source = execution ? `${queuePrefix}${execution}/${options.origin.route}` : options.source;
     const { ctx, span } = runtime.tracing.startProcess(source, options.origin, attempt.wire);
-    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt);
+    const emitted = this.#newFollowUps(attempt);
+    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt, emitted);
     attempt.isRunning = true;
     attempt.checkAt = now + revalidateIntervalMs;
     this.#watch(attempt, now, false);
     const finish = (settlement: Settlement) => {
+      const followUps = emitted?.end();
+      if (followUps && settlement === acknowledged) settlement = { ...acknowledged, followUps };
       clearTimeout(attempt.timer);
       attempt.isRunning = false;
       if (attempt.isRevoked) runtime.tracker.discard(attempt);
@@ -137,7 +141,8 @@ export class Consumer {
     };
     let result: unknown;
     try {
-      result = withContext(ctx, () => handler(delivery));
+      const run = () => withContext(ctx, () => handler(delivery));
+      result = emitted ? emitted.run(run) : run();
     } catch (error) {
       result = Promise.reject(error);
     }
@@ -154,6 +159,11 @@ export class Consumer {
         });
       },
     );
+  }
+
+  #newFollowUps({ wire }: Attempt): FollowUps | undefined {
+    const { route, execution = wire.execution } = this.options.origin;
+    return route && execution ? new FollowUps(execution, wire.token, this.runtime.connection.maxPayload) : undefined;
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */

@@ -1,5 +1,7 @@
-import { errorText, HandlerAbortError, RejectError, RetryAfterError } from "./errors.js";
+import { errorText, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
+import type { FollowUps } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
+import type { MessageOptions, Payload } from "./message.js";
 import { maxScheduleMs } from "./validate.js";
 
 /** One attempt to process a message. */
@@ -40,6 +42,14 @@ export interface Delivery {
    * @throws RejectError if the payload is not JSON, because no retry could succeed.
    */
   json<T = unknown>(): T;
+  /**
+   * Adds a follow-up: a message to a route of this execution that is stored only if this attempt succeeds. It copies
+   * the data and buffers the message until the handler returns. An error does not affect earlier follow-ups.
+   *
+   * @throws PAYLOAD_TOO_LARGE if the follow-ups would exceed the limit for one handler, UNSUPPORTED for a job or topic
+   * message, and INVALID_ARGS after the handler has ended.
+   */
+  emit(route: string, data: Payload, options?: MessageOptions): void;
 }
 
 /**
@@ -99,8 +109,9 @@ export class ReceivedDelivery implements Delivery {
   readonly #wireHeaders: Readonly<Record<string, string>>;
   #headers: Readonly<Record<string, string>> | undefined;
   readonly #abort: LazyAbort;
+  readonly #followUps: FollowUps | undefined;
 
-  constructor(origin: Origin, wire: WireDelivery, abort: LazyAbort) {
+  constructor(origin: Origin, wire: WireDelivery, abort: LazyAbort, followUps: FollowUps | undefined) {
     this.id = wire.id;
     this.execution = wire.execution ?? origin.execution;
     this.route = origin.route;
@@ -114,6 +125,7 @@ export class ReceivedDelivery implements Delivery {
     this.data = wire.data;
     this.#wireHeaders = wire.headers;
     this.#abort = abort;
+    this.#followUps = followUps;
   }
 
   get expiresAt(): Date | undefined {
@@ -129,6 +141,14 @@ export class ReceivedDelivery implements Delivery {
 
   get signal(): AbortSignal {
     return this.#abort.signal;
+  }
+
+  emit(route: string, data: Payload, options: MessageOptions = {}): void {
+    if (!this.#followUps) {
+      const remedy = "publish instead of emitting";
+      throw new WaybillError("UNSUPPORTED", `the message is not from a route of an execution: ${remedy}`);
+    }
+    this.#followUps.add(route, data, options);
   }
 
   text(): string {

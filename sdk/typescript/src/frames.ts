@@ -29,6 +29,8 @@ export interface Settlement {
   readonly outcome: "acknowledged" | "failed" | "rejected" | "cancelled" | "revoked";
   readonly text: string;
   readonly retryAfterMs?: number;
+  /** The follow-up frame of an acknowledgment, which must never be sent without it. Each character is one byte. */
+  readonly followUps?: string;
 }
 
 class Reader {
@@ -137,16 +139,26 @@ export class OutcomeFrame {
   }
 
   /** The token must be ASCII, as every subject token of the mesh is. */
-  add(token: string, { outcome, text, retryAfterMs = 0 }: Settlement): void {
+  add(token: string, { outcome, text, retryAfterMs = 0, followUps }: Settlement): void {
     let item = sized(token);
-    if (outcome !== "acknowledged")
-      item += sized(outcome) + sized(Buffer.from(text).toString("latin1")) + varint(retryAfterMs);
+    if (outcome !== "acknowledged" || followUps) item += sized(outcome) + field(text) + varint(retryAfterMs);
+    if (followUps) item += sized(followUps);
     this.#bytes += sized(item);
   }
 
   encode(): Buffer {
     return Buffer.from(this.#bytes, "latin1");
   }
+}
+
+/** Appends a follow-up to a frame, or starts one if frame is empty. Each character is one byte. */
+export function appendFollowUp(frame: string, route: string, headers: [string, string][], data: Uint8Array): string {
+  const item = sized(route) + varint(headers.length) + headers.flat().map(field).join("") + field(data);
+  return (frame || String.fromCharCode(version)) + sized(item);
+}
+
+function field(value: string | Uint8Array): string {
+  return sized(Buffer.from(value).toString("latin1"));
 }
 
 function varint(n: number): string {

@@ -2,13 +2,14 @@ export { authFromEnv, type AuthOptions } from "./auth.js";
 export { BatchError, type Client, connect } from "./client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
 export { type ErrorCode, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
-export type { ExecutionStatus } from "./execution.js";
+export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
 export type { Logger } from "./logger.js";
 export { job, queue, topic } from "./message.js";
 export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";
 export type {
   AbortOptions,
+  CloseExecutionOptions,
   ConnectOptions,
   DefineOptions,
   EnqueueOptions,

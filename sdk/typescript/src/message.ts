@@ -1,6 +1,7 @@
 import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
 import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
+import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
 
 /** Identifies where a message is published. Create one with {@link queue}, {@link topic} or {@link job}. */
@@ -89,7 +90,7 @@ export interface MessageOptions {
   jobReceipt?: string | undefined;
 }
 
-/** A message for `Client.publishMany`. */
+/** A message for `Client.publishMany` or `Client.closeExecution`. */
 export interface Message extends MessageOptions {
   to: Destination;
   data: Payload;
@@ -192,6 +193,13 @@ export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs
   if (group) set("Waybill-Group", group);
   if (priority) set("Waybill-Priority", String(priority));
   return headers;
+}
+
+/** Like encodeHeaders, for a message inside a frame or a request. It adds the current trace context. */
+export function headerRecord(to: Destination, options: MessageOptions): Record<string, string> {
+  const entries = [...(encodeHeaders(to, options) ?? [])].map(([name, [value = ""]]) => [name, value] as const);
+  const carrier = options.headers?.traceparent ? undefined : inject(activeContext());
+  return { ...Object.fromEntries(entries), ...carrier };
 }
 
 // The mesh rejects the names that brokers interpret. These names must not be sent at all, because NATS or the mesh

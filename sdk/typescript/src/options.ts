@@ -2,7 +2,7 @@ import type { TracerProvider } from "@opentelemetry/api";
 import { type AuthOptions, checkAuth } from "./auth.js";
 import { invalidArgs, quote, WaybillError } from "./errors.js";
 import type { Logger } from "./logger.js";
-import { destinationRule, type MessageOptions, messageRules } from "./message.js";
+import { destinationRule, type Message, type MessageOptions, messageRules } from "./message.js";
 import * as is from "./validate.js";
 
 export interface AbortOptions {
@@ -13,6 +13,14 @@ export interface AbortOptions {
 export interface RequestOptions extends AbortOptions {
   /** Limits the operation, in milliseconds. The default is 10 s. On a cluster it is 25 s, except for `call`. */
   timeoutMs?: number | undefined;
+}
+
+/** Set at most one completion message. Its destination must be a route of the execution, or a job. */
+export interface CloseExecutionOptions extends RequestOptions {
+  /** Published once all other messages of the execution have succeeded. */
+  onSuccess?: Message | undefined;
+  /** Like `onSuccess`, but also published if the execution fails and, for a job, if it is cancelled. */
+  onEnd?: Message | undefined;
 }
 
 export interface StopOptions {
@@ -198,6 +206,7 @@ export const rules = {
   publish,
   listen,
   observe,
+  closeExecution: { ...request, onSuccess: is.record, onEnd: is.record } satisfies is.Rules<CloseExecutionOptions>,
   connect: {
     ...abort,
     name: is.text,

@@ -256,6 +256,10 @@ export class Publisher {
     if (error.code !== "TIMEOUT") call.unknownAttempts = Math.max(call.unknownAttempts - 1, 0);
     if (reply !== call.reply) return; // the reply to the latest attempt decides
     call.isUnanswered = false;
+    if (error.code === "INVALID_ARGS" && error.detail.startsWith("wrong shard")) {
+      this.#shards.invalidate(); // the mesh was restored with another shard count
+      error = new WaybillError("UNAVAILABLE", error.detail);
+    }
     if (isTransient(error)) {
       call.refusal = error;
       pipeline.isStalled = true;

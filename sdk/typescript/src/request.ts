@@ -77,23 +77,27 @@ export function decodeReply<T>(msg: Msg, subject: string): T {
   return body as T;
 }
 
-/** Sends an idempotent JSON request to a service. On a cluster, it repeats the request until a failover is over. */
+/**
+ * Sends an idempotent JSON request to a service. If repeats is set, as it is by default on a cluster, it repeats the
+ * request until a failover is over. holdMs is the time for which the service may hold back its reply.
+ */
 export async function requestService<T>(
   connection: Connection,
   verb: string,
   body: unknown,
   action: string,
   limit: Limit,
+  { repeats = connection.isClustered, holdMs = 0 } = {},
 ): Promise<T> {
   const subject = connection.prefix + verb;
-  const repeatMs = connection.isClustered ? repeatIntervalMs : Infinity;
+  const repeatMs = repeats ? holdMs + repeatIntervalMs : Infinity;
   const request = { subject, data: JSON.stringify(body), action, repeatMs };
   for (;;) {
     try {
       return decodeReply<T>(await exchange(connection, request, limit), subject);
     } catch (error) {
       const hasTime = limit.deadline - performance.now() > 2 * retryDelayMs;
-      if (!connection.isClustered || !isTransient(error) || !hasTime || connection.endError) throw error;
+      if (!repeats || !isTransient(error) || !hasTime || connection.endError) throw error;
     }
     await sleep(retryDelayMs, limit.signal);
   }

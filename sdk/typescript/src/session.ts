@@ -169,6 +169,10 @@ export class Session implements Runtime {
       if (!isNoResponders(msg) && msg.json<{ known?: boolean }>().known === false && !this.#isRenewing) this.#renew();
     });
     serve("inflight", (msg) => this.#reportInFlight(msg));
+    serve("resend", (msg) => {
+      const { shard, tokens } = msg.json<{ shard: string; tokens: string[] }>();
+      this.tracker.resend(shard, tokens);
+    });
     serve("warn", (msg) => this.#warn(msg.string()));
     serve("cancel", (msg) => this.#onCancelSignal(msg));
     return (this.#probes = serve("probe", (msg) => msg.respond()));

@@ -1,7 +1,7 @@
 import { limitOf } from "./async.js";
 import type { Connection } from "./connection.js";
 import { WaybillError } from "./errors.js";
-import { topicPrefix } from "./names.js";
+import { queuePrefix, topicPrefix } from "./names.js";
 import { decodeReply, exchange } from "./request.js";
 import { xxhash64 } from "./xxhash.js";
 
@@ -11,9 +11,13 @@ const requestTimeoutMs = 10_000;
 
 /** Returns the shard of a queue or topic, given by its full name. */
 export function shardOf(name: string, shards: number): number {
+  return Number(xxhash64(shardKey(name)) % BigInt(shards));
+}
+
+function shardKey(name: string): string {
+  if (name.startsWith(queuePrefix)) return name.slice(queuePrefix.length, name.lastIndexOf("/")); // the execution
   // The key of a topic is "<topic>::" cut at its first "::", which also removes a final colon of the topic.
-  const key = name.startsWith(topicPrefix) ? name.slice(topicPrefix.length).replace(/:$/, "") : name;
-  return Number(xxhash64(key) % BigInt(shards));
+  return name.startsWith(topicPrefix) ? name.slice(topicPrefix.length).replace(/:$/, "") : name;
 }
 
 /** Caches the shard count and the routers' clock. */

@@ -3,7 +3,7 @@ import { OutcomeFrame, type Settlement, type WireDelivery } from "./frames.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
-const entryBytes = 256; // an estimate, without the error text
+const entryBytes = 256; // an estimate, without the error text and the follow-ups
 const maxFrameBytes = 64 << 10;
 
 /** A delivery that this client holds, from its arrival to its outcome. */
@@ -110,6 +110,15 @@ export class Tracker {
     }
   }
 
+  /** Sends the retained outcomes again whose follow-ups a router has requested. */
+  resend(shard: string, tokens: readonly string[]): void {
+    for (const token of tokens) {
+      const key = `${shard}.${token}`;
+      const settlement = this.#recent.get(key) ?? this.#older.get(key);
+      if (settlement) this.#send(shard, token, settlement);
+    }
+  }
+
   /** Lists all held deliveries of a shard, and as many of its latest outcomes as fit in about maxBytes. */
   report(shard: string, maxBytes: number) {
     const prefix = `${shard}.`;
@@ -119,7 +128,7 @@ export class Tracker {
     for (const generation of [this.#recent, this.#older]) {
       for (const key of [...generation.keys()].reverse()) {
         if (!key.startsWith(prefix)) continue;
-        const { outcome, text, retryAfterMs } = generation.get(key) as Settlement;
+        const { outcome, text, retryAfterMs, followUps } = generation.get(key) as Settlement;
         room -= key.length + 96 + (text ? Buffer.byteLength(JSON.stringify(text)) : 0);
         if (room < 0) return { running, completed };
         completed.push({
@@ -127,6 +136,7 @@ export class Tracker {
           outcome,
           error: text || undefined,
           retry_after_ms: retryAfterMs,
+          follow_ups: followUps ? true : undefined,
         });
       }
     }
@@ -144,6 +154,9 @@ export class Tracker {
   }
 
   #send(shard: string, token: string, settlement: Settlement): void {
+    // Large follow-ups are certain to fit within max_payload only in a frame of their own.
+    const { followUps } = settlement;
+    if (followUps && followUps.length + (this.#outbox.get(shard)?.size ?? 0) > maxFrameBytes) this.flush();
     let frame = this.#outbox.get(shard);
     if (!frame) this.#outbox.set(shard, (frame = new OutcomeFrame()));
     frame.add(token, settlement);
@@ -154,7 +167,7 @@ export class Tracker {
   #retain(key: string, settlement: Settlement): void {
     if (this.#recentBytes >= maxGenerationBytes) this.#rotate();
     this.#recent.set(key, settlement);
-    this.#recentBytes += entryBytes + settlement.text.length;
+    this.#recentBytes += entryBytes + settlement.text.length + (settlement.followUps?.length ?? 0);
     this.settled++;
   }
 

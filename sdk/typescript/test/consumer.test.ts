@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { deferred, Tasks } from "../src/async.js";
 import { Consumer } from "../src/consumer.js";
-import { acknowledged, type Handler, shuttingDown } from "../src/delivery.js";
+import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/delivery.js";
 import { RejectError, RetryAfterError } from "../src/errors.js";
 import type { WireDelivery } from "../src/frames.js";
 import { Revalidator } from "../src/revalidator.js";
@@ -33,14 +33,16 @@ function setUp(handler: Handler, concurrency = 1) {
   const lease = { isFresh: true };
   fake.lease.covers = () => lease.isFresh;
   const { connection } = fake;
-  const tracker = new Tracker(() => {});
+  const frames: string[] = [];
+  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString()));
   const revalidator = new Revalidator(connection, tracker, "w", new Tasks(assert.ifError));
   const runtime = { connection, tracker, revalidator, tracing: new Tracing(), drainTimeoutMs: 0 };
-  const consumer = new Consumer(runtime, { source: "q", origin: {}, concurrency, isFifo: false }, handler);
+  const origin = { execution: "E", route: "q" };
+  const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, handler);
   const deliver = (token: string, timeoutMs = 0) => consumer.receive(tracker.begin("s0", wire(token, timeoutMs))!);
   const outcomes = () =>
     Object.fromEntries(tracker.report("s0", 1e6).completed.map(({ token, ...rest }) => [token, rest]));
-  return { fake, lease, tracker, revalidator, consumer, deliver, outcomes };
+  return { fake, lease, tracker, revalidator, consumer, deliver, outcomes, frames };
 }
 
 test("what a handler throws decides the outcome", async () => {
@@ -125,4 +127,27 @@ test("only unconfirmed outcomes are sent again", () => {
   tracker.resendUnconfirmed();
   tracker.flush();
   assert.deepEqual(frames, ["\x01\x02\x01a\x02\x01b", "\x01\x02\x01b"]);
+});
+
+test("every copy of an acknowledgment has the accepted follow-ups", async () => {
+  let ended: Delivery | undefined;
+  const { tracker, deliver, outcomes, frames } = setUp((delivery) => {
+    ended = delivery;
+    const data = Buffer.from("x");
+    delivery.emit("/queue/r", data, { headers: { h: "v" } });
+    data.fill(0);
+    assert.throws(() => delivery.emit("/queue/other/r", "x"), /INVALID_NAME/);
+    assert.throws(() => delivery.emit("r", Buffer.alloc(682)), /PAYLOAD_TOO_LARGE.*continuation/);
+  });
+  deliver("t");
+  await setImmediate();
+  assert.throws(() => ended?.emit("r", "x"), /has ended/);
+  assert.equal(outcomes().t?.follow_ups, true);
+  tracker.flush();
+  tracker.resendUnconfirmed();
+  tracker.resend("s0", ["t", "unknown"]);
+  tracker.begin("s0", wire("t"));
+  tracker.flush();
+  const item = "\x1d\x01t\x0cacknowledged\x00\x00\x0b\x01\x09\x01r\x01\x01h\x01v\x01x";
+  assert.deepEqual(frames, [`\x01${item}`, `\x01${item.repeat(3)}`]);
 });

@@ -15,6 +15,8 @@ export class FakeConnection extends EventEmitter {
   readonly prefix = "wb.v1.";
   readonly lease = new Lease();
   readonly log = { debug() {}, info() {}, warn() {}, error() {} };
+  readonly maxPayload = 1024;
+  shards = 16;
   isOnline = true;
   #sent: Sent[] = [];
   #inboxes = 0;
@@ -47,7 +49,7 @@ export class FakeConnection extends EventEmitter {
 
   publish(subject: string, data: Uint8Array | string, reply = ""): boolean {
     if (!this.isOnline) return false;
-    if (subject.endsWith("router.shards")) this.reply({ reply }, { shards: 16, time_ms: 1 });
+    if (subject.endsWith("router.shards")) this.reply({ reply }, { shards: this.shards, time_ms: 1 });
     else this.#sent.push({ subject, data: Buffer.from(data).toString(), reply });
     return true;
   }

@@ -132,3 +132,14 @@ test("a publisher's name is percent-encoded and cut between escapes", () => {
   assert.equal(encodePublisher("host/a b.ä"), "host/a%20b%2E%C3%A4");
   assert.equal(encodePublisher(`${"x".repeat(94)}.`), "x".repeat(94));
 });
+
+test("a publish to the wrong shard is repeated with the new shard count", async (t) => {
+  const { fake, publish, advance } = setUp(t);
+  const result = publish("a");
+  fake.reply((await fake.take())[0]!, { ...refused("INVALID_ARGS"), message: "wrong shard in subject" });
+  fake.shards = 1;
+  const [sent] = await advance(200);
+  assert.equal(sent?.subject, "wb.v1.shard.0.queue.E.r");
+  fake.reply(sent, stored);
+  assert.equal(await result, "stored");
+});

@@ -11,6 +11,7 @@ test("xxhash64 matches the reference implementation", () => {
   assert.equal(xxhash64(""), 0xef46db3751d8e999n);
   assert.equal(xxhash64("asdf"), 0x415872f599cea71en);
   assert.equal(xxhash64("Call me Ishmael. Some years ago--never mind how long precisely-"), 0x02a2e85470d6fd96n);
+  assert.equal(shardOf("/queue/asdf/route", 1000), Number(0x415872f599cea71en % 1000n));
   assert.equal(shardOf("/topic/asdf:", 1000), Number(0x415872f599cea71en % 1000n));
 });
 

@@ -73,6 +73,10 @@ def destination(to):
     return waybill.Topic(to["topic"]) if "topic" in to else waybill.Job(**to)
 
 
+def message_of(fields):
+    return waybill.Message(destination(fields["to"]), fields["data"], **publish_options(fields))
+
+
 def reply_of(result):
     if isinstance(result, waybill.WaybillError):
         return {"code": result.code, "error": str(result)}
@@ -121,7 +125,7 @@ async def publish_many(command):
     messages = []  # an invalid message cannot be constructed, so its error takes its place
     for message in command["messages"]:
         try:
-            messages.append(waybill.Message(destination(message["to"]), message["data"], **publish_options(message)))
+            messages.append(message_of(message))
         except waybill.WaybillError as error:
             messages.append(error)
     try:
@@ -162,9 +166,27 @@ async def define(command):
     return {"changed": await resolved(client.define(command["queue"], **subscription_options(command)))}
 
 
+async def status_reply(pending):
+    status = await resolved(pending)
+    routes = {name: [r.published, r.acknowledged, r.dead] for name, r in status.routes.items()}
+    return {"state": status.state, "routes": routes}
+
+
+async def status(command):
+    return await status_reply(client.execution_status(command["execution"]))
+
+
 async def wait(command):
-    status = await resolved(client.wait_execution(command["execution"], **pick(command, "timeout_ms")))
-    return {"dead": status.dead_by_queue}
+    return await status_reply(client.wait_execution(command["execution"], **pick(command, "timeout_ms")))
+
+
+async def close(command):
+    options = {name: message_of(fields) for name, fields in pick(command, "on_success", "on_end").items()}
+    return await status_reply(client.close_execution(command["execution"], **options))
+
+
+async def cancel(command):
+    return await status_reply(client.cancel_execution(command["execution"]))
 
 
 async def call(command):
@@ -172,7 +194,8 @@ async def call(command):
     return {"output": (await resolved(output)).decode()}
 
 
-COMMANDS = {f.__name__: f for f in (connect, publish, publish_many, subscribe, handle, stop, define, wait, call)}
+COMMANDS = {f.__name__: f for f in (connect, publish, publish_many, subscribe, handle, stop, define, call)}
+COMMANDS |= {f.__name__: f for f in (status, wait, close, cancel)}
 
 
 async def run(command):
@@ -206,6 +229,12 @@ async def obey(ref, argument):
         fields["header"] = delivery.headers.get("x-test", "")
     attempt = fields.get("attempt", 0)
     emit("start", **fields)
+    try:
+        for message in instruction.get("emit", ()):
+            for _ in range(message.get("copies", 1)):
+                delivery.emit(message["route"], message["data"], **publish_options(message))
+    except waybill.WaybillError as error:
+        fields["result"] = reply_of(error)
     match instruction["do"]:
         case "fail" if attempt <= instruction.get("times", 0):
             raise OSError("no luck")

@@ -54,6 +54,13 @@ async function obey(
   };
   emit({ event: "start", ...fields });
   let result: Fields;
+  try {
+    for (const m of instruction.emit ?? []) {
+      for (let i = 0; i < (m.copies ?? 1); i++) delivery?.emit(m.route, m.data, messageOptions(m));
+    }
+  } catch (error) {
+    result = errorReply(error);
+  }
   switch (instruction.do) {
     case "fail":
       if (attempt <= (instruction.times ?? 0)) throw new Error("no luck");
@@ -117,6 +124,15 @@ function messageOptions(m: Fields): waybill.MessageOptions {
   return { ...unique, ...expiry, headers, group, priority, dedupId: m.dedup_id, delayMs: m.delay_ms, deliverAt, jobReceipt: m.receipt };
 }
 
+function messageOf(m: Fields): waybill.Message {
+  return { to: destination(m.to), data: m.data, ...messageOptions(m) };
+}
+
+function statusReply({ state, routes }: waybill.ExecutionStatus): Fields {
+  const counts = Object.entries(routes).map(([name, r]) => [name, [r.published, r.acknowledged, r.dead]]);
+  return { state, routes: Object.fromEntries(counts) };
+}
+
 function receiptReply({ messageId, duplicate, listeners, keyHeld, replaced }: waybill.Receipt): Fields {
   return { message_id: messageId, duplicate, listeners, key_held: keyHeld, replaced };
 }
@@ -130,7 +146,7 @@ async function publishMany(messages: Fields[]): Promise<Fields[]> {
   const results: Fields[] = [];
   const valid = messages.flatMap((m, index) => {
     try {
-      return [{ index, message: { to: destination(m.to), data: m.data, ...messageOptions(m) } }];
+      return [{ index, message: messageOf(m) }];
     } catch (error) {
       results[index] = errorReply(error);
       return [];
@@ -200,7 +216,15 @@ async function execute(c: Fields): Promise<Fields> {
     case "define":
       return { changed: await client.define(c.queue, camelCase(c.options)) };
     case "wait":
-      return { dead: (await client.waitExecution(c.execution, { timeoutMs: c.timeout_ms })).deadByQueue };
+      return statusReply(await client.waitExecution(c.execution, { timeoutMs: c.timeout_ms }));
+    case "status":
+      return statusReply(await client.executionStatus(c.execution));
+    case "close": {
+      const [onSuccess, onEnd] = [c.on_success, c.on_end].map((m) => m && messageOf(m));
+      return statusReply(await client.closeExecution(c.execution, { onSuccess, onEnd }));
+    }
+    case "cancel":
+      return statusReply(await client.cancelExecution(c.execution));
     case "call": {
       const output = await client.call(c.namespace, c.function, JSON.parse(c.input || "null"), {
         timeoutMs: c.timeout_ms,

@@ -8,7 +8,7 @@ from ._auth import Auth
 from ._client import Client, Scoped, Worker, connect
 from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
 from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, WaybillError
-from ._execution import ExecutionStatus
+from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
 from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
@@ -24,6 +24,8 @@ __all__ = [
     "ConnectOptions",
     "Delivery",
     "Destination",
+    "ExecutionCounts",
+    "ExecutionState",
     "ExecutionStatus",
     "FunctionHandler",
     "Handler",
@@ -37,6 +39,7 @@ __all__ = [
     "Receipt",
     "Reject",
     "RetryAfter",
+    "RouteStatus",
     "Scoped",
     "SyncClient",
     "SyncScoped",

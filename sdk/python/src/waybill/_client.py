@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
 
-from . import _execution, _function, _names, _options, _tracing
+from . import _execution, _follow_ups, _function, _names, _options, _tracing
 from ._concurrency import log
 from ._consumer import Consumer
 from ._core import Core, Waiter
@@ -113,6 +113,7 @@ class Client:
             check_seconds("timeout", timeout)
         for item in items:
             item.span = self._core.tracing.start_publish(item)
+            _follow_ups.link_to_parent(item)
         batch, interruption = Batch(items, timeout), None
         try:
             await self._waiter.publish(self._core, batch)
@@ -177,8 +178,8 @@ class Client:
     async def work_all(self, route: str, handler: Handler, **options: Unpack[WorkOptions]) -> Worker:
         """Consume a route in every present and future execution that the client's user may use.
 
-        The executions take turns, and `concurrency` (default 10) applies to all of them together. Publish follow-up
-        messages with `client.scoped(delivery.execution)`. It raises the errors of `work`.
+        The executions take turns, and `concurrency` (default 10) applies to all of them together. Send messages to
+        the next stage with `Delivery.emit`. It raises the errors of `work`.
         """
         route = _names.bare_route(route)
         spec = _options.subscription_spec("work", options, route=route)
@@ -249,20 +250,39 @@ class Client:
     async def execution_status(self, execution: str) -> ExecutionStatus:
         """Return the current status of an execution.
 
-        Raises NOT_FOUND if the execution has never had a message and is not closed.
+        Raises NOT_FOUND if the execution has never had a message and is not closed, or its summary has expired.
         """
+        return await self._request_execution("status", execution, {})
+
+    async def close_execution(
+        self, execution: str, *, on_success: Message | None = None, on_end: Message | None = None
+    ) -> ExecutionStatus:
+        """Make an execution refuse publishes from outside its handlers, so that it ends after its remaining messages.
+
+        `on_success` is published once all other messages have succeeded. `on_end` is also published if the execution
+        fails and, if it is a job, if the execution is cancelled. Set at most one, to a route of the execution or a job.
+
+        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message.
+        """
+        body = _execution.close_request(_names.EXECUTION.check(execution), on_success, on_end)
+        return await self._request_execution("close", execution, body)
+
+    async def cancel_execution(self, execution: str) -> ExecutionStatus:
+        """End an execution and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
+        return await self._request_execution("cancel", execution, {"actor": self._core.name})
+
+    async def _request_execution(self, verb: str, execution: str, body: object) -> ExecutionStatus:
         execution, connection = _names.EXECUTION.check(execution), self._core.connection
         return await self._waiter.result(
-            self._core.submit(lambda: _execution.status(connection, execution, _execution.STATUS_TIMEOUT))
+            self._core.submit(lambda: _execution.request(connection, verb, execution, body))
         )
 
     async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
-        """Wait until an execution has no ready, running or delayed message. Dead letters are not an error.
+        """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
 
-        It never returns between two stages of a pipeline, provided that each handler awaits its publishes. If the
-        execution cannot finish, for example because a queue is paused, it logs a warning and keeps waiting. After
-        `timeout` seconds (default: no limit), it raises TIMEOUT with those warnings. It raises the errors of
-        `execution_status`, but outlasts any outage after the first reply.
+        If the execution cannot finish, for example because a queue is paused, it logs a warning and keeps waiting.
+        After `timeout` seconds (default: no limit), it raises TIMEOUT with those warnings. It raises the errors of
+        `execution_status`, but outlasts any outage.
         """
         execution, connection = _names.EXECUTION.check(execution), self._core.connection
         limit = math.inf if timeout is None else milliseconds("timeout", timeout) / 1000

@@ -192,8 +192,13 @@ class Connection:
             "(check that `waybill up` is running)",
         )
 
-    async def request(self, operation: str, body: object, action: str, timeout: float | None = None) -> dict[str, Any]:
-        """Send an idempotent JSON request to a service, and repeat it during a failover."""
+    async def request(
+        self, operation: str, body: object, action: str, timeout: float | None = None, hold: float = 0
+    ) -> dict[str, Any]:
+        """Send an idempotent JSON request to a service, and repeat it during a failover.
+
+        `hold` is the number of seconds for which the service may hold back its reply.
+        """
         deadline = monotonic() + (timeout or self.default_timeout)
         data = b"" if body is None else json.dumps(body).encode()
         error, unanswered = self.not_connected(), 0
@@ -202,7 +207,7 @@ class Connection:
             while monotonic() < deadline:
                 if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox):
                     unanswered += 1
-                    message = await exchange.take(min(_REPEAT_INTERVAL, deadline - monotonic()))
+                    message = await exchange.take(min(hold + _REPEAT_INTERVAL, deadline - monotonic()))
                     if message is None:
                         continue
                     unanswered -= 1

@@ -16,6 +16,7 @@ from ._connection import Connection
 from ._delivery import Call, Delivery
 from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, error_text, milliseconds
 from ._executor import BoundHandler, Executor, Run
+from ._follow_ups import FollowUps
 from ._frames import ACKNOWLEDGED, FLAG_EXECUTION, FLAG_FIFO, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED, Item, Outcome
 from ._limiter import Limiter
 from ._options import MAX_CONCURRENCY
@@ -126,6 +127,9 @@ class Attempt(Run):
             return False
         self.has_begun = True
         consumer = self.consumer
+        if self.delivery.route:
+            max_payload = consumer.runtime.connection.max_payload
+            self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
         may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
         if may_start_trace or "traceparent" in self.delivery.headers:
             traced = bool(self._flags & FLAG_TRACED)
@@ -136,7 +140,9 @@ class Attempt(Run):
         return True
 
     def end(self, result: object, error: BaseException | None) -> None:
-        self._outcome = ACKNOWLEDGED if error is None else self._outcome_of(error)
+        follow_ups = self.delivery._follow_ups
+        acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
+        self._outcome = acknowledgment if error is None else self._outcome_of(error)
         if self._span:
             _tracing.end_process(self._span, self._outcome)
 

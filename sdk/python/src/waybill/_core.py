@@ -40,6 +40,7 @@ class Core:
         _options.check_known("connect", options, _options.ConnectOptions.__optional_keys__)
         self._publisher_name = _options.text("name", options["name"]) if "name" in options else None
         name = self._publisher_name or f"{socket.gethostname()}/{os.path.basename(sys.argv[0]) or 'python'}"
+        self.name = name
         self.namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         drain_timeout = milliseconds("drain_timeout", options.get("drain_timeout", 25), minimum=0) / 1000
         urls = parse_urls(url)

@@ -7,9 +7,15 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
-from ._errors import Cancelled
+from typing_extensions import Unpack
+
+from ._errors import Cancelled, Code, WaybillError
+
+if TYPE_CHECKING:
+    from ._follow_ups import FollowUps
+    from ._message import PublishOptions
 
 CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 """Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
@@ -59,7 +65,7 @@ class Delivery(Input):
 
     __slots__ = (
         "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
-        "expires_at",
+        "expires_at", "_follow_ups",
     )  # fmt: skip
 
     def __init__(
@@ -96,6 +102,20 @@ class Delivery(Input):
         self.route = ""
         self.topic = ""
         """Set instead of `route` for a topic message."""
+        self._follow_ups: FollowUps | None = None
+
+    def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
+        """Add a follow-up: a message to a route of this execution that is stored only if this attempt succeeds.
+
+        It buffers the message until the handler returns, and never blocks. Raises PAYLOAD_TOO_LARGE if the follow-ups
+        would exceed the limit for one handler, UNSUPPORTED for a job or topic message, and INVALID_ARGS after the
+        handler has ended. An error does not affect earlier follow-ups.
+        """
+        if self._follow_ups is None:
+            raise WaybillError(
+                Code.UNSUPPORTED, "the message is not from a route of an execution: publish instead of emitting"
+            )
+        self._follow_ups.add(route, data, options)
 
     @property
     def id(self) -> str:

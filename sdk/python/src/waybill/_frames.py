@@ -19,6 +19,8 @@ class Outcome(NamedTuple):
     name: str
     error: str = ""
     retry_after_ms: int = 0
+    follow_ups: bytes = b""
+    """The frame of follow-ups of an acknowledgment, which must never be sent without it."""
 
 
 ACKNOWLEDGED = Outcome("acknowledged")
@@ -140,4 +142,11 @@ def encode_outcome(token: bytes, outcome: Outcome) -> bytes:
     if outcome is ACKNOWLEDGED and len(token) < 0x7F:
         return b"%c%c%b" % (len(token) + 1, len(token), token)
     fields = (token, outcome.name.encode(), outcome.error.encode())
-    return _encode_bytes(b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.retry_after_ms))
+    item = b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.retry_after_ms)
+    return _encode_bytes(item + _encode_bytes(outcome.follow_ups) if outcome.follow_ups else item)
+
+
+def encode_follow_up(route: str, headers: dict[str, str], data: bytes) -> bytes:
+    """Return one item of a follow-up frame."""
+    pairs = b"".join(_encode_bytes(text.encode()) for header in headers.items() for text in header)
+    return _encode_bytes(_encode_bytes(route.encode()) + _encode_number(len(headers)) + pairs + _encode_bytes(data))

@@ -41,8 +41,7 @@ class Queue(Destination):
 
     def __init__(self, execution: str, route: str) -> None:
         route = _names.route(execution, route)
-        name = f"/queue/{execution}/{route}"
-        super().__init__(name, f"queue.{execution}.{route}", name)
+        super().__init__(f"/queue/{execution}/{route}", f"queue.{execution}.{route}", execution)
 
 
 class Topic(Destination):
@@ -111,7 +110,7 @@ class Receipt(NamedTuple):
 
 
 class Message:
-    """A message for `publish_many`. Text is encoded as UTF-8. Invalid options raise a `WaybillError`."""
+    """A message for `publish_many` or `close_execution`. Text is encoded as UTF-8. Raises if an option is invalid."""
 
     __slots__ = ("to", "data", "_headers")
 

@@ -235,6 +235,9 @@ class Pipeline:
         self.advance(now)
 
     def _refused(self, item: Outgoing, error: WaybillError, now: float) -> None:
+        if error.code is Code.INVALID_ARGS and error.message.startswith("wrong shard"):
+            self._publisher.shards.invalidate()
+            error = WaybillError(Code.UNAVAILABLE, error.message)
         item.reply, item.refusal = "", error
         if error.code is Code.LIMIT_EXCEEDED and item.deduplicated and "Nats-Msg-Id" not in item.headers:
             # The shard has no room for a generated id. It would have recognized the id of a stored message.

@@ -131,6 +131,7 @@ class Session:
         self._connection.subscribe(f"{worker}.probe", lambda message: self._respond(message, b""))
         self._connection.subscribe(f"{worker}.inflight", self._report_in_flight)
         self._connection.subscribe(f"{worker}.cancel", self._cancel)
+        self._connection.subscribe(f"{worker}.resend", self._resend)
         self._connection.subscribe(f"{worker}.warn", lambda message: self._warn(str(message.data, "utf-8", "replace")))
         self._connection.subscribe(self._keepalive_inbox, self._receive_keepalive_reply)
         self._connection.on_reconnect.append(self._resume)
@@ -301,6 +302,10 @@ class Session:
         request, tracker = json.loads(message.data), self._runtime.tracker
         report = tracker.report(tracker.shard(request["shard"], request.get("epoch", 0)))
         self._respond(message, json.dumps(report).encode())
+
+    def _resend(self, message: Msg) -> None:
+        request, tracker = json.loads(message.data), self._runtime.tracker
+        tracker.resend_requested(tracker.shard(request["shard"]), [token.encode() for token in request["tokens"]])
 
     def _cancel(self, message: Msg) -> None:
         signal, tracker = json.loads(message.data), self._runtime.tracker

@@ -53,7 +53,7 @@ class Shards:
             self._tasks.spawn(self._fetch())
 
     def invalidate(self) -> None:
-        """Discard the cache, because a new connection may lead to a recreated mesh."""
+        """Discard the cache, because the mesh may have been recreated or restored with another number of shards."""
         self._count, self._fetched_at, self.refusal = 0, float("-inf"), None
 
     async def _fetch(self) -> None:

@@ -96,6 +96,8 @@ class SyncClient:
     define = _blocking(Client.define)
     call = _blocking(Client.call)
     execution_status = _blocking(Client.execution_status)
+    close_execution = _blocking(Client.close_execution)
+    cancel_execution = _blocking(Client.cancel_execution)
     wait_execution = _blocking(Client.wait_execution)
     work = _subscribing(Client.work)
     work_all = _subscribing(Client.work_all)

@@ -125,6 +125,11 @@ class Tracing:
         return tracer.start_span(method, kind=kind, attributes={"rpc.system.name": "waybill", "rpc.method": method})
 
 
+def propagate(headers: dict[str, str]) -> dict[str, str]:
+    """Return the headers with the current trace context, unless they have their own."""
+    return headers if "traceparent" in headers else {**_inject(None), **headers}
+
+
 def _inject(span: Span | None) -> dict[str, str]:
     headers: dict[str, str] = {}
     within = trace.set_span_in_context(span) if span else None

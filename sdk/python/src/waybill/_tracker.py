@@ -96,6 +96,10 @@ class Tracker:
             if at >= self._connection.flushed_at:
                 self._write(shard, {t: outcome for t, outcome in outcomes.items() if shard.finished.get(t) is outcome})
 
+    def resend_requested(self, shard: Shard, tokens: list[bytes]) -> None:
+        """Send the retained outcomes again whose follow-ups a router has requested."""
+        self._write(shard, {token: shard.finished[token] for token in tokens if token in shard.finished})
+
     def report(self, shard: Shard) -> dict[str, object]:
         """Return the in-flight report: all running deliveries, and the newest outcomes that fit."""
         running = [token.decode() for token in shard.running]
@@ -107,6 +111,8 @@ class Tracker:
                 entry["error"] = outcome.error
             if outcome.retry_after_ms:
                 entry["retry_after_ms"] = outcome.retry_after_ms
+            if outcome.follow_ups:
+                entry["follow_ups"] = True
             space -= len(token) + 3 * len(outcome.error.encode()) + 80  # allows for JSON escapes
             if space < 0:
                 break

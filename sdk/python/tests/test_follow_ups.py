@@ -1,0 +1,48 @@
+"""Follow-ups and the acknowledgments that carry them."""
+
+import contextvars
+import unittest
+from types import SimpleNamespace
+
+from waybill import Delivery, Message, Queue, Topic, WaybillError
+from waybill._follow_ups import FollowUps, link_to_parent
+from waybill._frames import Outcome
+from waybill._publisher import Outgoing
+from waybill._tracker import Tracker
+
+
+class FollowUpsTest(unittest.TestCase):
+    def test_refused_follow_up_keeps_earlier_ones(self):
+        delivery = Delivery(b"")
+        self.assertRaisesRegex(WaybillError, "UNSUPPORTED", delivery.emit, "r", "x")
+        delivery._follow_ups = follow_ups = FollowUps("E", b"t", 1024)
+        delivery.emit("/queue/r", "x", headers={"h": "v"})
+        self.assertRaisesRegex(WaybillError, "INVALID_NAME", delivery.emit, "/queue/other/r", "x")
+        self.assertRaisesRegex(WaybillError, "PAYLOAD_TOO_LARGE.*continuation", delivery.emit, "r", bytes(682))
+        self.assertEqual(follow_ups.end().follow_ups, b"\x01\x09\x01r\x01\x01h\x01v\x01x")
+        self.assertRaisesRegex(WaybillError, "has ended", delivery.emit, "r", "x")
+
+    def test_only_running_handler_is_parent_within_its_execution(self):
+        def parent(to):
+            link_to_parent(item := Outgoing(Message(to, "")))
+            return item.headers.get("Waybill-Parent")
+
+        follow_ups, background = FollowUps("E", b"t", 1024), contextvars.copy_context()
+        self.assertEqual([parent(to) for to in (Queue("E", "r"), Queue("E2", "r"), Topic("E"))], ["t", None, None])
+        follow_ups.end()
+        self.assertIsNone(background.run(parent, Queue("E", "r")))
+
+
+class TrackerTest(unittest.IsolatedAsyncioTestCase):
+    async def test_every_copy_of_acknowledgment_has_its_follow_ups(self):
+        sent = []
+        tracker = Tracker(SimpleNamespace(max_payload=1024, flushed_at=0, send=lambda _, frame: sent.append(frame)))
+        shard = tracker.shard("s")
+        tracker.answer(shard, b"t", Outcome("acknowledged", follow_ups=b"F"))
+        tracker.flush()
+        tracker.resend()
+        tracker.resend_requested(shard, [b"t", b"unknown"])
+        self.assertTrue(tracker.is_duplicate(shard, b"t"))
+        tracker.flush()
+        self.assertEqual(sent, [b"\x01\x13\x01t\x0cacknowledged\x00\x00\x01F"] * 4)
+        self.assertTrue(tracker.report(shard)["completed"][0]["follow_ups"])

@@ -1,0 +1,75 @@
+// See "Follow-ups" in docs/reference/protocol.md.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { invalidArgs, WaybillError } from "./errors.js";
+import { appendFollowUp } from "./frames.js";
+import { encodePayload, headerRecord, messageRules, queue } from "./message.js";
+import type { Destination, MessageOptions, Payload } from "./message.js";
+import { queuePrefix } from "./names.js";
+import { checkOptions } from "./validate.js";
+
+const maxCommitBytes = 4 << 20;
+const messageOverhead = 128;
+const headerOverhead = 16;
+
+const current = new AsyncLocalStorage<FollowUps>();
+
+/** Buffers the messages that one attempt emits, and links its immediate publishes to its delivery. */
+export class FollowUps {
+  readonly #limit: number;
+  #frame = "";
+  #count = 0;
+  #size = 0;
+  #hasEnded = false;
+
+  constructor(
+    private readonly execution: string,
+    private readonly token: string,
+    maxPayload: number,
+  ) {
+    this.#limit = Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
+  }
+
+  /** Returns the token of the calling handler's delivery, if it is running and to is a route of its execution. */
+  static parentFor(to: Destination): string | undefined {
+    const parent = current.getStore();
+    if (!parent || parent.#hasEnded) return undefined;
+    return to.name.startsWith(`${queuePrefix}${parent.execution}/`) ? parent.token : undefined;
+  }
+
+  /** Calls the handler with this attempt as the parent of its publishes. */
+  run<T>(handler: () => T): T {
+    return current.run(this, handler);
+  }
+
+  add(name: string, payload: Payload, options: MessageOptions): void {
+    if (this.#hasEnded) {
+      throw invalidArgs("the handler has ended, so the message was not emitted: emit before the handler returns");
+    }
+    checkOptions("emit", options, messageRules);
+    const to = queue(this.execution, name);
+    const route = to.name.slice(to.name.lastIndexOf("/") + 1);
+    const data = encodePayload(payload);
+    const headers = Object.entries(headerRecord(to, options));
+    let size = messageOverhead + this.execution.length + route.length + data.length;
+    for (const [header, value] of headers) size += headerOverhead + header.length + Buffer.byteLength(value);
+    if (this.#size + size > this.#limit) {
+      throw new WaybillError(
+        "PAYLOAD_TOO_LARGE",
+        `follow-up ${this.#count + 1} exceeds the limit of ${this.#limit} bytes for one handler and was not emitted: ` +
+          "emit a part, and a continuation message for the rest",
+      );
+    }
+    this.#frame = appendFollowUp(this.#frame, route, headers, data);
+    this.#size += size;
+    this.#count++;
+  }
+
+  /** Refuses further follow-ups, and returns the frame of the accepted ones, or "" if there are none. */
+  end(): string {
+    const frame = this.#frame;
+    this.#frame = "";
+    this.#hasEnded = true;
+    return frame;
+  }
+}
