@@ -144,7 +144,7 @@ var operationAccess = map[string]string{
 	"publish-to-queue": "producer", "publish-to-topic": "producer", "publish-batch": "producer",
 	"enqueue-job": "producer", "call-function": "producer",
 
-	"show-execution-status": "any",
+	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
 
 	"define-job-queue": "worker",
 	"define-queue":     "worker",
@@ -163,7 +163,7 @@ var operationAccess = map[string]string{
 	"start-move":     "admin",
 	"list-schedules": "viewer", "add-schedule": "operator", "remove-schedule": "operator",
 
-	"remove-job-queue": "operator", "close-execution": "operator", "purge-execution": "operator", "reopen-execution": "operator",
+	"remove-job-queue":     "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",
 	"pause-queues": "operator", "resume-queues": "operator", "purge-queues": "operator", "cancel-message": "operator",
 	"remove-observer": "operator", "mq-diagnostic": "operator", "accept-loss": "operator", "list-audit-log": "operator",

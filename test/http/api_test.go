@@ -276,26 +276,6 @@ func TestLists_Paginate(t *testing.T) {
 	}
 }
 
-func TestExecution_CloseReopenAndPurge(t *testing.T) {
-	t.Parallel()
-	m := harness.Start(t)
-	publish := func() response { return call(t, m.HTTP, "POST", api+"/queues/e/r/messages", "x") }
-	read[protocol.PublishAck](t, publish(), http.StatusOK)
-	if e := read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK); e.State != wire.ExecutionClosed || e.Remaining != 1 {
-		t.Errorf("closed: %+v", e)
-	}
-	wantProblem(t, publish(), http.StatusGone, protocol.CodeExecutionClosed)
-	read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/reopen", ""), http.StatusOK)
-	read[protocol.PublishAck](t, publish(), http.StatusOK)
-	read[wire.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/purge", ""), http.StatusOK)
-	harness.Await(t, "nothing is left", func() bool {
-		page := read[admin.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions", ""), http.StatusOK)
-		return len(page.Executions) == 1 && page.Executions[0].State == wire.ExecutionDeleted
-	})
-	wantProblem(t, call(t, m.HTTP, "POST", api+"/executions/none/reopen", ""), http.StatusNotFound, protocol.CodeNotFound)
-	wantProblem(t, call(t, m.HTTP, "POST", api+"/executions/a.b/close", ""), http.StatusBadRequest, protocol.CodeInvalidName)
-}
-
 func TestStatus_ListsWorkersStatsAndReadiness(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

@@ -91,7 +91,7 @@ func TestOpenAPIFuzz_ExistingResources(t *testing.T) {
 	ids, _ := createDeadLetters(t, m, "e", "r", 3)
 	addWebhook(t, m, document{"name": "w", "url": "http://127.0.0.1:1/", "topic": "t", "max_retries": 1})
 	fuzzGateway(t, m, map[string]string{"execution": "e", "route": "r", "topic": "t", "id": ids[0], "name": "w"},
-		append(fuzzBudget(t, 10), "--phases", "fuzzing", "--exclude-operation-id-regex", "^(close|purge)-execution$")...)
+		append(fuzzBudget(t, 10), "--phases", "fuzzing", "--exclude-operation-id-regex", "^(close|cancel)-execution$")...)
 	if a := call(t, m.HTTP, "GET", "/readyz", ""); a.status != http.StatusOK {
 		t.Errorf("afterwards: %d %s", a.status, a.body)
 	}

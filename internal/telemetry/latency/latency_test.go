@@ -70,15 +70,19 @@ func TestHistogram_KeepsSlowestRecentSampledTrace(t *testing.T) {
 }
 
 func TestObserve_NeitherAllocatesNorBlocks(t *testing.T) {
-	var h Histogram
+	r := NewRecorder()
+	h := &r.Route("q").Publish
 	sampled := headers(traceA, "01")
 	if n := testing.AllocsPerRun(100, func() { h.Observe(time.Second, 1, Traceparent(sampled)) }); n != 0 {
 		t.Errorf("got %v allocations, want 0", n)
 	}
-	h.mu.Lock() // as during a report
-	defer h.mu.Unlock()
+	b := &r.routes["q"].histograms[0]
+	r.mu.Lock() // as during a report
+	defer r.mu.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	h.Observe(0, 1, Traceparent(sampled))
-	if got := h.counts[0].Load(); got != 1 {
+	if got := b.counts[0].Load(); got != 1 {
 		t.Errorf("got %d observations during a report, want 1", got)
 	}
 }
@@ -87,7 +91,7 @@ func BenchmarkObserve(b *testing.B) {
 	for name, headers := range map[string]map[string][]string{"untraced": nil, "sampled": headers(traceA, "01")} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			var h Histogram
+			h := &NewRecorder().Route("q").Publish
 			for b.Loop() {
 				h.Observe(7*time.Millisecond, 1, Traceparent(headers))
 			}
@@ -138,5 +142,45 @@ func TestTotals_SkipObservationsBeforeGatewayRestart(t *testing.T) {
 		if got := len(totals.recorders); got != 1 {
 			t.Errorf("got %d remembered routers, want 1", got)
 		}
+	})
+}
+
+func TestRecorder_ExpiresIdleRoutes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, totals := NewRecorder(), NewTotals(func(route string) string { return route })
+		observe(r, 1)
+		for i := range wire.MaxStatsRoutes {
+			r.Route("/jobs/"+strconv.Itoa(i)).Publish.Observe(0, 0, "")
+		}
+		for range 2 {
+			<-time.After(IdleTimeout)
+			totals.Add([]Report{observe(r, 1)})
+		}
+		totals.Retain(func(label string) bool { return label == "q" })
+		sums := totals.Add([]Report{r.Report()})
+		if counted := totals.recorders[r.id].series; len(r.routes) != 1 || len(counted) != 1 || len(sums) != 1 {
+			t.Errorf("got %d routes, %d counted series and %d sums, want 1 of each", len(r.routes), len(counted), len(sums))
+		}
+		if got := sums[Series{"q", Queue}].Counts[0]; got != 3 {
+			t.Errorf("got %d observations of the active route, want 3", got)
+		}
+	})
+}
+
+func TestHistogram_StaysValidAfterExpiry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, totals := NewRecorder(), NewTotals(oneLabel)
+		cached := &r.Route("q").Queue
+		cached.Observe(time.Millisecond, 0, "")
+		<-time.After(sweepInterval)
+		first := observe(r, 0)
+		wantTotal(t, "before the expiry", totals, 1, first)
+		<-time.After(IdleTimeout)
+		if got := r.Report().Routes; len(got) != 0 { // a report for another gateway
+			t.Fatalf("got %v, want no routes", got)
+		}
+		cached.Observe(time.Millisecond, 0, "")
+		wantTotal(t, "after the expiry", totals, 2, observe(r, 0))
+		wantTotal(t, "an earlier scrape finishes late", totals, 3, first, observe(r, 1))
 	})
 }

@@ -40,12 +40,12 @@ const numBuckets = len(Bounds) + 1
 // interval, so that scrapes tend to find the slowest traces.
 const exemplarHold = 15 * time.Second
 
-// Histogram counts durations. It is safe for concurrent use.
-type Histogram struct {
+// buckets holds the counts of a histogram. It is safe for concurrent use.
+type buckets struct {
 	counts    [numBuckets]atomic.Uint64
 	sumMicros atomic.Uint64
 
-	mu     sync.Mutex // guards sample; Observe never waits for it
+	mu     sync.Mutex // guards sample; observe never waits for it
 	sample sample
 }
 
@@ -56,9 +56,7 @@ type sample struct {
 	at          int64
 }
 
-// Observe counts d, or 0 if a clock adjustment made d negative. now is the time in Unix nanoseconds, and
-// traceparent is the result of Traceparent. Observe does not allocate, block or read the clock.
-func (h *Histogram) Observe(d time.Duration, now int64, traceparent string) {
+func (h *buckets) observe(d time.Duration, now int64, traceparent string) {
 	d = max(d, 0)
 	bucket := 0
 	for bucket < len(Bounds) && d > Bounds[bucket] {
@@ -84,7 +82,7 @@ func Traceparent(headers map[string][]string) string {
 }
 
 // addTo adds the histogram to a route's snapshots, unless it is empty.
-func (h *Histogram) addTo(route map[Kind]Snapshot, kind Kind) {
+func (h *buckets) addTo(route map[Kind]Snapshot, kind Kind) {
 	s := Snapshot{SumMicros: h.sumMicros.Load()}
 	for i := range h.counts {
 		s.Counts[i] = h.counts[i].Load()
@@ -101,56 +99,137 @@ func (h *Histogram) addTo(route map[Kind]Snapshot, kind Kind) {
 	route[kind] = s
 }
 
-// Route holds the histograms of the queues that share a scope.Template, or those of a topic.
-type Route struct{ Publish, Queue, Handler Histogram }
+// IdleTimeout is how long an unused route keeps its histograms in a router, and its series in a gateway.
+const IdleTimeout = 15 * time.Minute
+
+// sweepInterval is the least time between two searches for idle routes.
+const sweepInterval = time.Minute
+
+// kinds lists the histograms of a route, in the order of routeState.histograms.
+var kinds = [...]Kind{Publish, Queue, Handler}
+
+// routeState holds the counts of one route until it expires.
+type routeState struct {
+	histograms [len(kinds)]buckets
+	generation uint64
+	isExpired  atomic.Bool
+
+	observations uint64 // as of activeAt; Recorder.mu guards both
+	activeAt     time.Time
+}
+
+// expireIfIdle marks s as expired if it has had no observation for IdleTimeout, and reports whether it did. An
+// observation in that very instant may be lost.
+func (s *routeState) expireIfIdle(now time.Time) bool {
+	var n uint64
+	for kind := range s.histograms {
+		for i := range numBuckets {
+			n += s.histograms[kind].counts[i].Load()
+		}
+	}
+	if n != s.observations {
+		s.observations, s.activeAt = n, now
+	}
+	isIdle := now.Sub(s.activeAt) >= IdleTimeout
+	s.isExpired.Store(isIdle)
+	return isIdle
+}
+
+// Route refers to the histograms of the queues that share a scope.Template, or to those of a topic. It stays valid
+// when they expire: its next observation creates them again.
+type Route struct {
+	Publish, Queue, Handler Histogram
+
+	recorder *Recorder
+	name     string // full name of the queue or topic
+	state    atomic.Pointer[routeState]
+}
+
+// Histogram counts one kind of duration of a Route. It is safe for concurrent use.
+type Histogram struct {
+	route *Route
+	kind  int // index in kinds
+}
+
+// Observe counts d, or 0 if a clock adjustment made d negative. now is the time in Unix nanoseconds, and
+// traceparent is the result of Traceparent. Observe does not allocate, block or read the clock, unless its Route
+// is new or has expired.
+func (h *Histogram) Observe(d time.Duration, now int64, traceparent string) {
+	s := h.route.state.Load()
+	if s == nil || s.isExpired.Load() {
+		s = h.route.recorder.stateOf(h.route.name)
+		h.route.state.Store(s)
+	}
+	s.histograms[h.kind].observe(d, now, traceparent)
+}
 
 // Recorder holds a router's histograms. They belong to the process, so they keep their counts when a
 // shard moves. It is safe for concurrent use.
 type Recorder struct {
 	id      string
 	started time.Time
-	ignored Route // for the queues of diagnostic tests
+	ignored routeState // for the queues of diagnostic tests
 
-	mu     sync.Mutex
-	routes map[string]*Route
+	mu      sync.Mutex
+	routes  map[string]*routeState
+	reports uint64
+	sweptAt time.Time
 }
 
 // NewRecorder returns an empty recorder.
 func NewRecorder() *Recorder {
-	return &Recorder{id: nuid.Next(), started: time.Now(), routes: map[string]*Route{}}
+	return &Recorder{id: nuid.Next(), started: time.Now(), routes: map[string]*routeState{}}
 }
 
 // Route returns the histograms for the full name of a queue or topic. Routes beyond
-// wire.MaxStatsRoutes share those of wire.OtherRoutes. Route takes a lock, so callers keep
-// the result.
+// wire.MaxStatsRoutes share those of wire.OtherRoutes. Route allocates, so callers keep the result.
 func (r *Recorder) Route(name string) *Route {
+	route := &Route{recorder: r, name: name}
+	route.Publish, route.Queue, route.Handler = Histogram{route, 0}, Histogram{route, 1}, Histogram{route, 2}
+	return route
+}
+
+func (r *Recorder) stateOf(name string) *routeState {
 	if scope.IsDiagnostic(name) {
 		return &r.ignored
 	}
 	name = scope.Template(name)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.sweep()
 	if r.routes[name] == nil && len(r.routes) >= wire.MaxStatsRoutes {
 		name = wire.OtherRoutes
 	}
 	if r.routes[name] == nil {
-		r.routes[name] = new(Route)
+		r.routes[name] = &routeState{generation: r.reports, activeAt: time.Now()}
 	}
 	return r.routes[name]
 }
 
-// Report returns all observations since the recorder was created.
+// sweep deletes the idle routes. The caller holds r.mu.
+func (r *Recorder) sweep() {
+	if now := time.Now(); now.Sub(r.sweptAt) >= sweepInterval {
+		r.sweptAt = now
+		maps.DeleteFunc(r.routes, func(_ string, s *routeState) bool { return s.expireIfIdle(now) })
+	}
+}
+
+// Report returns the observations of all routes that have not expired.
 func (r *Recorder) Report() Report {
 	r.mu.Lock()
-	routes := maps.Clone(r.routes)
+	r.sweep()
+	r.reports++
+	routes, sequence := maps.Clone(r.routes), r.reports
 	r.mu.Unlock()
-	report := Report{Recorder: r.id, UptimeMs: time.Since(r.started).Milliseconds(), Routes: make(map[string]map[Kind]Snapshot, len(routes))}
-	for name, route := range routes {
-		snapshots := map[Kind]Snapshot{}
-		route.Publish.addTo(snapshots, Publish)
-		route.Queue.addTo(snapshots, Queue)
-		route.Handler.addTo(snapshots, Handler)
-		report.Routes[name] = snapshots
+	report := Report{
+		Recorder: r.id, Sequence: sequence, UptimeMs: time.Since(r.started).Milliseconds(),
+		Routes: make(map[string]map[Kind]Snapshot, len(routes)), Generations: make(map[string]uint64, len(routes)),
+	}
+	for name, s := range routes {
+		report.Routes[name], report.Generations[name] = map[Kind]Snapshot{}, s.generation
+		for i, kind := range kinds {
+			s.histograms[i].addTo(report.Routes[name], kind)
+		}
 	}
 	return report
 }

@@ -12,10 +12,15 @@ import (
 // Report is a router's reply on wire.SubjectLatencies.
 type Report struct {
 	wire.ShardCoverage
-	// Recorder identifies the router's process. The counts of one recorder never decrease.
+	// Recorder identifies the router's process.
 	Recorder string                       `json:"recorder"`
 	UptimeMs int64                        `json:"uptime_ms"`
 	Routes   map[string]map[Kind]Snapshot `json:"routes"`
+	// Sequence numbers the reports of one recorder.
+	Sequence uint64 `json:"sequence"`
+	// Generations holds a number for each route, which changes when the route has expired and counts from zero again.
+	// The counts of one generation never decrease.
+	Generations map[string]uint64 `json:"generations"`
 }
 
 // Snapshot is the state of a histogram.
@@ -58,11 +63,19 @@ type Totals struct {
 
 // counted holds the observations of one recorder that have been accounted for.
 type counted struct {
-	seen   time.Time
-	series map[Series]Snapshot
+	seen     time.Time
+	sequence uint64
+	series   map[source]Snapshot
 }
 
-// NewTotals returns empty totals. label returns the route under which a reported route is summed.
+// source identifies a histogram of one recorder.
+type source struct {
+	Series
+	generation uint64
+}
+
+// NewTotals returns empty totals. label returns the route under which a reported route is summed. It is
+// called only for routes that have new observations.
 func NewTotals(label func(route string) string) *Totals {
 	return &Totals{label: label, started: time.Now(), recorders: map[string]*counted{}, sums: map[Series]Snapshot{}}
 }
@@ -84,21 +97,37 @@ func (t *Totals) add(r Report) {
 	// router holds observations that were already exported, so it only provides a baseline.
 	isBaseline := c == nil && r.UptimeMs > (time.Since(t.started)+startupSpread).Milliseconds()
 	if c == nil {
-		c = &counted{series: map[Series]Snapshot{}}
+		c = &counted{}
 		t.recorders[r.Recorder] = c
 	}
-	c.seen = time.Now()
+	if r.Sequence < c.sequence {
+		return // a concurrent scrape has added a later report
+	}
+	before := c.series
+	c.seen, c.sequence, c.series = time.Now(), r.Sequence, map[source]Snapshot{}
 	for _, route := range slices.Sorted(maps.Keys(r.Routes)) {
 		for kind, current := range r.Routes[route] {
-			from, to := Series{route, kind}, Series{t.label(route), kind}
-			previous, sum := c.series[from], t.sums[to]
-			if isBaseline {
-				previous = current
+			from := source{Series{route, kind}, r.Generations[route]}
+			previous := before[from]
+			if previous.Counts != current.Counts {
+				if isBaseline {
+					previous = current
+				}
+				to := Series{t.label(route), kind}
+				sum := t.sums[to]
+				sum.addIncrease(&previous, &current)
+				t.sums[to] = sum
 			}
-			sum.addIncrease(&previous, &current)
-			c.series[from], t.sums[to] = previous, sum
+			c.series[from] = previous
 		}
 	}
+}
+
+// Retain deletes the sums of the labels for which keep returns false.
+func (t *Totals) Retain(keep func(label string) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.sums, func(s Series, _ Snapshot) bool { return !keep(s.Route) })
 }
 
 // addIncrease adds to s the observations that current has in addition to previous, and advances previous.

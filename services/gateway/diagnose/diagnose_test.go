@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestMain(m *testing.M) { meshtest.Main(m) }
@@ -100,36 +101,36 @@ func TestPlan_HashesProbesToTheirShards(t *testing.T) {
 
 func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	nc := fakeMesh(t, `{}`)
-	old := time.Now().Add(-2 * abandonedAge)
-	closed, stored, own := newName(old)+"-0", newName(old)+"-1", NewExecution()
-	meshtest.Reply(t, nc, wire.OpExecutions.Subject, wire.ExecutionsPage{Executions: []wire.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
-	meshtest.Reply(t, nc, wire.OpRouterExecutions.Subject, wire.ExecutionCountsPage{Executions: []wire.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
-	var mu sync.Mutex
-	purges := map[string]int{}
-	meshtest.Respond(t, nc, wire.OpExecutionClose.Subject, func(q wire.ExecutionCloseRequest) (wire.Execution, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		purges[q.Execution]++
-		if purges[q.Execution] == 1 || !q.Purge { // messages remain
-			return wire.Execution{}, nil
-		}
-		return wire.Execution{State: wire.ExecutionDeleted}, nil
+	abandoned, running, own := newName(time.Now().Add(-2*abandonedAge))+"-0", NewExecution(), NewExecution()
+	shardDown, brokerDown := NewExecution(), NewExecution()
+	meshtest.Reply(t, nc, wire.OpExecutions.Subject, wire.ExecutionsPage{
+		ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 1},
+		Executions:    []protocol.ExecutionStatus{{Execution: abandoned}, {Execution: running}, {Execution: "weekly-run"}},
 	})
-	reopened := meshtest.Record[wire.ExecutionReopenRequest](t, nc, wire.OpExecutionReopen.Subject, protocol.Empty{})
+	var mu sync.Mutex
+	cancels := map[string]int{}
+	for _, id := range []string{abandoned, running, own, shardDown, brokerDown, "weekly-run"} {
+		meshtest.Respond(t, nc, clientwire.SubjectExecutionCancel+id, func(clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			cancels[id]++
+			return protocol.ExecutionStatus{DeletionPending: cancels[id] == 1}, nil
+		})
+	}
 
-	down, brokerDown := protocol.Errorf(protocol.CodeUnavailable, "down"), NewExecution()
+	down := protocol.Errorf(protocol.CodeUnavailable, "down")
 	probes := []*probe{
 		{execution: own},
 		{topic: "t"},
-		{execution: NewExecution(), err: down},
+		{execution: shardDown, err: down},
 		{execution: brokerDown, target: brokerRef{name: "rabbit"}, err: down},
 	}
 	r := &run{o: Options{NC: nc, Logger: slog.Default()}}
 	r.cleanup(t.Context(), executionsToRemove(probes, []wire.BrokerInfo{{Name: "rabbit"}}))
 	mu.Lock()
 	defer mu.Unlock()
-	if want := map[string]int{closed: 2, stored: 2, own: 2, brokerDown: 2}; !maps.Equal(purges, want) || len(reopened) != len(want) {
-		t.Errorf("got purges %v and %d reopened, want %v and all reopened", purges, len(reopened), want)
+	if want := map[string]int{abandoned: 2, own: 2, brokerDown: 2}; !maps.Equal(cancels, want) {
+		t.Errorf("got cancellations %v, want %v", cancels, want)
 	}
 }
 

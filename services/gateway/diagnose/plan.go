@@ -214,7 +214,7 @@ func (r *run) probe(s *subject, to probeTarget) *probe {
 				return p
 			}
 		default:
-			if p.execution = name; shardmap.Index(scope.ScopedName(name, p.route), s.shardCount) == to.shard {
+			if p.execution = name; shardmap.ExecutionIndex(name, s.shardCount) == to.shard {
 				return p
 			}
 		}

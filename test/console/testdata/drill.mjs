@@ -125,10 +125,22 @@ await run(async (page) => {
   await see(main, 'No delayed messages');
 
   await click(page, 'Executions', 'link');
-  await click(main.getByRole('row', { name: 'checkout' }), 'Close');
+  await click(main, 'catalog-import-0412', 'link');
+  await api('/queues/catalog-import-0412/index/messages', {}); // has no worker, so the execution cannot end
+  await click(main, 'Pause');
+  await state('Paused');
+  await click(main, 'Resume');
+  await click(main, 'Close');
   await confirm(page, 'Close execution');
   await state('Closed');
+  await click(main, 'Cancel');
+  await confirm(page, 'Cancel execution');
+  await state('Cancelled');
+  await click(main, 'Executions', 'link');
+  await click(main, 'Cancelled', 'link');
+  await main.getByRole('row', { name: 'checkout' }).waitFor({ state: 'detached' });
+  await see(main, 'catalog-import-0412');
 
   await click(page, 'Audit log', 'link');
-  for (const action of ['dlq.edit', 'dlq.import', 'queue.purge', 'execution.close']) await see(main, action);
+  for (const action of ['dlq.edit', 'dlq.import', 'queue.purge', 'execution.cancel']) await see(main, action);
 });

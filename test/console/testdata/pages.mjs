@@ -18,7 +18,7 @@ await run(async (page) => {
     ['queue', `queues/${encodeURIComponent('/queue/catalog-import-0412/index')}`, 'ORD-'],
     ['topics', 'topics', 'Consumer group'],
     ['executions', 'executions', 'checkout'],
-    ['execution', 'queues?execution=catalog-import-0412', 'has no consumer'],
+    ['execution', 'executions/catalog-import-0412', 'has no consumer'],
     ['delayed', 'delayed', 'Scheduled'],
     ['schedules', 'schedules', 'EXECUTION_CLOSED'],
     ['dead-letters', `dead-letters?cause=${causes[0].id}`, 'Messages with this cause'],

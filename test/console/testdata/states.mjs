@@ -1,5 +1,6 @@
-// Checks the empty states on a new mesh, and the error states. The unavailable broker and the stall are simulated.
+// Checks the empty states on a new mesh, and the error states. The unavailable broker, the stall and the pipeline are simulated.
 
+import assert from 'node:assert/strict';
 import { click, expectedErrors, inspect, open, run, see } from './browser.mjs';
 
 await run(async (page) => {
@@ -52,6 +53,26 @@ await run(async (page) => {
   await see(page.getByRole('dialog'), 'order-7');
   await see(page.getByRole('dialog'), '2031-06-1');
   await page.keyboard.press('Escape');
+
+  const counts = { published: 1200, acknowledged: 1200, failed_attempts: 0, discarded: 0, ready: 0, in_flight: 0, delayed: 0, in_handover: 0, dead: 0, consumers: 1 };
+  let acknowledged = 300;
+  const pipeline = () => ({
+    ...counts, execution: 'crawl', state: 'closed', started_at: stall.since, closed_at: stall.since, warnings: ['queue /queue/crawl/index has no consumer'],
+    routes: [
+      { route: 'fetch', next: ['parse', 'thumbnails.generate.large'] },
+      { route: 'index', acknowledged: 0, ready: 1200, consumers: 0 },
+      { route: 'list', next: ['fetch', 'list'] },
+      { route: 'parse', next: ['fetch', 'index', 'unlisted'], acknowledged: acknowledged += 50, ready: 400, failed_attempts: 31, dead: 7 },
+      { route: 'thumbnails.generate.large', next: ['index'] },
+    ].map((r) => ({ ...counts, ...r })),
+  });
+  await page.route('**/executions/crawl/status', (route) => route.fulfill({ json: pipeline() }));
+  await open(page, 'executions/crawl');
+  await see(page.locator('.stage'), /\d\/s/);
+  assert.deepEqual(await page.locator('.stage strong').allTextContents(), ['list', 'fetch', 'parse', 'thumbnails.generate.large', 'index']);
+  assert.deepEqual([await page.locator('.edge').count(), await page.locator('.edge.back').count()], [7, 2]);
+  assert.equal(await page.getByRole('link', { name: '7 dead in parse' }).getAttribute('href'), '#/dead-letters?queue=%2Fqueue%2Fcrawl%2Fparse');
+  await inspect(page, 'state-pipeline');
 
   await page.unrouteAll();
   await open(page, 'queues');

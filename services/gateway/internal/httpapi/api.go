@@ -42,7 +42,7 @@ type publishAPI struct {
 	calls      callCounts
 }
 
-// queueAPI handles the operations on queues, executions and stored messages.
+// queueAPI handles the operations on queues and stored messages.
 type queueAPI struct{ nc *nats.Conn }
 
 // workerAPI handles the operations on workers and their subscriptions, observers (durable topic
@@ -79,10 +79,10 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	system := &meshAPI{nc: o.Conn, monitor: o.Monitor, reconciler: o.Reconciler}
 	for _, register := range []func(huma.API){
 		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
-		queues.registerQueues, queues.registerQueueControls, queues.registerJobs, queues.registerExecutions,
+		queues.registerQueues, queues.registerQueueControls, queues.registerJobs,
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		editAPI{nc, o.Conn.MaxPayload()}.register,
-		statusAPI{o.Client, o.onShutdown}.register,
+		executionAPI{nc, o.onShutdown}.register,
 		workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.registerCluster,
 		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,

@@ -104,16 +104,25 @@ func (e *Envelope) message() (client.Message, error) {
 	case e.Topic == "":
 		to = client.Queue(e.Execution, e.Route)
 	}
-	if e.Payload != "" && len(e.PayloadBase64) > 0 {
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "payload and payload_base64 are mutually exclusive: set at most one")
-	}
-	data := e.PayloadBase64
-	if len(data) == 0 {
-		data = []byte(e.Payload)
+	data, err := payloadOf(e.Payload, e.PayloadBase64)
+	if err != nil {
+		return none, err
 	}
 	return client.Message{
 		To: to, Data: data, Headers: e.Headers, DedupID: e.DedupID, Delay: delay(e.DelayMs), DeliverAt: e.DeliverAt,
 		Group: e.Group, Priority: e.Priority, TTL: delay(e.TTLMs), ExpiresAt: e.ExpiresAt,
 		UniqueKey: e.UniqueKey, Replace: e.Replace,
 	}, nil
+}
+
+// payloadOf returns the payload of a JSON message from its fields payload and payload_base64.
+func payloadOf(text string, binary []byte) ([]byte, error) {
+	switch {
+	case len(binary) == 0:
+		return []byte(text), nil
+	case text == "":
+		return binary, nil
+	default:
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "payload and payload_base64 are mutually exclusive: set at most one")
+	}
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
 
@@ -80,7 +82,7 @@ func TestConsoleLogin_WorksOnEveryGatewayUntilRevoked(t *testing.T) {
 	session := a.logIn(tokens[viewer])
 	other.browse("GET "+sessionPath, http.StatusOK, `{"user":"viewer","role":"viewer","version":"v-test"}`, session...)
 	other.expect("GET /ready", "", http.StatusOK, "", session...)
-	other.expect("POST /executions/run/close", "", http.StatusForbidden, "requires operator", session...)
+	other.expect("POST /executions/run/close", "", http.StatusForbidden, "requires producer", session...)
 	other.browse("POST "+sessionPath, http.StatusUnauthorized, "", session...) // a session cannot renew itself
 
 	name, _, _ := strings.Cut(session[1], "=")
@@ -108,7 +110,7 @@ func TestConsoleSession_RefusesForgedRequests(t *testing.T) {
 
 func TestConsole_WithoutAuthenticationRefusesOtherOrigins(t *testing.T) {
 	a := newTestAPI(t)
-	meshtest.Reply(t, a.nc, wire.OpExecutionClose.Subject, wire.Execution{})
+	meshtest.Reply(t, a.nc, clientwire.SubjectExecutionClose+"run", protocol.ExecutionStatus{})
 	a.browse("GET "+sessionPath, http.StatusOK, `"can_modify":true`, console.KeyHeader, "left over from another mesh")
 	a.browse("POST "+sessionPath, http.StatusBadRequest, "does not authenticate")
 	a.browse("GET /console/missing.js", http.StatusNotFound, "NOT_FOUND")

@@ -1,55 +1,164 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"net/http"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
-type executionInput struct {
+// statusGrace is how long after the end of a wait its last status may arrive.
+const statusGrace = 3 * time.Second
+
+// executionAPI handles the operations on executions.
+type executionAPI struct {
+	nc         *nats.Conn
+	onShutdown func(f func()) (stop func() bool)
+}
+
+// ExecutionID is the path parameter that identifies an execution.
+type ExecutionID struct {
 	Execution string `path:"execution" doc:"The execution's id."`
 }
 
-func (s *queueAPI) registerExecutions(api huma.API) {
+// CloseSettings is the optional body of a request that closes an execution.
+type CloseSettings struct {
+	Completion *CompletionMessage `json:"completion,omitempty" doc:"A message to publish once, when all other messages have succeeded."`
+}
+
+// CompletionMessage is the HTTP form of clientwire.Completion.
+type CompletionMessage struct {
+	Route         string            `json:"route,omitempty" doc:"A route of the execution, which ends only after this message. Excludes queue."`
+	Queue         string            `json:"queue,omitempty" doc:"A named queue. Requires function."`
+	Function      string            `json:"function,omitempty" doc:"The id of the job's function."`
+	Namespace     string            `json:"namespace,omitempty" doc:"The function's namespace, if it is not the default."`
+	Payload       string            `json:"payload,omitempty" doc:"The payload, if it is text. It must be JSON for a named queue."`
+	PayloadBase64 []byte            `json:"payload_base64,omitempty" doc:"A binary payload. Excludes payload."`
+	Headers       map[string]string `json:"headers,omitempty" doc:"Message headers, and optionally Waybill-Group or Waybill-Priority."`
+	Always        bool              `json:"always,omitempty" doc:"Also publish the message if the execution fails and, for a named queue, if it is cancelled."`
+}
+
+type executionsInput struct {
+	State  string `query:"state" enum:"open,closed,succeeded,failed,cancelled" doc:"Filter by state."`
+	Newest bool   `query:"newest" doc:"Order by start time, newest first, instead of by id."`
+	After  string `query:"after" maxLength:"600" doc:"The field next of the previous page. Omit it for the first page."`
+	Limit  int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
+}
+
+type statusInput struct {
+	ExecutionID
+
+	WaitMs int64 `query:"wait_ms" minimum:"0" maximum:"25000" doc:"How long to wait for the execution to finish. Repeat the request until finished is true."`
+}
+
+type closeInput struct {
+	ExecutionID
+
+	Body *CloseSettings
+}
+
+func (s executionAPI) register(api huma.API) {
+	tags := []string{"executions"}
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: []string{"executions"},
-		Summary: "List open and closed executions with their message counts, ordered by id",
-	}, s.listExecutions)
-	for _, route := range []struct {
-		id, verb, summary string
-		do                func(context.Context, string) (protocol.ExecutionStatus, error)
-	}{
-		{"close-execution", "close", "Close an execution: refuse new messages and finish existing ones", s.closeHandler(false)},
-		{"purge-execution", "purge", "Close an execution and delete its ready, delayed and dead-lettered messages", s.closeHandler(true)},
-	} {
-		addOperation(api, operator, huma.Operation{
-			OperationID: route.id, Method: http.MethodPost, Path: "/executions/{execution}/" + route.verb, Tags: []string{"executions"},
-			Summary: route.summary,
-		}, func(ctx context.Context, in *executionInput) (*response[protocol.ExecutionStatus], error) {
-			if err := scope.CheckExecution(in.Execution); err != nil {
-				return nil, err
-			}
-			return respond(route.do(ctx, in.Execution))
-		})
+		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: tags,
+		Summary: "List running and recently ended executions with their message counts",
+	}, s.list)
+	addOperation(api, anyRole, huma.Operation{
+		OperationID: "show-execution-status", Method: http.MethodGet, Path: "/executions/{execution}/status", Tags: tags,
+		Summary: "Show an execution's state and its counts per route, or wait until it has finished",
+	}, s.show)
+	addOperation(api, producer, huma.Operation{
+		OperationID: "close-execution", Method: http.MethodPost, Path: "/executions/{execution}/close", Tags: tags,
+		Summary:     "Close an execution: refuse outside publishes and finish its messages",
+		Description: "The request is idempotent. A completion message returns CONFLICT if the execution was closed without that message, or cancelled.",
+	}, s.close)
+	addOperation(api, producer, huma.Operation{
+		OperationID: "cancel-execution", Method: http.MethodPost, Path: "/executions/{execution}/cancel", Tags: tags,
+		Summary:     "Cancel an execution and permanently delete its messages, including dead letters",
+		Description: "The request is idempotent. An execution that has succeeded returns CONFLICT.",
+	}, s.cancel)
+}
+
+func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[admin.ExecutionPage], error) {
+	q := wire.ExecutionsRequest{State: protocol.ExecutionState(in.State), Newest: in.Newest, After: in.After, Limit: in.Limit}
+	return respond(admin.Executions(ctx, s.nc, q))
+}
+
+func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[protocol.ExecutionStatus], error) {
+	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+		return nil, err
 	}
-}
-
-func (s *queueAPI) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
-	return respond(admin.Executions(ctx, s.nc, wire.ExecutionsRequest{After: in.After, Limit: in.Limit}))
-}
-
-func (s *queueAPI) closeHandler(purge bool) func(context.Context, string) (protocol.ExecutionStatus, error) {
-	return func(ctx context.Context, execution string) (protocol.ExecutionStatus, error) {
-		if purge {
-			return admin.CancelExecution(ctx, s.nc, execution, clientwire.ExecutionCancelRequest{})
+	end := time.Now().Add(time.Duration(in.WaitMs) * time.Millisecond)
+	// The first request does not wait, so that there is a status to return if the wait is interrupted.
+	status, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, clientwire.ExecutionStatusRequest{})
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithDeadline(ctx, end.Add(statusGrace))
+	defer cancel()
+	defer s.onShutdown(cancel)()
+	for left := time.Until(end); !status.Finished && left >= time.Millisecond; left = time.Until(end) {
+		q := clientwire.ExecutionStatusRequest{WaitMs: min(left, clientwire.MaxExecutionWait).Milliseconds()}
+		next, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, q)
+		if err != nil {
+			break // a lasting error is returned by the caller's next request
 		}
-		return admin.CloseExecution(ctx, s.nc, execution, clientwire.ExecutionCloseRequest{})
+		status = next
 	}
+	return respond(status, nil)
+}
+
+func (s executionAPI) close(ctx context.Context, in *closeInput) (*response[protocol.ExecutionStatus], error) {
+	var q clientwire.ExecutionCloseRequest
+	err := checkName(ctx, access.Execution, in.Execution)
+	if err == nil && in.Body != nil && in.Body.Completion != nil {
+		q.Completion, err = in.Body.Completion.request(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return respond(admin.CloseExecution(ctx, s.nc, in.Execution, q))
+}
+
+// request checks that the user may publish m, and returns it with the trace context of ctx. The router validates it.
+func (m *CompletionMessage) request(ctx context.Context) (*clientwire.Completion, error) {
+	if m.Queue != "" {
+		namespace := cmp.Or(m.Namespace, protocol.DefaultNamespace)
+		if err := cmp.Or(checkName(ctx, access.Queue, m.Queue), checkName(ctx, access.Namespace, namespace)); err != nil {
+			return nil, err
+		}
+	}
+	data, err := payloadOf(m.Payload, m.PayloadBase64)
+	if err != nil {
+		return nil, err
+	}
+	headers, trace := map[string]string{}, tracing.Headers{}
+	if m.Headers[protocol.HeaderTraceparent] == "" {
+		tracing.Inject(ctx, trace)
+	}
+	for name, values := range trace {
+		headers[name] = values[0]
+	}
+	maps.Copy(headers, m.Headers)
+	return &clientwire.Completion{
+		Route: m.Route, Queue: m.Queue, Function: m.Function, Namespace: m.Namespace, Data: data, Headers: headers, Always: m.Always,
+	}, nil
+}
+
+func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[protocol.ExecutionStatus], error) {
+	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+		return nil, err
+	}
+	return respond(admin.CancelExecution(ctx, s.nc, in.Execution, clientwire.ExecutionCancelRequest{Actor: actorHTTP}))
 }

@@ -17,7 +17,7 @@ import (
 type QueueSelection struct {
 	Queue     string `json:"queue,omitempty" minLength:"1" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
 	Topic     string `json:"topic,omitempty" minLength:"1" doc:"Select the queues of all subscribers of a topic."`
-	Execution string `json:"execution,omitempty" minLength:"1" doc:"Select all queues of an execution."`
+	Execution string `json:"execution,omitempty" minLength:"1" doc:"Select all queues of an execution. A pause also covers its future routes."`
 }
 
 // PurgeSelection selects the messages to purge.

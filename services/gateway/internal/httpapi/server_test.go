@@ -102,16 +102,6 @@ func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 	a.expect("DELETE /job-queues/typo", "", http.StatusNotFound, "not defined")
 }
 
-func TestExecutions_PurgeOnlyOnRequest(t *testing.T) {
-	a := newTestAPI(t)
-	requests := meshtest.Record[wire.ExecutionCloseRequest](t, a.nc, wire.OpExecutionClose.Subject, wire.Execution{})
-	a.expect("POST /executions/run/purge", "", http.StatusForbidden, "cross-origin", "Sec-Fetch-Site", "cross-site")
-	a.expect("POST /executions/run/close", "", http.StatusOK, "")
-	wantRequest(t, requests, wire.ExecutionCloseRequest{Execution: "run"})
-	a.expect("POST /executions/run/purge", "", http.StatusOK, "")
-	wantRequest(t, requests, wire.ExecutionCloseRequest{Execution: "run", Purge: true})
-}
-
 func TestErrors_AreProblemDetails(t *testing.T) {
 	a := newTestAPI(t)
 	a.expect("GET /workers", "", http.StatusServiceUnavailable, "UNAVAILABLE")

@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
-	"maps"
 	"net/http"
 	"regexp"
 	"strings"
@@ -130,13 +129,16 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(instancesDesc, prometheus.GaugeValue, n, service)
 		out <- prometheus.MustNewConstMetric(readyDesc, prometheus.GaugeValue, ready[service], service)
 	}
-	routeCounters, depths := c.routes.sum(all)
+	byRoute, depths := c.routes.sum(all)
 	emitDepths(out, depths, all)
 	emitStalls(out, all)
+	c.latencies.Retain(c.routes.isExported)
 	for s, h := range c.latencies.Add(reports) {
 		c.emitHistogram(out, s, &h)
 	}
-	maps.Copy(counters, routeCounters)
+	for s, value := range byRoute {
+		emit(out, s, prometheus.CounterValue, float64(value))
+	}
 	for s, value := range counters {
 		emit(out, s, prometheus.CounterValue, float64(c.monotonicValue(s, value, time.Now())))
 	}
@@ -260,6 +262,12 @@ type monotonicCounter struct {
 // decreased, because queues were deleted.
 const counterResetDelay = time.Minute
 
+func (m *monotonicCounter) observe(value uint64, now time.Time) {
+	if value >= m.value || now.Sub(m.since) > counterResetDelay {
+		m.value, m.since = value, now
+	}
+}
+
 func (c *Collector) monotonicValue(s series, value uint64, now time.Time) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -268,8 +276,6 @@ func (c *Collector) monotonicValue(s series, value uint64, now time.Time) uint64
 		held = &monotonicCounter{}
 		c.counters[s] = held
 	}
-	if value >= held.value || now.Sub(held.since) > counterResetDelay {
-		held.value, held.since = value, now
-	}
+	held.observe(value, now)
 	return held.value
 }

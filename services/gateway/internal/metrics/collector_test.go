@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -138,6 +139,38 @@ func TestRouteNames_LimitCardinality(t *testing.T) {
 	if want := (wire.RouteDepth{Ready: 3, OldestReadyMs: 9}); len(depths) != maxRoutes+1 || depths[wire.OtherRoutes] != want {
 		t.Errorf("got depths %+v, want %d with %+v under other routes", depths, maxRoutes+1, want)
 	}
+}
+
+func TestRouteNames_DropIdleRoutes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		names := newRouteNames(maxRoutes)
+		routes := map[string]map[string]uint64{"busy": {"n": 1}, "ended": {"n": 2}, "queued": {"n": 3}, "surplus": {"n": 4}}
+		check := func(step string, want map[string]uint64) {
+			t.Helper()
+			sums, depths := names.sum([]wire.Stats{{Routes: routes, Depths: map[string]wire.RouteDepth{"queued": {}}}})
+			got := map[string]uint64{}
+			for s, n := range sums {
+				got[s.route] = n
+			}
+			if !maps.Equal(got, want) || len(depths) != len(want) {
+				t.Errorf("%s: got %v and %d depths, want %v and a depth for each", step, got, len(depths), want)
+			}
+		}
+		check("at first", map[string]uint64{"busy": 1, "ended": 2, "queued": 3, wire.OtherRoutes: 4})
+		<-time.After(latency.IdleTimeout)
+		routes["busy"]["n"]++
+		check("after the timeout", map[string]uint64{"busy": 2, "queued": 3, wire.OtherRoutes: 4})
+		routes["surplus"]["n"]++
+		check("the label is reused", map[string]uint64{"busy": 2, "queued": 3, "surplus": 5, wire.OtherRoutes: 4})
+		routes["ended"]["n"]++
+		routes["busy"]["n"] = 0 // as during a failover
+		check("a route returns", map[string]uint64{"busy": 2, "queued": 3, "surplus": 5, wire.OtherRoutes: 5})
+		<-time.After(latency.IdleTimeout)
+		names.sum(nil)
+		if len(names.reported) > 0 || names.isExported("busy") {
+			t.Errorf("got routes %v and labels %v, want none", names.reported, names.labels)
+		}
+	})
 }
 
 // scrapeAs returns the response to a request for /metrics with the given Accept header.

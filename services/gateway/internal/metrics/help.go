@@ -16,7 +16,7 @@ var counterHelp = map[string]string{
 	wire.CountRetried:           "Messages scheduled for another attempt.",
 	wire.CountDeadLettered:      "Messages that were dead-lettered.",
 	wire.CountRedriven:          "Dead letters redriven by an operator.",
-	wire.CountDiscarded:         "Messages discarded by an operator, by an execution purge, because they expired, or because their non-durable topic subscriber disconnected.",
+	wire.CountDiscarded:         "Messages discarded by an operator, with a cancelled execution, because they expired, or because their non-durable topic subscriber disconnected.",
 	wire.CountSuperseded:        "Delivery outcomes ignored because the delivery had already timed out or been reassigned.",
 	wire.CountLost:              "Delivery outcomes, such as acknowledgments, that could not be recorded.",
 	wire.CountWorkerLost:        "Deliveries interrupted because the worker disconnected.",

@@ -4,9 +4,11 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
 
@@ -18,55 +20,142 @@ var excludedFromRoutes = map[string]bool{wire.CountHandoversReceived: true, wire
 // function increase would miss that increment, such as a route's first dead letter.
 var initialCounters = []string{wire.CountDelivered, wire.CountAcknowledged, wire.CountFailed, wire.CountRejected, wire.CountDeadLettered}
 
-// routeNames limits the cardinality of the route label. The first routes seen keep their own series
-// until the gateway restarts. All others are summed under wire.OtherRoutes.
+// routeNames limits the cardinality of the route label. Up to limit routes have their own series, and all others are
+// summed under wire.OtherRoutes. The ledgers keep the counters of deleted queues forever, so a route loses its series
+// once it has had no queue and no traffic for latency.IdleTimeout.
 type routeNames struct {
 	limit int
 
-	mu    sync.Mutex
-	known map[string]bool
+	mu       sync.Mutex
+	labels   map[string]time.Time // when each route with its own series was last active
+	reported map[string]*routeCounters
+	// others holds the counters of wire.OtherRoutes. It adds up increases, because a sum of totals would jump whenever
+	// a route gets or loses its label.
+	others map[string]uint64
+}
+
+// routeCounters holds the counters that the services last reported for a route.
+type routeCounters struct {
+	byName map[string]monotonicCounter
+	seen   time.Time
+}
+
+// update stores the current values and returns their increases.
+func (c *routeCounters) update(values map[string]uint64, now time.Time) map[string]uint64 {
+	c.seen = now
+	increases := map[string]uint64{}
+	for name, value := range values {
+		held := c.byName[name]
+		if value > held.value {
+			increases[name] = value - held.value
+		}
+		held.observe(value, now)
+		c.byName[name] = held
+	}
+	return increases
 }
 
 func newRouteNames(limit int) *routeNames {
-	return &routeNames{limit: limit, known: map[string]bool{wire.OtherRoutes: true}}
+	return &routeNames{limit: limit, labels: map[string]time.Time{}, reported: map[string]*routeCounters{}, others: map[string]uint64{}}
 }
 
-// label returns the value of the route label for a route.
+// label marks a route as active and returns the value of its route label.
 func (r *routeNames) label(route string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.known[route] {
-		if len(r.known) > r.limit {
-			return wire.OtherRoutes
-		}
-		r.known[route] = true
+	return r.activate(route, time.Now())
+}
+
+func (r *routeNames) activate(route string, now time.Time) string {
+	if route == wire.OtherRoutes || r.labels[route].IsZero() && len(r.labels) >= r.limit {
+		return wire.OtherRoutes
 	}
+	r.labels[route] = now
 	return route
 }
 
-// sum adds up the per-route counters and depths of all services and instances. Every route with
-// counters also has a depth, which is zero if its queues were deleted.
+// isExported reports whether a value of the route label is still in use.
+func (r *routeNames) isExported(label string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return label == wire.OtherRoutes || !r.labels[label].IsZero()
+}
+
+// sum returns the counters and depths of all services and instances by label, and frees the labels of idle routes.
+// A route whose queues were deleted has a depth of zero.
 func (r *routeNames) sum(all []wire.Stats) (counters map[series]uint64, depths map[string]wire.RouteDepth) {
+	values, queues := sumByRoute(all)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.update(values, queues, time.Now())
 	counters, depths = map[series]uint64{}, map[string]wire.RouteDepth{}
-	for _, s := range all {
-		routes := slices.AppendSeq(slices.Collect(maps.Keys(s.Routes)), maps.Keys(s.Depths))
-		slices.Sort(routes)
-		for _, route := range slices.Compact(routes) {
-			label := r.label(route)
-			depths[label] = depths[label].Add(s.Depths[route])
-			if s.Service == routerService {
-				for _, name := range initialCounters {
-					counters[series{route: label, name: name}] += 0
-				}
+	for route := range values {
+		if depth, hasQueue := queues[route]; !r.labels[route].IsZero() {
+			depths[route] = depth
+			for name := range values[route] {
+				counters[series{route: route, name: name}] = r.reported[route].byName[name].value
 			}
-			for name, n := range s.Routes[route] {
-				if !excludedFromRoutes[name] {
-					counters[series{route: label, name: name}] += n
-				}
+		} else if hasQueue || len(r.others) > 0 {
+			depths[wire.OtherRoutes] = depths[wire.OtherRoutes].Add(depth)
+		}
+	}
+	for name, n := range r.others {
+		counters[series{route: wire.OtherRoutes, name: name}] = n
+	}
+	return counters, depths
+}
+
+// update applies the result of sumByRoute.
+func (r *routeNames) update(values map[string]map[string]uint64, queues map[string]wire.RouteDepth, now time.Time) {
+	for _, route := range slices.Sorted(maps.Keys(values)) {
+		if r.reported[route] == nil {
+			r.reported[route] = &routeCounters{byName: map[string]monotonicCounter{}}
+		}
+		increases := r.reported[route].update(values[route], now)
+		if _, hasQueue := queues[route]; !hasQueue && len(increases) == 0 {
+			continue
+		}
+		if r.activate(route, now) == wire.OtherRoutes {
+			for name := range values[route] {
+				r.others[name] += increases[name]
 			}
 		}
 	}
+	maps.DeleteFunc(r.labels, func(_ string, at time.Time) bool { return now.Sub(at) >= latency.IdleTimeout })
+	maps.DeleteFunc(r.reported, func(_ string, c *routeCounters) bool { return now.Sub(c.seen) >= latency.IdleTimeout })
+}
+
+// sumByRoute returns the counters of every reported route, and the depths of those that have a queue.
+func sumByRoute(all []wire.Stats) (counters map[string]map[string]uint64, depths map[string]wire.RouteDepth) {
+	counters, depths = map[string]map[string]uint64{}, map[string]wire.RouteDepth{}
+	for _, s := range all {
+		for route, depth := range s.Depths {
+			depths[route] = depths[route].Add(depth)
+			counters[route] = addCounters(counters[route], s.Service, nil)
+		}
+		for route, values := range s.Routes {
+			counters[route] = addCounters(counters[route], s.Service, values)
+		}
+	}
 	return counters, depths
+}
+
+// addCounters adds one instance's counters of a route to sums, which may be nil, and returns the result.
+func addCounters(sums map[string]uint64, service string, values map[string]uint64) map[string]uint64 {
+	if sums == nil {
+		sums = map[string]uint64{}
+	}
+	if service == routerService {
+		for _, name := range initialCounters {
+			sums[name] += 0
+		}
+	}
+	for name, n := range values {
+		if !excludedFromRoutes[name] {
+			sums[name] += n
+		}
+	}
+	return sums
 }
 
 // routeGauges lists the gauges that are exported for each route. Routers contribute to all of them,

@@ -15,6 +15,7 @@ import (
 
 	"go.opentelemetry.io/otel/propagation"
 
+	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
@@ -83,16 +84,34 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 		return client.Reject(err) // a retry cannot succeed
 	}
 	resp, err := c.httpClient.Do(r)
-	c.count(ctx, d.Name, resp)
 	if err != nil {
+		c.count(ctx, d.Name, protocol.Failed)
 		return fmt.Errorf("webhook %s: %w", d.Name, maskError(withoutURL(err), r.URL))
 	}
 	resp.Status = string(maskEcho([]byte(resp.Status), r.URL))
 	defer resp.Body.Close() //nolint:errcheck // the body was already read
+	if hasFollowUps(resp) {
+		return c.emitFollowUps(ctx, d.Name, resp, m.Delivery)
+	}
+	c.onCall(d.Name, outcomeOf(resp.StatusCode))
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
 	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
+}
+
+// emitFollowUps adds the follow-ups in resp to d and returns a client.Handler result. An error drops all of them.
+func (c *caller) emitFollowUps(ctx context.Context, name string, resp *http.Response, d *client.Delivery) error {
+	result, err := readFollowUps(resp.Body, func(m *emit.Message) error { return m.Emit(d) })
+	c.count(ctx, name, result)
+	if err == nil {
+		return nil
+	}
+	err = fmt.Errorf("webhook %s: %w", name, maskError(err, resp.Request.URL))
+	if result == protocol.Rejected {
+		return client.Reject(err)
+	}
+	return err
 }
 
 // maskEcho returns the start of a response body with the request's query and path masked. Error
@@ -149,14 +168,10 @@ func withoutURL(err error) error {
 	return err
 }
 
-// count records the result of a call. A nil resp means that no response was received.
-func (c *caller) count(ctx context.Context, name string, resp *http.Response) {
-	result := protocol.Failed
-	switch {
-	case resp != nil:
-		result = outcomeOf(resp.StatusCode)
-	case errors.Is(ctx.Err(), context.Canceled): // the gateway is shutting down, or an operator cancelled the message
-		result = protocol.Cancelled
+// count records the result of a call that may have been interrupted.
+func (c *caller) count(ctx context.Context, name string, result protocol.Outcome) {
+	if result == protocol.Failed && errors.Is(ctx.Err(), context.Canceled) {
+		result = protocol.Cancelled // the gateway is shutting down, or an operator cancelled the message
 	}
 	c.onCall(name, result)
 }

@@ -10,6 +10,7 @@ import { clusterPage } from './pages/cluster.js';
 import { deadLetterPage } from './pages/dead-letter.js';
 import { deadLettersPage } from './pages/dead-letters.js';
 import { delayedPage } from './pages/delayed.js';
+import { executionPage } from './pages/execution.js';
 import { executionsPage } from './pages/executions.js';
 import { loginPage } from './pages/login.js';
 import { messagePage } from './pages/message.js';
@@ -28,7 +29,7 @@ const routes = [
   { path: '', title: 'Overview', symbol: 'overview', key: 'o', list: overviewPage },
   { path: 'queues', title: 'Queues', symbol: 'queues', key: 'q', group: 'Messages', list: queuesPage, item: queuePage },
   { path: 'topics', title: 'Topics', symbol: 'topics', key: 't', list: topicsPage },
-  { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage },
+  { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage, item: executionPage },
   { path: 'delayed', title: 'Delayed', symbol: 'clock', key: 'l', list: delayedPage },
   { path: 'schedules', title: 'Schedules', symbol: 'calendar', key: 's', list: schedulesPage },
   { path: 'dead-letters', title: 'Dead letters', symbol: 'warning', key: 'd', group: 'Recovery', list: deadLettersPage, item: deadLetterPage },

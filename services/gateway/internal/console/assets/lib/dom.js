@@ -1,6 +1,6 @@
 // Builds and updates DOM nodes. Strings always become text nodes, never markup.
 
-const svgTags = new Set(['svg', 'path', 'rect', 'line']);
+const svgTags = new Set(['svg', 'path', 'rect', 'line', 'foreignObject']);
 
 // These keys are set as properties. All others are set as attributes.
 const properties = ['onclick', 'onchange', 'oninput', 'onsubmit', 'onpointermove', 'onpointerleave', 'checked'];

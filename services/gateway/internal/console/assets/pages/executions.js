@@ -1,55 +1,61 @@
-import { list, post } from '../lib/api.js';
-import { openDialog } from '../lib/dialog.js';
+import { get } from '../lib/api.js';
 import { h } from '../lib/dom.js';
-import { bytes, label } from '../lib/format.js';
+import { duration, label, number } from '../lib/format.js';
+import { icon } from '../lib/icons.js';
 import { live } from '../lib/live.js';
-import { href } from '../lib/route.js';
-import { matchesFilter, nameFilter, numberColumn, table } from '../lib/table.js';
-import { action, badge, count, emptyState, pageHeader, stateBadge } from '../lib/ui.js';
-import { depthColumns, listNotices, noMatches } from './queues.js';
+import { href, navigate } from '../lib/route.js';
+import { table } from '../lib/table.js';
+import { badge, bar, count, deadLetterCount, emptyState, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
 
-const operations = {
-  close: { done: 'Closed', effect: 'The execution refuses new messages and redrives. Its existing messages are still delivered and retried.' },
-  reopen: { done: 'Reopened', effect: 'The execution accepts messages again. Purged messages are not restored.' },
-  purge: { done: 'Purged', effect: 'This closes the execution and permanently deletes its ready, delayed and dead-lettered messages.', isDestructive: true },
-};
+const pageSize = 50;
+const tones = { open: 'info', closed: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
 
-function executionAction(verb, { execution }) {
-  const { done, effect, isDestructive } = operations[verb];
-  return action(label(verb), () => openDialog({
-    title: `${label(verb)} ${execution}?`,
-    content: h('p', effect),
-    confirm: `${label(verb)} execution`,
-    style: isDestructive ? 'destructive' : 'primary',
-    submit: () => post(`/executions/${encodeURIComponent(execution)}/${verb}`).then(() => `${done} ${execution}`),
-  }), { style: isDestructive ? 'danger' : 'secondary' });
+/** Returns the number of messages of an execution or route that are neither finished nor dead letters. */
+export const pending = (c) => c.ready + c.in_flight + c.delayed + c.in_handover;
+
+/** Returns the number of messages of an execution or route. Imported and foreign messages do not count as published. */
+export const total = (c) => Math.max(c.published, c.acknowledged + c.dead + pending(c));
+
+/** Returns the milliseconds from the start of an execution until its end, or until now. */
+export const elapsed = (e) => Math.max(0, new Date(e.ended_at ?? Date.now()) - new Date(e.started_at));
+
+export const executionBadges = (e) => [
+  badge(label(e.state), tones[e.state]),
+  e.paused && badge('Paused', 'warn'),
+  e.partial_reason && h('span', { title: e.partial_reason }, badge('Counts uncertain', 'warn')),
+];
+
+const columns = [
+  { name: 'Execution', style: 'name', cell: (e) => h('span.badges', h('a', { href: href('executions', {}, e.execution) }, e.execution), executionBadges(e)) },
+  { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), tones[e.state])) },
+  { name: 'Pending', style: 'number', cell: (e) => count(pending(e)) },
+  { name: 'Dead', style: 'number', cell: (e) => deadLetterCount(e.dead, { execution: e.execution }) },
+  { name: 'Started', cell: (e) => time(e.started_at) },
+  { name: 'Duration', style: 'number', cell: (e) => duration(elapsed(e)) },
+];
+
+function openByID() {
+  const input = h('input', { type: 'search', id: 'search', 'aria-label': 'Open an execution by ID', placeholder: 'Open an execution by ID' });
+  const onsubmit = (event) => {
+    event.preventDefault();
+    navigate('executions', {}, input.value.trim());
+  };
+  return h('form.search', { onsubmit }, icon('search'), input);
 }
 
-export function executionsPage({ signal }) {
-  const view = live(signal, {
-    load: () => list('/executions', 'executions', 'execution', {}, signal),
-    render: (executions) => [listNotices(executions), h('section.card', table({
-      rows: executions.items.filter((e) => matchesFilter(e.execution)),
-      key: (e) => e.execution,
-      empty: executions.items.length ? noMatches() : emptyState('No executions yet', 'An execution appears when one of its routes is first used.', 'executions'),
-      columns: [
-        {
-          name: 'Execution',
-          style: 'name',
-          sort: (e) => e.execution,
-          cell: (e) => h('span.badges', h('a', { href: href('queues', { execution: e.execution }) }, e.execution), e.partial_reason && badge('Broker unavailable', 'bad')),
-        },
-        { name: 'State', sort: (e) => e.state, cell: (e) => stateBadge(e.state) },
-        numberColumn('Queues', (e) => e.queues, (e) => count(e.queues)),
-        ...depthColumns((e) => ({ execution: e.execution })),
-        numberColumn('Size', (e) => e.bytes, (e) => h('span.muted', bytes(e.bytes))),
-        { name: 'Actions', style: 'buttons', cell: (e) => [executionAction(e.state === 'open' ? 'close' : 'reopen', e), e.state !== 'deleted' && executionAction('purge', e)] },
-      ],
-    }))],
-  });
+export function executionsPage({ query: { state = '', after }, signal }) {
+  const tab = (s) => h('a', { id: `state-${s}`, href: href('executions', { state: s }), 'aria-current': s === state && 'true' }, label(s || 'all'));
   return [
-    pageHeader({ title: 'Executions', description: 'An execution is one run of a pipeline, with its own isolated queues.' }),
-    h('div.filters', nameFilter('Filter by ID', view)),
-    view,
+    pageHeader({ title: 'Executions', description: 'An execution is one run of a pipeline. The newest runs come first.' }),
+    h('div.filters', h('div.segments', { role: 'group', 'aria-label': 'State' }, ['', ...Object.keys(tones)].map(tab)), openByID()),
+    live(signal, {
+      load: () => get('/executions', { state, after, newest: true, limit: pageSize }, signal),
+      render: (page) => [incompleteNotice(page), h('section.card', table({
+        rows: page.executions,
+        key: (e) => e.execution,
+        empty: emptyState(state ? `No ${state} executions` : 'No executions yet', 'An execution is listed from its first message until its summary expires.', 'executions'),
+        columns,
+      }), pager(page.next))],
+    }),
   ];
 }

@@ -1,4 +1,4 @@
-import { get, list } from '../lib/api.js';
+import { list } from '../lib/api.js';
 import { h } from '../lib/dom.js';
 import { bytes, duration, number, plural, queueName } from '../lib/format.js';
 import { live } from '../lib/live.js';
@@ -34,7 +34,7 @@ export const queueBadges = (q) => [
   q.partial_reason && q.stall?.cause !== 'broker_unavailable' && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
 ];
 
-/** Returns the columns with the message counts of a queue or an execution. */
+/** Returns the columns with the message counts of a queue. */
 export const depthColumns = (deadLetterQuery) => [
   numberColumn('Ready', (q) => q.ready, (q) => count(q.ready)),
   numberColumn('In flight', (q) => q.in_flight, (q) => count(q.in_flight)),
@@ -52,20 +52,10 @@ function stallNotice(queues) {
     stalled.slice(0, 5).map((q) => h('span', queueLink(q.queue), `: ${q.stall.detail}`)));
 }
 
-/** Loads the status that `waybill execution wait` uses. The queues are shown even if there is none. */
-const loadStatus = (execution, signal) => get(`/executions/${encodeURIComponent(execution)}/status`, {}, signal).catch(() => null);
-
-function statusNotice({ execution, finished, dead, warnings = [], ...counts }) {
-  if (finished && dead > 0) return notice('warn', `Finished with ${plural(dead, 'dead letter')}`, h('a', { href: href('dead-letters', { execution }) }, 'Show the dead letters'));
-  if (finished) return notice('good', 'Finished', 'The execution has no ready, running or delayed messages, and no dead letters.');
-  const pending = ['ready', 'in_flight', 'delayed', 'in_handover'].map((state) => `${number(counts[state])} ${state.replace('_', ' ')}`);
-  return notice(warnings.length > 0 ? 'warn' : 'info', `Not finished: ${pending.join(', ')}`, warnings);
-}
-
 export function queuesPage({ query, signal }) {
   const view = live(signal, {
-    load: () => Promise.all([loadQueues({ execution: query.execution }, signal), query.execution && loadStatus(query.execution, signal)]),
-    render: ([queues, status]) => [status && statusNotice(status), listNotices(queues), stallNotice(queues.items), h('section.card', table({
+    load: () => loadQueues({ execution: query.execution }, signal),
+    render: (queues) => [listNotices(queues), stallNotice(queues.items), h('section.card', table({
       rows: queues.items.filter((q) => matchesFilter(q.queue)).toSorted((a, b) => queueName(a.queue).localeCompare(queueName(b.queue))),
       key: (q) => q.queue,
       empty: queues.items.length ? noMatches() : noQueues(),
@@ -80,7 +70,7 @@ export function queuesPage({ query, signal }) {
   });
   return [
     pageHeader(query.execution
-      ? { title: query.execution, description: 'The queues of this execution.', parent: { title: 'Executions', href: href('executions') } }
+      ? { title: query.execution, description: 'The queues of this execution.', parent: { title: 'Execution', href: href('executions', {}, query.execution) } }
       : { title: 'Queues', description: 'The routes of executions, named queues and the queues of topic subscribers.' }),
     h('div.filters', nameFilter('Filter by name', view)),
     view,

@@ -1,0 +1,124 @@
+import { get, post } from '../lib/api.js';
+import { addSample, rate } from '../lib/chart.js';
+import { openDialog, perform } from '../lib/dialog.js';
+import { h, update } from '../lib/dom.js';
+import { compact, duration, label, number, plural } from '../lib/format.js';
+import { graph } from '../lib/graph.js';
+import { live } from '../lib/live.js';
+import { href } from '../lib/route.js';
+import { numberColumn, table } from '../lib/table.js';
+import { action, bar, card, count, emptyState, notice, pageHeader, tiles, timestamp } from '../lib/ui.js';
+import { elapsed, executionBadges, pending, total } from './executions.js';
+import { depthColumns } from './queues.js';
+
+const maxRoutes = 64; // protocol.MaxStatusRoutes
+
+const isRunning = (e) => e.state === 'open' || e.state === 'closed';
+const queueOf = (e, r) => `/queue/${e.execution}/${r.route}`;
+
+export function executionPage({ id, signal }) {
+  const header = h('div');
+  const showHeader = (e) => update(header, pageHeader({
+    title: id,
+    parent: { title: 'Executions', href: href('executions') },
+    description: e && h('span.badges', executionBadges(e), h('span', 'Started ', timestamp(e.started_at))),
+    actions: e && executionActions(e),
+  }));
+  let samples = [];
+  const load = async () => {
+    const e = { routes: [], ...await get(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
+    const counters = Object.fromEntries([['', e.acknowledged], ...e.routes.map((r) => [r.route, r.acknowledged])]);
+    samples = addSample(samples, { at: Date.now(), counters });
+    return e;
+  };
+  const render = (e) => {
+    const speed = (route) => {
+      const perSecond = isRunning(e) && rate(samples, route);
+      return perSecond > 0 && `${compact(perSecond)}/s`;
+    };
+    showHeader(e);
+    return [h('div.notices', executionNotices(e)), executionTiles(e, speed('')), stagesCard(e, speed, view.clientWidth - 2)];
+  };
+  const view = live(signal, { load, render, interval: 2000 });
+  addEventListener('resize', view.repaint, { signal });
+  showHeader();
+  return [header, view];
+}
+
+function executionActions(e) {
+  const { execution } = e;
+  const change = (verb, done) => () => perform(() => post(`/queues/${verb}`, { execution }).then(() => `${done} ${execution}`));
+  const end = (verb, done, style, effect) => () => openDialog({
+    title: `${label(verb)} ${execution}?`,
+    content: h('p', effect),
+    confirm: `${label(verb)} execution`,
+    style,
+    submit: () => post(`/executions/${encodeURIComponent(execution)}/${verb}`).then(() => `${done} ${execution}`),
+  });
+  const close = end('close', 'Closed', 'primary', 'The execution refuses outside publishes, and ends when its messages and their follow-ups are done. It cannot be reopened or get a completion message later.');
+  const cancel = end('cancel', 'Cancelled', 'destructive', 'This ends the execution and permanently deletes its messages, including dead letters.');
+  return (isRunning(e) || e.dead > 0 && e.state === 'failed') && [
+    e.paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
+    e.state === 'open' && action('Close', close, { symbol: 'check', 'data-key': 'close' }),
+    action('Cancel', cancel, { symbol: 'trash', style: 'danger' }),
+  ];
+}
+
+const executionNotices = (e) => [
+  e.state === 'failed' && e.dead > 0 && notice('bad', `This execution has failed with ${plural(e.dead, 'dead letter')}`,
+    h('a', { href: href('dead-letters', { execution: e.execution }) }, 'Redrive its dead letters to resume it')),
+  e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, or the loss of a message was accepted.'),
+  e.warnings && notice('warn', 'This execution needs attention', e.warnings),
+  e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
+  e.completion_pending && notice('info', 'A completion message is waiting for the other messages'),
+  e.deletion_pending && notice('info', 'The messages are still being deleted'),
+];
+
+function executionTiles(e, speed) {
+  const times = [['Closed ', e.closed_at], ['Ended ', e.ended_at]].filter(([, at]) => at).map(([name, at]) => h('div', name, timestamp(at)));
+  const progress = [`of ${number(total(e))}`, speed, e.discarded > 0 && `${number(e.discarded)} discarded`];
+  return tiles([
+    { name: 'Acknowledged', series: 'acknowledged', value: number(e.acknowledged), note: progress.filter(Boolean).join(' · ') },
+    { name: 'Pending', series: 'ready', value: number(pending(e)), note: `${number(e.in_flight)} in flight · ${number(e.delayed)} delayed` },
+    { name: 'Dead letters', series: 'dead', value: number(e.dead), note: plural(e.failed_attempts, 'failed attempt'), url: e.dead > 0 && href('dead-letters', { execution: e.execution }) },
+    { name: 'Duration', value: duration(elapsed(e)), note: e.state === 'open' ? 'Still open' : times },
+  ]);
+}
+
+/** Returns a route's name, with a link to its queue unless that may have been deleted. */
+const routeName = (e, r) => (isRunning(e) || r.dead > 0 ? h('a', { href: href('queues', {}, queueOf(e, r)) }, r.route) : r.route);
+
+/** Returns the tone and the text that describe what a route is doing. */
+function activity(e, r) {
+  if (pending(r) === 0) return r.discarded > 0 ? ['neutral', `${compact(r.discarded)} discarded`] : ['good', isRunning(e) ? 'Idle' : 'Ended'];
+  if (e.paused) return ['warn', 'Paused'];
+  return r.ready > 0 && r.consumers === 0 ? ['warn', 'No consumers'] : ['info', `${compact(pending(r))} pending`];
+}
+
+function stage(e, r, speed) {
+  const [tone, text] = activity(e, r);
+  return h(`div.stage.${r.dead > 0 ? 'bad' : tone}`,
+    h('strong', { title: r.route }, routeName(e, r)),
+    h('div', h('span', `${compact(r.acknowledged)} of ${compact(total(r))}`), h('span.muted', speed)),
+    bar(r.acknowledged / total(r), tone),
+    h(tone === 'warn' ? 'span.count.warn' : 'span.muted', text),
+    h('div',
+      h('span.muted', r.failed_attempts > 0 ? `${compact(r.failed_attempts)} failed` : 'No failures'),
+      r.dead > 0 && h('a.count.bad', { href: href('dead-letters', { queue: queueOf(e, r) }), 'aria-label': `${compact(r.dead)} dead in ${r.route}` }, `${compact(r.dead)} dead`)));
+}
+
+function stagesCard(e, speed, room) {
+  if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
+  const note = e.routes.length < maxRoutes ? 'Arrows show where handlers have sent messages.' : `Only the first ${maxRoutes} routes, by name, are shown.`;
+  return card({ title: 'Stages', note, actions: isRunning(e) && h('a', { href: href('queues', { execution: e.execution }) }, 'Show the queues') },
+    graph('Graph of the stages', e.routes.map((r) => ({ id: r.route, next: r.next ?? [], content: stage(e, r, speed(r.route)) })), room),
+    table({
+      rows: e.routes,
+      key: (r) => r.route,
+      columns: [
+        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`)] },
+        ...['published', 'acknowledged', 'failed_attempts'].map((name) => numberColumn(label(name), (r) => r[name], (r) => count(r[name]))),
+        ...depthColumns((r) => ({ queue: queueOf(e, r) })),
+      ],
+    }));
+}
