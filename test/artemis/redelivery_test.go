@@ -61,12 +61,12 @@ func testShardMovesToNewRouter(t *testing.T, server *live.Artemis) {
 	deliveries := make(chan harness.ManualDelivery, 4*routes)
 	for n := range routes {
 		route := strconv.Itoa(n)
-		p.handle("replaced", route, func(_ context.Context, d *client.Delivery) error {
+		p.handle(harness.ExecutionInShard("replaced", n), route, func(_ context.Context, d *client.Delivery) error {
 			end := make(chan error, 1)
 			deliveries <- harness.ManualDelivery{Delivery: d, End: end}
 			return <-end
 		})
-		p.publish(client.Queue("replaced", route), route)
+		p.publish(client.Queue(harness.ExecutionInShard("replaced", n), route), route)
 	}
 	running := p.take(deliveries, routes)
 	both := p.joinRouter("router-2")

@@ -115,17 +115,18 @@ func readUncached(dir string) (size int64, took time.Duration, err error) {
 
 // idle measures the kilobytes per second that a mesh without messages or workers writes to its disk.
 func idle(ctx context.Context, m *measurement) ([]float64, error) {
-	wait := func(d time.Duration) error {
-		select {
-		case <-time.After(d):
-			return nil
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	if err := wait(m.settings.Idle / 4); err != nil { // excludes the writes that follow the start
+	if err := sleep(ctx, m.settings.Idle/4); err != nil { // excludes the writes that follow the start
 		return nil, err
 	}
-	took, err := m.timed(ctx, func() (int, error) { return 0, wait(m.settings.Idle) })
+	took, err := m.timed(ctx, func() (int, error) { return 0, sleep(ctx, m.settings.Idle) })
 	return []float64{float64(m.cost.Server.Written) / 1000 / took.Seconds()}, err
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }

@@ -12,7 +12,7 @@ import (
 func TestSpreadQueues_CoverAllShards(t *testing.T) {
 	queues := make([]int, 16)
 	for queue := range spreadQueues {
-		queues[clientwire.ShardOf(scope.ScopedName(meshExecution, route(queue)), len(queues))]++
+		queues[clientwire.ShardOf(scope.ScopedName(executionOf(queue), route(queue)), len(queues))]++
 	}
 	if slices.Contains(queues, 0) {
 		t.Errorf("got %v queues per shard, want at least one in each", queues)

@@ -3,14 +3,9 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
-	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Rows of the flood scenario that its target compares.
@@ -29,13 +24,7 @@ var floodRows = []row{{sameShardRow, "ms"}, {otherShardRow, "ms"}, {"p99, same s
 // of 1 MiB as fast as possible. That queue shares its shard with the first queue. It has its own
 // producer and worker, so small messages do not wait behind large ones in a client's connection.
 func flood(ctx context.Context, m *measurement) (_ []float64, err error) {
-	if streams := shardmap.StreamCount(meshShards); shardOf(route(0))%streams == shardOf(route(1))%streams {
-		return nil, errors.New("the two queues for small messages are stored in the same stream")
-	}
-	neighbor := &meshBroker{url: m.server.url}
-	for i := 0; neighbor.routePrefix == "" || shardOf(neighbor.routePrefix+route(0)) != shardOf(route(0)); i++ {
-		neighbor.routePrefix = fmt.Sprintf("flood%d-", i)
-	}
+	neighbor := &meshBroker{url: m.server.url, routePrefix: "flood-"}
 	defer func() { err = errors.Join(err, neighbor.close(ctx)) }()
 	if err := neighbor.start(ctx); err != nil {
 		return nil, err
@@ -72,9 +61,4 @@ func flood(ctx context.Context, m *measurement) (_ []float64, err error) {
 		return large.sent - warm, err
 	})
 	return []float64{times[0].at(0.50), times[1].at(0.50), times[0].at(0.99), times[1].at(0.99), float64(large.sent-warm) / took.Seconds()}, err
-}
-
-// shardOf returns the router shard of a route of the benchmark's execution.
-func shardOf(route string) int {
-	return clientwire.ShardOf(scope.ScopedName(meshExecution, route), meshShards)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -13,13 +14,14 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
-	meshExecution = "bench"
+	meshTopic = "bench"
 	// meshShards is the number of router shards, which is also their default.
 	meshShards = 16
 	// maxQueuesPerWorker limits the queues per client, because a real deployment with thousands of
@@ -63,7 +65,7 @@ func (b *meshBroker) start(ctx context.Context) error {
 	if b.producer, err = client.Connect(ctx, b.url, client.Name("bench/producer"), client.Auth(b.logins.producer)); err != nil {
 		return err
 	}
-	b.destinations = []client.Destination{client.Queue(meshExecution, b.routePrefix+route(0))}
+	b.destinations = []client.Destination{client.Queue(executionOf(0), b.routePrefix+route(0))}
 	return b.setWindow(window)
 }
 
@@ -84,7 +86,7 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 		return b.observe(ctx, w)
 	}
 	for queue := 1; queue < w.queues; queue++ {
-		b.destinations = append(b.destinations, client.Queue(meshExecution, b.routePrefix+route(queue)))
+		b.destinations = append(b.destinations, client.Queue(executionOf(queue), b.routePrefix+route(queue)))
 	}
 	for first := 0; first < w.queues; first += maxQueuesPerWorker {
 		c, err := client.Connect(ctx, b.url, client.Name("bench/worker"), client.Auth(b.logins.worker))
@@ -97,6 +99,15 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 		}
 	}
 	return nil
+}
+
+// executionOf returns the execution of a queue. Consecutive queues are in consecutive router shards.
+func executionOf(queue int) string {
+	for i := 0; ; i++ {
+		if id := "bench" + strconv.Itoa(i); shardmap.ExecutionIndex(id, meshShards) == queue%meshShards {
+			return id
+		}
+	}
 }
 
 func route(queue int) string { return fmt.Sprintf("q%05d", queue) }
@@ -122,7 +133,7 @@ func handler(w work) client.Handler {
 
 // observe starts all observers (durable subscribers) of the topic on one client.
 func (b *meshBroker) observe(ctx context.Context, w work) error {
-	b.destinations = []client.Destination{client.Topic(meshExecution)}
+	b.destinations = []client.Destination{client.Topic(meshTopic)}
 	c, err := client.Connect(ctx, b.url, client.Name("bench/observer"), client.Auth(b.logins.worker))
 	if err != nil {
 		return err
@@ -133,7 +144,7 @@ func (b *meshBroker) observe(ctx context.Context, w work) error {
 		if w.filter != "" {
 			opts = append(opts, client.Filter(w.filter))
 		}
-		if _, err := c.Observe(ctx, meshExecution, handler(w), opts...); err != nil {
+		if _, err := c.Observe(ctx, meshTopic, handler(w), opts...); err != nil {
 			return err
 		}
 	}
@@ -150,7 +161,7 @@ func (b *meshBroker) workOn(ctx context.Context, c *client.Client, w work, first
 			opts = append(opts, client.Backoff(w.backoff(queue)))
 		}
 		registering.Go(func() error {
-			_, err := c.Work(ctx, meshExecution, b.routePrefix+route(queue), handle, opts...)
+			_, err := c.Work(ctx, executionOf(queue), b.routePrefix+route(queue), handle, opts...)
 			return err
 		})
 	}

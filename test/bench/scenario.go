@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // scenario is a workload that runs on several systems.
@@ -51,6 +53,8 @@ type settings struct {
 	Backlog     int           `json:"backlog"`      // messages in the backlog scenario; backlog-10m has five times as many
 	RestartMiB  int           `json:"restart_mib"`  // size of the backlog in the restart scenario
 	Idle        time.Duration `json:"idle_ns"`      // duration of the idle scenario
+	Executions  int           `json:"executions"`   // finished executions in the executions scenario
+	Settle      time.Duration `json:"settle_ns"`    // pause before their heap is measured, in which deduplication ids expire
 	Timeout     time.Duration `json:"timeout_ns"`   // timeout of one measurement
 }
 
@@ -59,11 +63,13 @@ var (
 		Rounds: 5, Warmup: 500 * time.Millisecond, Compile: 15 * time.Second, Publish: 2 * time.Second, Pace: 4 * time.Second,
 		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, Timeout: 5 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
+		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
 		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: time.Minute,
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
+		Executions: 10_000,
 	}
 )
 
@@ -125,6 +131,7 @@ func scenarios(s settings) []scenario {
 		{name: "backlog-10m", title: fmt.Sprintf("backlog of %s", thousands(5*s.Backlog)), rows: backlogRows, systems: meshOnly, run: backlog(5 * s.Backlog)},
 		{name: "restart", title: fmt.Sprintf("backlog of %s MiB", thousands(s.RestartMiB)), rows: restartRows, systems: meshOnly, run: restart},
 		{name: "idle", title: "idle disk writes", rows: []row{{"", "kB/s"}}, systems: meshOnly, run: idle},
+		{name: "executions", title: thousands(s.Executions) + " executions:", rows: executionRows, systems: meshOnly, once: true, run: executions},
 	}
 }
 

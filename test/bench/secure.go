@@ -58,7 +58,7 @@ func secure(o *up.Options) error {
 
 // newUser returns a restricted user that is named after its role, and writes its key file.
 func newUser(role wire.Role, keyFile string) (wire.UserAddRequest, error) {
-	u := wire.UserAddRequest{Name: string(role), Role: role, Restrictions: wire.Restrictions{Executions: []string{meshExecution}}}
+	u := wire.UserAddRequest{Name: string(role), Role: role, Restrictions: wire.Restrictions{Executions: []string{executionOf(0)}}}
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		return u, err

@@ -62,10 +62,14 @@ var kinds = []kind{
 		return fmt.Sprintf("{name: artemis, config: {url: %q}}", sharedArtemis(t).URL())
 	}},
 	{name: "pulsar", fixedDelay: true, start: func(t *testing.T) string {
-		p := live.SharedPulsar(t)
-		return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d}}",
-			p.URL(), p.AdminURL(), live.Tenant, p.Namespace(t), backoff.Milliseconds())
+		return pulsarConfig(t, live.SharedPulsar(t))
 	}},
+}
+
+func pulsarConfig(t *testing.T, p *live.Pulsar) string {
+	t.Helper()
+	return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d}}",
+		p.URL(), p.AdminURL(), live.Tenant, p.Namespace(t), backoff.Milliseconds())
 }
 
 var loopback = regexp.MustCompile(`127\.0\.0\.1:\d+`)

@@ -27,7 +27,7 @@ func finishOnRabbitMQ(l *load, amqpURL string) {
 	l.stop()
 	l.running.Wait()
 	harness.Await(l.t, "the mesh is ready", func() bool { return readinessError(l.t, l.mesh) == "" })
-	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.execution)
+	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.executions())
 	l.mesh.NothingMissing()
 	conn, err := amqp.Dial(amqpURL)
 	if err != nil {
@@ -38,8 +38,8 @@ func finishOnRabbitMQ(l *load, amqpURL string) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	for _, q := range l.mesh.Queues(l.execution) {
-		name := "queue:" + l.execution + ":" + q.Route
+	for _, q := range l.mesh.Queues(l.executions()) {
+		name := "queue:" + q.Execution + ":" + q.Route
 		letters := map[string]bool{}
 		for _, letter := range l.mesh.DeadLetters(q.Queue) {
 			letters[fmt.Sprint(letter.MessageID, letter.Generation)] = true

@@ -26,7 +26,7 @@ func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 	l.progress(300)
 	l.stop()
 	l.running.Wait()
-	l.audit.CheckAtLeastOnce(t, m, l.execution)
+	l.audit.CheckAtLeastOnce(t, m, l.executions())
 	d.finish()
 	m.NothingMissing()
 }

@@ -35,10 +35,10 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	defer frozen.Resume()
 	resumeAt := time.Now().Add(11 * time.Second) // longer than a request timeout
 	for shard := range shards {                  // waits for the failover
-		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("first"))
+		publishUntilStored(t, c, client.Queue(probeIn(shard), "r"), []byte("first"))
 	}
 	for i := range plain { // the frozen router buffers about half of these
-		if err := nc.PublishRequest(clientwire.PublishQueueSubject("probe", routeIn(i%shards)), nats.NewInbox(), []byte("plain")); err != nil {
+		if err := nc.PublishRequest(clientwire.PublishQueueSubject(probeIn(i%shards), "r"), nats.NewInbox(), []byte("plain")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -49,7 +49,7 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	// Without retries, a single publish that depends on the frozen router fails the batch.
 	batch := make([]client.Message, shards*perShard)
 	for i := range batch {
-		batch[i] = client.Message{To: client.Queue("probe", routeIn(i%shards)), Data: []byte(strconv.Itoa(i))}
+		batch[i] = client.Message{To: client.Queue(probeIn(i%shards), "r"), Data: []byte(strconv.Itoa(i))}
 	}
 	if _, err := c.PublishMany(t.Context(), batch); err != nil {
 		t.Errorf("publish after the failover: %v", err)
@@ -57,12 +57,12 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 
 	harness.Wait(t, time.Until(resumeAt))
 	for shard := range shards {
-		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("resume"))
+		publishUntilStored(t, c, client.Queue(probeIn(shard), "r"), []byte("resume"))
 	}
 	frozen.Resume()
 	m.AwaitReady()
 	for shard := range shards {
-		stored := drainProbeQueue(t, c, routeIn(shard))
+		stored := drainProbeQueue(t, c, probeIn(shard))
 		if late := stored[slices.Index(stored, "resume")+1:]; len(late) > 0 {
 			t.Errorf("shard %d: got %q stored after the router resumed, want none", shard, late)
 		}
@@ -70,11 +70,11 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 }
 
 // drainProbeQueue consumes a queue up to an end marker and returns the payloads in order.
-func drainProbeQueue(t *testing.T, c *client.Client, route string) (payloads []string) {
+func drainProbeQueue(t *testing.T, c *client.Client, execution string) (payloads []string) {
 	t.Helper()
-	publishUntilStored(t, c, client.Queue("probe", route), []byte("end"))
+	publishUntilStored(t, c, client.Queue(execution, "r"), []byte("end"))
 	delivered := make(chan string, 1024)
-	if _, err := c.Work(t.Context(), "probe", route, func(_ context.Context, d *client.Delivery) error {
+	if _, err := c.Work(t.Context(), execution, "r", func(_ context.Context, d *client.Delivery) error {
 		delivered <- string(d.Data)
 		return nil
 	}, client.FIFO()); err != nil {

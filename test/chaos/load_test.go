@@ -32,7 +32,7 @@ type load struct {
 	mesh      *harness.Mesh
 	client    *client.Client
 	audit     *harness.Audit
-	execution string
+	execution string // the prefix of its executions
 	decide    func(job, generation, attempt int) protocol.Outcome
 	duration  func(job int) time.Duration
 
@@ -52,7 +52,7 @@ func (l *load) start() {
 	l.t.Helper()
 	l.client, l.audit = l.mesh.Connect(), harness.NewAudit()
 	for i := range queues {
-		l.work(route(i))
+		l.work(i)
 	}
 	ctx, stop := context.WithCancel(l.t.Context())
 	operating, rest := context.WithCancel(ctx)
@@ -67,9 +67,9 @@ func (l *load) start() {
 	l.t.Cleanup(func() { stop(); l.running.Wait() })
 }
 
-func (l *load) work(route string) {
+func (l *load) work(queue int) {
 	l.t.Helper()
-	_, err := l.client.Work(l.t.Context(), l.execution, route, l.handle,
+	_, err := l.client.Work(l.t.Context(), l.executionOf(queue), route(queue), l.handle,
 		client.Concurrency(workers), client.MaxRetries(maxRetries), client.Backoff(backoff))
 	if err != nil {
 		l.t.Fatal(err)
@@ -92,7 +92,7 @@ func (l *load) finish() harness.AuditResult {
 	l.progress(100)
 	l.stop()
 	l.running.Wait()
-	v := l.audit.Check(l.t, l.mesh, l.execution)
+	v := l.audit.Check(l.t, l.mesh, l.executions())
 	l.mesh.Balanced()
 	l.t.Logf("%+v", v)
 	return v
@@ -116,6 +116,15 @@ func (l *load) fault(inject func()) {
 	l.progress(100)
 }
 
+// executionOf returns the execution of a queue. Each is in another shard.
+func (l *load) executionOf(queue int) string {
+	const stride = 5 // reaches low and high router shards, and all retry and DLQ shards
+	return harness.ExecutionInShard(l.execution+"-load", stride*queue)
+}
+
+// executions returns a pattern that matches the load's executions.
+func (l *load) executions() string { return l.execution + "-load-*" }
+
 func route(i int) string { return "step." + strconv.Itoa(i) }
 
 // publish publishes jobs sequentially. Most are retried with a dedup id until confirmed. Every
@@ -123,7 +132,7 @@ func route(i int) string { return "step." + strconv.Itoa(i) }
 func (l *load) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		job := int(l.jobs.Add(1))
-		to := client.Queue(l.execution, route(job%queues))
+		to := client.Queue(l.executionOf(job%queues), route(job%queues))
 		data := []byte(strconv.Itoa(job))
 		sent := time.Now()
 		if job%8 == 0 {
@@ -154,7 +163,7 @@ var errScripted = errors.New("scripted failure")
 
 func (l *load) handle(ctx context.Context, d *client.Delivery) error {
 	job, err := jobOf(d)
-	if err != nil || d.Execution != l.execution {
+	if err != nil || d.Execution != l.executionOf(job%queues) {
 		l.t.Errorf("%q was misrouted to %s of %s (%v)", d.Data, d.Route, d.Execution, err)
 	}
 	if l.duration != nil {
@@ -189,7 +198,7 @@ func asError(o protocol.Outcome) error {
 func (l *load) runOperator(ctx context.Context) {
 	for turn := 0; ctx.Err() == nil; turn++ {
 		pause(ctx, 2*retryInterval)
-		queue := scope.ScopedName(l.execution, route(turn%queues))
+		queue := scope.ScopedName(l.executionOf(turn%queues), route(turn%queues))
 		letters, err := l.mesh.OldestDeadLetters(queue, 20)
 		if err != nil || len(letters) == 0 {
 			continue

@@ -105,7 +105,7 @@ func TestFIFO_KeepsOrderAcrossRouterFailovers(t *testing.T) {
 			if i%3 == 2 {
 				router.Pause()
 				for shard := range shards { // includes the paused router's shards
-					publishUntilStored(t, o.client, client.Queue("probe", routeIn(shard)), nil)
+					publishUntilStored(t, o.client, client.Queue(probeIn(shard), "r"), nil)
 				}
 				o.progress(1 + harness.Random(t).IntN(30))
 				router.Resume()

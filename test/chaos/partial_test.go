@@ -30,6 +30,10 @@ func TestListings_ReportUnresponsiveShards(t *testing.T) {
 			outputs := queryAll(t, m)
 			silent.Resume()
 			m.AwaitReady()
+			if service != "router" { // these executions have never used another service
+				delete(outputs, "execution ls")
+				delete(outputs, "/api/v1/executions")
+			}
 			for what, text := range outputs {
 				if !strings.Contains(text, "missing") {
 					return false // the failover has already happened, so the listing is complete

@@ -10,11 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -74,7 +72,7 @@ func awaitAllShards(t *testing.T, c *client.Client) time.Duration {
 func awaitShard(t *testing.T, c *client.Client, shard int, began time.Time) {
 	t.Helper()
 	const brief, patient, unanswered = 500 * time.Millisecond, harness.Timeout, 2
-	to := client.Queue("probe", routeIn(shard))
+	to := client.Queue(probeIn(shard), "r")
 	for lost := 0; t.Context().Err() == nil && time.Since(began) < harness.Timeout; {
 		within := brief
 		if lost >= unanswered {
@@ -98,15 +96,8 @@ func awaitShard(t *testing.T, c *client.Client, shard int, began time.Time) {
 	t.Errorf("shard %d did not recover", shard)
 }
 
-// routeIn returns a route of the execution "probe" that hashes to shard.
-func routeIn(shard int) string {
-	for i := 0; ; i++ {
-		route := "r" + strconv.Itoa(i)
-		if shardmap.Index(scope.ScopedName("probe", route), shards) == shard {
-			return route
-		}
-	}
-}
+// probeIn returns an execution in the given shard.
+func probeIn(shard int) string { return harness.ExecutionInShard("probe", shard) }
 
 // publishUntilStored retries a publish with a growing timeout, because the mesh may be either down
 // or slow.
@@ -158,7 +149,7 @@ func TestRollingRestart_LosesNothing(t *testing.T) {
 func checkTotals(t *testing.T, m *harness.Separate, v harness.AuditResult) {
 	t.Helper()
 	published := v.Confirmed + v.Unconfirmed
-	for _, q := range m.Queues("probe") {
+	for _, q := range m.Queues("probe-*") {
 		published += int(q.Counters[wire.CountPublished])
 	}
 	for range 2 { // once per gateway

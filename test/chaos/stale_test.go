@@ -28,7 +28,7 @@ func TestResumedRouter_SendsNoStaleDeliveries(t *testing.T) {
 	const each = 3
 	for shard := range shards {
 		for range each {
-			publishUntilStored(t, c, client.Queue("stale", routeIn(shard)), nil)
+			publishUntilStored(t, c, client.Queue(harness.ExecutionInShard("stale", shard), "r"), nil)
 		}
 	}
 	var held []*nats.Msg
@@ -41,7 +41,7 @@ func TestResumedRouter_SendsNoStaleDeliveries(t *testing.T) {
 		w.acknowledge(d)
 	}
 	for shard := range shards {
-		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), nil)
+		publishUntilStored(t, c, client.Queue(probeIn(shard), "r"), nil)
 	}
 	for len(w.handled) < shards*each {
 		w.acknowledge(harness.Receive(t, "a delivery from the other router", w.deliveries))
@@ -89,7 +89,7 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 	one := 1
 	for shard := range shards {
 		request.Subscriptions = append(request.Subscriptions, clientwire.SubscriptionSpec{
-			Ref: strconv.Itoa(shard), Execution: "stale", Route: routeIn(shard), Concurrency: &one,
+			Ref: strconv.Itoa(shard), Execution: harness.ExecutionInShard("stale", shard), Route: "r", Concurrency: &one,
 		})
 	}
 	r, err := mesh.Request[clientwire.RegisterReply](t.Context(), nc, clientwire.SubjectRegister, request)

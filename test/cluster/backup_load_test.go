@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -54,7 +53,7 @@ func startBackupLoad(t *testing.T, m *harness.Mesh, circulates func(body string)
 	l.stop = func() { cancel(); l.tasks.Wait() }
 	t.Cleanup(l.stop)
 	for route := range backupRoutes {
-		harness.Work(t, l.client, backupExecution, strconv.Itoa(route), func(_ context.Context, d *client.Delivery) error {
+		harness.Work(t, l.client, harness.ExecutionInShard(backupExecution, route), "r", func(_ context.Context, d *client.Delivery) error {
 			if d.Generation == 0 || circulates(string(d.Data)) {
 				return errAttemptFails
 			}
@@ -64,7 +63,7 @@ func startBackupLoad(t *testing.T, m *harness.Mesh, circulates func(body string)
 			return nil
 		}, client.MaxRetries(2), client.Backoff(5*time.Millisecond), client.Concurrency(4))
 	}
-	l.every(40*time.Millisecond, func(int) { m.TryRedrive(wire.DLQOpRequest{Execution: backupExecution}) })
+	l.every(40*time.Millisecond, func(int) { m.TryRedrive(wire.DLQOpRequest{All: true}) })
 	return l
 }
 
@@ -90,7 +89,7 @@ func (l *backupLoad) every(interval time.Duration, step func(n int)) {
 
 func (l *backupLoad) publish(prefix string, n int) error {
 	body := fmt.Sprint(prefix, "-", n)
-	_, err := l.client.Publish(l.ctx, client.Queue(backupExecution, strconv.Itoa(n%backupRoutes)), []byte(body))
+	_, err := l.client.Publish(l.ctx, client.Queue(harness.ExecutionInShard(backupExecution, n%backupRoutes), "r"), []byte(body))
 	if err == nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()

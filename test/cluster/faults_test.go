@@ -89,15 +89,13 @@ func TestFrozenNode_StoresNothingTwiceAfterDedupWindow(t *testing.T) {
 	nodes.AwaitReplicated()
 	workload.Progress()
 	var got int64
-	for _, q := range nodes.Queues(framesExecution) {
+	for _, q := range nodes.Queues(framesExecution + "-*") {
 		got += q.Ready
 	}
 	if got != want {
 		t.Errorf("got %d stored messages from publish frames, want %d", got, want)
 	}
-	if _, err := nodes.Close(framesExecution, true); err != nil {
-		t.Fatal(err)
-	}
+	cancelInAllShards(t, nodes.Mesh, framesExecution)
 	workload.Finish()
 }
 
@@ -110,7 +108,7 @@ func publishFrames(t *testing.T, c *client.Client) int64 {
 	const queues, perQueue = 16, 16
 	batch := make([]client.Message, queues*perQueue)
 	for i := range batch {
-		batch[i].To = client.Queue(framesExecution, "r"+strconv.Itoa(i/perQueue))
+		batch[i].To = client.Queue(harness.ExecutionInShard(framesExecution, i/perQueue), "r")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
@@ -326,7 +324,9 @@ func (p *publishProbe) publish(timeout time.Duration) []error {
 	errs := make([]error, probeQueues)
 	var wg sync.WaitGroup
 	for i := range errs {
-		wg.Go(func() { _, errs[i] = p.client.Publish(ctx, client.Queue(probeExecution, "q"+strconv.Itoa(i)), nil) })
+		wg.Go(func() {
+			_, errs[i] = p.client.Publish(ctx, client.Queue(harness.ExecutionInShard(probeExecution, i), "q"+strconv.Itoa(i)), nil)
+		})
 	}
 	wg.Wait()
 	return errs
@@ -350,8 +350,17 @@ func (p *publishProbe) wantFailure() (explained bool) {
 // purge deletes the probe's messages, which no worker handles.
 func (p *publishProbe) purge(m *harness.Mesh) {
 	p.t.Helper()
-	harness.Await(p.t, "the probe's execution is purged", func() bool {
-		_, err := m.TryClose(probeExecution, true)
-		return err == nil
-	})
+	cancelInAllShards(p.t, m, probeExecution)
+}
+
+// cancelInAllShards cancels the executions that harness.ExecutionInShard returns for a prefix.
+func cancelInAllShards(t *testing.T, m *harness.Mesh, prefix string) {
+	t.Helper()
+	for shard := range harness.RouterShards {
+		execution := harness.ExecutionInShard(prefix, shard)
+		harness.Await(t, execution+" is cancelled", func() bool {
+			_, err := m.TryClose(execution, true)
+			return err == nil
+		})
+	}
 }

@@ -113,10 +113,10 @@ func startStrictFlow(t *testing.T, url string) *strictFlow {
 	t.Cleanup(f.publishers.Wait)
 	for q := range queues {
 		route := "q" + strconv.Itoa(q)
-		harness.Work(t, c, "strict", route, f.handle, client.Concurrency(4))
+		harness.Work(t, c, "strict-"+route, route, f.handle, client.Concurrency(4))
 		f.publishers.Go(func() {
 			for ; ctx.Err() == nil; harness.Wait(t, interval) {
-				_, err := c.Publish(t.Context(), client.Queue("strict", route), fmt.Appendf(nil, "%d %s", time.Now().UnixNano(), route))
+				_, err := c.Publish(t.Context(), client.Queue("strict-"+route, route), fmt.Appendf(nil, "%d %s", time.Now().UnixNano(), route))
 				if err != nil && t.Context().Err() == nil {
 					t.Errorf("publish to %s: got %v, want no error", route, err)
 					return
@@ -164,7 +164,7 @@ func (f *strictFlow) finish(m *harness.Mesh) {
 	f.stop()
 	f.publishers.Wait()
 	f.progress("at the end", 0)
-	m.AwaitIdle("strict", harness.Timeout)
+	m.AwaitIdle("strict-*", harness.Timeout)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for message, n := range f.handled {

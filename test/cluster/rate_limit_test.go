@@ -5,23 +5,20 @@ package cluster_test
 import (
 	"context"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 // limitedQueue records when the handlers of a rate-limited queue start. The queue never runs empty, and has
 // one delivery in flight at a time.
 type limitedQueue struct {
-	route string
-	limit protocol.RateLimit
+	execution string
+	limit     protocol.RateLimit
 
 	mu     sync.Mutex
 	starts []time.Time
@@ -34,27 +31,22 @@ func (q *limitedQueue) handlerStarts() []time.Time {
 }
 
 // startLimitedQueues starts one queue on each router shard, so that every node owns some.
-func startLimitedQueues(t *testing.T, c *client.Client, execution string, limit protocol.RateLimit, opts ...client.WorkOption) []*limitedQueue {
+func startLimitedQueues(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit, opts ...client.WorkOption) []*limitedQueue {
 	t.Helper()
-	const shards = 16
-	queues := make([]*limitedQueue, shards)
-	for i := 0; slices.Contains(queues, nil); i++ {
-		q := &limitedQueue{route: "r" + strconv.Itoa(i), limit: limit}
-		shard := shardmap.Index(scope.ScopedName(execution, q.route), shards)
-		if queues[shard] != nil {
-			continue
-		}
+	queues := make([]*limitedQueue, harness.RouterShards)
+	for shard := range queues {
+		q := &limitedQueue{execution: harness.ExecutionInShard(prefix, shard), limit: limit}
 		queues[shard] = q
-		harness.Work(t, c, execution, q.route, func(ctx context.Context, _ *client.Delivery) error {
+		harness.Work(t, c, q.execution, "r", func(ctx context.Context, _ *client.Delivery) error {
 			q.mu.Lock()
 			q.starts = append(q.starts, time.Now())
 			q.mu.Unlock()
-			_, err := c.Publish(ctx, client.Queue(execution, q.route), nil)
+			_, err := c.Publish(ctx, client.Queue(q.execution, "r"), nil)
 			return err
 		}, append(opts, client.Concurrency(1), client.MaxRetries(1000))...)
 	}
 	for _, q := range queues {
-		if _, err := c.Publish(t.Context(), client.Queue(execution, q.route), nil); err != nil {
+		if _, err := c.Publish(t.Context(), client.Queue(q.execution, "r"), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -75,7 +67,7 @@ func startRateLimits(t *testing.T, c *client.Client) (check func()) {
 		t.Helper()
 		after := time.Now()
 		for _, q := range flowing {
-			harness.Await(t, "rate-limited queue "+q.route+" delivers", func() bool {
+			harness.Await(t, "rate-limited queue "+q.execution+" delivers", func() bool {
 				starts := q.handlerStarts()
 				return len(starts) >= n && starts[len(starts)-n].After(after)
 			})
@@ -87,7 +79,7 @@ func startRateLimits(t *testing.T, c *client.Client) (check func()) {
 		awaitDeliveries(4)
 		for _, q := range hourly {
 			if got := len(q.handlerStarts()); got > 1 {
-				t.Errorf("queue %s: got %d deliveries, want at most %s", q.route, got, q.limit)
+				t.Errorf("queue %s: got %d deliveries, want at most %s", q.execution, got, q.limit)
 			}
 		}
 		for _, q := range flowing {
@@ -97,7 +89,7 @@ func startRateLimits(t *testing.T, c *client.Client) (check func()) {
 			starts := q.handlerStarts()
 			for i := count + 1; i < len(starts); i++ {
 				if got := starts[i].Sub(starts[i-count-1]); got < period {
-					t.Errorf("queue %s: got %d deliveries within %v, want at most %s", q.route, count+1, got, q.limit)
+					t.Errorf("queue %s: got %d deliveries within %v, want at most %s", q.execution, count+1, got, q.limit)
 				}
 			}
 		}

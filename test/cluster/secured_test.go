@@ -128,14 +128,14 @@ func (c *securedCluster) checkPublishes(n *harness.Node) {
 	defer publishes.Wait()
 	for _, route := range []string{"a", "b", "c"} {
 		publishes.Go(func() {
-			if r := c.admin(n, "pub", "queue", "cli", route, "hello"); r.Code != 0 && time.Now().Before(timeout) {
+			if r := c.admin(n, "pub", "queue", "cli-"+route, route, "hello"); r.Code != 0 && time.Now().Before(timeout) {
 				c.t.Errorf("waybill pub during a failover: got %+v, want success", r)
 			}
 		})
 	}
 	messages := make([]string, 32)
 	for i := range messages {
-		messages[i] = fmt.Sprintf(`{"execution":"http","route":"r%d"}`, i/2)
+		messages[i] = fmt.Sprintf(`{"execution":"http-%d","route":"r"}`, i/2)
 	}
 	if got := c.post(n, "/api/v1/messages", `{"messages":[`+strings.Join(messages, ",")+`]}`); !strings.Contains(got, `"failed":0`) && time.Now().Before(timeout) {
 		c.t.Errorf("HTTP batch during a failover: got %s, want no failed message", got)

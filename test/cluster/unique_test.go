@@ -24,8 +24,8 @@ import (
 // uniquePublishes is the number of concurrent publishes of one unique key.
 const uniquePublishes = 1000
 
-// routeOwnedBy returns a new route of the execution "unique" whose shard belongs to node.
-func routeOwnedBy(t *testing.T, node *harness.Node) string {
+// executionOwnedBy returns a new execution whose shard belongs to node.
+func executionOwnedBy(t *testing.T, node *harness.Node) string {
 	t.Helper()
 	nc, err := mesh.Connect(t.Context(), mesh.ConnectOptions{URL: node.URL, Timeout: harness.Timeout})
 	if err != nil {
@@ -45,8 +45,8 @@ func routeOwnedBy(t *testing.T, node *harness.Node) string {
 		return len(owned.Shards) > 0
 	})
 	for {
-		if route := uuid.NewString(); slices.Contains(owned.Shards, shardhost.NewRouterShards(owned.Total).ForQueue(scope.ScopedName("unique", route))) {
-			return route
+		if execution := uuid.NewString(); slices.Contains(owned.Shards, shardhost.NewRouterShards(owned.Total).ForQueue(scope.ScopedName(execution, "unique"))) {
+			return execution
 		}
 	}
 }
@@ -57,7 +57,7 @@ func routeOwnedBy(t *testing.T, node *harness.Node) string {
 // killAndCheck then checks that one message is stored for each key.
 func startUniquePublishes(t *testing.T, nodes *harness.Nodes, c *client.Client, victim *harness.Node) (killAndCheck func()) {
 	t.Helper()
-	route, killing := routeOwnedBy(t, victim), make(chan struct{})
+	execution, killing := executionOwnedBy(t, victim), make(chan struct{})
 	results := map[string]chan client.Result{"held": make(chan client.Result, uniquePublishes), "free": make(chan client.Result, uniquePublishes)}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	var running sync.WaitGroup
@@ -69,7 +69,7 @@ func startUniquePublishes(t *testing.T, nodes *harness.Nodes, c *client.Client, 
 			case <-ctx.Done():
 			}
 		}
-		r, err := c.Publish(ctx, client.Queue("unique", route), []byte(strconv.Itoa(i)), client.UniqueKey(key))
+		r, err := c.Publish(ctx, client.Queue(execution, "unique"), []byte(strconv.Itoa(i)), client.UniqueKey(key))
 		results[key] <- client.Result{Receipt: r, Err: err}
 	}
 	for i := range uniquePublishes {
@@ -87,7 +87,7 @@ func startUniquePublishes(t *testing.T, nodes *harness.Nodes, c *client.Client, 
 		for key, receipts := range results {
 			close(receipts)
 			// This publish certainly reaches the shard's next owner.
-			last := harness.Publish(t, c, client.Queue("unique", route), "last", client.UniqueKey(key))
+			last := harness.Publish(t, c, client.Queue(execution, "unique"), "last", client.UniqueKey(key))
 			stored := 0
 			for r := range receipts {
 				if r.Err != nil || r.Receipt.MessageID != last.MessageID || r.Receipt.Duplicate != r.Receipt.KeyHeld {
@@ -101,7 +101,7 @@ func startUniquePublishes(t *testing.T, nodes *harness.Nodes, c *client.Client, 
 				t.Errorf("key %s: got %d receipts for a stored message, want 1", key, stored)
 			}
 		}
-		if ready := nodes.Queue("unique", route).Ready; ready != 2 {
+		if ready := nodes.Queue(execution, "unique").Ready; ready != 2 {
 			t.Errorf("got %d ready messages, want one for each of the 2 keys", ready)
 		}
 	}

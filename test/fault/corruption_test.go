@@ -44,7 +44,7 @@ func TestCorruptStore_RequiresAcceptLoss(t *testing.T) {
 			m := harness.Start(t)
 			c := m.Connect()
 			for i := range messages {
-				publish(t, c, "e", "r."+strconv.Itoa(i%30), []byte(strings.Repeat("x", 1000)))
+				publish(t, c, "e-"+strconv.Itoa(i%30), "r", []byte(strings.Repeat("x", 1000)))
 			}
 			m.Terminate()
 			m.Exit(harness.Timeout)
@@ -62,7 +62,7 @@ func TestCorruptStore_RequiresAcceptLoss(t *testing.T) {
 			handleSurvivors(t, m, countSurvivors(t, m, messages), h)
 			m.Terminate()
 			m.RestartWith() // --accept-loss is needed only once
-			id := publish(t, m.Connect(), "e", "r.1", []byte("new"))
+			id := publish(t, m.Connect(), "e-1", "r", []byte("new"))
 			wantDelivery(t, h.next(t), id, 1, 0)
 			h.results <- nil
 		})
@@ -104,7 +104,7 @@ func isPreserved(before, after []byte) bool {
 // countSurvivors returns the number of remaining messages and checks that some were lost.
 func countSurvivors(t *testing.T, m *harness.Mesh, published int64) (left int64) {
 	t.Helper()
-	for _, q := range m.Queues("e") {
+	for _, q := range m.Queues("e-*") {
 		left += q.Ready
 	}
 	t.Logf("%d of %d messages are left", left, published)
@@ -118,13 +118,13 @@ func handleSurvivors(t *testing.T, m *harness.Mesh, left int64, h *manualHandler
 	t.Helper()
 	c := m.Connect()
 	for i := range 30 {
-		work(t, c, "e", "r."+strconv.Itoa(i), h.run, client.Concurrency(1000))
+		work(t, c, "e-"+strconv.Itoa(i), "r", h.run, client.Concurrency(1000))
 	}
 	for range left {
 		h.next(t)
 		h.results <- nil
 	}
-	m.AwaitIdle("e", harness.Timeout)
+	m.AwaitIdle("e-*", harness.Timeout)
 	h.wantNone(t)
 }
 

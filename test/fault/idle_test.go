@@ -33,10 +33,10 @@ func TestIdleMesh_UsesLittleTrafficAndCPU(t *testing.T) {
 	m := harness.Start(t)
 	c := m.Connect()
 	for i := range consumers {
-		work(t, c, "e", fmt.Sprintf("r.%d", i), func(context.Context, *client.Delivery) error { return nil })
+		work(t, c, fmt.Sprint("e-", i), "r", func(context.Context, *client.Delivery) error { return nil })
 	}
-	publish(t, c, "e", "r.1", nil)
-	m.AwaitIdle("e", harness.Timeout)
+	publish(t, c, "e-1", "r", nil)
+	m.AwaitIdle("e-1", harness.Timeout)
 	all := countTraffic(t, m)
 	harness.Wait(t, 2*time.Second) // lets startup traffic subside
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -77,10 +78,18 @@ func (m *Mesh) QueueNamed(name string) wire.QueueInfo {
 }
 
 // Queues returns the state of each queue of an execution, or of all queues if execution is empty.
+// A pattern such as run-* selects the executions with that prefix.
 func (m *Mesh) Queues(execution string) map[string]wire.QueueInfo {
 	m.t.Helper()
 	sums := make(map[string]wire.QueueInfo)
+	prefix, isPattern := strings.CutSuffix(execution, "*")
+	if isPattern {
+		execution = ""
+	}
 	for _, q := range m.queues(wire.QueuesRequest{Execution: execution}) {
+		if isPattern && !strings.HasPrefix(scope.ExecutionOf(q.Queue), prefix) {
+			continue
+		}
 		sum, known := sums[q.Queue]
 		if !known {
 			sum.Counters = make(map[string]uint64)
@@ -264,19 +273,19 @@ func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, *nats
 	return reply.Count, err
 }
 
-// Close sends one request to close or purge an execution.
-func (m *Mesh) Close(execution string, purge bool) (protocol.ExecutionStatus, error) {
-	return m.close(Timeout, execution, purge)
+// Close sends one request to close or cancel an execution.
+func (m *Mesh) Close(execution string, cancel bool) (protocol.ExecutionStatus, error) {
+	return m.close(Timeout, execution, cancel)
 }
 
 // TryClose is like Close with a short timeout. See TryRedrive.
-func (m *Mesh) TryClose(execution string, purge bool) (protocol.ExecutionStatus, error) {
-	return m.close(requestTimeout, execution, purge)
+func (m *Mesh) TryClose(execution string, cancel bool) (protocol.ExecutionStatus, error) {
+	return m.close(requestTimeout, execution, cancel)
 }
 
-func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.ExecutionStatus, error) {
+func (m *Mesh) close(within time.Duration, execution string, cancel bool) (protocol.ExecutionStatus, error) {
 	return requestWithin(m, within, func(ctx context.Context, nc *nats.Conn, id string) (protocol.ExecutionStatus, error) {
-		if purge {
+		if cancel {
 			return admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
 		}
 		return admin.CloseExecution(ctx, nc, id, clientwire.ExecutionCloseRequest{})

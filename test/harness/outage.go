@@ -8,10 +8,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // OutageFixture is a set of messages stored on a broker before an outage: a dead letter, a ready
@@ -101,11 +104,9 @@ func (l *OutageFixture) CheckUnknown() {
 			t.Errorf("%v: exit code %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
 		}
 	}
-	if r := m.Run("execution", "close", l.execution); r.Code != 0 || !strings.Contains(r.Stdout, "unknown: broker "+l.broker) {
-		t.Errorf("execution close: exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)
-	}
-	if r := m.Run("execution", "reopen", l.execution); r.Code != 0 {
-		t.Errorf("execution reopen: exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)
+	status, err := admin.ExecutionStatus(meshtest.Context(t), m.admin, l.execution, clientwire.ExecutionStatusRequest{})
+	if err != nil || status.Finished || !strings.Contains(status.PartialReason, "broker "+l.broker) {
+		t.Errorf("execution status: got %+v and error %v, want partial counts that name the broker", status, err)
 	}
 	if r := m.Run("mesh", "reconcile"); r.Code != 4 || !strings.Contains(r.Stdout, "broker unavailable: "+l.broker) {
 		t.Errorf("reconcile: exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)

@@ -13,12 +13,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const (
-	meterShards   = 16
 	meterInterval = 80 * time.Millisecond // per message to one shard: 200 messages per second in total
 	meterBatch    = 2                     // messages that are published together
 	meterPending  = 100                   // limits the backlog that the Publisher builds up in a stall
@@ -43,7 +40,7 @@ type StallMeter struct {
 
 	mu     sync.Mutex
 	stalls Stalls
-	queues map[string]*meteredQueue // by route
+	queues map[string]*meteredQueue // by execution
 }
 
 type meteredQueue struct {
@@ -58,19 +55,15 @@ func StartStallMeter(t testing.TB, url string, timeout time.Duration) *StallMete
 	t.Helper()
 	m := &StallMeter{t: t, timeout: timeout, queues: make(map[string]*meteredQueue)}
 	producer, worker := Connect(t, url), Connect(t, url)
-	routes := make(map[int]string)
-	for i := 0; len(routes) < meterShards; i++ {
-		route := "r" + strconv.Itoa(i)
-		routes[clientwire.ShardOf(scope.ScopedName("stall", route), meterShards)] = route
-	}
 	var producers sync.WaitGroup
 	t.Cleanup(producers.Wait)
 	methods := []publishMethod{publishEach(producer), publishBatch(producer), publishAsync(t, producer, timeout)}
-	for shard, route := range routes {
+	for shard := range RouterShards {
+		execution := ExecutionInShard("stall", shard)
 		q := &meteredQueue{}
-		m.queues[route] = q
-		Work(t, worker, "stall", route, func(ctx context.Context, d *client.Delivery) error { return m.handle(ctx, route, q, d) }, client.FIFO())
-		producers.Go(func() { m.produce(t.Context(), methods[shard%len(methods)], route, q) })
+		m.queues[execution] = q
+		Work(t, worker, execution, "r", func(ctx context.Context, d *client.Delivery) error { return m.handle(ctx, execution, q, d) }, client.FIFO())
+		producers.Go(func() { m.produce(t.Context(), methods[shard%len(methods)], execution, q) })
 	}
 	m.Take()
 	return m
@@ -114,17 +107,17 @@ func publishAsync(t testing.TB, c *client.Client, timeout time.Duration) publish
 	}
 }
 
-func (m *StallMeter) produce(ctx context.Context, method publishMethod, route string, q *meteredQueue) {
+func (m *StallMeter) produce(ctx context.Context, method publishMethod, execution string, q *meteredQueue) {
 	for first := 1; mesh.Sleep(ctx, meterBatch*meterInterval); first += meterBatch {
 		m.mu.Lock()
 		q.published = first + meterBatch - 1
 		m.mu.Unlock()
-		m.publish(ctx, method, route, first)
+		m.publish(ctx, method, execution, first)
 	}
 }
 
 // publish publishes meterBatch messages, numbered from first.
-func (m *StallMeter) publish(ctx context.Context, method publishMethod, route string, first int) {
+func (m *StallMeter) publish(ctx context.Context, method publishMethod, execution string, first int) {
 	if m.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, m.timeout)
@@ -132,7 +125,7 @@ func (m *StallMeter) publish(ctx context.Context, method publishMethod, route st
 	}
 	messages := make([]client.Message, meterBatch)
 	for i := range messages {
-		messages[i] = client.Message{To: client.Queue("stall", route), Data: []byte(strconv.Itoa(first + i))}
+		messages[i] = client.Message{To: client.Queue(execution, "r"), Data: []byte(strconv.Itoa(first + i))}
 	}
 	began := time.Now()
 	method(ctx, messages, func(err error) {
@@ -140,12 +133,12 @@ func (m *StallMeter) publish(ctx context.Context, method publishMethod, route st
 		defer m.mu.Unlock()
 		m.stalls.Publish = max(m.stalls.Publish, time.Since(began))
 		if err != nil {
-			m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("publish to %s, from message %d: %v", route, first, err))
+			m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("publish to %s, from message %d: %v", execution, first, err))
 		}
 	})
 }
 
-func (m *StallMeter) handle(ctx context.Context, route string, q *meteredQueue, d *client.Delivery) error {
+func (m *StallMeter) handle(ctx context.Context, execution string, q *meteredQueue, d *client.Delivery) error {
 	n, err := strconv.Atoi(string(d.Data))
 	m.mu.Lock()
 	if !q.delivered.IsZero() {
@@ -153,9 +146,9 @@ func (m *StallMeter) handle(ctx context.Context, route string, q *meteredQueue, 
 	}
 	switch {
 	case d.Attempt > 1 || n != q.handled && n != q.handled+1:
-		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: got attempt %d of message %d after message %d", route, d.Attempt, n, q.handled))
+		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: got attempt %d of message %d after message %d", execution, d.Attempt, n, q.handled))
 	case n == q.handled && d.ID != q.id:
-		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: message %d was stored twice", route, n))
+		m.stalls.Problems = append(m.stalls.Problems, fmt.Sprintf("%s: message %d was stored twice", execution, n))
 	case n == q.handled:
 		m.stalls.Repeats++
 	}

@@ -32,18 +32,18 @@ func (m *Mesh) AwaitTask(id string, is func(wire.Task) bool) wire.Task {
 	return requestUntil(m, mesh.Sender(wire.OpTaskShow), wire.TaskRequest{ID: id}, is)
 }
 
-// CheckRedriveAcrossKills dead-letters n messages in a new execution, and redrives them with a task
+// CheckRedriveAcrossKills dead-letters n messages in new executions, and redrives all dead letters with a task
 // while it kills the dlq service five times. It fails the test if a message is lost or redriven twice.
 // It returns the number of duplicate deliveries, which only a remote broker may cause.
-func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates int) {
+func (m *Separate) CheckRedriveAcrossKills(prefix string, n int) (duplicates int) {
 	t := m.t
 	t.Helper()
-	const kills, routes, seconds = 5, 8, 4 // the routes spread the dead letters over the shards
+	const kills, routes, seconds = 5, 8, 4 // each route has an execution in another shard
 	var mu sync.Mutex
 	redelivered := make(map[string]int, n) // by payload
 	c := m.Connect()
 	for route := range routes {
-		Work(t, c, execution, strconv.Itoa(route), func(_ context.Context, d *client.Delivery) error {
+		Work(t, c, ExecutionInShard(prefix, route), "r", func(_ context.Context, d *client.Delivery) error {
 			if d.Generation == 0 {
 				return client.Reject(errors.New("not yet"))
 			}
@@ -60,7 +60,7 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 	for first := range publishWindow {
 		publishers.Go(func() {
 			for i := first; i < n; i += publishWindow {
-				if _, err := c.Publish(t.Context(), client.Queue(execution, strconv.Itoa(i%routes)), []byte(strconv.Itoa(i))); err != nil {
+				if _, err := c.Publish(t.Context(), client.Queue(ExecutionInShard(prefix, i%routes), "r"), []byte(strconv.Itoa(i))); err != nil {
 					t.Errorf("publish %d: %v", i, err)
 					return
 				}
@@ -69,10 +69,10 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 	}
 	publishers.Wait()
 	for route := range routes {
-		m.AwaitDead(execution, strconv.Itoa(route), int64((n+routes-1-route)/routes))
+		m.AwaitDead(ExecutionInShard(prefix, route), "r", int64((n+routes-1-route)/routes))
 	}
 
-	task := m.StartTask(wire.TaskRedrive, wire.TaskStartRequest{Selector: wire.DLQSelector{Execution: execution}, Rate: float64(n) / seconds})
+	task := m.StartTask(wire.TaskRedrive, wire.TaskStartRequest{All: true, Rate: float64(n) / seconds})
 	random := Random(t)
 	for kill := range kills {
 		task = m.AwaitTask(task.ID, func(now wire.Task) bool {
@@ -87,9 +87,9 @@ func (m *Separate) CheckRedriveAcrossKills(execution string, n int) (duplicates 
 		t.Fatalf("got %+v, want a completed task that accounts for %d messages", task, n)
 	}
 	for route := range routes {
-		m.AwaitDead(execution, strconv.Itoa(route), 0)
+		m.AwaitDead(ExecutionInShard(prefix, route), "r", 0)
 	}
-	m.AwaitIdle(execution, Timeout)
+	m.AwaitIdle(prefix+"-*", Timeout)
 	mu.Lock()
 	defer mu.Unlock()
 	if len(redelivered) != n {

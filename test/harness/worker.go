@@ -24,7 +24,7 @@ const workerEnv = "WAYBILL_TEST_WORKER"
 // WorkerSpec configures a worker process.
 type WorkerSpec struct {
 	URL         string        `json:"url"`
-	Execution   string        `json:"execution"`
+	Execution   string        `json:"execution"` // default: all executions
 	Route       string        `json:"route"`
 	Topic       string        `json:"topic,omitempty"` // subscribe to this topic instead of a route
 	ID          string        `json:"id,omitempty"`    // the ID of the durable topic subscriber
@@ -64,6 +64,7 @@ type Event struct {
 	Generation int              `json:"generation,omitempty"`
 	Data       string           `json:"data,omitempty"`
 	Outcome    protocol.Outcome `json:"outcome,omitempty"` // empty when the handler starts
+	EndedAt    time.Time        `json:"ended_at,omitzero"` // set with Outcome
 }
 
 // Worker is a worker that runs as a child process, so that tests can kill it.
@@ -170,6 +171,8 @@ func workerMain(text string) int {
 func (s WorkerSpec) subscribe(ctx context.Context, c *client.Client, h client.Handler) (err error) {
 	opts := s.options()
 	switch {
+	case s.Topic == "" && s.Execution == "":
+		_, err = c.WorkAll(ctx, s.Route, h, opts...)
 	case s.Topic == "":
 		_, err = c.Work(ctx, s.Execution, s.Route, h, opts...)
 	case s.Listen:
@@ -205,6 +208,7 @@ func withEvents(emit func(Event), h client.Handler) client.Handler {
 		e := Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Data: string(d.Data)}
 		emit(e)
 		err := h(ctx, d)
+		e.EndedAt = time.Now()
 		switch {
 		case err == nil:
 			e.Outcome = protocol.Acknowledged

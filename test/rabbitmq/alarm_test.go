@@ -65,7 +65,7 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 		t.Errorf("queue purge: got %+v, want 1 discarded message", got)
 	}
 	if _, err := p.mesh.Close("closed", true); err != nil {
-		t.Errorf("execution purge: %v", err)
+		t.Errorf("execution cancel: %v", err)
 	}
 	harness.Await(t, "the purged queue to be deleted", func() bool { return p.depth("queue:closed:r") < 0 })
 

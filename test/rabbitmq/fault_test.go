@@ -13,11 +13,9 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -243,7 +241,7 @@ func TestLeaderlessQueue_DoesNotBlockShard(t *testing.T) {
 	p := &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	const stuck = "stuck"
 	p.publish("leader", stuck, "1")
-	neighbour := sameShard("leader", stuck)
+	const neighbour = "neighbour" // the routes of an execution share a shard
 	p.publish("leader", neighbour, "1")
 	name := "'" + p.vhost() + "_queue:leader:" + stuck + "'"
 	p.server.Control(p, "eval", "sys:suspend(whereis("+name+")).")
@@ -266,18 +264,6 @@ func TestLeaderlessQueue_DoesNotBlockShard(t *testing.T) {
 		_, err := p.client.Publish(p.Context(), client.Queue("leader", stuck), []byte("4"))
 		return err == nil
 	})
-}
-
-// sameShard returns another route whose queue is in the same shard as route.
-func sameShard(execution, route string) string {
-	const shards = 16
-	shard := shardmap.Index(scope.ScopedName(execution, route), shards)
-	for n := 0; ; n++ {
-		other := "r" + strconv.Itoa(n)
-		if shardmap.Index(scope.ScopedName(execution, other), shards) == shard {
-			return other
-		}
-	}
 }
 
 // When a handler exceeds RabbitMQ's consumer_timeout, the message is redelivered and the log names

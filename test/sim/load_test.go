@@ -18,7 +18,7 @@ import (
 )
 
 // checkUnderLoad runs scenario during traffic on every kind of queue. The test fails for any violation of the
-// model, including known findings.
+// model.
 func checkUnderLoad(t *testing.T, b backend, scenario func(*workload)) {
 	simulate(t, testseed.Seed(t), b, func(w *world) {
 		l := startWorkload(w, 2)
@@ -28,8 +28,12 @@ func checkUnderLoad(t *testing.T, b backend, scenario func(*workload)) {
 }
 
 func (l *workload) wantNoViolations() {
+	const examplesPerRule = 2 // one defect can affect many messages
+	reported := map[model.Rule]int{}
 	for _, v := range l.finish() {
-		l.Error(v)
+		if reported[v.Rule]++; reported[v.Rule] <= examplesPerRule {
+			l.Error(v)
+		}
 	}
 }
 
@@ -90,6 +94,23 @@ func TestExecutionStatus_IsNotMisledByLaggingCounts(t *testing.T) {
 	})
 }
 
+func TestExecutions_KeepGuaranteesAcrossCrashes(t *testing.T) {
+	for _, b := range backends {
+		t.Run(string(b), func(t *testing.T) {
+			checkUnderLoad(t, b, func(l *workload) {
+				for _, victim := range []*host{l.workers[0].host, l.instance("router-a").current.Load().host} {
+					l.startClose()
+					l.startExecutionCancel()
+					l.startExecutionPause()
+					l.startTriage()
+					time.Sleep(upTo(l.random, backoff))
+					l.inject(crashFault, victim, time.Second)
+				}
+			})
+		})
+	}
+}
+
 func TestRetries_AreNeverEarly(t *testing.T) {
 	for _, b := range backends {
 		t.Run(string(b), func(t *testing.T) {
@@ -118,13 +139,16 @@ func TestScheduledMessages_SurviveMeshKillAndAreNotEarly(t *testing.T) {
 func TestExecutionClose_SurvivesMeshKill(t *testing.T) {
 	checkUnderLoad(t, builtinBroker, func(l *workload) {
 		for n := range 12 {
-			execution := fmt.Sprint("run-", n)
-			l.executions = append(l.executions, execution)
+			execution := l.newExecution()
 			l.publish(route(execution, stages[0]), script{Failures: 1})
 			for i := range 12 {
 				l.after(upTo(l.random, 4*latency<<i), func() { l.publish(route(execution, stages[i%2]), script{}) })
 			}
-			l.pending.Go(func() { l.closeExecution(execution, n%2 == 1) })
+			if n%2 == 0 {
+				l.pending.Go(func() { l.closeExecution(execution, nil) })
+			} else {
+				l.pending.Go(func() { l.cancelExecution(execution) })
+			}
 			if n%4 == 3 {
 				time.Sleep(upTo(l.random, 10*latency))
 				l.crashAndRestart()
@@ -160,7 +184,7 @@ func TestPurge_CountsFailedRemoteMessageOnce(t *testing.T) {
 		l.each("retry", func(i *instance) { i.current.Load().host.stall(both, time.Second) })
 		l.awaitRuns(l.publish(route("run", stages[0]), script{Failures: 1}), 1)
 		time.Sleep(10 * latency)
-		l.must(l.closeExecution("run", true))
+		l.must(l.cancelExecution("run"))
 		time.Sleep(10 * time.Second) // the shard deletes the queue and adds its counters to the totals
 	})
 }
@@ -172,7 +196,7 @@ func TestPurge_DeletesRemoteCopiesInTransit(t *testing.T) {
 		l.awaitRuns(l.publish(route("run", stages[1]), script{Duration: time.Second, Reject: true}), 1)
 		l.each("router", func(i *instance) { i.current.Load().link.Stall(3 * time.Second) })
 		time.Sleep(2 * time.Second)
-		l.must(l.closeExecution("run", true))
+		l.must(l.cancelExecution("run"))
 		time.Sleep(10 * time.Second)
 		d, err := memory.Adapter(l.broker.NewLink()).New(driver.Config{})
 		l.must(err)
@@ -192,7 +216,7 @@ func TestPurge_CountsUnconfirmedRemotePublish(t *testing.T) {
 		l.each("router", func(i *instance) { i.current.Load().link.Stall(3 * time.Second) })
 		l.pending.Go(func() { l.publish(route("run", stages[0]), script{}) })
 		time.Sleep(time.Second)
-		l.must(l.closeExecution("run", true))
+		l.must(l.cancelExecution("run"))
 		time.Sleep(10 * time.Second)
 	})
 }
@@ -235,7 +259,7 @@ func TestMigration_SurvivesLostConfigurationReplies(t *testing.T) {
 		l.pending.Wait()
 		for i := range 3 * routerShards {
 			l.await("the new route", func() error {
-				receipt, err := l.producer.Publish(l.Context(), client.Queue("e", fmt.Sprint("r", i)), nil)
+				receipt, err := l.producer.Publish(l.Context(), client.Queue(fmt.Sprint("e", i), "r"), nil)
 				if err == nil && receipt.Broker != string(builtinBroker) {
 					return fmt.Errorf("got a receipt of broker %s", receipt.Broker)
 				}

@@ -3,15 +3,14 @@
 package sim
 
 import (
-	"context"
 	"encoding/json"
-	"fmt"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
@@ -28,7 +27,6 @@ type operation struct {
 const (
 	commitTraffic    = shardmap.SubjectPrefix
 	executionTraffic = `"execution":"run-`
-	reopenTraffic    = `"state":"open"`
 )
 
 var operations = []operation{
@@ -44,8 +42,12 @@ var operations = []operation{
 	{"pause", []string{wire.OpQueuePause.Subject, wire.SubjectRouterShard, commitTraffic}, (*workload).startPause},
 	{"migrate", []string{wire.OpConfigEdit.Subject, wire.OpPrepare.Subject, wire.SubjectConfigChanged}, (*workload).startMigration},
 	{"wait", []string{clientwire.SubjectExecutionStatus, wire.SubjectHandover}, (*workload).startWait},
-	{"close", []string{executionTraffic}, (*workload).startClose},
-	{"reopen", []string{wire.OpExecutionReopen.Subject, reopenTraffic}, (*workload).startReopen},
+	{"emit", []string{clientwire.SubjectOutcome, commitTraffic}, (*workload).startClose},
+	{"close", []string{clientwire.SubjectExecutionClose, executionTraffic}, (*workload).startClose},
+	{"complete", []string{protocol.HeaderExecutionOutcome}, (*workload).startShortExecution},
+	{"cancel execution", []string{clientwire.SubjectExecutionCancel, executionTraffic}, (*workload).startExecutionCancel},
+	{"pause execution", []string{executionTraffic, commitTraffic}, (*workload).startExecutionPause},
+	{"triage", []string{executionTraffic, wire.SubjectHandover}, (*workload).startTriage},
 }
 
 func (l *workload) startBurst() {
@@ -124,18 +126,6 @@ func (l *workload) migrate(to backend) error {
 	return request(l, model.Migrate, string(to), mesh.Sender(wire.OpConfigEdit), wire.ConfigEdit{Change: change})
 }
 
-// startExecution publishes to a new execution now and for the next few seconds.
-func (l *workload) startExecution() string {
-	execution := fmt.Sprint("run-", len(l.executions))
-	l.executions = append(l.executions, execution)
-	for _, within := range []time.Duration{latency, latency, 100 * time.Millisecond, time.Second, 10 * time.Second, longestFault} {
-		d := route(execution, pick(l.random, stages...))
-		s := randomScript(l.random, d)
-		l.after(upTo(l.random, within), func() { l.publish(d, s) })
-	}
-	return execution
-}
-
 // after runs f in the background after the time d.
 func (l *workload) after(d time.Duration, f func()) {
 	l.pending.Go(func() {
@@ -143,49 +133,4 @@ func (l *workload) after(d time.Duration, f func()) {
 			f()
 		}
 	})
-}
-
-// startWait polls the status of a new execution while its messages move between the services.
-func (l *workload) startWait() {
-	execution := l.startExecution()
-	for i := range 10 {
-		l.after(upTo(l.random, 40*time.Millisecond<<i), func() {
-			ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
-			defer cancel()
-			start := time.Now()
-			if status, err := l.producer.ExecutionStatus(ctx, execution); err == nil && status.Finished {
-				l.trace.addf("%s is reported as finished", execution)
-				l.record(model.Finished, execution, start, 0)
-			}
-		})
-	}
-}
-
-func (l *workload) startClose() {
-	execution, purge := l.startExecution(), pick(l.random, true, false)
-	l.after(upTo(l.random, 100*time.Millisecond), func() { l.closeExecution(execution, purge) })
-}
-
-// startReopen closes and reopens a new execution. Half of the time, a second purge races the reopening.
-func (l *workload) startReopen() {
-	execution, purge := l.startExecution(), pick(l.random, true, false)
-	l.after(20*time.Millisecond, func() {
-		l.closeExecution(execution, purge)
-		l.reopenExecution(execution)
-	})
-	if l.random.IntN(2) == 0 {
-		l.after(upTo(l.random, 2*time.Second), func() { l.closeExecution(execution, true) })
-	}
-}
-
-func (l *workload) closeExecution(execution string, purge bool) error {
-	kind := model.Close
-	if purge {
-		kind = model.PurgeExecution
-	}
-	return request(l, kind, execution, mesh.Sender(wire.OpExecutionClose), wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
-}
-
-func (l *workload) reopenExecution(execution string) error {
-	return request(l, model.Reopen, execution, mesh.Sender(wire.OpExecutionReopen), wire.ExecutionReopenRequest{Execution: execution})
 }

@@ -5,7 +5,6 @@ package sim
 import (
 	"flag"
 	"fmt"
-	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -17,11 +16,9 @@ var searchTime = flag.Duration("search", 0, "real time for which TestSearch trie
 
 const stepsPerRun = 25
 
-// TestSearch runs random operations and faults until the search time is over. It fails for every violation
-// that is not a known finding.
+// TestSearch runs random operations and faults until the search time is over.
 func TestSearch(t *testing.T) {
 	var runs, faults int
-	found := map[string]int{} // runs by known finding
 	for seed, start := testseed.Seed(t), time.Now(); runs == 0 || time.Since(start) < *searchTime; seed++ {
 		b := backends[seed%uint64(len(backends))]
 		runs++
@@ -29,16 +26,11 @@ func TestSearch(t *testing.T) {
 			simulate(t, seed, b, func(w *world) {
 				l := startWorkload(w, 3)
 				l.withTraffic(func() { faults += l.runRandomSteps() })
-				for name := range l.classify(l.finish()) {
-					found[name]++
-				}
+				l.wantNoViolations()
 			})
 		})
 	}
 	t.Logf("%d runs with %d faults", runs, faults)
-	for _, name := range slices.Sorted(maps.Keys(found)) {
-		t.Logf("known finding %s: %d runs", name, found[name])
-	}
 }
 
 // runRandomSteps aims random faults at random operations and returns the number of faults. Each run uses only

@@ -6,6 +6,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -24,6 +26,7 @@ type worker struct {
 	alive     context.Context    // ends when the process is killed
 	abort     context.CancelFunc
 	retired   bool
+	client    *client.Client // set before its first subscription
 }
 
 // deploy starts a worker. The worker is pending until it has subscribed to all queues.
@@ -67,6 +70,7 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		c, err = k.l.dial(k.host, client.DrainTimeout(100*time.Millisecond))
 		return c, err
 	})
+	k.client = c
 	options := func(more ...client.WorkOption) []client.WorkOption {
 		return append(more, client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
 	}
@@ -80,6 +84,7 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 	for _, name := range stages {
 		step(func() (any, error) { return c.WorkAll(ctx, name, handleRoute, options()...) })
 	}
+	step(func() (any, error) { return c.WorkAll(ctx, fifoStage, handleRoute, options(client.FIFO())...) })
 	for _, group := range consumerGroups {
 		handle := func(ctx context.Context, d *client.Delivery) error { return k.handle(ctx, groupQueue(group), d) }
 		step(func() (any, error) {
@@ -100,9 +105,17 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 		return err
 	}
 	run := &model.Run{Interval: model.Since(time.Now()), Worker: k.host.name, MessageID: d.ID, Generation: d.Generation, Attempt: d.Attempt}
-	k.l.update(queue, d.Data, func(m *model.Message) { m.Runs = append(m.Runs, run) })
+	run.ExecutionOutcome = protocol.ExecutionState(d.Header(protocol.HeaderExecutionOutcome))
+	var message *model.Message
+	k.l.update(queue, d.Data, func(m *model.Message) { message, m.Runs = m, append(m.Runs, run) })
+	if message == nil {
+		return nil // update has failed the test
+	}
 	var s script
-	json.Unmarshal(d.Data, &s) // update has reported a corrupt payload
+	json.Unmarshal(d.Data, &s) // prepare has encoded it
+	if s.Publishes {
+		k.l.publishFrom(ctx, k.client, message, route(d.Execution, stages[1]), script{Failures: 1})
+	}
 	outcome, err := s.outcome(d)
 	select {
 	case <-time.After(s.Duration):
@@ -111,8 +124,42 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	case <-k.alive.Done():
 		outcome, err = protocol.Cancelled, k.alive.Err()
 	}
+	if refusal := k.emit(d, message, s, outcome); refusal != nil {
+		if outcome, err = protocol.Cancelled, ctx.Err(); err == nil {
+			k.l.Errorf("emitting from %s: %v", d.Data, refusal)
+		}
+	}
 	k.l.locked(func() { run.End, run.Outcome = time.Now(), outcome })
 	return err
+}
+
+// emit emits the follow-ups of a run to the next stage. All runs with the same outcome emit the same payloads.
+func (k *worker) emit(d *client.Delivery, parent *model.Message, s script, outcome protocol.Outcome) error {
+	next, source := fifoStage, model.Dropped
+	if d.Route == stages[0] {
+		next = stages[1]
+	}
+	if outcome == protocol.Acknowledged {
+		source = model.FollowUp
+	}
+	to := route(d.Execution, next)
+	r := rand.New(rand.NewPCG(uint64(crc32.ChecksumIEEE(d.Data)), 0))
+	for i := range s.Emits {
+		child := randomStageScript(r, to, s.Healthy)
+		child.Serial, child.Path = s.Serial, fmt.Sprintf("%s/%s-%d", s.Path, outcome, i)
+		child.Duration = min(child.Duration, 2*time.Second)
+		if next == fifoStage {
+			child.Group = fmt.Sprintf("%d%s/%s", s.Serial, s.Path, outcome)
+			child.Emits, child.Publishes, child.Delay = 0, false, 0
+		}
+		m, opts := prepare(to, child)
+		if err := d.Emit(next, []byte(m.Payload), opts...); err != nil {
+			return err
+		}
+		m.Source, m.Parent, m.Publish = source, parent, model.Interval{Start: parent.Publish.Start, End: time.Now()}
+		k.l.expect(to, m)
+	}
+	return nil
 }
 
 // stop begins a graceful shutdown, which requeues the deliveries of slow handlers.

@@ -10,11 +10,11 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -35,11 +35,12 @@ const (
 	mainExecution = "main" // is never closed
 	topic         = "events"
 	jobQueue      = "jobs"
+	fifoStage     = "store" // follows the stages, and receives only follow-ups
 )
 
 // The rules that need a running mesh, in addition to those of package model.
 const (
-	splitState model.Rule = "the registry and the shards disagree on whether an execution is closed"
+	notEnded   model.Rule = "a closed execution did not end"
 	notDrained model.Rule = "a queue did not drain"
 	unbalanced model.Rule = "the mesh's counters do not match its messages"
 )
@@ -77,12 +78,17 @@ func groupQueue(group string) string {
 
 // script is a payload. It determines how handlers treat the message until it is redriven.
 type script struct {
-	Serial   int           `json:"n"`
+	Serial   uint64        `json:"n"`
 	Group    string        `json:"group,omitempty"`
 	Delay    time.Duration `json:"delay,omitempty"`
 	Duration time.Duration `json:"duration,omitempty"` // of each run
 	Failures int           `json:"failures,omitempty"`
 	Reject   bool          `json:"reject,omitempty"` // after the failures
+
+	Emits     int    `json:"emits,omitempty"`     // follow-ups from each run, whatever its outcome
+	Publishes bool   `json:"publishes,omitempty"` // each run also publishes a message immediately
+	Healthy   bool   `json:"healthy,omitempty"`   // no descendant becomes a dead letter
+	Path      string `json:"path,omitempty"`      // distinguishes the follow-ups that descend from one Serial
 }
 
 func (s script) outcome(d *client.Delivery) (protocol.Outcome, error) {
@@ -124,7 +130,8 @@ type workload struct {
 	producer   *client.Client
 	operator   *nats.Conn
 	workers    []*worker      // in order of deployment
-	executions []string       // those that operations may close
+	executions []string       // those that must end
+	serial     atomic.Uint64  // of the latest script
 	pending    sync.WaitGroup // the requests and faults in progress
 
 	mu       sync.Mutex
@@ -135,7 +142,7 @@ type workload struct {
 func startWorkload(w *world, workers int) *workload {
 	l := &workload{
 		world: w, clientHost: w.newHost("client"), messages: map[[2]string]*model.Message{},
-		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, Remote: w.config != nil},
+		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, Remote: w.config != nil, Outcomes: map[string]protocol.ExecutionState{}},
 	}
 	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
 	w.Cleanup(l.pending.Wait)
@@ -154,39 +161,58 @@ func (l *workload) locked(f func()) {
 	f()
 }
 
-// publish publishes a message and records the result.
-func (l *workload) publish(d destination, s script) (id string) {
-	var opts []client.PublishOption
-	var due time.Time
+// prepare returns the record and the options of a message that is about to be sent.
+func prepare(d destination, s script) (m model.Message, opts []client.PublishOption) {
+	payload, _ := json.Marshal(s)
+	m = model.Message{Payload: string(payload), Execution: d.execution, Group: s.Group, Publish: model.Since(time.Now())}
 	if s.Delay > 0 {
-		due = time.Now().Add(s.Delay).Truncate(time.Millisecond)
-		opts = append(opts, client.DeliverAt(due))
+		m.Due = time.Now().Add(s.Delay).Truncate(time.Millisecond)
+		opts = append(opts, client.DeliverAt(m.Due))
 	}
 	if s.Group != "" && d.execution != "" {
 		opts = append(opts, client.MessageGroup(s.Group))
 	}
-	var payload []byte
-	var copies []*model.Message
-	l.locked(func() {
-		s.Serial = len(l.messages)
-		payload, _ = json.Marshal(s)
-		for _, queue := range d.queues {
-			m := &model.Message{Payload: string(payload), Execution: d.execution, Queue: queue, Group: s.Group, Due: due, Publish: model.Since(time.Now())}
-			l.messages[[2]string{queue, m.Payload}], copies = m, append(copies, m)
+	return m, opts
+}
+
+// expect adds a copy of m to the history of each of d's queues, unless an earlier run has emitted it.
+func (l *workload) expect(d destination, m model.Message) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, m.Queue = range d.queues {
+		if key := [2]string{m.Queue, m.Payload}; l.messages[key] == nil {
+			l.messages[key] = new(m)
+			l.history.Messages = append(l.history.Messages, l.messages[key])
 		}
-		l.history.Messages = append(l.history.Messages, copies...)
-	})
-	receipt, err := l.producer.Publish(l.Context(), d.to, payload, opts...)
-	if err == nil {
+	}
+}
+
+// publish publishes a message from the producer and records the result.
+func (l *workload) publish(d destination, s script) (id string) {
+	return l.publishFrom(l.Context(), l.producer, nil, d, s)
+}
+
+// publishFrom is like publish for any client. If parent is set, ctx is the context of its handler.
+func (l *workload) publishFrom(ctx context.Context, c *client.Client, parent *model.Message, d destination, s script) (id string) {
+	s.Serial = l.serial.Add(1)
+	m, opts := prepare(d, s)
+	if parent != nil {
+		m.Source, m.Parent = model.Handler, parent
+	}
+	l.expect(d, m)
+	receipt, err := c.Publish(ctx, d.to, []byte(m.Payload), opts...)
+	code := protocol.CodeOf(err)
+	switch {
+	case err == nil:
 		id = receipt.MessageID
-	} else if !isTransient(err) && (protocol.CodeOf(err) != protocol.CodeExecutionClosed || d.execution == mainExecution) {
+	case ctx.Err() != nil:
+		code = protocol.CodeTimeout // the result is unknown
+	case !isTransient(err) && (code != protocol.CodeExecutionClosed || d.execution == mainExecution):
 		l.Errorf("publishing to %s: %v", d.queues, err)
 	}
-	l.locked(func() {
-		for _, m := range copies {
-			m.Publish.End, m.ID, m.Code = time.Now(), id, protocol.CodeOf(err)
-		}
-	})
+	for _, queue := range d.queues {
+		l.update(queue, []byte(m.Payload), func(m *model.Message) { m.Publish.End, m.ID, m.Code = time.Now(), id, code })
+	}
 	return id
 }
 
@@ -251,6 +277,11 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 func (l *workload) finish() (violations []model.Violation) {
 	l.pending.Wait()
 	l.start()
+	for _, execution := range l.executions {
+		if err := poll(func() error { return l.checkEnded(execution) }); err != nil {
+			violations = append(violations, model.Violation{Rule: notEnded, Detail: err.Error()})
+		}
+	}
 	paused, err := admin.PausedQueues(meshtest.Context(l), l.admin)
 	l.must(err)
 	for _, queue := range paused { // a pause that timed out can take effect after the resume
@@ -264,16 +295,6 @@ func (l *workload) finish() (violations []model.Violation) {
 	}
 	l.collectDeadLetters()
 	l.locked(func() { violations = append(violations, l.history.Check()...) })
-	deadline := time.Now().Add(time.Minute)
-	for _, execution := range l.executions {
-		err := l.checkAgreement(execution)
-		if err != nil && sleep(l.Context(), time.Until(deadline)) { // the registry may still be resending a close
-			err = l.checkAgreement(execution)
-		}
-		if err != nil {
-			violations = append(violations, model.Violation{Rule: splitState, Execution: execution, Detail: err.Error()})
-		}
-	}
 	return violations
 }
 
@@ -326,18 +347,4 @@ func (l *workload) update(queue string, payload []byte, change func(*model.Messa
 	} else {
 		l.Errorf("%s has the message %q, which was never published to it", queue, payload)
 	}
-}
-
-// checkAgreement returns an error unless the shards refuse publishes exactly if the execution is listed as closed.
-func (l *workload) checkAgreement(execution string) error {
-	page, err := mesh.Call(meshtest.Context(l), l.admin, wire.OpExecutions, wire.ExecutionsRequest{Limit: 500})
-	l.must(err)
-	closed := slices.ContainsFunc(page.Executions, func(e wire.Execution) bool { return e.Execution == execution })
-	for i := range 3 * routerShards {
-		_, err := l.producer.Publish(l.Context(), client.Queue(execution, fmt.Sprint("probe-", i)), nil)
-		if refused := protocol.CodeOf(err) == protocol.CodeExecutionClosed; refused != closed {
-			return fmt.Errorf("%s: listed as closed is %t, but a publish returned the code %q", execution, closed, protocol.CodeOf(err))
-		}
-	}
-	return nil
 }

@@ -41,7 +41,8 @@ type history struct {
 }
 
 const (
-	execution = "storage"
+	// executionPrefix, followed by a route, is the execution of that route. The routes thus use several shards.
+	executionPrefix = "storage-"
 	// keptRoute has no worker until the end of a test, so its messages must come from storage.
 	keptRoute = "kept"
 )
@@ -55,7 +56,7 @@ func newHistory(t *testing.T, m *harness.Mesh) *history {
 func (h *history) publish(ctx context.Context, route string, size int) error {
 	payload, began := make([]byte, size), time.Now()
 	rand.Read(payload)
-	if _, err := h.client.Publish(ctx, client.Queue(execution, route), payload); err != nil {
+	if _, err := h.client.Publish(ctx, client.Queue(executionPrefix+route, route), payload); err != nil {
 		return err
 	}
 	h.mu.Lock()
@@ -76,7 +77,7 @@ func (h *history) store(n, size int) {
 
 func (h *history) work(route string) {
 	h.t.Helper()
-	harness.Work(h.t, h.client, execution, route, func(_ context.Context, d *client.Delivery) error {
+	harness.Work(h.t, h.client, executionPrefix+route, route, func(_ context.Context, d *client.Delivery) error {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.handled[sha256.Sum256(d.Data)] = true

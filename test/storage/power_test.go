@@ -158,7 +158,7 @@ func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
 		harness.Await(t, "every later message is handled", func() bool { return h.missing(restarted) == 0 })
 	}
 	h.work(keptRoute)
-	m.AwaitIdle(execution, harness.Timeout)
+	m.AwaitIdle(executionPrefix+"*", harness.Timeout)
 	lost := h.missing(time.Time{})
 	t.Logf("%d earlier messages were lost", lost)
 	if lost == 0 {
@@ -200,7 +200,7 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 		t.Error("the node is ready")
 	}
 	for i := range 64 {
-		harness.Publish(t, h.client, client.Queue("spread", strconv.Itoa(i)), "x")
+		harness.Publish(t, h.client, client.Queue(harness.ExecutionInShard("spread", i), strconv.Itoa(i)), "x")
 	}
 	h.store(10, 1000)
 	must(t, os.Remove(filler))

@@ -57,7 +57,7 @@ func startIncident(b *testing.B, size int) *incident {
 	in.connect(b)
 	c := in.Connect()
 	for route := range routes {
-		harness.Work(b, c, "incident", fmt.Sprint("r", route), func(_ context.Context, d *client.Delivery) error {
+		harness.Work(b, c, fmt.Sprint("incident-", route), fmt.Sprint("r", route), func(_ context.Context, d *client.Delivery) error {
 			return client.Reject(fmt.Errorf(errorFormats[d.Data[len(`{"cause":`)]-'0'], d.ID))
 		}, client.Concurrency(128))
 	}
@@ -67,7 +67,7 @@ func startIncident(b *testing.B, size int) *incident {
 	for i := 0; i < size; {
 		for end := min(i+round, size); i < end; i++ {
 			payload := fmt.Appendf(nil, `{"cause":%d,"order":%d,"note":%q}`, i%len(errorFormats), i, strings.Repeat("x", 220))
-			check(b, publisher.PublishFunc(b.Context(), client.Message{To: client.Queue("incident", fmt.Sprint("r", i%routes)), Data: payload},
+			check(b, publisher.PublishFunc(b.Context(), client.Message{To: client.Queue(fmt.Sprint("incident-", i%routes), fmt.Sprint("r", i%routes)), Data: payload},
 				func(_ *client.Receipt, err error) {
 					if err != nil {
 						b.Error(err)

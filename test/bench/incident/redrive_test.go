@@ -35,7 +35,7 @@ func (in *incident) measureRedrives(b *testing.B) {
 	var first, last time.Time
 	workers := in.For(b).Connect()
 	for route := range routes {
-		harness.Work(b, workers, "incident", fmt.Sprint("r", route), func(context.Context, *client.Delivery) error {
+		harness.Work(b, workers, fmt.Sprint("incident-", route), fmt.Sprint("r", route), func(context.Context, *client.Delivery) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if last, received = time.Now(), received+1; received == 1 {

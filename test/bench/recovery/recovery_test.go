@@ -8,14 +8,11 @@ package recovery_test
 import (
 	"context"
 	"crypto/rand"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -102,20 +99,19 @@ func measure(b *testing.B, m *harness.Mesh, round func(*probe) time.Duration) {
 // probe checks that every shard stores and delivers messages. It runs a worker on one queue of each
 // shard.
 type probe struct {
-	b       *testing.B
-	client  *client.Client
-	routes  map[int]string // by shard
-	handled sync.Map       // payloads
+	b          *testing.B
+	client     *client.Client
+	executions []string // by shard
+	handled    sync.Map // payloads
 }
 
 func newProbe(b *testing.B, m *harness.Mesh) *probe {
-	p := &probe{b: b, client: m.Connect(), routes: make(map[int]string)}
-	for i := 0; len(p.routes) < shards; i++ {
-		route := "r" + strconv.Itoa(i)
-		p.routes[shardmap.Index(scope.ScopedName("probe", route), shards)] = route
+	p := &probe{b: b, client: m.Connect()}
+	for shard := range shards {
+		p.executions = append(p.executions, harness.ExecutionInShard("probe", shard))
 	}
-	for _, route := range p.routes {
-		harness.Work(b, p.client, "probe", route, func(_ context.Context, d *client.Delivery) error {
+	for _, execution := range p.executions {
+		harness.Work(b, p.client, execution, "r", func(_ context.Context, d *client.Delivery) error {
 			p.handled.Store(string(d.Data), true)
 			return nil
 		})
@@ -125,15 +121,15 @@ func newProbe(b *testing.B, m *harness.Mesh) *probe {
 
 // await sends a new message through every shard and returns the time since began.
 func (p *probe) await(began time.Time) time.Duration {
-	for _, route := range p.routes {
+	for _, execution := range p.executions {
 		payload := rand.Text()
-		harness.Await(p.b, "a confirmed publish to "+route, func() bool {
+		harness.Await(p.b, "a confirmed publish to "+execution, func() bool {
 			ctx, cancel := context.WithTimeout(p.b.Context(), 500*time.Millisecond)
 			defer cancel()
-			_, err := p.client.Publish(ctx, client.Queue("probe", route), []byte(payload), client.DedupID(payload))
+			_, err := p.client.Publish(ctx, client.Queue(execution, "r"), []byte(payload), client.DedupID(payload))
 			return err == nil
 		})
-		harness.Await(p.b, "a delivery from "+route, func() bool {
+		harness.Await(p.b, "a delivery from "+execution, func() bool {
 			_, ok := p.handled.Load(payload)
 			return ok
 		})

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	execution = "workload"
-	backoff   = 20 * time.Millisecond
+	executionPrefix = "workload-" // each queue has its own execution, so that they use several shards
+	backoff         = 20 * time.Millisecond
 )
 
 // Kind selects how messages are published and consumed.
@@ -87,9 +87,9 @@ func (l Local) Publish(ctx context.Context, m Message) (*client.Receipt, error) 
 	case Jobs:
 		return l.SDK.Publish(ctx, client.Job("default", "default", m.To.Name), m.Data)
 	case FIFO:
-		return l.SDK.Publish(ctx, client.Queue(execution, m.To.Name), m.Data, client.MessageGroup(m.Group))
+		return l.SDK.Publish(ctx, client.Queue(executionPrefix+m.To.Name, m.To.Name), m.Data, client.MessageGroup(m.Group))
 	default:
-		return l.SDK.Publish(ctx, client.Queue(execution, m.To.Name), m.Data)
+		return l.SDK.Publish(ctx, client.Queue(executionPrefix+m.To.Name, m.To.Name), m.Data)
 	}
 }
 
@@ -97,9 +97,9 @@ func (l Local) Publish(ctx context.Context, m Message) (*client.Receipt, error) 
 func (l Local) Subscribe(ctx context.Context, to Target, h Handler) (err error) {
 	switch to.Kind {
 	case Standard:
-		_, err = l.SDK.Work(ctx, execution, to.Name, h.handle, client.Backoff(backoff))
+		_, err = l.SDK.Work(ctx, executionPrefix+to.Name, to.Name, h.handle, client.Backoff(backoff))
 	case FIFO: // a blocked group keeps its order across a redrive
-		_, err = l.SDK.Work(ctx, execution, to.Name, h.handle, client.Backoff(backoff), client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+		_, err = l.SDK.Work(ctx, executionPrefix+to.Name, to.Name, h.handle, client.Backoff(backoff), client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
 	case Group:
 		_, err = l.SDK.Observe(ctx, to.Name, h.handle, client.Backoff(backoff), client.ConsumerGroup("group"), client.RetainForever())
 	case Observer:

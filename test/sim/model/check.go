@@ -27,6 +27,11 @@ const (
 	IgnoredCancel     Rule = "a cancelled message was delivered"
 	IgnoredClose      Rule = "a closed execution accepted a publish"
 	FalseFinish       Rule = "an execution with a pending message was reported as finished"
+	DroppedButStored  Rule = "a follow-up was stored without an acknowledgment"
+	RefusedHandler    Rule = "a closed execution refused the publish of a running handler"
+	FalseCompletion   Rule = "a completion message was early or had the wrong outcome"
+	FalseOutcome      Rule = "the outcome of an execution does not follow from its messages"
+	RevertedState     Rule = "an execution was reopened or left a final state"
 )
 
 // commitTime bounds the transit and commit of a delivery or outcome while there is no fault.
@@ -34,10 +39,9 @@ const commitTime = time.Second
 
 // Violation is a breach of a Rule.
 type Violation struct {
-	Rule      Rule
-	Execution string
-	Messages  []*Message
-	Detail    string // for a violation that concerns no particular message
+	Rule     Rule
+	Messages []*Message
+	Detail   string // for a violation that concerns no particular message
 }
 
 func (v Violation) String() string {
@@ -64,9 +68,12 @@ func (h *History) Check() (all []Violation) {
 		{IgnoredCancel, h.ignoresCancel},
 		{IgnoredClose, h.ignoresClose},
 		{FalseFinish, h.outlastsFinish},
+		{DroppedButStored, isDroppedButStored},
+		{RefusedHandler, h.refusesHandler},
+		{FalseCompletion, h.isFalseCompletion},
 	}
 	report := func(rule Rule, messages ...*Message) {
-		all = append(all, Violation{Rule: rule, Execution: messages[0].Execution, Messages: messages})
+		all = append(all, Violation{Rule: rule, Messages: messages})
 	}
 	for i, m := range h.Messages {
 		for _, r := range rules {
@@ -77,14 +84,14 @@ func (h *History) Check() (all []Violation) {
 		for _, other := range h.Messages[:i] {
 			switch {
 			case m.Group == "" || m.Group != other.Group || m.Queue != other.Queue:
-			case h.overtakes(m, other) || h.overtakes(other, m):
+			case h.isReordered(other, m):
 				report(Reordered, other, m)
 			case h.runsOverlap(m, other):
 				report(Overlap, other, m)
 			}
 		}
 	}
-	return all
+	return slices.Concat(all, h.checkStates(), h.checkOutcomes())
 }
 
 func isAcknowledged(r *Run) bool { return r.Outcome == protocol.Acknowledged }
@@ -119,14 +126,28 @@ func compareAttempts(a, b *Run) int {
 
 // mayBeRemoved reports whether an operator may have deleted m during i.
 func (h *History) mayBeRemoved(m *Message, i Interval) bool {
-	return h.Occurred(Purge, i, m.Queue) || h.Occurred(Cancel, i, m.ID) || h.Occurred(PurgeExecution, i, m.Execution)
+	return h.Occurred(Purge, i, m.Queue) || h.Occurred(Cancel, i, m.ID) || h.Occurred(CancelExecution, until(i.End), m.Execution)
 }
 
-// isPending reports whether m was certainly stored before i, and neither finished nor removed by the end of i.
+// isConfirmed reports whether the mesh must deliver m, unless an operator removes it.
+func (h *History) isConfirmed(m *Message) bool {
+	return m.ID != "" || m.Source == FollowUp || h.isCompletionDue(m)
+}
+
+// isFinishedBy reports whether a handler had acknowledged or dead-lettered m by the time t.
+func (h *History) isFinishedBy(m *Message, t time.Time) bool {
+	return firstRun(m, func(r *Run) bool { return (isAcknowledged(r) || h.isFatal(r)) && !r.End.After(t) }) != nil
+}
+
+// precedes reports whether m, or an ancestor that leads to it without a redrive, was certainly stored by the time t.
+func (h *History) precedes(m *Message, t time.Time) bool {
+	return h.isConfirmed(m) && !m.Publish.End.After(t) ||
+		m.Source == FollowUp && h.fatalRun(m.Parent, 0) == nil && h.precedes(m.Parent, t)
+}
+
+// isPending reports whether m precedes i, and was neither finished nor removed by the end of i.
 func (h *History) isPending(m *Message, i Interval) bool {
-	isFinal := func(r *Run) bool { return (isAcknowledged(r) || h.isFatal(r)) && !r.End.After(i.End) }
-	return m.ID != "" && !m.Publish.End.After(i.Start) && firstRun(m, isFinal) == nil &&
-		!h.mayBeRemoved(m, Interval{m.Publish.Start, i.End})
+	return h.precedes(m, i.Start) && !h.isFinishedBy(m, i.End) && !h.mayBeRemoved(m, Interval{m.Publish.Start, i.End})
 }
 
 // mayBeCopied reports whether a remote broker may have repeated m because of a fault during i.
@@ -146,24 +167,28 @@ func (h *History) mayBeReassigned(m *Message, earlier, later *Run) bool {
 }
 
 func (h *History) isLost(m *Message) bool {
-	if m.ID == "" && len(m.Runs) == 0 || len(m.DeadLetters) > 0 || firstRun(m, isAcknowledged) != nil || h.mayBeRemoved(m, Since(m.Publish.Start)) {
+	if !h.isConfirmed(m) && len(m.Runs) == 0 || len(m.DeadLetters) > 0 || firstRun(m, isAcknowledged) != nil || h.mayBeRemoved(m, Since(m.Publish.Start)) {
 		return false
 	}
 	if len(m.Runs) == 0 {
 		return true
 	}
 	fatal := h.fatalRun(m, slices.MaxFunc(m.Runs, compareAttempts).Generation)
-	return fatal == nil || !h.Occurred(Discard, Since(fatal.End), m.Queue, fatal.MessageID)
+	return fatal == nil || !h.Occurred(Discard, Since(fatal.End), m.Queue, m.Execution, fatal.MessageID)
 }
 
 func isRefusedButStored(m *Message) bool {
-	return m.ID == "" && m.Code != protocol.CodeTimeout && len(m.Runs) > 0
+	return m.Code != "" && m.Code != protocol.CodeTimeout && len(m.Runs) > 0
 }
 
 func (h *History) isStoredTwice(m *Message) bool {
 	hasSecondID := firstRun(m, func(r *Run) bool { return r.MessageID != cmp.Or(m.ID, m.Runs[0].MessageID) }) != nil
 	hasSecondState := len(m.DeadLetters) > 1 || len(m.DeadLetters) == 1 && firstRun(m, isAcknowledged) != nil
-	return hasSecondID && !h.mayBeCopied(m.Publish) || hasSecondState && !h.mayBeCopied(Since(m.Publish.Start))
+	storing := m.Publish
+	if m.Source == FollowUp {
+		storing = Since(storing.Start) // each copy of the parent emits it
+	}
+	return hasSecondID && !h.mayBeCopied(storing) || hasSecondState && !h.mayBeCopied(Since(m.Publish.Start))
 }
 
 func (h *History) hasDuplicateRun(m *Message) bool {
@@ -184,7 +209,7 @@ func (h *History) hasWrongAttempt(m *Message) bool {
 			return r.Attempt > h.MaxAttempts || previousAttempt(m, r) == nil
 		case r.Generation != 0:
 			fatal := h.fatalRun(m, r.Generation-1)
-			return fatal == nil || !h.Occurred(Redrive, Interval{fatal.End, r.Start}, m.Queue)
+			return fatal == nil || !h.Occurred(Redrive, Interval{fatal.End, r.Start}, m.Queue, m.Execution)
 		}
 		return false
 	})
@@ -208,7 +233,14 @@ func (h *History) isHealthyDeadLetter(m *Message) bool {
 }
 
 func (h *History) ignoresPause(m *Message) bool {
-	return len(m.Runs) > 0 && h.inEffect(Pause, Resume, m.Queue, Interval{m.Publish.Start, m.Runs[0].Start})
+	if len(m.Runs) == 0 {
+		return false
+	}
+	queued := Interval{m.Publish.Start, m.Runs[0].Start}
+	if m.Source == FollowUp {
+		queued.Start = m.Publish.End
+	}
+	return h.inEffect(Pause, Resume, m.Queue, queued) || h.inEffect(Pause, Resume, m.Execution, queued)
 }
 
 func (h *History) ignoresCancel(m *Message) bool {
@@ -218,14 +250,12 @@ func (h *History) ignoresCancel(m *Message) bool {
 	})
 }
 
-func (h *History) ignoresClose(m *Message) bool {
-	return m.ID != "" && (h.inEffect(Close, Reopen, m.Execution, m.Publish) || h.inEffect(PurgeExecution, Reopen, m.Execution, m.Publish))
-}
-
-func (h *History) outlastsFinish(m *Message) bool {
-	return slices.ContainsFunc(h.Events, func(e *Event) bool {
-		return e.Kind == Finished && e.Confirmed && e.Target == m.Execution && h.isPending(m, e.Interval)
-	})
+// isReordered compares two messages of one group, in the order of History.Messages.
+func (h *History) isReordered(a, b *Message) bool {
+	if a.Source == FollowUp {
+		return len(b.Runs) > 0 && h.isPending(a, Interval{a.Publish.End, b.Runs[0].Start})
+	}
+	return h.overtakes(a, b) || h.overtakes(b, a)
 }
 
 func (h *History) overtakes(later, earlier *Message) bool {

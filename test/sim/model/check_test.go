@@ -41,14 +41,17 @@ func event(kind Kind, target string, at int64) *Event {
 
 func (f *fixture) add(e *Event) { f.Events = append(f.Events, e) }
 
+// violationCase is a change to the fixture that violates one rule.
+type violationCase struct {
+	want      Rule
+	change    func(*fixture)
+	permitted *Event // makes the changed history valid, unless it is nil
+}
+
 func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
 	repeat := func(f *fixture) { addRun(f.second, 50, 1, protocol.Rejected) }
 	redrive := func(f *fixture) { addRun(f.second, 50, 1, protocol.Rejected).Generation = 1 }
-	for _, c := range []struct {
-		want      Rule
-		change    func(*fixture)
-		permitted *Event // makes the changed history valid, unless it is nil
-	}{
+	checkCases(t, []violationCase{
 		{Lost, func(f *fixture) { f.second.DeadLetters = nil }, event(Discard, "2", 50)},
 		{Lost, func(f *fixture) { f.second.DeadLetters, f.second.Runs = nil, nil }, event(Purge, "q", 15)},
 		{Lost, func(f *fixture) { f.second.DeadLetters = nil; f.add(event(Purge, "q", 5)) }, nil},
@@ -69,9 +72,57 @@ func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
 		{Overlap, func(f *fixture) { f.second.Publish, f.second.Runs[0].Interval = f.first.Publish, seconds(31, 32) }, event(WorkerFault, "w", 30)},
 		{IgnoredPause, func(f *fixture) { f.add(event(Pause, "q", 11)) }, event(Resume, "q", 15)},
 		{IgnoredCancel, func(f *fixture) { f.add(event(Cancel, "2", 15)) }, event(WorkerFault, "w", 40)},
-		{IgnoredClose, func(f *fixture) { f.add(event(Close, "e", 11)) }, event(Reopen, "e", 12)},
-		{FalseFinish, func(f *fixture) { f.add(event(Finished, "e", 37)) }, event(PurgeExecution, "e", 36)},
-	} {
+		{IgnoredClose, func(f *fixture) { f.add(event(Close, "e", 11)) }, nil},
+		{FalseFinish, func(f *fixture) { f.add(event(Finished, "e", 37)) }, event(CancelExecution, "e", 36)},
+	})
+}
+
+func TestCheck_ReportsViolationsOfExecutions(t *testing.T) {
+	const succeeded, failed, cancelled = protocol.ExecutionSucceeded, protocol.ExecutionFailed, protocol.ExecutionCancelled
+	checkCases(t, []violationCase{
+		{Lost, func(f *fixture) { f.child(FollowUp) }, event(CancelExecution, "e", 34)},
+		{DroppedButStored, func(f *fixture) { f.child(Dropped, 50) }, nil},
+		{Reordered, func(f *fixture) { f.child(FollowUp, 60); f.child(FollowUp, 50) }, nil},
+		{IgnoredPause, func(f *fixture) { f.child(FollowUp, 50); f.add(event(Pause, "e", 34)) }, event(Resume, "e", 49)},
+		{FalseFinish, func(f *fixture) { f.child(FollowUp, 50); f.add(event(Finished, "e", 47)) }, nil},
+		{RefusedHandler, func(f *fixture) { f.child(Handler).Code = protocol.CodeExecutionClosed }, event(WorkerFault, "w", 31)},
+		{FalseOutcome, func(f *fixture) { f.status(failed, 50) }, event(Close, "e", 15)},
+		{FalseOutcome, func(f *fixture) { f.status(succeeded, 50); f.add(event(Close, "e", 15)) }, nil},
+		{FalseOutcome, func(f *fixture) { f.status(cancelled, 50) }, event(CancelExecution, "e", 49)},
+		{FalseOutcome, func(f *fixture) { f.Outcomes = map[string]protocol.ExecutionState{"e": succeeded} }, nil},
+		{RevertedState, func(f *fixture) { f.status(protocol.ExecutionClosed, 50); f.status(protocol.ExecutionOpen, 51) }, nil},
+		{Lost, func(f *fixture) { f.completion(50).Runs = nil }, nil},
+		{FalseCompletion, func(f *fixture) { f.completion(44) }, nil},
+		{FalseCompletion, func(f *fixture) { f.completion(50).Completion.Always = false }, nil},
+	})
+}
+
+// child adds a message from the handler of f.first, with an acknowledged run at each of the times.
+func (f *fixture) child(source Source, starts ...int64) *Message {
+	m := &Message{Execution: "e", Queue: "next", Group: "g", Source: source, Parent: f.first, Publish: seconds(10, 35)}
+	for _, start := range starts {
+		addRun(m, start, 1, protocol.Acknowledged)
+	}
+	f.Messages = append(f.Messages, m)
+	return m
+}
+
+// completion ends the execution as failed, with a completion message that runs at the given time.
+func (f *fixture) completion(start int64) *Message {
+	f.add(event(Close, "e", 15))
+	f.Outcomes = map[string]protocol.ExecutionState{"e": protocol.ExecutionFailed}
+	m := f.child(Closing, start)
+	m.Completion, m.Runs[0].ExecutionOutcome = Completion{Execution: "e", Always: true, Confirmed: true}, protocol.ExecutionFailed
+	return m
+}
+
+func (f *fixture) status(state protocol.ExecutionState, at int64) {
+	f.add(&Event{Interval: seconds(at, at), Kind: Status, Target: "e", State: state})
+}
+
+func checkCases(t *testing.T, cases []violationCase) {
+	t.Helper()
+	for _, c := range cases {
 		t.Run(string(c.want), func(t *testing.T) {
 			f := newFixture()
 			f.wantRules(t)

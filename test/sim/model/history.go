@@ -22,6 +22,8 @@ type History struct {
 
 	Messages []*Message
 	Events   []*Event
+	// Outcomes holds the last state of each execution that has ended.
+	Outcomes map[string]protocol.ExecutionState
 }
 
 // Interval is a period of time that includes both of its ends.
@@ -36,6 +38,27 @@ func (i Interval) String() string {
 	return i.Start.UTC().Format(layout) + "-" + i.End.UTC().Format(layout)
 }
 
+// Source is the way in which a message enters the mesh.
+type Source int
+
+// The sources of a message.
+const (
+	Producer Source = iota // a publish from outside the handlers
+	Handler                // an immediate publish from a handler of the Parent
+	// FollowUp was emitted with an acknowledgment of the Parent. Its Publish lasts from the start of the Parent's
+	// to the first such acknowledgment. Its Group holds only its siblings, which are recorded in order.
+	FollowUp
+	Dropped // emitted by a handler of the Parent that did not acknowledge
+	Closing // the completion message of an execution
+)
+
+// Completion describes the close request that named a completion message.
+type Completion struct {
+	Execution string
+	Always    bool
+	Confirmed bool
+}
+
 // Message is the history of one publish in one queue. A topic publish has a Message for each subscriber.
 type Message struct {
 	Payload   string
@@ -43,6 +66,10 @@ type Message struct {
 	Queue     string    // the full name
 	Group     string    // empty unless the queue is FIFO
 	Due       time.Time // zero unless the message is scheduled
+
+	Source     Source
+	Parent     *Message
+	Completion Completion // if the Source is Closing
 
 	Publish Interval
 	ID      string        // from the receipt; empty if the publish failed
@@ -70,6 +97,8 @@ type Run struct {
 	Generation, Attempt int
 	// Outcome is Cancelled if the handler's context ended or its worker was killed.
 	Outcome protocol.Outcome
+	// ExecutionOutcome is the header of a completion message.
+	ExecutionOutcome protocol.ExecutionState
 }
 
 // Kind is the type of an Event.
@@ -77,21 +106,21 @@ type Kind string
 
 // The kinds of event. Each comment names the event's target.
 const (
-	Redrive        Kind = "redrive"         // a queue
-	Discard        Kind = "discard"         // a queue or message ID
-	Release        Kind = "release"         // a queue
-	Purge          Kind = "purge"           // a queue
-	Cancel         Kind = "cancel"          // a message ID
-	Pause          Kind = "pause"           // a queue
-	Resume         Kind = "resume"          // a queue
-	Close          Kind = "close"           // an execution
-	PurgeExecution Kind = "purge execution" // an execution
-	Reopen         Kind = "reopen"          // an execution
-	Finished       Kind = "finished"        // an execution that a status request reported as finished
-	Migrate        Kind = "migrate"         // the broker that all queues are routed to
-	WorkerStop     Kind = "worker stop"     // a worker that shut down gracefully
-	WorkerFault    Kind = "worker fault"    // a worker that was killed or had a network fault
-	MeshFault      Kind = "mesh fault"      // empty; a fault of a router, NATS or a link to the remote broker
+	Redrive         Kind = "redrive"          // a queue or execution
+	Discard         Kind = "discard"          // a queue, execution or message ID
+	Release         Kind = "release"          // a queue
+	Purge           Kind = "purge"            // a queue
+	Cancel          Kind = "cancel"           // a message ID
+	Pause           Kind = "pause"            // a queue or execution
+	Resume          Kind = "resume"           // a queue or execution
+	Close           Kind = "close"            // an execution
+	CancelExecution Kind = "cancel execution" // an execution
+	Status          Kind = "status"           // an execution whose State was reported
+	Finished        Kind = "finished"         // an execution that a status request reported as finished
+	Migrate         Kind = "migrate"          // the broker that all queues are routed to
+	WorkerStop      Kind = "worker stop"      // a worker that shut down gracefully
+	WorkerFault     Kind = "worker fault"     // a worker that was killed or had a network fault
+	MeshFault       Kind = "mesh fault"       // empty; a fault of a router, NATS or a link to the remote broker
 )
 
 // Event is an administrative request or a fault. Its interval covers the time in which it may have taken
@@ -101,7 +130,8 @@ type Event struct {
 
 	Kind      Kind
 	Target    string
-	Confirmed bool // the request succeeded
+	Confirmed bool                    // the request succeeded
+	State     protocol.ExecutionState // of a Status event
 }
 
 // Occurred reports whether an event of the given kind may have affected one of the targets during i. Without
@@ -125,3 +155,6 @@ func (h *History) inEffect(set, unset Kind, target string, i Interval) bool {
 func Since(start time.Time) Interval {
 	return Interval{start, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}
 }
+
+// until returns the interval from the start of any history to end.
+func until(end time.Time) Interval { return Interval{End: end} }

@@ -1,0 +1,55 @@
+//go:build integration
+
+package brokers_test
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// After the router is killed, executions on a remote broker end only when its counts are reliable again.
+func TestPipeline_SurvivesRouterAndBrokerKills(t *testing.T) {
+	t.Run("builtin", func(t *testing.T) {
+		m := harness.Start(t)
+		harness.RunPipeline(t, m, meshKill(m), meshKill(m), meshKill(m)).CheckExactlyOnce()
+		m.Balanced()
+	})
+	t.Run("rabbitmq", func(t *testing.T) {
+		server := live.StartRabbitMQ(t)
+		checkRemotePipeline(t, server, harness.OnRabbitMQ(t, server.VirtualHost(t)))
+	})
+	t.Run("artemis", func(t *testing.T) {
+		server := live.StartArtemis(t)
+		checkRemotePipeline(t, server, harness.OnArtemis(t, server.URL()))
+	})
+	t.Run("pulsar", func(t *testing.T) {
+		server := live.StartPulsar(t)
+		checkRemotePipeline(t, server, []string{"--config", harness.WriteConfig(t, "adapter: "+pulsarConfig(t, server))})
+	})
+}
+
+// killableBroker is a broker that only one test uses.
+type killableBroker interface {
+	Kill(t testing.TB)
+	Start(t testing.TB)
+}
+
+func meshKill(m *harness.Mesh) func() {
+	return func() {
+		m.Kill()
+		m.Restart()
+	}
+}
+
+func checkRemotePipeline(t *testing.T, server killableBroker, args []string) {
+	t.Helper()
+	m := harness.Start(t, args...)
+	harness.RunPipeline(t, m, meshKill(m), func() {
+		server.Kill(t)
+		server.Start(t)
+		harness.Await(t, "the mesh to reconnect", m.Ready)
+	})
+	m.NothingMissing()
+}
