@@ -303,7 +303,7 @@ func (s sums) of(service, counter string) int64 {
 	return int64(s[service].Counters[counter])
 }
 
-// ofRouter returns one of the router's handover counters without the transfers between its ledgers and
+// ofRouter returns one of the router's handover counters without the transfers among its ledgers and
 // remote brokers, which involve no other service.
 func (s sums) ofRouter(counter string) int64 {
 	return s.of(routerService, counter) - s.of(routerService, wire.CountMoved)
@@ -362,7 +362,11 @@ func (r *Reconciliation) checkRoutes(first, second map[string]*wire.LedgerAudit)
 			if a.onBroker() || b.onBroker() {
 				continue
 			}
-			if minSent := f.sent(a) - a.inHandover(f.from...); f.received(b) < minSent {
+			minSent := f.sent(a) - a.inHandover(f.from...)
+			if f.from[0] != routerService { // a transfer between router shards counts as moved before it is received
+				minSent -= a.inHandover(routerService) + b.of(routerService, wire.CountMoved) - a.of(routerService, wire.CountMoved)
+			}
+			if f.received(b) < minSent {
 				r.addGap(Gap{Route: route, Location: "between the services", Equation: f.equation, Left: minSent, Right: f.received(b), Hint: "the counters of the route's queues (use --json)"})
 			}
 			if f.received(a) > f.sent(b) {

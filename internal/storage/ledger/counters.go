@@ -34,8 +34,8 @@ const (
 	Unverified         // messages missing from an external broker that are not known to be lost
 	UnverifiedAccepted // the part of Unverified that an operator has accepted
 	Expired            // dead letters deleted by retention; also counted as Discarded
-	// Moved counts the messages transferred between a ledger and a remote broker. A router shard also counts
-	// each of them as HandoversSent and as HandoversReceived, because the message stays in its queue.
+	// Moved counts the messages transferred between a ledger and a remote broker, or between router shards.
+	// The router also counts each of them as HandoversSent and as HandoversReceived, because the message stays in its queue.
 	Moved
 	Replaced         // pending messages replaced by a newer one with the same unique key; also counted as Discarded
 	ExpiredUnstarted // messages that expired before their first attempt; also counted as Discarded

@@ -105,7 +105,11 @@ func (sh *shard) forwardCompletion(e *ledger.Entry) bool {
 		return false
 	}
 	owner := sh.ownerOf(e.Queue.Name)
-	if owner != "" && !sh.ledger.Decide(e, owner, sh.ledger.Meta(e), nil) {
+	switch {
+	case owner == "":
+	case sh.ledger.Decide(e, owner, sh.ledger.Meta(e), nil):
+		sh.ledger.CountWith(e.Queue, ledger.Moved)
+	default:
 		sh.ledger.DeleteQueue(e.Queue.Name)
 	}
 	return owner != ""
