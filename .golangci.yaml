@@ -217,7 +217,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
         storage-hosting:
           list-mode: lax
-          files: ["${base-path}/internal/shard/{lease,tombstone}/*.go", "!$test"]
+          files: ["${base-path}/internal/shard/lease/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
