@@ -46,11 +46,12 @@ const (
 	VerbEmptied = "emptied"
 )
 
-// ExecutionRequest changes the state of an execution, if Close or Cancel is set, and requests its status.
+// ExecutionRequest changes the state of an execution, if Close, Cancel or Abandon is set, and requests its status.
 type ExecutionRequest struct {
 	Execution   string      `json:"execution" audit:"execution"`
 	Close       bool        `json:"close,omitempty"`
 	Completion  *Completion `json:"completion,omitempty"`
+	Abandon     bool        `json:"abandon,omitempty"` // see protocol.ExecutionStatus.Abandoned
 	Cancel      bool        `json:"cancel,omitempty"`
 	CancelledBy string      `json:"cancelled_by,omitempty"`
 	WaitMs      int64       `json:"wait_ms,omitempty"`

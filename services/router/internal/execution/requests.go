@@ -91,9 +91,10 @@ func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 		return t.cancel(r, q.CancelledBy)
 	case q.Close:
 		return t.close(r, q.Completion)
-	default:
-		return nil
+	case q.Abandon:
+		t.Abandon(scope.ScopedName(r.id, ""))
 	}
+	return nil
 }
 
 func (t *Table) view(r *run, c *census, q *wire.ExecutionRequest) (view, error) {
