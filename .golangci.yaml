@@ -213,6 +213,7 @@ linters:
             - github.com/waybill-mq/waybill/internal/nats/mesh$
             - github.com/waybill-mq/waybill/internal/storage/message$
             - github.com/waybill-mq/waybill/internal/storage/pbwire$
+            - github.com/waybill-mq/waybill/internal/shard/shardmap$
           deny:
             - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
         storage-hosting:

@@ -26,21 +26,37 @@ func TestSavedData_OfAnUnsupportedLevelIsRefusedUnchanged(t *testing.T) {
 	}
 }
 
-// restoreLevel2 starts a mesh from a backup that testdata/level2.sh has written.
-func restoreLevel2(t *testing.T, backup string) (url, dir string) {
+// restoreLevel2 restores a backup that testdata/level2.sh has written, for startSecured.
+func restoreLevel2(t *testing.T, backup string, flags ...string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	must(t, os.CopyFS(dir, os.DirFS("testdata/level2")))
 	for _, name := range []string{"admin.nk", "worker.nk", "users.json"} {
 		must(t, os.Chmod(filepath.Join(dir, name), 0o600))
 	}
-	run(t, harness.Current, "", "restore", filepath.Join(dir, backup), "--data", filepath.Join(dir, "data"))
-	url, _ = startSecured(t, harness.Current, dir)
-	return url, dir
+	run(t, harness.Current, "", append([]string{"restore", filepath.Join(dir, backup), "--data", filepath.Join(dir, "data")}, flags...)...)
+	return dir
 }
 
 func TestSavedData_RestoresLevel2Backup(t *testing.T) {
-	url, dir := restoreLevel2(t, "mesh.tar.zst")
+	dir := restoreLevel2(t, "mesh.tar.zst")
+	url, _ := startSecured(t, harness.Current, dir)
+	checkLevel2(t, url, dir)
+}
+
+// The backup's Redis server held no messages. It does not run, so the test retires it.
+func TestSavedData_ReshardsLevel2BackupWithRemoteBroker(t *testing.T) {
+	dir := restoreLevel2(t, "remote-broker.tar.zst", "--shards", "2")
+	change := filepath.Join(dir, "change.yaml")
+	must(t, os.WriteFile(change, []byte("brokers: {events: {state: draining}}\nroutes: []\n"), 0o600))
+	expect(t, harness.Current, "", "/topic/live.**", "config", "apply", change, "--data", filepath.Join(dir, "data"))
+	url, _ := startSecured(t, harness.Current, dir)
+	run(t, harness.Current, url, "broker", "retire", "events", "--force")
+	checkLevel2(t, url, dir)
+}
+
+func checkLevel2(t *testing.T, url, dir string) {
+	t.Helper()
 	output := func(command string) string {
 		result := harness.Current.Run(t, url, strings.Fields(command)...)
 		return strings.Join(strings.Fields(result.Stdout+result.Stderr), " ")
@@ -51,6 +67,8 @@ func TestSavedData_RestoresLevel2Backup(t *testing.T) {
 		{"user limits worker", "queues 7"},
 		{"webhook show hook", "rate limit 5/1s.* max retries 9 backoff jitter equal"},
 		{"schedule ls", "yearly @yearly"},
+		{"execution ls", "closed closed"},
+		{"execution ls", "saved open"},
 		{"task ls", "redrive completed"},
 		{"mesh audit", "dlq.edit"},
 		{"queue show saved/fifo", "type fifo.* rate limit 900/1s group rate limit 800/1s.* max retries 7 backoff 250ms backoff type linear backoff max 9s backoff jitter full"},

@@ -3,6 +3,7 @@
 // The registry serves the stores' contents (source.go), because users cannot reach JetStream. The
 // client reads them, determines where each ledger stream must end (create.go), and writes the file
 // (file.go). Restore recreates the streams with their original sequences (restore.go, upload.go).
+// A backup of an older format level, or for another shard count, is first rewritten (convert.go).
 package backup
 
 import (
@@ -95,8 +96,9 @@ func (w *fileWriter) finish(m *Manifest) error {
 type File struct {
 	Manifest Manifest
 
-	content *os.File
-	size    int64
+	content    *os.File
+	size       int64
+	mustRemove bool // content is a temporary file
 }
 
 // Open opens a backup file and verifies all of it. It returns NOT_FOUND if the file does not exist,
@@ -118,7 +120,13 @@ func Open(ctx context.Context, name string, progress Progress) (*File, error) {
 }
 
 // Close closes the file.
-func (f *File) Close() error { return f.content.Close() }
+func (f *File) Close() error {
+	err := f.content.Close()
+	if f.mustRemove {
+		return errors.Join(err, os.Remove(f.content.Name()))
+	}
+	return err
+}
 
 func (f *File) verify(ctx context.Context, progress Progress) error {
 	info, err := f.content.Stat()

@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -37,7 +36,8 @@ type RestoreOptions struct {
 }
 
 // Restore restores the backup into the JetStream account of nc, which needs full access, and returns
-// the new mesh record. It waits until ctx ends while JetStream has no leader.
+// the new mesh record. It waits until ctx ends while JetStream has no leader. It converts a backup of an older
+// level first; see Convert.
 //
 // It returns CONFLICT if the account holds a mesh, FORBIDDEN if the backup is of a secured mesh but
 // NATS requires no authentication, and UNSUPPORTED if NATS is too old or its max_payload too small.
@@ -49,6 +49,9 @@ func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*l
 			"start it with the mesh's --config, or accept the risk with --insecure")
 	}
 	if err := f.Manifest.checkServer(nc.ConnectedServerVersion(), nc.MaxPayload()); err != nil {
+		return nil, err
+	}
+	if err := f.Convert(ctx, 0, o.Progress); err != nil {
 		return nil, err
 	}
 	js, err := jetstream.New(nc)
@@ -180,7 +183,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 		}
 	}
 	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
-	r.record.Level, r.record.Finalizing = max(r.manifest.Mesh.Level, format.Oldest), 0
+	r.record.Level, r.record.Finalizing = r.manifest.Mesh.Level, 0
 	for name, s := range r.manifest.Mesh.Services {
 		r.record.Services[name] = layout.Service{Shards: s.Shards} // on disk, even if the original was in memory
 	}

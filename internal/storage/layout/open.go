@@ -218,7 +218,7 @@ func (o *opener) recordService(ctx context.Context, r *Record, existing []string
 	case !known:
 		s = Service{Shards: cmp.Or(o.Shards, otherShards), Memory: o.Memory}
 	case o.Shards != 0 && o.Shards != s.Shards:
-		return protocol.Errorf(protocol.CodeConflict, "the shard count is %d, but the %s service of this mesh was created with %d, which cannot be changed: omit --shards, or create a new mesh",
+		return protocol.Errorf(protocol.CodeConflict, "the shard count is %d, but the %s service of this mesh was created with %d: omit --shards; to change the number of router shards, run `waybill backup`, then `waybill restore --shards N`",
 			o.Shards, o.Service, s.Shards)
 	case o.Memory == s.Memory:
 		return nil

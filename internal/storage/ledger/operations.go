@@ -165,7 +165,8 @@ func (l *Ledger) CountWith(q *Queue, c Counter) {
 }
 
 // PutMetadata stages a write of a metadata entry. A nil value deletes the entry. It returns
-// LIMIT_EXCEEDED if the entry is larger than MaxMetadataSize.
+// LIMIT_EXCEEDED if the entry is larger than MaxMetadataSize. Package backup must know every kind of
+// key, or it refuses to reshard the mesh.
 func (l *Ledger) PutMetadata(key string, value []byte, tag any) error {
 	if n := len(key) + len(value); n > MaxMetadataSize {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "metadata entry of %d bytes exceeds the limit of %d bytes", n, MaxMetadataSize)

@@ -36,7 +36,7 @@ func TestBuild_ChecksRange(t *testing.T) {
 
 func TestCurrent_HasValidTable(t *testing.T) {
 	b := format.Current()
-	const firstCompatible = 3 // earlier levels are upgraded through a backup
+	const firstCompatible = 4 // earlier levels are upgraded through a backup
 	if b.Oldest < firstCompatible || b.Oldest > max(b.Newest-1, firstCompatible) {
 		t.Errorf("got levels %d to %d, want a range that includes the previous level", b.Oldest, b.Newest)
 	}
@@ -46,5 +46,14 @@ func TestCurrent_HasValidTable(t *testing.T) {
 			t.Errorf("got %+v, want a unique name, a summary and a level from %d to %d", r, b.Oldest+1, b.Newest)
 		}
 		seen[r.Feature] = true
+	}
+}
+
+func TestCurrent_RefusesOlderDataWithInstructions(t *testing.T) {
+	for level := format.First; level < format.Oldest; level++ {
+		err := format.Current().Check("the data", level)
+		if err == nil || !strings.Contains(err.Error(), "waybill backup") || !strings.Contains(err.Error(), "waybill restore") {
+			t.Errorf("level %d: got %v, want an error that names waybill backup and waybill restore", level, err)
+		}
 	}
 }

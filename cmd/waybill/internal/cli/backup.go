@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"log/slog"
 	"time"
 
@@ -68,11 +69,12 @@ type restoreCmd struct {
 	Data     string `help:"Restore into this empty or missing data directory of a single node, instead of into the NATS servers at --nats." placeholder:"DIR" type:"path" xor:"target,replicas,insecure"`
 	Verify   bool   `help:"Only verify the file; restore nothing." xor:"target,replicas,insecure"`
 	Replicas int    `help:"Number of NATS servers that store each message of the restored mesh. Default 3 on a cluster, otherwise 1." placeholder:"N" xor:"replicas"`
+	Shards   int    `help:"Redistribute the messages over this many router shards, at most 256. Stop publishers and workers before the backup. Default: the count of the backup." placeholder:"N"`
 	Insecure bool   `help:"Allow restoring a secured mesh into NATS servers without authentication. Anyone who can connect may read its messages and secrets." xor:"insecure"`
 }
 
 func (c *restoreCmd) Run(a *app) error {
-	if err := layout.CheckReplicas(c.Replicas); err != nil {
+	if err := cmp.Or(layout.CheckReplicas(c.Replicas), layout.CheckShards(c.Shards)); err != nil {
 		return err
 	}
 	f, err := backup.Open(a.ctx, c.File, a.byteProgress("verifying"))
@@ -81,6 +83,9 @@ func (c *restoreCmd) Run(a *app) error {
 	}
 	defer f.Close() //nolint:errcheck // only read from
 	result := newBackupResult(c.File, &f.Manifest)
+	if err := f.Convert(a.ctx, c.Shards, a.byteProgress("converting")); err != nil {
+		return err
+	}
 	outcome := c.File + " is intact"
 	if !c.Verify {
 		if result.Replicas, err = c.restore(a, f); err != nil {
