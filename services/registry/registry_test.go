@@ -809,7 +809,7 @@ func responds(nc *nats.Conn, worker string) bool {
 	return !errors.Is(err, nats.ErrNoResponders)
 }
 
-// Removed workers and reopened executions must not reappear when NATS rebuilds its state from disk
+// Removed workers must not reappear when NATS rebuilds its state from disk
 // after a crash.
 func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	dir, crashed := t.TempDir(), t.TempDir()
@@ -830,8 +830,6 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 		register(t, nc, left)
 	}
 	request[protocol.Empty](t, nc, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
-	request[wire.Execution](t, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: "open"})
-	request[protocol.Empty](t, nc, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: "open"})
 	// Copy only the streams, because the running server replaces its high-water file at any time.
 	if err := os.CopyFS(filepath.Join(crashed, "jetstream", "$G"), os.DirFS(filepath.Join(dir, "jetstream", "$G"))); err != nil {
 		t.Fatal(err)
@@ -849,8 +847,5 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	nc = meshtest.Connect(t, second)
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].ID != "stays" {
 		t.Errorf("unexpected workers after the crash: %+v", listed)
-	}
-	if page := request[wire.ExecutionsPage](t, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{}); len(page.Executions) > 0 {
-		t.Errorf("closed executions after the crash: %+v, want none", page.Executions)
 	}
 }

@@ -323,11 +323,8 @@ func TestShardRequests_AreValidated(t *testing.T) {
 		}
 	}
 	for verb, bodies := range map[string][]any{
-		"op": {map[string]any{}, map[string]any{"action": "redrive", "limit": 9}},
-		wire.VerbClose: {
-			wire.CloseRequest{}, wire.CloseRequest{State: wire.ExecutionPurged},
-			wire.CloseRequest{Execution: "a/b", State: wire.ExecutionClosed}, wire.CloseRequest{Execution: "e0", State: "whatever"},
-		},
+		"op":              {map[string]any{}, map[string]any{"action": "redrive", "limit": 9}},
+		wire.VerbHoldings: {wire.HoldingsRequest{}, wire.HoldingsRequest{Purge: true}, wire.HoldingsRequest{Execution: "a/b"}},
 	} {
 		for _, body := range bodies {
 			_, err := mesh.Request[protocol.Empty](meshtest.Context(t), m.Conn, subject+verb, body)

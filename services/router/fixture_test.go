@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -449,7 +451,7 @@ func (p *fakeWorker) handleAll(run func(m *nats.Msg) protocol.Outcome) {
 
 func (f *fixture) publish(route string) (protocol.PublishAck, *protocol.Error) {
 	f.Helper()
-	m, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishQueueSubject("e1", route), []byte("payload"))
+	m, err := f.nc.RequestWithContext(f.timeoutContext(), clientwire.PublishQueueSubject(splitRoute(route)), []byte("payload"))
 	f.must(err)
 	if refused := protocol.ParseErrorBody(m.Data); refused != nil {
 		return protocol.PublishAck{}, refused
@@ -468,7 +470,18 @@ func (f *fixture) mustPublish(route string) protocol.PublishAck {
 	return ack
 }
 
-func queueOf(route string) string { return scope.ScopedName("e1", route) }
+// splitRoute parses "<execution>/<route>", or the name of a route in the execution e1.
+func splitRoute(name string) (execution, route string) {
+	if execution, route, ok := strings.Cut(name, "/"); ok {
+		return execution, route
+	}
+	return "e1", name
+}
+
+// spreadRoute returns a route in the i-th execution. Such routes spread over the shards.
+func spreadRoute(i int) string { return "e" + strconv.Itoa(i) + "/r" }
+
+func queueOf(route string) string { return scope.ScopedName(splitRoute(route)) }
 
 // queue returns the routers' info about a route's queue.
 func (f *fixture) queue(route string) wire.QueueInfo {

@@ -2,7 +2,6 @@ package router_test
 
 import (
 	"context"
-	"strconv"
 	"testing"
 	"time"
 
@@ -73,7 +72,7 @@ func TestPublish_ForwardedToShardOwner(t *testing.T) {
 	end := time.NewTimer(4 * ownerProbeInterval)
 	defer end.Stop()
 	for n := 0; ; n++ {
-		f.mustPublish("r" + strconv.Itoa(n%8))
+		f.mustPublish(spreadRoute(n % 8))
 		select {
 		case <-end.C:
 			return
@@ -86,10 +85,10 @@ func TestPublish_ForwardedToShardOwner(t *testing.T) {
 // alive.
 const ownerProbeInterval = 250 * time.Millisecond
 
-// routeInShard returns a route of execution e1 that hashes to the given shard out of four.
+// routeInShard returns a route that hashes to the given shard out of four.
 func (f *fixture) routeInShard(shard string) string {
 	for i := 0; ; i++ {
-		route := "r" + strconv.Itoa(i)
+		route := spreadRoute(i)
 		if shardmap.Name("router", shardmap.Index(queueOf(route), 4)) == shard {
 			return route
 		}

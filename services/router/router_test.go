@@ -46,7 +46,7 @@ func TestTotalLimit_CountsOtherServices(t *testing.T) {
 	f := newFixture(t)
 	f.startRouter("a", func(o *router.Options) { o.Limits = router.Limits{TotalMessages: 10} })
 	for i := range 6 {
-		f.mustPublish("r" + strconv.Itoa(i))
+		f.mustPublish(spreadRoute(i))
 	}
 	body := []byte(`{"service":"dlq","instance":"dlq-a","messages":4}`)
 	f.must(f.nc.Publish(wire.SubjectLoad, body))
@@ -58,10 +58,10 @@ func TestTotalLimit_CountsOtherServices(t *testing.T) {
 	if _, refused := f.publish("full"); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
 		t.Fatalf("got %v, want QUOTA_EXCEEDED", refused)
 	}
-	p := f.startWorker(queueOf("r0"), nil)
+	p := f.startWorker(queueOf(spreadRoute(0)), nil)
 	p.reply(p.next(), protocol.Acknowledged)
 	f.await("the quota to be freed", func() bool {
-		_, refused := f.publish("r0")
+		_, refused := f.publish(spreadRoute(0))
 		return refused == nil
 	})
 }
@@ -304,7 +304,7 @@ func TestShards_RebalanceBetweenRouters(t *testing.T) {
 	var ids sync.Map
 	var repeated atomic.Int64
 	for i := range 8 {
-		p := f.startWorker(queueOf("r"+strconv.Itoa(i)), nil)
+		p := f.startWorker(queueOf(spreadRoute(i)), nil)
 		programs = append(programs, p)
 		p.runDeduplicating(func(m *nats.Msg) {
 			if _, seen := ids.LoadOrStore(m.Header.Get(protocol.HeaderMessageID), true); seen {
@@ -323,7 +323,7 @@ func TestShards_RebalanceBetweenRouters(t *testing.T) {
 	f.startRouter("c", nil)
 	want = append(want, f.publishRoundRobin(programs, 100)...)
 	for i := range programs {
-		f.awaitEmpty("r" + strconv.Itoa(i))
+		f.awaitEmpty(spreadRoute(i))
 	}
 	for _, id := range want {
 		if _, ok := ids.Load(id); !ok {
@@ -340,7 +340,7 @@ func (f *fixture) publishRoundRobin(programs []*fakeWorker, n int) []string {
 	f.Helper()
 	var ids []string
 	for i := range n {
-		route := "r" + strconv.Itoa(i%len(programs))
+		route := spreadRoute(i % len(programs))
 		f.await("a publish to be accepted", func() bool {
 			ack, refused := f.tryPublish(route)
 			if refused == nil {
@@ -355,7 +355,7 @@ func (f *fixture) publishRoundRobin(programs []*fakeWorker, n int) []string {
 // tryPublish publishes one message. It returns UNAVAILABLE errors, which occur while a shard moves,
 // and fails the test on others.
 func (f *fixture) tryPublish(route string) (string, error) {
-	ack, err := mesh.Request[protocol.PublishAck](f.timeoutContext(), f.nc, clientwire.PublishQueueSubject("e1", route), "payload")
+	ack, err := mesh.Request[protocol.PublishAck](f.timeoutContext(), f.nc, clientwire.PublishQueueSubject(splitRoute(route)), "payload")
 	if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
 		f.Fatalf("publishing: %v", err)
 	}

@@ -2,9 +2,10 @@ package conformance
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -28,20 +30,14 @@ import (
 // shardCounts has the default number of shards of each service.
 var shardCounts = map[string]int{"router": 16, "retry": 4, "dlq": 4}
 
-// A purged execution leaves a tombstone, a record that keeps it closed for a while. After the
-// tombstones expire, the registry has no record of the executions. The ledgers (the shards' storage
-// logs) have no messages, no metadata entries and no queues except the one that sums the counters
-// of deleted queues.
-func TestPurgedExecutions_LeaveNoState(t *testing.T) {
+// A cancelled execution leaves only its summary. The registry has no record of it, and the ledgers have no messages
+// and no queues except the one that sums the counters of deleted queues.
+func TestCancelledExecutions_LeaveOnlySummaries(t *testing.T) {
 	t.Parallel()
-	executions := harness.Size(16, 128)
-	m := Start(t, Options{Tombstone: 3 * time.Second})
-	before := m.recordsAfter(t, "first", 1)
-	after := m.recordsAfter(t, "run", executions)
-	if len(before)+len(after) > 0 {
-		t.Errorf("got the registry records %v after 1 execution and %v after %d more, want none", before, after, executions)
+	m := Start(t, Options{})
+	if records := m.recordsAfter(t, harness.Size(16, 128)); len(records) > 0 {
+		t.Errorf("got the registry records %v, want none", records)
 	}
-	m.restart(t) // makes every ledger check for expired tombstones
 	m.stopServices(t)
 	nc := m.connect(t)
 	defer nc.Close()
@@ -52,66 +48,9 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	}
 }
 
-// The purge request of one registry can arrive after another registry has reopened the execution. The
-// test delays such a request by recording it and sending it again.
-func TestReopenedExecution_SurvivesLatePurgeRequest(t *testing.T) {
-	t.Parallel()
-	m, ctx := Start(t, Options{}), meshtest.Context(t)
-	nc := m.connect(t)
-	defer nc.Close()
-	purge := recordPurge(t, nc, "run")
-	if _, err := mesh.Request[protocol.Empty](ctx, nc, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: "run"}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := nc.RequestWithContext(ctx, clientwire.PublishQueueSubject("run", "parse"), []byte("kept")); err != nil {
-		t.Fatal(err)
-	}
-	check := func(nc *nats.Conn, when string) {
-		t.Helper()
-		for service, shards := range shardCounts {
-			for i := range shards {
-				subject := clientwire.Prefix + service + ".shard." + shardmap.Name(service, i) + "." + wire.VerbClose
-				if _, err := mesh.Request[wire.CloseReply](ctx, nc, subject, purge); protocol.CodeOf(err) != protocol.CodeConflict {
-					t.Errorf("%s, %s: got %v, want CONFLICT", when, subject, err)
-				}
-			}
-		}
-		page, err := mesh.Request[wire.QueuesPage](ctx, nc, wire.OpQueues.Subject, wire.QueuesRequest{Execution: "run"})
-		if err != nil || len(page.Queues) != 1 || page.Queues[0].Ready != 1 {
-			t.Fatalf("%s: got queues %+v and error %v, want one ready message", when, page.Queues, err)
-		}
-	}
-	check(nc, "before the restart")
-	m.restart(t)
-	restarted := m.connect(t)
-	defer restarted.Close()
-	check(restarted, "after the restart")
-	recordPurge(t, restarted, "run") // a new purge is not refused
-}
-
-// recordPurge purges an execution and returns the request that the registry sent to the shards.
-func recordPurge(t *testing.T, nc *nats.Conn, id string) json.RawMessage {
-	t.Helper()
-	ctx := meshtest.Context(t)
-	sub, err := nc.SubscribeSync(wire.SubjectRouterShard + shardmap.Name("router", 0) + "." + wire.VerbClose)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer sub.Unsubscribe()
-	closed, err := mesh.Request[wire.Execution](ctx, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: id, Purge: true})
-	if err != nil || closed.Remaining != 0 {
-		t.Fatalf("purge: got %+v, %v; want no remaining messages", closed, err)
-	}
-	request, err := sub.NextMsgWithContext(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return request.Data
-}
-
-// recordsAfter uses and purges n executions, waits until they are deleted and returns the number of
+// recordsAfter uses and cancels n executions, waits until they are deleted and returns the number of
 // registry records by subject.
-func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) map[string]uint64 {
+func (m *Mesh) recordsAfter(t *testing.T, n int) map[string]uint64 {
 	t.Helper()
 	const atOnce = 32
 	nc := m.connect(t)
@@ -123,13 +62,13 @@ func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) map[string]uint6
 	group, ctx := errgroup.WithContext(t.Context())
 	group.SetLimit(atOnce)
 	for i := range n {
-		group.Go(func() error { return useAndPurge(ctx, c, nc, fmt.Sprintf("%s-%d", prefix, i)) })
+		group.Go(func() error { return useAndCancel(ctx, c, nc, fmt.Sprintf("run-%d", i)) })
 	}
 	err = group.Wait()
 	if err := errors.Join(err, c.Close(context.WithoutCancel(t.Context()))); err != nil {
 		t.Fatal(err)
 	}
-	awaitDeleted(t, nc)
+	awaitDeleted(t, nc, n)
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
@@ -138,16 +77,11 @@ func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) map[string]uint6
 	if err != nil {
 		t.Fatal(err)
 	}
-	records := func(pattern string) map[string]uint64 {
-		info, err := s.Info(t.Context(), jetstream.WithSubjectFilter("$KV."+registry.Bucket+"."+pattern))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return info.State.Subjects
+	info, err := s.Info(t.Context(), jetstream.WithSubjectFilter(">"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	// An execution leaves the list when its delete marker is stored, which precedes the purge.
-	meshtest.Eventually(t, "the executions' records are purged", func() bool { return len(records("execution.>")) == 0 })
-	return records(">")
+	return info.State.Subjects
 }
 
 func (m *Mesh) connect(t *testing.T) *nats.Conn {
@@ -159,9 +93,9 @@ func (m *Mesh) connect(t *testing.T) *nats.Conn {
 	return nc
 }
 
-// useAndPurge creates an execution with a ready, a delayed and a dead message, a policy and a
-// subscription, and then purges it.
-func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string) error {
+// useAndCancel creates an execution with a ready, a delayed and a dead message, a policy and a
+// subscription, and then cancels it.
+func useAndCancel(ctx context.Context, c *client.Client, nc *nats.Conn, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, harness.Timeout)
 	defer cancel()
 	died := make(chan struct{})
@@ -185,45 +119,23 @@ func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string
 	if err := w.Stop(ctx); err != nil {
 		return err
 	}
-	closed, err := mesh.Request[wire.Execution](ctx, nc, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: id, Purge: true})
-	if err == nil && closed.Remaining != 0 {
-		err = fmt.Errorf("%s: %d messages are left", id, closed.Remaining)
-	}
+	_, err = admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
 	return err
 }
 
-// awaitDeleted waits until the mesh lists no executions and no queues.
-func awaitDeleted(t *testing.T, nc *nats.Conn) {
+// awaitDeleted waits until the mesh lists n cancelled executions whose deletion is complete.
+func awaitDeleted(t *testing.T, nc *nats.Conn, n int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
-	defer cancel()
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		closed, err := mesh.Request[wire.ExecutionsPage](ctx, nc, wire.OpExecutions.Subject, wire.ExecutionsRequest{})
-		if err != nil {
-			t.Fatal(err)
+	meshtest.Eventually(t, "the executions to be deleted", func() bool {
+		page, err := admin.AllExecutions(meshtest.Context(t), nc, wire.ExecutionsRequest{State: protocol.ExecutionCancelled, Newest: true, Limit: 7})
+		if err != nil || len(page.Executions) != n {
+			t.Fatalf("got %d executions and %v, want %d", len(page.Executions), err, n)
 		}
-		queues := 0
-		for _, subject := range []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject} {
-			page, err := mesh.Request[wire.QueuesPage](ctx, nc, subject, wire.QueuesRequest{})
-			if err != nil {
-				t.Fatal(err)
-			}
-			queues += len(page.Queues)
-		}
-		if len(closed.Executions)+queues == 0 {
-			return
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			t.Fatalf("%d closed executions and %d queues remain", len(closed.Executions), queues)
-		}
-	}
+		return !slices.ContainsFunc(page.Executions, func(e protocol.ExecutionStatus) bool { return e.DeletionPending })
+	})
 }
 
-// inspect opens a ledger and fails the test if it contains any execution's state.
+// inspect opens a ledger and fails the test if it contains more than summaries.
 func inspect(t *testing.T, nc *nats.Conn, stream, name string) {
 	t.Helper()
 	l, err := ledger.Open[struct{}](t.Context(), ledger.Options{Conn: nc, Stream: stream, Name: name}, &inspector{T: t})
@@ -249,7 +161,9 @@ func (i *inspector) Opened(l *ledger.Ledger) {
 		}
 	}
 	for key := range l.AllMetadata() {
-		i.Errorf("%s has the metadata entry %s", l.Name(), key)
+		if !strings.HasPrefix(key, wire.ExecutionKeyPrefix) {
+			i.Errorf("%s has the metadata entry %s", l.Name(), key)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 var (
@@ -47,19 +49,25 @@ func serveMesh(t *testing.T, c *nats.Conn, queues ...wire.QueueInfo) {
 	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
 }
 
-// serveExecutions fakes services that each count one message in the open execution run.
-func serveExecutions(t *testing.T, c *nats.Conn, closed ...wire.Execution) {
+// serveExecutions fakes two routers, of which the first has the execution run and the second a newer one.
+func serveExecutions(t *testing.T, c *nats.Conn) (run, newer protocol.ExecutionStatus) {
 	t.Helper()
-	for subject, counts := range map[string]wire.ExecutionCounts{
-		wire.OpRouterExecutions.Subject: {Execution: "run", Queues: 2, Ready: 1},
-		wire.OpRetryExecutions.Subject:  {Execution: "run", Queues: 1, Delayed: 1},
-		wire.OpDLQExecutions.Subject:    {Execution: "run", Queues: 1, Dead: 1},
-	} {
-		meshtest.Reply(t, c, subject, wire.ExecutionCountsPage{
-			Executions: []wire.ExecutionCounts{counts}, ShardCoverage: wire.ShardCoverage{Shards: firstShard, Total: 1},
+	run = protocol.ExecutionStatus{Execution: "run", StartedAt: time.Unix(1, 0).UTC()}
+	newer = protocol.ExecutionStatus{Execution: "second", StartedAt: time.Unix(2, 0).UTC()}
+	for e, shards := range map[*protocol.ExecutionStatus][]string{&run: firstShard, &newer: secondShard} {
+		meshtest.Reply(t, c, wire.OpExecutions.Subject, wire.ExecutionsPage{
+			Executions: []protocol.ExecutionStatus{*e}, ShardCoverage: wire.ShardCoverage{Shards: shards, Total: 2},
 		})
 	}
-	meshtest.Reply(t, c, wire.OpExecutions.Subject, wire.ExecutionsPage{Executions: closed})
+	_, err := c.Subscribe(clientwire.SubjectExecutionStatus+"*", func(m *nats.Msg) {
+		reply := protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeNotFound, "unknown execution"))
+		if m.Subject == clientwire.SubjectExecutionStatus+"run" {
+			reply = []byte("{}")
+		}
+		wantError(t, m.Respond(reply), "", "")
+	})
+	noError(t, err)
+	return run, newer
 }
 
 func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
@@ -109,14 +117,21 @@ func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
 	wg.Wait()
 }
 
-func TestExecutions_MergeCountsWithRegistryState(t *testing.T) {
+func TestExecutions_MergeRoutersInRequestedOrder(t *testing.T) {
 	ctx, c := newClient(t)
-	serveExecutions(t, c, wire.Execution{Execution: "run", State: wire.ExecutionDeleted})
-	page, err := AllExecutions(ctx, c)
+	run, newer := serveExecutions(t, c)
+	page, err := AllExecutions(ctx, c, wire.ExecutionsRequest{})
 	noError(t, err)
-	equal(t, "executions", page.Executions, []ExecutionInfo{{
-		ExecutionCounts: wire.ExecutionCounts{Execution: "run", Queues: 2, Ready: 1, Delayed: 1, Dead: 1}, State: wire.ExecutionDeleted,
-	}})
+	equal(t, "by id", page.Executions, []protocol.ExecutionStatus{run, newer})
+
+	q := wire.ExecutionsRequest{Newest: true, Limit: 1}
+	page, err = Executions(ctx, c, q)
+	noError(t, err)
+	equal(t, "newest", page.Executions, []protocol.ExecutionStatus{newer})
+	equal(t, "next", page.Next, q.SortKey(newer.Execution, newer.StartedAt))
+
+	_, err = Executions(ctx, c, wire.ExecutionsRequest{State: "purged"})
+	wantError(t, err, protocol.CodeInvalidArgs, "invalid execution state")
 }
 
 func TestResolve_KeepsExistingSources(t *testing.T) {

@@ -70,7 +70,7 @@ func startHost(t *testing.T, m *shardhosttest.Mesh) (h *host) {
 	t.Helper()
 	h, err := shardhost.NewHost(shardhost.HostOptions[*owner]{
 		Service: "dlq", Options: shardhost.Options{Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true}, Gauge: "messages_dead",
-		Queues: wire.OpDLQQueues, Executions: wire.OpDLQExecutions,
+		Queues:   wire.OpDLQQueues,
 		NewOwner: func() *owner { return &owner{} },
 		Fill:     func(info *wire.QueueInfo, idle int64) { info.Dead = idle },
 		Requests: func() []shardhost.Endpoint[*owner] { return []shardhost.Endpoint[*owner]{nameRequest} },
@@ -162,8 +162,6 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 	queues := request[wire.QueuesPage](t, m, wire.OpDLQQueues.Subject, wire.QueuesRequest{})
 	wantEqual(t, "coverage of queues", queues.ShardCoverage, held)
 	wantEqual(t, "queues", len(queues.Queues), 0)
-	executions := request[wire.ExecutionCountsPage](t, m, wire.OpDLQExecutions.Subject, wire.ExecutionsRequest{})
-	wantEqual(t, "coverage of executions", executions.ShardCoverage, held)
 	for _, verb := range []string{nameRequest.Verb, wire.VerbAudit} {
 		_, err := mesh.Request[json.RawMessage](ctx, m.Conn, wire.SubjectDLQShard+name+"."+verb, protocol.Empty{})
 		wantEqual(t, verb+" request is refused", protocol.CodeOf(err) == protocol.CodeUnavailable && !mesh.IsNoResponders(err), true)

@@ -83,17 +83,6 @@ func TestMatchesRequest_SelectsQueues(t *testing.T) {
 	}
 }
 
-func TestByExecution_SumsAndPaginates(t *testing.T) {
-	queues := []wire.QueueInfo{
-		{Queue: "/queue/b/x", Dead: 1, Bytes: 10}, {Queue: "/queue/c/x"}, {Queue: "/queue/b/y", Ready: 2, PartialReason: "down"},
-		{Queue: "/queue/a/x"}, {Queue: "t::@g", Dead: 9}, {Queue: "/queue/b/x", Dead: 3, Bytes: 5},
-	}
-	wantEqual(t, "page", shardhost.ByExecution(queues, wire.ExecutionsRequest{After: "a", Limit: 1}), wire.ExecutionCountsPage{
-		Executions: []wire.ExecutionCounts{{Execution: "b", Queues: 2, Ready: 2, Dead: 4, Bytes: 15, PartialReason: "down"}}, More: true,
-	})
-	wantEqual(t, "More of a full last page", shardhost.ByExecution(queues, wire.ExecutionsRequest{Limit: 3}).More, false)
-}
-
 func TestCounts_FoldsExcessRoutes(t *testing.T) {
 	var sum shardhost.Counts
 	one := [ledger.NumCounters]uint64{ledger.Published: 1}

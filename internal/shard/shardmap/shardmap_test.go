@@ -10,8 +10,9 @@ import (
 // queues share a shard.
 func TestIndex_IsStable(t *testing.T) {
 	for queue, want := range map[string]int{
-		"/queue/019ce6d0/scraping.tasks": 1,
-		"/queue/E1/r":                    0,
+		"/queue/019ce6d0/scraping.tasks": 0,
+		"/queue/E1/r":                    10,
+		"/queue/E1/other":                10,
 		"/topic/orders.created":          12,
 		"orders.created::observer:a":     12,
 		"orders.created::@billing":       12,

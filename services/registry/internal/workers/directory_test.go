@@ -63,26 +63,13 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 	}
 }
 
-func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
-	d := newDirectory(registrytest.New(t))
-	register(t, d, "w", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}}, clientwire.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
-	registrytest.NoError(t, d.SuspendExecution(t.Context(), "e"))
-	registrytest.Equal(t, "subscribed executions", d.SubscribedExecutions(), map[string]bool{"e2": true})
-	for execution, want := range map[string]int{"e": 0, "e2": 7} {
-		policy, err := d.Policy(t.Context(), wire.PolicyRequest{Queue: scope.ScopedName(execution, "r")})
-		registrytest.NoError(t, err)
-		registrytest.Equal(t, "max_retries of "+execution, policy.MaxRetries, want)
-	}
-	registrytest.NoError(t, d.ResumeExecution(t.Context(), "e"))
-	registrytest.Equal(t, "subscribed executions after resuming", d.SubscribedExecutions(), map[string]bool{"e": true, "e2": true})
-}
-
-func TestDeleteQueueOptions_KeepsLaterOptions(t *testing.T) {
+func TestForgetOptions_KeepsLaterOptions(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
 	register(t, d, "w1", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
 	limit := time.Now()
 	register(t, d, "w2", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
-	registrytest.NoError(t, d.DeleteQueueOptions(t.Context(), "e", limit))
+	_, err := d.ForgetOptions(t.Context(), wire.ForgetOptionsRequest{Execution: "e", Before: limit})
+	registrytest.NoError(t, err)
 	for route, want := range map[string]int{"earlier": 0, "later": 7} {
 		policy, err := d.Policy(t.Context(), wire.PolicyRequest{Queue: scope.ScopedName("e", route)})
 		registrytest.NoError(t, err)

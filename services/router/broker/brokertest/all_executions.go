@@ -1,7 +1,6 @@
 package brokertest
 
 import (
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -45,24 +44,17 @@ func (s *suite) allExecutionsServed() {
 	s.awaitEmpty(route, 0)
 }
 
-// allExecutionsClosed checks that a subscription to all executions drains a closed execution, does not
-// prevent its deletion, and serves it again once it is reopened.
+// allExecutionsClosed checks that a subscription to all executions drains a closed execution, and does not
+// prevent the deletion of its queues.
 func (s *suite) allExecutionsClosed() {
 	route := s.execution
 	all := s.worker(s.inAllExecutions())
 	s.publish(route, []byte("running"))
 	s.publish(route, []byte("ready"))
 	d := all.next()
-	s.close(s.execution, false)
+	s.closeExecution(nil)
 	d.end(protocol.Acknowledged)
 	all.next().end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
 	s.awaitDeleted(s.execution)
-
-	mustRequest[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
-	s.publish(route, []byte("reopened"))
-	d = all.next()
-	equal(s, "message", string(d.Data), "reopened")
-	d.end(protocol.Acknowledged)
-	s.awaitEmpty(route, 0)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
 }

@@ -22,7 +22,9 @@ var coreCases = []string{
 	"Topic", "ObserverRetries", "ObserverReturns", "ObserverRemoved", "Group", "TopicDeadLetters",
 	// Inspection and purging.
 	"Capabilities", "Counters", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
-	"ExecutionClosed", "ExecutionPurged", "ExecutionSimilarIDs",
+	// Executions.
+	"ExecutionClosed", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
+	"FollowUps_Once", "FollowUps_KeepOrderAndOptions", "Completion_OwnRoute", "Completion_NamedQueue",
 	// Disconnects and restarts.
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",
 }

@@ -1,6 +1,10 @@
 package brokertest
 
 import (
+	"reflect"
+	"time"
+
+	"github.com/google/uuid"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -9,11 +13,45 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// close closes an execution (one run of a pipeline), so that its queues reject publishes. If purge
-// is set, its messages are discarded too.
-func (s *suite) close(execution string, purge bool) wire.Execution {
+// closeExecution closes the test's execution. completion may be nil.
+func (s *suite) closeExecution(completion *clientwire.Completion) protocol.ExecutionStatus {
 	s.Helper()
-	return mustRequest[wire.Execution](s, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	return registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionClose+s.execution, clientwire.ExecutionCloseRequest{Completion: completion})
+}
+
+func (s *suite) cancelExecution(execution string) {
+	s.Helper()
+	status := registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionCancel+execution, clientwire.ExecutionCancelRequest{})
+	equal(s, "state after cancelling", status.State, protocol.ExecutionCancelled)
+}
+
+// awaitState waits until the test's execution has finished, and checks its state.
+func (s *suite) awaitState(want protocol.ExecutionState, dead int64) protocol.ExecutionStatus {
+	s.Helper()
+	status := s.awaitFinished(dead)
+	equal(s, "state", status.State, want)
+	return status
+}
+
+// expect returns the next delivery, which must have the given payload.
+func (w *worker) expect(payload string) delivery {
+	w.s.Helper()
+	d := w.next()
+	if string(d.Data) != payload {
+		w.s.Fatalf("got a delivery of %q, want %q", d.Data, payload)
+	}
+	return d
+}
+
+func (w *worker) expectNothing(when string) {
+	w.s.Helper()
+	w.s.consistently("no delivery "+when, func() bool { return len(w.deliveries) == 0 })
+}
+
+// applyToDeadLetter redrives or discards the only dead letter of the test's execution.
+func (s *suite) applyToDeadLetter(subject string) {
+	s.Helper()
+	equal(s, "dead letters changed by "+subject, s.deadLetterOp(subject, wire.DLQOpRequest{Execution: s.execution}), 1)
 }
 
 // expectClosed checks that a publish to a route fails with EXECUTION_CLOSED.
@@ -25,8 +63,7 @@ func (s *suite) expectClosed(execution, route string, headers ...string) {
 	}
 }
 
-// awaitDeleted waits until a closed execution has no queues left, and checks that it has no
-// subscriptions.
+// awaitDeleted waits until no service lists a queue of an execution.
 func (s *suite) awaitDeleted(execution string) {
 	s.Helper()
 	for _, subject := range queueSubjects {
@@ -34,55 +71,173 @@ func (s *suite) awaitDeleted(execution string) {
 			return len(s.queues(subject, wire.QueuesRequest{Execution: execution})) == 0
 		})
 	}
-	subscriptions := mustRequest[wire.SubscriptionsPage](s, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: execution})
-	equal(s, "subscriptions", len(subscriptions.Subscriptions), 0)
 }
 
-// executionClosed checks that a closed execution rejects publishes and redrives, still delivers and
-// retries its backlog, and is deleted once it is empty.
+// executionClosed checks that a closed execution refuses outside publishes, while retries and the publishes of
+// running handlers continue.
 func (s *suite) executionClosed() {
-	spec := s.on("r")
-	spec.MaxRetries, spec.BackoffMs = 2, 300
-	w := s.worker(spec)
-	s.publish("r", []byte("running"))
-	running := w.next()
-	s.publish("r", []byte("retried"))
-	w.next().end(protocol.Failed)
-	s.publish("dead", nil)
-	dying := s.worker(s.on("dead")).next()
-	dying.end(protocol.Rejected)
-	deadLetter := s.awaitDeadLetters("dead", 1)[0]
-
-	closed := s.close(s.execution, false)
-	if closed.State != wire.ExecutionClosed || closed.Remaining < 3 {
-		s.Errorf("closing an execution with three messages: got %+v", closed)
+	w := s.worker(s.on("r"))
+	s.publish("r", []byte("parent"))
+	first := w.next()
+	closed := s.closeExecution(nil)
+	if closed.State != protocol.ExecutionClosed || closed.Finished || closed.InFlight != 1 {
+		s.Errorf("got %+v, want a closed execution with one message in flight", closed)
 	}
 	s.expectClosed(s.execution, "r")
 	s.expectClosed(s.execution, "new")
 	s.expectClosed(s.execution, "r", protocol.HeaderDelayMs, "1")
-	running.end(protocol.Acknowledged)
-	d := w.next()
-	equal(s, "message", string(d.Data), "retried")
-	equal(s, "attempt", d.attempt(), 2)
-	d.end(protocol.Acknowledged)
-	s.awaitEmpty("r", 0)
+	s.expectClosed(s.execution, "r", clientwire.HeaderParent, "forged")
 
-	for _, q := range []wire.DLQOpRequest{{MessageID: deadLetter.MessageID}, {Queue: deadLetter.Queue}} {
-		_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, q)
-		if protocol.CodeOf(err) != protocol.CodeExecutionClosed {
-			s.Errorf("redriving %+v: got %v, want %s", q, err, protocol.CodeExecutionClosed)
-		}
-	}
-	equal(s, "dead letters", len(s.deadLetters(s.execution, "dead")), 1)
-	equal(s, "discarded", mustRequest[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: deadLetter.Queue}).Count, 1)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
+	first.end(protocol.Failed)
+	retry := w.expect("parent")
+	equal(s, "attempt", retry.attempt(), 2)
+	s.expectClosed(s.execution, "r", clientwire.HeaderParent, first.token())
+	s.publish("r", []byte("child"), clientwire.HeaderParent, retry.token())
+	retry.end(protocol.Acknowledged)
+	child := w.expect("child")
+	equal(s, "parent header in a delivery", child.Header.Get(clientwire.HeaderParent), "")
+	equal(s, "time of closing after a repetition", s.closeExecution(nil).ClosedAt, closed.ClosedAt)
+	child.end(protocol.Acknowledged)
+
 	s.awaitDeleted(s.execution)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
 	s.expectClosed(s.execution, "r")
+	_, err := request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionCancel+s.execution, protocol.Empty{})
+	equal(s, "cancelling after the success", protocol.CodeOf(err), protocol.CodeConflict)
 }
 
-// executionPurged checks that a purge drops ready, delayed, scheduled, dead and in-flight messages,
+func (d delivery) token() string {
+	_, token, _ := clientwire.SplitOutcome(d.Reply)
+	return token
+}
+
+// executionRepeatsReceipt checks that the repetition of a stored publish is not reported as refused after a close.
+func (s *suite) executionRepeatsReceipt() {
+	id := s.publish("r", nil, protocol.HeaderDedup, "stored").MessageID
+	repeat := func(when string) {
+		if ack := s.publish("r", nil, protocol.HeaderDedup, "stored"); !ack.Duplicate || ack.MessageID != id {
+			s.Errorf("%s: got %+v, want a duplicate of %s", when, ack, id)
+		}
+		s.expectClosed(s.execution, "r", protocol.HeaderDedup, "new")
+	}
+	s.closeExecution(nil)
+	repeat("after the close")
+	s.worker(s.on("r")).next().end(protocol.Acknowledged)
+	s.awaitDeleted(s.execution)
+	repeat("after the end")
+	s.awaitDeleted(s.execution)
+	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, 1)
+}
+
+// failExecution closes the test's execution, rejects its only message, and returns the worker of route "r".
+func (s *suite) failExecution(completion *clientwire.Completion) *worker {
+	s.Helper()
+	w := s.worker(s.on("r"))
+	s.publish("r", []byte("work"))
+	s.closeExecution(completion)
+	w.expect("work").end(protocol.Rejected)
+	return w
+}
+
+// executionRedriven checks that a redrive resumes a failed execution.
+func (s *suite) executionRedriven() {
+	w := s.failExecution(nil)
+	s.awaitState(protocol.ExecutionFailed, 1)
+	s.expectClosed(s.execution, "r")
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	d := w.expect("work")
+	if status := s.status(); status.State != protocol.ExecutionClosed || status.Finished || !status.EndedAt.IsZero() {
+		s.Errorf("after the redrive: got %+v, want a closed execution that has not ended", status)
+	}
+	d.emit(followUp("r", "next"))
+	w.expect("next").end(protocol.Acknowledged)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
+	s.awaitDeleted(s.execution)
+}
+
+// executionAbandoned checks that discarding the dead letters of a failed execution does not make it succeed.
+func (s *suite) executionAbandoned() {
+	w := s.failExecution(completionOn("r"))
+	s.awaitState(protocol.ExecutionFailed, 1)
+	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
+	s.awaitDeleted(s.execution)
+	equal(s, "abandoned", s.awaitState(protocol.ExecutionFailed, 0).Abandoned, true)
+	equal(s, "completion messages", len(w.deliveries), 0)
+}
+
+// executionAbandonedWhileOpen checks that a dead letter counts even if it is discarded before the close.
+func (s *suite) executionAbandonedWhileOpen() {
+	s.rejectOne(s.worker(s.on("r")), 1, nil)
+	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
+	s.closeExecution(nil)
+	s.awaitState(protocol.ExecutionFailed, 0)
+}
+
+// executionImported checks that an imported dead letter, which has never passed through the router, fails an execution.
+func (s *suite) executionImported() {
+	letter := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "r"), LastFailure: time.Now()}
+	s.wantImport([]protocol.DeadLetter{letter}, 1, 0)
+	s.wantImport([]protocol.DeadLetter{letter}, 0, 1)
+	equal(s, "state after closing", s.closeExecution(nil).State, protocol.ExecutionFailed)
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	s.worker(s.on("r")).next().end(protocol.Acknowledged)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
+	s.awaitDeleted(s.execution)
+}
+
+// executionDelayCancelled checks that a closed execution ends when the retry service discards its last message.
+func (s *suite) executionDelayCancelled() {
+	s.publish("r", nil, protocol.HeaderDelayMs, "3600000")
+	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
+	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionClosed)
+	equal(s, "cancelled", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Execution: s.execution}).Count, 1)
+	s.awaitDeleted(s.execution)
+	equal(s, "discarded", s.awaitState(protocol.ExecutionSucceeded, 0).Discarded, 1)
+}
+
+// executionPaused checks that a pause covers a route that gets its queue later.
+func (s *suite) executionPaused() {
+	s.publish("first", nil)
+	running := s.worker(s.on("first")).next()
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Execution: s.execution}, 1)
+	w := s.worker(s.inAllExecutions())
+	running.emit(followUp(s.execution, "later"))
+	s.awaitWarning("is paused")
+	equal(s, "paused", s.status().Paused, true)
+	w.expectNothing("during the pause")
+	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Execution: s.execution}, 2)
+	w.expect("later").end(protocol.Acknowledged)
+	equal(s, "paused after resuming", s.awaitState(protocol.ExecutionOpen, 0).Paused, false)
+}
+
+// executionSummary checks the status of an execution whose queues are deleted.
+func (s *suite) executionSummary() {
+	w := s.worker(s.on("a"), s.on("b"), s.on("unused"))
+	s.publish("a", nil)
+	s.closeExecution(nil)
+	w.next().end(protocol.Failed)
+	w.next().emit(followUp("b", ""), followUp("b", ""))
+	w.next().end(protocol.Acknowledged)
+	w.next().end(protocol.Acknowledged)
+	s.awaitDeleted(s.execution)
+
+	got := s.awaitState(protocol.ExecutionSucceeded, 0)
+	equal(s, "totals", got.ExecutionCounts, protocol.ExecutionCounts{Published: 3, Acknowledged: 3, FailedAttempts: 1})
+	want := []protocol.RouteStatus{
+		{Route: "a", ExecutionCounts: protocol.ExecutionCounts{Published: 1, Acknowledged: 1, FailedAttempts: 1}, Next: []string{"b"}},
+		{Route: "b", ExecutionCounts: protocol.ExecutionCounts{Published: 2, Acknowledged: 2}},
+	}
+	if !reflect.DeepEqual(got.Routes, want) {
+		s.Errorf("routes: got %+v, want %+v", got.Routes, want)
+	}
+	if got.StartedAt.IsZero() || got.ClosedAt.Before(got.StartedAt) || got.EndedAt.Before(got.ClosedAt) {
+		s.Errorf("got %+v, want a start, a close and an end in this order", got)
+	}
+}
+
+// executionCancelled checks that a cancellation drops ready, delayed, scheduled, dead and in-flight messages,
 // and that a late outcome has no effect.
-func (s *suite) executionPurged() {
+func (s *suite) executionCancelled() {
 	spec := s.on("r")
 	one := 1
 	spec.Concurrency, spec.BackoffMs = &one, 3_600_000
@@ -99,32 +254,15 @@ func (s *suite) executionPurged() {
 	for range 5 {
 		s.publish("r", []byte("ready"))
 	}
-	purged := s.close(s.execution, true)
-	equal(s, "left", purged.Remaining, 0)
-	running.end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == wire.ExecutionDeleted })
+	s.cancelExecution(s.execution)
+	s.expectClosed(s.execution, "r", clientwire.HeaderParent, running.token())
+	running.emit(followUp("r", "late"))
+	s.eventually("the messages to be deleted", func() bool { return !s.status().DeletionPending })
 	s.awaitDeleted(s.execution)
-	s.expectClosed(s.execution, "r")
-	s.consistently("no delivery after the purge", func() bool { return len(w.deliveries) == 0 })
-}
-
-// executionReopened checks that a reopened execution accepts messages and delivers them to its
-// existing workers.
-func (s *suite) executionReopened() {
-	w := s.worker(s.on("r"))
-	s.publish("r", []byte("before"))
-	w.next().end(protocol.Acknowledged)
-	s.awaitEmpty("r", 0)
-	s.close(s.execution, false)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
-	mustRequest[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
-	s.publish("r", []byte("after"))
-	d := w.next()
-	equal(s, "message", string(d.Data), "after")
-	d.end(protocol.Acknowledged)
-	s.awaitEmpty("r", 0)
-	_, err := request[protocol.Empty](s, wire.OpExecutionReopen.Subject, wire.ExecutionReopenRequest{Execution: s.execution})
-	equal(s, "reopened twice", protocol.CodeOf(err), protocol.CodeNotFound)
+	s.cancelExecution(s.execution)
+	equal(s, "state after closing", s.closeExecution(nil).State, protocol.ExecutionCancelled)
+	equal(s, "acknowledged", s.awaitState(protocol.ExecutionCancelled, 0).Acknowledged, 0)
+	w.expectNothing("after the cancellation")
 }
 
 // executionSimilarIDs checks that closing an execution does not affect executions with similar IDs,
@@ -135,15 +273,15 @@ func (s *suite) executionSimilarIDs() {
 	for _, other := range append(neighbours, id) {
 		s.publishTo(other, "r", []byte("x"))
 	}
-	for _, bad := range []string{"*", ">", "", ".", id + "/r", id + ".r", id + "*", id + ".>", "a b", longestExecutionID + "x", "/queue/" + id, "ä"} {
-		for _, purge := range []bool{false, true} {
-			_, err := request[wire.Execution](s, wire.OpExecutionClose.Subject, wire.ExecutionCloseRequest{Execution: bad, Purge: purge})
+	for _, bad := range []string{"*", id + "/r", id + "*", longestExecutionID + "x", "/queue/" + id, "ä"} {
+		for _, prefix := range []string{clientwire.SubjectExecutionClose, clientwire.SubjectExecutionCancel} {
+			_, err := request[protocol.ExecutionStatus](s, prefix+bad, protocol.Empty{})
 			if protocol.CodeOf(err) != protocol.CodeInvalidName {
 				s.Errorf("closing %q: got %v, want %s", bad, err, protocol.CodeInvalidName)
 			}
 		}
 	}
-	equal(s, "left", s.close(id, true).Remaining, 0)
+	s.cancelExecution(id)
 	s.expectClosed(id, "r")
 	for _, other := range neighbours {
 		s.publishTo(other, "r", []byte("y"))
@@ -151,20 +289,24 @@ func (s *suite) executionSimilarIDs() {
 	}
 }
 
-// closedOverRestart checks that closed executions stay closed after a restart.
+// closedOverRestart checks that a failed execution keeps its state and its completion message over a restart, and
+// that a cancelled one stays closed.
 func (s *suite) closedOverRestart() {
-	s.publish("r", []byte("x"))
+	w := s.failExecution(completionOn("r"))
+	failed := s.awaitState(protocol.ExecutionFailed, 1)
 	s.publishTo(s.execution+"p", "r", []byte("y"))
-	s.close(s.execution, false)
-	s.close(s.execution+"p", true)
+	s.cancelExecution(s.execution + "p")
 	s.Restart(s.T)
 	s.expectClosed(s.execution, "r")
 	s.expectClosed(s.execution, "new")
 	s.expectClosed(s.execution+"p", "r")
-	s.worker(s.on("r")).next().end(protocol.Acknowledged)
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, false).State == wire.ExecutionDeleted })
+	equal(s, "end", s.awaitState(protocol.ExecutionFailed, 1).EndedAt, failed.EndedAt)
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	w.expect("work").end(protocol.Acknowledged)
+	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
 	s.awaitDeleted(s.execution)
 	s.awaitDeleted(s.execution + "p")
+	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
 // deadLettersByExecution checks that listing or discarding dead letters by execution ID covers all

@@ -41,7 +41,7 @@ var unrestrictedCases = []string{
 	// These call the built-in enqueue function, which restricted users may not call.
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
-	"Isolation", "ExecutionSimilarIDs",
+	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue",
 }
 
 // logIn creates and connects the users of the named case.

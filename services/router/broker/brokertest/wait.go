@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -17,7 +18,13 @@ import (
 
 func (s *suite) status() protocol.ExecutionStatus {
 	s.Helper()
-	return registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, protocol.Empty{})
+	return s.waitFor(0)
+}
+
+// waitFor sends one status request that waits for at most limit.
+func (s *suite) waitFor(limit time.Duration) protocol.ExecutionStatus {
+	s.Helper()
+	return registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, clientwire.ExecutionStatusRequest{WaitMs: limit.Milliseconds()})
 }
 
 // pollStatus requests the status until the execution has finished or ctx ends.
@@ -34,7 +41,7 @@ func (s *suite) pollStatus(ctx context.Context) (status protocol.ExecutionStatus
 func (s *suite) awaitFinished(dead int64) (status protocol.ExecutionStatus) {
 	s.Helper()
 	s.eventually("the execution to finish", func() bool {
-		status = s.status()
+		status = s.waitFor(clientwire.MaxExecutionWait)
 		return status.Finished
 	})
 	equal(s, "dead letters", status.Dead, dead)
@@ -53,7 +60,7 @@ func (s *suite) awaitWarning(text string) {
 	})
 }
 
-// waitNeverEarly passes a single message through stages on different shards, with a retry, a dead letter and
+// waitNeverEarly passes a single message through several stages, with a retry, a dead letter and
 // a redrive. It requests the status without a pause, so that the requests overlap every transition.
 func (s *suite) waitNeverEarly() {
 	const routes, stages, retried, rejected = 3, 18, 1, 10
@@ -91,7 +98,7 @@ func (s *suite) waitNeverEarly() {
 	finish(stages, 0)
 }
 
-// waitExplainsBlocked checks the status of an execution that is unused, blocked, finished and deleted.
+// waitExplainsBlocked checks the status of an execution that is unused, blocked, finished and cancelled.
 func (s *suite) waitExplainsBlocked() {
 	s.eventually("an unused execution to be unknown", func() bool {
 		status, err := request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, protocol.Empty{})
@@ -115,10 +122,11 @@ func (s *suite) waitExplainsBlocked() {
 	s.awaitDeadLetters("r", 1)
 	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: queue}), 1)
 	w.next().end(protocol.Rejected)
-	equal(s, "dead letters of the queue", s.awaitFinished(1).DeadByQueue[queue], 1)
+	equal(s, "dead letters of the queue", s.awaitFinished(1).Routes[0].Dead, 1)
 
-	s.eventually("the execution to be deleted", func() bool { return s.close(s.execution, true).State == wire.ExecutionDeleted })
-	s.awaitFinished(0)
+	s.cancelExecution(s.execution)
+	s.awaitDeleted(s.execution)
+	s.awaitState(protocol.ExecutionCancelled, 0)
 }
 
 // waitCoversScheduled checks that a scheduled message is pending, wherever it is stored. With a unique key,
@@ -137,17 +145,34 @@ func (s *suite) waitCoversScheduled() {
 	})
 }
 
-// waitWithoutShards checks that an execution is not reported as finished while shards have no owner.
+// waitWithoutShards checks that an execution is not reported as finished while its retry shard has no owner.
 func (s *suite) waitWithoutShards() {
 	if s.Capabilities.ExternalProducers {
 		return // the result does not depend on the broker
 	}
 	w := s.worker(s.on("r"))
-	s.publish("r", nil)
+	s.publish("r", nil, protocol.HeaderDelayMs, "3600000")
+	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
+	mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Execution: s.execution})
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 	resume := s.SuspendRetry(s.T)
 	s.awaitWarning("retry service is unavailable")
+	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionClosed)
 	resume()
-	s.awaitFinished(0)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
+}
+
+// waitHoldsReply checks that a request waits until its time has passed or the execution is idle.
+func (s *suite) waitHoldsReply() {
+	s.publish("r", nil)
+	running, began := s.worker(s.on("r")).next(), time.Now()
+	if status := s.waitFor(quietPeriod); status.Finished || time.Since(began) < quietPeriod {
+		s.Errorf("got %+v after %v, want an unfinished execution after %v", status, time.Since(began), quietPeriod)
+	}
+	defer time.AfterFunc(quietPeriod, func() { running.end(protocol.Acknowledged) }).Stop()
+	equal(s, "acknowledged", s.awaitState(protocol.ExecutionOpen, 0).Acknowledged, 1)
+	tooLong := clientwire.ExecutionStatusRequest{WaitMs: clientwire.MaxExecutionWait.Milliseconds() + 1}
+	_, err := request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStatus+s.execution, tooLong)
+	equal(s, "error of a longer wait", protocol.CodeOf(err), protocol.CodeInvalidArgs)
 }

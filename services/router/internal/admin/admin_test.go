@@ -111,11 +111,13 @@ type fakeShard struct {
 	totals       shardhost.Totals
 	ops          []adminOp
 	unreconciled int
+	abandonErr   error
 }
 
 func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
 	return s.err
 }
+func (s *fakeShard) Abandon(context.Context, string) error             { return s.abandonErr }
 func (*fakeShard) Name() string                                        { return "router-00" }
 func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)  { return s.totals, s.err }
 func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 1, s.err }
@@ -355,13 +357,12 @@ func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
 		f := newFixture(t)
 		f.HeldShards = func(context.Context) []ReportShard { return held(f.shard) }
 		queues, errQueues := f.ListQueues(t.Context(), wire.QueuesRequest{})
-		executions, errExecutions := f.ListExecutions(t.Context(), wire.ExecutionsRequest{})
 		brokers, errBrokers := f.ListBrokers(t.Context(), wire.BrokersRequest{Count: true})
-		if err := errors.Join(errQueues, errExecutions, errBrokers); err != nil {
+		if err := errors.Join(errQueues, errBrokers); err != nil {
 			t.Fatal(err)
 		}
-		if len(queues.Shards)+len(executions.Shards)+len(brokers.Shards) > 0 {
-			t.Errorf("%s: queues cover %v, executions %v and brokers %v, want no shards", name, queues.Shards, executions.Shards, brokers.Shards)
+		if len(queues.Shards)+len(brokers.Shards) > 0 {
+			t.Errorf("%s: queues cover %v and brokers %v, want no shards", name, queues.Shards, brokers.Shards)
 		}
 	}
 }

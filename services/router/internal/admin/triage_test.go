@@ -83,13 +83,11 @@ func TestApply_ReportsUncertainBatchAsTimeout(t *testing.T) {
 	}
 }
 
-func TestApply_RefusesOnlySelectedDeadLettersOfClosedExecution(t *testing.T) {
+func TestApply_DiscardsNothingUnlessAbandonIsStored(t *testing.T) {
 	f, source := newTriage(t)
-	f.shard.queues[0].ExecutionClosed = true
-	selector := wire.DLQSelector{MessageIDs: []string{idOf(1), idOf(4), idOf(7)}}
-	got, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Redrive, Selector: selector, Limit: 1})
-	if err != nil || got.Count != 1 || got.Refused != 2 || got.Next == "" {
-		t.Errorf("got %+v and %v, want 1 redriven, 2 refused and a cursor", got, err)
+	f.shard.abandonErr = errDown
+	if got, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Discard, Limit: 10}); err == nil || got.Count != 0 {
+		t.Errorf("got %+v and %v, want an error and no discard", got, err)
 	}
 }
 

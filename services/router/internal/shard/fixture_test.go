@@ -2,6 +2,7 @@ package shard
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -62,7 +63,8 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		StallThreshold: time.Minute,
+		StallThreshold: time.Minute, SummaryBytes: 1 << 20,
+		ParseFollowUps: func(string, []byte) ([]publish.Request, error) { return nil, errors.ErrUnsupported },
 		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),

@@ -23,9 +23,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 )
 
-const execution = "run1"
+const runID = "run1"
 
-var orders = scope.ScopedName(execution, "orders")
+var orders = scope.ScopedName(runID, "orders")
 
 // Components declare their dependencies and callbacks as exported fields. A missing one would panic
 // only on first use, which may be on a rare failure path.
@@ -101,34 +101,6 @@ func TestShard_RecoversStoredEntryAfterReopen(t *testing.T) {
 	wantDelivery(t, f.receive(deliveries), id, "order")
 }
 
-func TestPurge_DiscardsEntriesOfClosedExecution(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t, nil)
-	other := scope.ScopedName("run2", "orders")
-	f.publish(orders, "in flight")
-	f.publish(orders, "ready")
-	f.publish(other, "kept")
-	f.receive(f.subscribe(orders))
-	setState := func(state wire.ExecutionState) (live int64) {
-		reply, err := f.SetExecutionState(meshtest.Context(t), wire.CloseRequest{Execution: execution, State: state})
-		f.must(err)
-		return reply.Live
-	}
-
-	shardtest.Equal(t, "messages after closing", setState(wire.ExecutionClosed), 2)
-	if _, reply := f.publish(orders, "late"); !strings.Contains(reply, string(protocol.CodeExecutionClosed)) {
-		t.Errorf("publish after closing: got %s, want %s", reply, protocol.CodeExecutionClosed)
-	}
-
-	setState(wire.ExecutionPurged)
-	// SetExecutionState waits only until the new state is committed, and the discards may be in a
-	// later commit. Reopening the shard to wait for them would hide a failed purge, because a new
-	// owner repeats the purge.
-	meshtest.Eventually(t, "the execution to be empty", func() bool { return setState(wire.ExecutionClosed) == 0 })
-	f.wantCounts("after the purge", orders, counts{published: 2, discarded: 2})
-	f.wantCounts("after the purge", other, counts{ready: 1, published: 1})
-}
-
 func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 	t.Parallel()
 	f, ctx := newFixture(t, nil), meshtest.Context(t)
@@ -137,8 +109,8 @@ func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 
 	submitErr := f.Submit(&publish.Request{Route: &publish.Route{Queue: orders}, Size: 1})
 	_, listErr := f.ListQueues(ctx, wire.QueuesRequest{})
-	_, closeErr := f.SetExecutionState(ctx, wire.CloseRequest{Execution: execution, State: wire.ExecutionClosed})
-	for name, err := range map[string]error{"Submit": submitErr, "ListQueues": listErr, "SetExecutionState": closeErr} {
+	_, closeErr := f.Executions().Handle(ctx, wire.ExecutionRequest{Execution: runID, Close: true})
+	for name, err := range map[string]error{"Submit": submitErr, "ListQueues": listErr, "Close": closeErr} {
 		if !errors.Is(err, publish.ErrShardMoving) {
 			t.Errorf("%s: got %v, want %v", name, err, publish.ErrShardMoving)
 		}

@@ -42,7 +42,8 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	f.stager = Stager{
 		Clock: &f.Clock, Ledger: f.Ledger, Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs,
 		Bindings: bindings, Segments: &f.segments, Admission: admission, LeaseState: func() lease.State { return f.lease },
-		CheckOpen: func(string) error { return nil }, DeleteQueue: func(string) bool { return true },
+		CheckOpen: func(*publish.Request) error { return nil }, OnStaged: func(*publish.Request) {},
+		HasOwnPause: func(name string) bool { return f.Queues.Lookup(name).IsPaused() }, DeleteQueue: func(string) bool { return true },
 		Receipts: &Receipts{
 			Stores: &f.Stores, BuiltinDurability: func(string) string { return protocol.DurabilityFsync }, Latencies: f.Queues.Latencies,
 			Send: func(_ string, data []byte) error { return f.PublishMsg(&nats.Msg{Data: data}) },

@@ -44,6 +44,7 @@ func newFixture(t *testing.T) *fixture {
 		ExpectedOnBrokers: func(string) int64 { return f.expected },
 		AwaitedBroker:     func(*queue.Queue) string { return f.awaited },
 		IsOverdue:         func(e *broker.Entry) bool { return e == f.overdue },
+		FollowUpErr:       func(*queue.Queue) error { return nil },
 		SpillErr:          func(*queue.Queue) error { return f.spillErr },
 		Storage:           func() Storage { return f.storage },
 	}
