@@ -25,9 +25,6 @@ type Queue struct {
 	recovery
 	suspension
 
-	// inheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
-	// default, and that broker still has some of its messages.
-	inheritsFIFO bool
 	// Delayed counts the paused entries that have a unique key. They stay in the shard instead of moving to the
 	// retry service, so the shard reports them as delayed.
 	Delayed int32
@@ -70,6 +67,9 @@ type Queue struct {
 	inRound    bool // listed among the queues that the shard will dispatch next
 	// predatesOwner is set if a previous owner of the shard may have delivered messages of the queue.
 	predatesOwner bool
+	// inheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
+	// default, and that broker still has some of its messages.
+	inheritsFIFO bool
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64

@@ -355,3 +355,12 @@ func (sh *shard) NextKey() ledger.Key { return sh.stores.NextKey() }
 
 // Post runs f on the shard's goroutine. It returns false if the shard is closed.
 func (sh *shard) Post(f func()) bool { return sh.handle.send(funcEvent(func(*shard) { f() })) }
+
+// spawn runs task on another goroutine once Handle.Open has returned. The shard's first tick can precede that, and
+// Post would then drop the task's result.
+func (sh *shard) spawn(task func()) {
+	sh.env.ShardTasks.Go(func() {
+		<-sh.handle.opened
+		task()
+	})
+}

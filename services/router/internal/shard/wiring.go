@@ -42,7 +42,7 @@ func (sh *shard) wire() {
 
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
-		ShardName: sh.handle.name, Ledger: sh.ledger, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+		ShardName: sh.handle.name, Ledger: sh.ledger, Spawn: sh.spawn, Post: sh.Post,
 		OpenStore: sh.openStore,
 	}
 	sh.queues = queue.Table{
@@ -120,7 +120,7 @@ func (sh *shard) wireFailure() {
 	sh.blocks = failure.Blocks{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
 		Queues: &sh.queues, Request: sh.requester(replyKindDeadLetters), TargetsOf: sh.env.HandoverTargets.Of,
-		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.env.ShardTasks.Go, Post: sh.Post, IsSpilling: sh.spiller.IsSpilling,
+		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.spawn, Post: sh.Post, IsSpilling: sh.spiller.IsSpilling,
 	}
 	sh.diversions = failure.Diversions{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
@@ -166,7 +166,7 @@ func (sh *shard) wirePlacement() {
 	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments}
 	sh.drains = migrate.DrainChecker{
 		Clock: &sh.clock, OpenedAt: sh.clock.Now, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
-		Demand: &sh.demand, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+		Demand: &sh.demand, Spawn: sh.spawn, Post: sh.Post,
 		HasPendingShortfall: sh.accounts.HasPendingShortfall,
 	}
 	sh.migrator = migrate.Migrator{
