@@ -68,11 +68,8 @@ type DLQOpRequest struct {
 // an error.
 type DLQOpReply struct {
 	Count int64 `json:"count" audit:"count,always"`
-	// Refused is the number of dead letters that were not redriven because their executions are closed or
-	// their unique keys are held. They remain dead letters.
+	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
 	Refused int64 `json:"refused,omitempty" audit:"refused"`
-	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
-	KeyHeld int64 `json:"key_held,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Only
 	// router shards set it.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`

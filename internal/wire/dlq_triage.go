@@ -123,11 +123,8 @@ type DLQApplyRequest struct {
 // below the limit although more dead letters match. The operation is complete when Next is empty.
 type DLQApplyReply struct {
 	Count int64 `json:"count"`
-	// Refused is the number of dead letters that were not redriven because their executions are closed or
-	// their unique keys are held. They remain dead letters.
-	Refused int64 `json:"refused,omitempty"`
-	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
-	KeyHeld int64  `json:"key_held,omitempty"`
+	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
+	Refused int64  `json:"refused,omitempty"`
 	Next    string `json:"next,omitempty"`
 	// UnavailableBrokers describes the brokers that the batch skipped. Count is then 0, so the caller can
 	// either repeat the request or continue at Next without these brokers' dead letters.

@@ -52,11 +52,8 @@ type Task struct {
 	// Unconfirmed is the number of further messages that may have been processed, in batches whose
 	// results were lost in a crash or timeout. They count against Limit.
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
-	// Refused is the number of dead letters that were not redriven because their executions are closed or
-	// their unique keys are held. They remain dead letters.
+	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
 	Refused int64 `json:"refused,omitempty"`
-	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
-	KeyHeld int64 `json:"key_held,omitempty"`
 	// Kept is the number of messages that a move has stored or left in the mesh, because its target could
 	// not preserve their order, due times or edits. Done includes those that came from another broker.
 	Kept int64 `json:"kept,omitempty"`

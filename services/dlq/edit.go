@@ -293,7 +293,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 		return
 	}
 	if q.Redrive && old.keys.isHeld(d, old.letter) {
-		respond(triage.RefusalError(1, 1))
+		respond(triage.ErrKeysHeld)
 		return
 	}
 	finish := func() {
@@ -307,7 +307,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 			letters = append(letters, l)
 		}
 		d.applyTo(letters, batch, old.keys, by, func(done shardhost.AdminBatchResult) {
-			if done.KeyHeld > 0 {
+			if done.Refused > 0 {
 				respond(protocol.Errorf(protocol.CodeConflict, "the dead letter was edited but not redriven, because another message took its unique key: redrive it when that message has finished"))
 				return
 			}

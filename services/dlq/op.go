@@ -22,7 +22,6 @@ func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result 
 	if action != redrive || !keys.isHeld(d, l) {
 		return false
 	}
-	result.KeyHeld++
 	result.Refused++
 	return true
 }
@@ -89,7 +88,7 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 	if err == nil {
 		err = refusal
 	}
-	return wire.DLQApplyReply{Count: done.Count, Refused: done.Refused, KeyHeld: done.KeyHeld, Next: next}, err
+	return wire.DLQApplyReply{Count: done.Count, Refused: done.Refused, Next: next}, err
 }
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
@@ -132,7 +131,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (
 	}
 	tracing.EndAdmin(span, done.Count, err)
 	if err == nil && done.Count == 0 && done.Refused > 0 {
-		err = triage.RefusalError(done.Refused, done.KeyHeld)
+		err = triage.ErrKeysHeld
 	}
 	return done, err
 }
@@ -175,7 +174,6 @@ func (s *Service) applyAll(ctx context.Context, q wire.DLQApplyRequest, done *wi
 		reply, err := s.apply(ctx, q)
 		done.Count += reply.Count
 		done.Refused += reply.Refused
-		done.KeyHeld += reply.KeyHeld
 		unavailable = append(unavailable, reply.UnavailableBrokers...)
 		if q.After = reply.Next; err != nil || q.After == "" {
 			return cmp.Or(err, shardhost.BrokersUnavailableError(unavailable))

@@ -101,7 +101,7 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 		reply, err = wire.DLQApplyReply{}, shardhost.BrokersUnavailableError(reply.UnavailableBrokers)
 	}
 	tracing.EndAdmin(span, reply.Count, err)
-	return task.Result{Count: reply.Count, Refused: reply.Refused, KeyHeld: reply.KeyHeld, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
+	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
 }
 
 // Check counts the dead letters that t has redriven and that have failed again.

@@ -110,7 +110,6 @@ func (s Selection) Apply(ctx context.Context, nc *nats.Conn, subject string) (wi
 		}
 		sum.Count += reply.Count
 		sum.Refused += reply.Refused
-		sum.KeyHeld += reply.KeyHeld
 	}
 	return sum, nil
 }

@@ -37,8 +37,6 @@ type AdminBatchResult struct {
 	// Refused counts the messages that were skipped because the operation is not allowed on them.
 	// The count is partial while More is true.
 	Refused int64 `json:"refused,omitempty"`
-	// KeyHeld is the part of Refused whose unique keys were held by pending messages.
-	KeyHeld int64 `json:"key_held,omitempty"`
 }
 
 // BatchTracker counts the changes of a batch that are not yet committed to the shard's log.

@@ -172,13 +172,13 @@ func (action *dlqAction) follow(a *app, t *wire.Task) error {
 		return err
 	}
 	if t.State == wire.TaskCompleted && t.Done+t.Unconfirmed == 0 && t.Refused > 0 {
-		return triage.RefusalError(t.Refused, t.KeyHeld)
+		return triage.ErrKeysHeld
 	}
 	result := struct {
 		wire.DLQOpReply
 
 		Task *wire.Task `json:"task"`
-	}{wire.DLQOpReply{Count: t.Done, Refused: t.Refused, KeyHeld: t.KeyHeld}, t}
+	}{wire.DLQOpReply{Count: t.Done, Refused: t.Refused}, t}
 	return cmp.Or(a.show(result, func() {
 		printApplied(a, deadLetterKind, action.past, result.DLQOpReply)
 		if t.Unconfirmed > 0 {
@@ -196,11 +196,8 @@ func (action *dlqAction) follow(a *app, t *wire.Task) error {
 // printApplied prints the number of messages that an operation has affected or refused.
 func printApplied(a *app, kind messageKind, past string, reply wire.DLQOpReply) {
 	a.printf("%s %s", past, kind.quantity(reply.Count))
-	if reply.KeyHeld > 0 {
-		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.KeyHeld, "dead letter has", "dead letters have"))
-	}
-	if closed := reply.Refused - reply.KeyHeld; closed > 0 {
-		a.hintf("%s in cancelled executions and remained in the dead-letter queue", plural(closed, "dead letter is", "dead letters are"))
+	if reply.Refused > 0 {
+		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.Refused, "dead letter has", "dead letters have"))
 	}
 }
 

@@ -136,7 +136,7 @@ func (s *suite) uniqueRedrive() {
 	for i, id := range ids[:2] {
 		dead := int64(len(ids) - i - 1)
 		reply := mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, all)
-		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused, reply.KeyHeld}, [...]int64{1, dead, dead})
+		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused}, [...]int64{1, dead})
 		d := w.next()
 		s.wantKeyHeld("redriven", id)
 		d.end(protocol.Acknowledged)
