@@ -75,7 +75,7 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
 		methods = append(methods, method.Name)
 	}
-	if want := []string{"ExpiresAt", "Header", "Headers", "Publish"}; !slices.Equal(methods, want) {
+	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "Publish"}; !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)
 	}
 }

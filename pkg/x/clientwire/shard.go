@@ -24,7 +24,7 @@ const (
 
 // ShardInfo is the reply to SubjectShardInfo.
 type ShardInfo struct {
-	// Shards is the number of router shards. It is fixed for the life of a mesh.
+	// Shards is the number of router shards. Only a restore changes it.
 	Shards int `json:"shards"`
 	// TimeMs is the router's clock in milliseconds since 1970. Producers derive
 	// PublishStamp.ExpiresMs from it, so their own clocks need not be synchronized.
