@@ -44,6 +44,7 @@ var internalSubjects = map[string]bool{
 // name.
 var wireTypes = []any{
 	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{}, clientwire.CancelSignal{}, protocol.ExecutionStatus{},
+	protocol.RouteStatus{}, clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
 	clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, clientwire.CompletedDelivery{}, clientwire.FunctionSpec{},
 	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, protocol.PublishAck{}, clientwire.RefusedSubscription{},
 	clientwire.ShardInfo{}, clientwire.RegisterReply{}, clientwire.RegisteredSubscription{}, clientwire.SubscriptionSpec{},

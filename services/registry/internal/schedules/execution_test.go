@@ -36,7 +36,7 @@ func (f *fakeRouter) Close(_ context.Context, id string, c *clientwire.Completio
 // putStarter adds the schedule s, which starts an execution every hour.
 func (f *fixture) putStarter() {
 	f.t.Helper()
-	spec := wire.ScheduleSpec{Name: "s", Cron: "github.com/waybill-mq/waybill/hourly", Start: "first", OnSuccess: "last"}
+	spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", OnSuccess: "last"}
 	if _, err := f.store.add(f.t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec}); err != nil {
 		f.t.Fatal(err)
 	}
