@@ -86,7 +86,7 @@ func object(t *testing.T, document map[string]any, path ...string) map[string]an
 func constants(t *testing.T, prefix string) map[string]string {
 	t.Helper()
 	text := map[string]string{}
-	for _, path := range sourceFiles(t) {
+	for _, path := range slices.Repeat(sourceFiles(t), 2) { // a constant can use one from a later file
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)

@@ -2,6 +2,7 @@ package security_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -10,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/test/harness/secured"
@@ -114,4 +116,15 @@ func (m *tenants) attackWithFollowUps(t *testing.T) {
 		return status.Ready == 1 && status.Dead == 2
 	})
 	connect(t, m.Mesh, m.bob).wantCode(t, clientwire.SubjectExecutionStatus+"b-emit", nil, "{}", protocol.CodeNotFound)
+}
+
+// executionOnShardOf returns an execution with the prefix that is on the same router shard as the topic.
+func executionOnShardOf(t *testing.T, c conn, prefix, topic string) string {
+	t.Helper()
+	shards := request[clientwire.ShardInfo](t, c, clientwire.SubjectShardInfo, protocol.Empty{}).Shards
+	for i := 0; ; i++ {
+		if id := fmt.Sprint(prefix, i); clientwire.ShardOf(scope.ScopedName(id, "r"), shards) == clientwire.ShardOf(topic, shards) {
+			return id
+		}
+	}
 }

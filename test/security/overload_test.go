@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
@@ -39,17 +38,6 @@ func (f *freezer) Read(p []byte) (int, error) {
 		<-f.thawed
 	}
 	return f.Conn.Read(p)
-}
-
-// executionOnShardOf returns an execution with the prefix that is on the same router shard as the topic.
-func executionOnShardOf(t *testing.T, c conn, prefix, topic string) string {
-	t.Helper()
-	shards := request[clientwire.ShardInfo](t, c, clientwire.SubjectShardInfo, protocol.Empty{}).Shards
-	for i := 0; ; i++ {
-		if id := fmt.Sprint(prefix, i); clientwire.ShardOf(scope.ScopedName(id, "r"), shards) == clientwire.ShardOf(topic, shards) {
-			return id
-		}
-	}
 }
 
 func TestOverload_FanOutToFrozenWorkerLeavesOthersWorking(t *testing.T) {

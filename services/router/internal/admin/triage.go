@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -204,7 +205,9 @@ func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.
 			v.ID, v.Page = onlyID(q.Selector), nil
 		}
 		result, err := t.Messages.removeDeadLetters(ctx, rq, action, v)
-		reply.Count += result.Changed
+		if reply.Count += result.Changed; reply.Count == 0 && errors.Is(err, driver.ErrFull) {
+			selected = 0 // the broker has certainly kept them
+		}
 		return result, err
 	})
 	reply.UnavailableBrokers = s.unreachable.messages()

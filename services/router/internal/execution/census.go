@@ -28,14 +28,15 @@ type census struct {
 	routes map[string]*routeCensus
 	stamp  uint64 // changes when the record does, or a message enters or leaves the shard
 
-	isPartial  bool // other services or brokers may hold messages
-	isStale    bool // the shard has changed since the count
-	isSettling bool // a settlement that the count relies on is not committed
-	purge      bool
-	abandoned  bool
-	imports    int64 // admitted imports that may still arrive
-	takenAt    time.Time
-	doubt      string // see protocol.ExecutionStatus.PartialReason
+	isPartial   bool // other services or brokers may hold messages
+	isStale     bool // the shard has changed since the count
+	isSettling  bool // a settlement that the count relies on is not committed
+	expectsMore bool // the counters place pending messages on a broker
+	purge       bool
+	abandoned   bool
+	imports     int64 // admitted imports that may still arrive
+	takenAt     time.Time
+	doubt       string // see protocol.ExecutionStatus.PartialReason
 }
 
 // routeCensus counts the messages of one queue.
@@ -71,6 +72,9 @@ func (c *census) total() (sum protocol.ExecutionCounts) {
 
 // isIdle reports whether the execution certainly has no messages other than dead letters.
 func (c *census) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
+
+// mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
+func (c *census) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
 
 // usedRoutes returns the first routes that have had a message.
 func (c *census) usedRoutes() []string {
@@ -112,6 +116,7 @@ func (t *Table) countQueue(c *census, name string) {
 	}
 	if rc.brokers = t.Stores.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
 		rc.expected = t.Accounts.Expect(name)
+		c.expectsMore = c.expectsMore || rc.expected.Messages > int64(n[ledger.DeadLettered])-int64(n[ledger.Redriven]) && rc.expected.Messages > 0
 	}
 	if pending := t.Accounts.PendingBrokerOf(name); pending != "" {
 		c.doubt = "broker " + pending + " is not connected (check `waybill broker ls`)"

@@ -19,8 +19,12 @@ const (
 	failedInterval   = time.Hour       // only dead letters remain
 )
 
+// recountInterval is the time without events after which the brokers are queried even though the counters expect
+// messages there. The counters can be too high.
+const recountInterval = 15 * time.Second
+
 // maxQueries limits the concurrent queries of a shard's checks.
-const maxQueries = 32
+const maxQueries = 8
 
 // checks schedules the checks of a shard's executions.
 type checks struct {
@@ -38,6 +42,7 @@ type checkState struct {
 	isDue      bool // listed in checks.due, or touched while it is querying
 	isQuerying bool // or listed in checks.deferred
 	interval   time.Duration
+	quietSince int64 // its last event or query, as a clock.Clock value
 	checkAt    int64 // of its current timer, or 0
 }
 
@@ -57,7 +62,7 @@ func (t *Table) Touch(queueName string) {
 }
 
 func (t *Table) touch(r *run) {
-	r.interval = 0
+	r.interval, r.quietSince = 0, t.Clock.Now
 	t.checks.add(r)
 }
 
@@ -180,6 +185,11 @@ func (t *Table) takeCensus(r *run) {
 		t.finishCheck(r, c)
 		return
 	}
+	if !c.mayBeIdle() && !c.purge && t.Clock.Now < r.quietSince+int64(recountInterval) {
+		t.checkLater(r, pollInterval)
+		return
+	}
+	r.quietSince = t.Clock.Now
 	t.query(r, func(ctx context.Context) { t.Services.complete(ctx, c) }, func() {
 		t.revalidate(r, c)
 		t.finishCheck(r, c)

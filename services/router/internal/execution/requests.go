@@ -63,7 +63,10 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst b
 		if isFirst {
 			refusal = t.apply(r, q)
 		}
-		if c = t.count(r); refusal == nil && !c.isPartial {
+		if c = t.count(r); c.isPartial && q.WaitMs > 0 && !c.mayBeIdle() && !r.State.HasEnded() && r.State != "" {
+			c.isPartial, c.isStale = false, true // the request is going to wait, so it needs no counts yet
+		}
+		if refusal == nil && !c.isPartial {
 			v, refusal = t.view(r, c, q)
 		}
 		r.afterCommit(done)

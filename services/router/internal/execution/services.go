@@ -20,9 +20,15 @@ import (
 // clientwire.MaxClockSkew, it is less than minRetention.
 const requestValidity = time.Minute
 
+// MaxDepthQueries is the capacity of Services.DepthSlots.
+const MaxDepthQueries = 8
+
 // Services queries the other places that hold an execution's state. Its methods block.
 type Services struct {
 	Conn *nats.Conn
+	// DepthSlots has an element for each running depth query of the router. Its capacity keeps many executions from
+	// overloading a broker.
+	DepthSlots chan struct{}
 	// Holders returns the shard's retry and DLQ shards, or empty names if they are not known yet.
 	Holders func() (retry, dlq string)
 }
@@ -31,7 +37,15 @@ type Services struct {
 func (s Services) complete(ctx context.Context, c *census) {
 	// A dead letter is removed from a broker only after the dlq service has stored it, so brokers come first.
 	remote := slices.DeleteFunc(slices.Collect(maps.Values(c.routes)), func(r *routeCensus) bool { return len(r.brokers) == 0 })
-	brokerErr := brokerpool.QueryEach(remote, func(r *routeCensus) error { return r.addDepths(ctx) })
+	brokerErr := brokerpool.QueryEach(remote, func(r *routeCensus) error {
+		select {
+		case s.DepthSlots <- struct{}{}:
+			defer func() { <-s.DepthSlots }()
+			return r.addDepths(ctx)
+		case <-ctx.Done():
+			return protocol.Errorf(protocol.CodeUnavailable, "broker %s was not queried in time, because earlier queries have not finished", r.brokers[0].Name())
+		}
+	})
 
 	q := wire.HoldingsRequest{Execution: c.id, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
 	delayed, dead, err := s.holdings(ctx, q)

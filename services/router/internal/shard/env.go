@@ -41,6 +41,7 @@ type Env struct {
 	Limits          *limits.Enforcer
 	StallThreshold  time.Duration // see stall.Detector
 	SummaryBytes    int64         // for the summaries of the executions in all shards
+	DepthSlots      chan struct{} // see execution.Services
 	// ParseFollowUps validates a frame of follow-ups.
 	ParseFollowUps func(execution string, frame []byte) ([]publish.Request, error)
 

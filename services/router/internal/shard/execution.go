@@ -47,7 +47,9 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Services: execution.Services{Conn: sh.env.Conn, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) }},
+		Services: execution.Services{
+			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
+		},
 	}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
