@@ -55,20 +55,20 @@ type Pipeline struct {
 
 	mu           sync.Mutex
 	startedBy    map[string]*Worker   // by payload
-	acknowledged sightings            // by payload
-	completions  sightings            // by execution
+	acknowledged occurrences          // by payload
+	completions  occurrences          // by execution
 	waitEnded    map[string]time.Time // by execution
 }
 
-// sightings holds the message IDs under which each payload was seen.
-type sightings map[string]sighting
+// occurrences holds the message IDs under which each payload was seen.
+type occurrences map[string]occurrence
 
-type sighting struct {
+type occurrence struct {
 	ids   []string
 	first time.Time
 }
 
-func (all sightings) add(payload, id string, at time.Time) {
+func (all occurrences) add(payload, id string, at time.Time) {
 	s := all[payload]
 	if s.ids == nil || at.Before(s.first) {
 		s.first = at
@@ -106,7 +106,7 @@ func startPipeline(t testing.TB, m *Mesh) *Pipeline {
 	t.Helper()
 	p := &Pipeline{
 		t: t, mesh: m, client: m.Connect(),
-		startedBy: map[string]*Worker{}, acknowledged: sightings{}, completions: sightings{}, waitEnded: map[string]time.Time{},
+		startedBy: map[string]*Worker{}, acknowledged: occurrences{}, completions: occurrences{}, waitEnded: map[string]time.Time{},
 	}
 	t.Cleanup(p.running.Wait) // the workers' own cleanups have killed them by then
 	_, routeErr := p.client.WorkAll(t.Context(), completionName, p.handleCompletion)
@@ -240,7 +240,7 @@ func (p *Pipeline) CheckExactlyOnce() {
 	p.t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for kind, all := range map[string]sightings{"message": p.acknowledged, "completion of": p.completions} {
+	for kind, all := range map[string]occurrences{"message": p.acknowledged, "completion of": p.completions} {
 		for payload, s := range all {
 			if len(s.ids) != 1 {
 				p.t.Errorf("%s %s: got the IDs %v, want one", kind, payload, s.ids)

@@ -166,7 +166,7 @@ func (t *Table) check(r *run) {
 			delete(t.active, r.id)
 		}
 	case !t.isBusy(r) || r.purging:
-		t.takeCensus(r)
+		t.takeSnapshot(r)
 	default:
 		t.checkLater(r, t.checkLimit(r))
 	}
@@ -179,7 +179,7 @@ func (t *Table) checkLimit(r *run) time.Duration {
 	return hintInterval
 }
 
-func (t *Table) takeCensus(r *run) {
+func (t *Table) takeSnapshot(r *run) {
 	c := t.count(r)
 	if !c.isPartial {
 		t.finishCheck(r, c)
@@ -196,7 +196,7 @@ func (t *Table) takeCensus(r *run) {
 	})
 }
 
-func (t *Table) finishCheck(r *run, c *census) {
+func (t *Table) finishCheck(r *run, c *snapshot) {
 	t.conclude(r, c)
 	isFailed := r.State == protocol.ExecutionFailed
 	switch {

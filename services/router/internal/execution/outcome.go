@@ -78,8 +78,8 @@ func (t *Table) cancel(r *run, actor string) error {
 	return nil
 }
 
-// conclude stages the change of state, if any, that follows from a census.
-func (t *Table) conclude(r *run, c *census) {
+// conclude stages the change of state, if any, that follows from a snapshot.
+func (t *Table) conclude(r *run, c *snapshot) {
 	if r.Summary != nil || r.publishing || c.isStale {
 		return
 	}
@@ -120,7 +120,7 @@ func (t *Table) resume(r *run) {
 
 // end stages the outcome of r, in one commit with its completion message. If that message is for r itself, the outcome
 // waits until it has been handled.
-func (t *Table) end(r *run, c *census, outcome protocol.ExecutionState) {
+func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 	t.Ledger.Atomically(2*ledger.MaxMetadataSize, func() {
 		if completion := r.Completion; completion != nil && (completion.Always || outcome == protocol.ExecutionSucceeded) {
 			if err := t.publishCompletion(r, outcome); err != nil {
@@ -160,7 +160,7 @@ func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error
 }
 
 // summarize stages r's final counts, after which its queues can be deleted.
-func (t *Table) summarize(r *run, c *census) {
+func (t *Table) summarize(r *run, c *snapshot) {
 	totals := func(n protocol.ExecutionCounts) [4]int64 {
 		return [4]int64{n.Published, n.Acknowledged, n.FailedAttempts, n.Discarded}
 	}
@@ -174,7 +174,7 @@ func (t *Table) summarize(r *run, c *census) {
 }
 
 // status describes r, with the counts of c unless r has a summary.
-func (t *Table) status(r *run, c *census) protocol.ExecutionStatus {
+func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	s := protocol.ExecutionStatus{
 		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, CompletionPending: r.Completion != nil,
 		StartedAt: timeOf(r.Started), ClosedAt: timeOf(r.Closed), EndedAt: timeOf(r.Ended),
@@ -182,7 +182,7 @@ func (t *Table) status(r *run, c *census) protocol.ExecutionStatus {
 	if r.Summary != nil {
 		r.addSummary(&s)
 	} else {
-		t.addCensus(&s, c)
+		t.addSnapshot(&s, c)
 	}
 	for i := range s.Routes {
 		for _, edge := range r.Edges {
@@ -218,7 +218,7 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 	}
 }
 
-func (t *Table) addCensus(s *protocol.ExecutionStatus, c *census) {
+func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.ExecutionCounts, s.PartialReason, s.Finished = c.total(), c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
 	for _, name := range c.usedRoutes() {
 		s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts})
@@ -231,7 +231,7 @@ func (t *Table) addCensus(s *protocol.ExecutionStatus, c *census) {
 	}
 }
 
-func (t *Table) obstacle(name string, r *routeCensus) string {
+func (t *Table) obstacle(name string, r *routeSnapshot) string {
 	switch q := t.Queues.Lookup(name); {
 	case r.isMissing:
 		return "is missing messages on its broker: run `waybill mesh reconcile`"

@@ -50,11 +50,11 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	}
 }
 
-// observe takes a census and returns the resulting status. If isFirst is set, it first applies the change that q
+// observe takes a snapshot and returns the resulting status. If isFirst is set, it first applies the change that q
 // requests. Its queries end brokerpool.QueryTimeout after began.
 func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst bool, began time.Time) (view, error) {
 	var (
-		c       *census
+		c       *snapshot
 		v       view
 		refusal error
 	)
@@ -100,7 +100,7 @@ func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 	return nil
 }
 
-func (t *Table) view(r *run, c *census, q *wire.ExecutionRequest) (view, error) {
+func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error) {
 	t.conclude(r, c)
 	switch {
 	case r.State != "":

@@ -34,10 +34,10 @@ type Services struct {
 }
 
 // complete adds the messages outside the shard to c. It sets c.doubt if they are not known when ctx ends.
-func (s Services) complete(ctx context.Context, c *census) {
+func (s Services) complete(ctx context.Context, c *snapshot) {
 	// A dead letter is removed from a broker only after the dlq service has stored it, so brokers come first.
-	remote := slices.DeleteFunc(slices.Collect(maps.Values(c.routes)), func(r *routeCensus) bool { return len(r.brokers) == 0 })
-	brokerErr := brokerpool.QueryEach(remote, func(r *routeCensus) error {
+	remote := slices.DeleteFunc(slices.Collect(maps.Values(c.routes)), func(r *routeSnapshot) bool { return len(r.brokers) == 0 })
+	brokerErr := brokerpool.QueryEach(remote, func(r *routeSnapshot) error {
 		select {
 		case s.DepthSlots <- struct{}{}:
 			defer func() { <-s.DepthSlots }()
@@ -68,7 +68,7 @@ func hasStored(reply wire.HoldingsReply) bool {
 	return false
 }
 
-func (c *census) addHoldings(delayed, dead wire.HoldingsReply) {
+func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 	for name, h := range delayed.Routes {
 		r := c.route(name)
 		r.Delayed, r.InHandover, r.Discarded = r.Delayed+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
@@ -84,7 +84,7 @@ func (c *census) addHoldings(delayed, dead wire.HoldingsReply) {
 	}
 }
 
-func (r *routeCensus) addDepths(ctx context.Context) error {
+func (r *routeSnapshot) addDepths(ctx context.Context) error {
 	isIdle := r.Pending() == 0
 	var seen, unacked int64
 	for i := range r.brokers {

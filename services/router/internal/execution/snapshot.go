@@ -17,15 +17,15 @@ import (
 // importTimeout is how long after its admission an import can still arrive in the DLQ shard.
 const importTimeout = 2 * time.Minute
 
-// census counts the messages of an execution. Table.count adds those in the shard. If the census is partial,
+// snapshot counts the messages of an execution. Table.count adds those in the shard. If the snapshot is partial,
 // Services.complete then adds the others, outside the shard's goroutine.
 //
 // A message enters or leaves another place only by way of the shard, or by being discarded there. If the shard has
 // no message before and after the queries, and has counted no change between them, then they have missed none.
-type census struct {
+type snapshot struct {
 	id     string
 	state  protocol.ExecutionState
-	routes map[string]*routeCensus
+	routes map[string]*routeSnapshot
 	stamp  uint64 // changes when the record does, or a message enters or leaves the shard
 
 	isPartial   bool // other services or brokers may hold messages
@@ -39,22 +39,22 @@ type census struct {
 	doubt       string // see protocol.ExecutionStatus.PartialReason
 }
 
-// routeCensus counts the messages of one queue.
-type routeCensus struct {
+// routeSnapshot counts the messages of one queue.
+type routeSnapshot struct {
 	protocol.ExecutionCounts
 	brokers   []brokerpool.Queue
 	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
 	isMissing bool                  // its brokers have lost messages
 }
 
-func (c *census) route(name string) *routeCensus {
+func (c *snapshot) route(name string) *routeSnapshot {
 	if c.routes[name] == nil {
-		c.routes[name] = new(routeCensus)
+		c.routes[name] = new(routeSnapshot)
 	}
 	return c.routes[name]
 }
 
-func (c *census) total() (sum protocol.ExecutionCounts) {
+func (c *snapshot) total() (sum protocol.ExecutionCounts) {
 	for _, r := range c.routes {
 		sum.Published += r.Published
 		sum.Acknowledged += r.Acknowledged
@@ -71,13 +71,13 @@ func (c *census) total() (sum protocol.ExecutionCounts) {
 }
 
 // isIdle reports whether the execution certainly has no messages other than dead letters.
-func (c *census) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
+func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
 
 // mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
-func (c *census) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
+func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
 
 // usedRoutes returns the first routes that have had a message.
-func (c *census) usedRoutes() []string {
+func (c *snapshot) usedRoutes() []string {
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(c.routes)), func(name string) bool {
 		return c.routes[name].ExecutionCounts == protocol.ExecutionCounts{Consumers: c.routes[name].Consumers}
 	})
@@ -85,12 +85,12 @@ func (c *census) usedRoutes() []string {
 }
 
 // count counts r's messages in the shard.
-func (t *Table) count(r *run) *census {
-	c := &census{id: r.id, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
+func (t *Table) count(r *run) *snapshot {
+	c := &snapshot{id: r.id, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
 	if r.Summary != nil {
 		return c
 	}
-	c.routes, c.isPartial = make(map[string]*routeCensus, len(r.queues)), r.Elsewhere
+	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
 	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
 		c.imports = r.Imports
 	}
@@ -100,7 +100,7 @@ func (t *Table) count(r *run) *census {
 	return c
 }
 
-func (t *Table) countQueue(c *census, name string) {
+func (t *Table) countQueue(c *snapshot, name string) {
 	rc, n := c.route(scope.Template(name)), t.Queues.Counters(name)
 	rc.Published, rc.Acknowledged = int64(n[ledger.Published]), int64(n[ledger.Acknowledged])
 	rc.FailedAttempts, rc.Discarded = int64(n[ledger.Failed]+n[ledger.Rejected]), int64(n[ledger.Discarded])
@@ -148,8 +148,8 @@ func (t *Table) isBusy(r *run) bool {
 		slices.ContainsFunc(r.queues, func(name string) bool { return t.held(name) > 0 })
 }
 
-// revalidate compares a completed census with the shard's present state.
-func (t *Table) revalidate(r *run, c *census) {
+// revalidate compares a completed snapshot with the shard's present state.
+func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
 	c.isStale = now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
 	c.doubt = cmp.Or(c.doubt, now.doubt)
