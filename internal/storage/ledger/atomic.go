@@ -30,12 +30,26 @@ func (l *Ledger) Atomically(size int, stageAll func()) {
 	b := s.batchFor(size)
 	s.pinned = b
 	stageAll()
-	s.pinned, b.eager = nil, true
+	s.pinned, b.eager = nil, b.eager || !s.isLazy
 	switch n := b.length(); {
 	case n == 0:
 		s.batches = s.batches[:len(s.batches)-1]
 	case n > s.maxBatch:
 		s.seal(b)
+	}
+}
+
+// Lazily lets the records that stageAll stages wait up to 50 ms for a commit that another record needs.
+func (l *Ledger) Lazily(stageAll func()) {
+	l.stage.isLazy = true
+	stageAll()
+	l.stage.isLazy = false
+}
+
+// Flush commits the staged records without further delay.
+func (l *Ledger) Flush() {
+	if n := len(l.stage.batches); n > 0 {
+		l.stage.batches[n-1].eager = true
 	}
 }
 

@@ -31,6 +31,7 @@ type stage struct {
 	serial       uint64    // number of batches created
 	deleteQueues []string
 	pinned       *batch // receives all records during Ledger.Atomically
+	isLazy       bool   // see Ledger.Lazily
 	scratch      []byte // reused by Ledger.CheckAccept
 }
 
@@ -166,7 +167,11 @@ func (b *batch) reuse() {
 // add registers a record that has been encoded into b.buf from offset before on.
 func (s *stage) add(b *batch, r stagedRecord, before int) {
 	b.records = append(b.records, r)
-	b.eager = true
+	if !s.isLazy {
+		b.eager = true
+	} else if b.since.IsZero() {
+		b.since = s.env.now()
+	}
 	b.backlogBytes += len(b.buf) - before
 	s.backlog.Add(int64(len(b.buf) - before))
 }

@@ -81,7 +81,7 @@ func (l *Ledger) nextCommitTime() time.Time {
 		}
 		at = b.since.Add(maxSettleDelay)
 	}
-	if len(s.deleteQueues) > 0 || l.compaction.ready || l.closing && !s.empty() {
+	if len(s.deleteQueues) > 0 && at.IsZero() || l.compaction.ready || l.closing && !s.empty() {
 		return immediately
 	}
 	if !s.countsSince.IsZero() {

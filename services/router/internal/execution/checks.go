@@ -101,7 +101,11 @@ func (t *Table) Tick() {
 	c.due = nil
 	for _, r := range slices.Backward(due) { // deferred checks come first
 		r.isDue, r.isQuerying = false, false
-		if t.active[r.id] == r && r.uncommitted == 0 { // a commit schedules another check
+		switch {
+		case t.active[r.id] != r || r.uncommitted > 0: // a commit schedules another check
+		case r.changed == nil && r.Completion == nil: // no client waits for the result
+			t.Ledger.Lazily(func() { t.check(r) })
+		default:
 			t.check(r)
 		}
 	}

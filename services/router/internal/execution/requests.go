@@ -69,7 +69,7 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst b
 		if refusal == nil && !c.isPartial {
 			v, refusal = t.view(r, c, q)
 		}
-		r.afterCommit(done)
+		t.awaitCommit(r, done)
 	})
 	if err == nil && refusal == nil && c.isPartial {
 		querying, cancel := context.WithDeadline(ctx, began.Add(brokerpool.QueryTimeout))
@@ -79,13 +79,21 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst b
 			r := t.lookup(q.Execution)
 			t.revalidate(r, c)
 			v, refusal = t.view(r, c, q)
-			r.afterCommit(done)
+			t.awaitCommit(r, done)
 		})
 	}
 	if err != nil {
 		return view{}, err
 	}
 	return v, refusal
+}
+
+// awaitCommit calls done once r's record is committed, which a check may have left to a later commit.
+func (t *Table) awaitCommit(r *run, done func()) {
+	if r.uncommitted > 0 {
+		t.Ledger.Flush()
+	}
+	r.afterCommit(done)
 }
 
 func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
