@@ -99,7 +99,7 @@ type ForgetOptionsRequest struct {
 	Before    time.Time `json:"before"`
 }
 
-// ExecutionKeyPrefix, followed by an execution id, is the key of its ExecutionRecord in its router shard's ledger.
+// ExecutionKeyPrefix precedes an execution id in the key of its ExecutionRecord in its router shard's ledger.
 const ExecutionKeyPrefix = "execution/"
 
 // ExecutionRecord is the stored state of an execution. Times are in Unix milliseconds.

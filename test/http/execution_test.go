@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -59,15 +60,16 @@ func TestExecutions_ListByStateNewestFirst(t *testing.T) {
 		harness.Await(t, "a later start time", func() bool { return time.Since(closed.StartedAt) > 2*time.Millisecond })
 	}
 	g.expect("producer", "POST "+api+"/queues/open/r/messages", "x", http.StatusOK, "")
-	var got, after string
+	var got []string
+	var after string
 	for range 2 {
 		page := read[admin.ExecutionPage](t, g.as("viewer", "GET "+api+"/executions?state=succeeded&newest=true&limit=2&after="+after, ""), http.StatusOK)
 		for i := range page.Executions {
-			got += page.Executions[i].Execution
+			got = append(got, page.Executions[i].Execution)
 		}
 		after = page.Next
 	}
-	if got != "cab" || after != "" {
+	if strings.Join(got, "") != "cab" || after != "" {
 		t.Errorf("got executions %q and next %q, want cab and no further page", got, after)
 	}
 	g.expect("viewer", "GET "+api+"/executions?state=deleted", "", http.StatusBadRequest, "query.state")

@@ -94,7 +94,8 @@ func TestCloseExecution_RepeatsCompletionAfterOutage(t *testing.T) {
 	s.on(clientwire.SubjectExecutionClose+"run", func(m *nats.Msg) {
 		var q clientwire.ExecutionCloseRequest
 		s.decode(m, &q)
-		if requests <- q; len(requests) == 1 {
+		requests <- q
+		if len(requests) == 1 {
 			respondError(m, protocol.Errorf(protocol.CodeUnavailable, "failover"))
 			return
 		}

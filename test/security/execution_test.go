@@ -18,7 +18,7 @@ import (
 )
 
 // NATS permits these users every execution, so only the services separate them.
-func TestExecutionPrefix_ConfinesUser(t *testing.T) {
+func TestExecutionPrefix_ConfinesUser(t *testing.T) { //nolint:tparallel // the attacks share one mesh
 	t.Parallel()
 	m := &tenants{Mesh: secured.Start(t)}
 	a, b := only("a"), only("b")

@@ -51,7 +51,7 @@ func (l *workload) startWait() { l.watch(l.startExecution()) }
 // watch requests the status of an execution at growing intervals, with and without waiting.
 func (l *workload) watch(execution string) {
 	for i := range 10 {
-		fetch := pick(l.random, l.producer.ExecutionStatus, l.producer.ExecutionStatus, l.producer.WaitExecution)
+		fetch := pick(l.random, l.producer.ExecutionStatus, l.producer.ExecutionStatus, l.producer.WaitExecution) //nolint:gocritic // the repetition is a weight
 		l.after(upTo(l.random, 40*time.Millisecond<<i), func() { l.observe(l.Context(), execution, fetch) })
 	}
 }

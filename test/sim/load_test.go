@@ -31,7 +31,8 @@ func (l *workload) wantNoViolations() {
 	const examplesPerRule = 2 // one defect can affect many messages
 	reported := map[model.Rule]int{}
 	for _, v := range l.finish() {
-		if reported[v.Rule]++; reported[v.Rule] <= examplesPerRule {
+		reported[v.Rule]++
+		if reported[v.Rule] <= examplesPerRule {
 			l.Error(v)
 		}
 	}

@@ -67,7 +67,7 @@ func checkLevel2(t *testing.T, url, dir string) {
 		{"user limits worker", "queues 7"},
 		{"webhook show hook", "rate limit 5/1s.* max retries 9 backoff jitter equal"},
 		{"schedule ls", "yearly @yearly"},
-		{"execution ls", "closed closed"},
+		{"execution ls", "closed closed"}, //nolint:dupword // an execution and its state
 		{"execution ls", "saved open"},
 		{"task ls", "redrive completed"},
 		{"mesh audit", "dlq.edit"},

@@ -71,7 +71,8 @@ type page struct {
 func find(_ context.Context, d *client.Delivery, at page) error {
 	n, end := 0, at.Skip+filesPerPage
 	return goFiles(at.Dir, func(path string) error {
-		switch n++; {
+		n++
+		switch {
 		case n <= at.Skip:
 			return nil
 		case n <= end:

@@ -532,7 +532,8 @@ func (s *state) unpinTable(at **frame) {
 	}
 	*at = nil
 	f.unpin()
-	switch f.tables--; {
+	f.tables--
+	switch {
 	case f.tables == 0:
 		delete(s.tables, f)
 	case 4*f.tables <= 3*len(s.tables[f]):

@@ -41,7 +41,7 @@ func emitFile(d *client.Delivery, path string) error {
 	if err != nil {
 		return fmt.Errorf("failed to read WAYBILL_EMIT: %w", err)
 	}
-	defer f.Close()
+	defer f.Close() //nolint:errcheck // the file is only read
 	lines := bufio.NewScanner(f)
 	lines.Buffer(nil, maxEmitLine)
 	for n := 1; lines.Scan(); n++ {

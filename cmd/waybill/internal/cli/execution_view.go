@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-const abandonedReason = "a dead letter was discarded or has expired, or a message was lost"
+const abandonedReason = "a dead letter was discarded or has expired, or a message was purged or lost"
 
 // describeExecution returns a sentence about the state of an execution.
 func describeExecution(s *protocol.ExecutionStatus) string {

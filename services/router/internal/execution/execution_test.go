@@ -79,3 +79,11 @@ func TestSnapshot_IsNotIdleWithoutServices(t *testing.T) {
 		t.Error("got an idle execution, want a reason that its counts are unknown")
 	}
 }
+
+func TestSnapshot_ShowsMessageInHandoverOnce(t *testing.T) {
+	s := &snapshot{routes: map[string]*routeSnapshot{"r": {ExecutionCounts: protocol.ExecutionCounts{Published: 2, Delayed: 1, InHandover: 3}}}}
+	s.dropDoubleCounts()
+	if got := s.total(); got.Delayed != 1 || got.InHandover != 1 {
+		t.Errorf("got %+v, want one delayed message and one in handover", got)
+	}
+}

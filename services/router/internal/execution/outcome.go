@@ -21,7 +21,7 @@ const maxWarnings = 10
 func (t *Table) close(r *run, completion *wire.Completion) error {
 	if r.isClosed() {
 		if completion != nil && completion.Digest != r.Digest {
-			return protocol.Errorf(protocol.CodeConflict, "execution %s is already closed (%s) without this completion message, which was not stored: wait for the execution, and then publish the message", r.id, r.State)
+			return protocol.Errorf(protocol.CodeConflict, "execution %s is already closed (%s) without this completion message, which was not stored: name it in the first close of an execution", r.id, r.State)
 		}
 		return nil
 	}
@@ -219,7 +219,9 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 }
 
 func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
-	s.ExecutionCounts, s.PartialReason, s.Finished = c.total(), c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
+	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
+	c.dropDoubleCounts()
+	s.ExecutionCounts = c.total()
 	for _, name := range c.usedRoutes() {
 		s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts})
 	}

@@ -77,6 +77,7 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 	for name, h := range dead.Routes {
 		r := c.route(name)
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
+		r.imported = h.Imported
 		c.abandoned, c.imports = c.abandoned || h.Discarded+h.Lost > 0, c.imports-h.Imported
 	}
 	if c.imports > 0 {

@@ -44,6 +44,7 @@ type routeSnapshot struct {
 	protocol.ExecutionCounts
 	brokers   []brokerpool.Queue
 	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
+	imported  int64                 // dead letters that were never published
 	isMissing bool                  // its brokers have lost messages
 }
 
@@ -75,6 +76,15 @@ func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.total
 
 // mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
 func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
+
+// dropDoubleCounts prepares c for display. A message in handover is briefly counted by both its sender and its receiver.
+func (c *snapshot) dropDoubleCounts() {
+	for _, r := range c.routes {
+		if excess := r.Pending() + r.Dead + r.Acknowledged + r.Discarded - r.Published - r.imported; excess > 0 && len(r.brokers) == 0 {
+			r.InHandover -= min(excess, r.InHandover)
+		}
+	}
+}
 
 // usedRoutes returns the first routes that have had a message.
 func (c *snapshot) usedRoutes() []string {

@@ -93,7 +93,7 @@ type run struct {
 
 // Open resumes the work of the shard's previous owner. It must be called after the messages are restored.
 func (t *Table) Open() {
-	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background())
+	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // a table is opened once
 	for at := range t.Ledger.Queues() {
 		t.Track(at.Name)
 		if r := t.of(at.Name); r != nil && (at.Live > 0 || r.State == "" && ledger.TotalIn(&at.Counters) > 0) {
@@ -304,7 +304,8 @@ func (t *Table) stage(r *run, key string, value []byte) {
 }
 
 func (t *Table) committed(r *run) {
-	if r.uncommitted--; r.uncommitted > 0 {
+	r.uncommitted--
+	if r.uncommitted > 0 {
 		return
 	}
 	r.publishing, r.purging = false, r.State == protocol.ExecutionCancelled

@@ -270,7 +270,8 @@ func (em *Emitter) canWrite(b *batch, i int) bool {
 }
 
 func (em *Emitter) confirmed(b *batch) {
-	if b.unconfirmed--; b.unconfirmed == 0 {
+	b.unconfirmed--
+	if b.unconfirmed == 0 {
 		em.nextTick = 0
 	}
 }

@@ -65,7 +65,8 @@ func (in *Inspector) listByName(r wire.QueuesRequest) []wire.QueueInfo {
 	}
 	switch {
 	case r.Queue != "":
-		if add(r.Queue); infos != nil {
+		add(r.Queue)
+		if infos != nil {
 			infos[0] = in.withPolicy(infos[0])
 		}
 	case r.Execution != "":

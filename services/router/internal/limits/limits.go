@@ -35,9 +35,9 @@ func (l Limits) CheckQueue(queue string, messages, bytes, size int64) error {
 func (l Limits) CheckQueueReserve(factor float64, queue string, messages, bytes int64) error {
 	switch {
 	case Ratio(messages, l.QueueMessages) >= factor:
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_messages and its reserve: start a worker for it, or raise the limit", queue)
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_messages and its reserve: raise the limit, unless workers can drain the queue", queue)
 	case Ratio(bytes, l.QueueBytes) >= factor:
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_bytes and its reserve: start a worker for it, or raise the limit", queue)
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_bytes and its reserve: raise the limit, unless workers can drain the queue", queue)
 	}
 	return nil
 }

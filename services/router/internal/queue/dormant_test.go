@@ -34,7 +34,7 @@ func TestTrimIdle_KeepsOneConsumerUntilNextMessage(t *testing.T) {
 	s.Queues.Routes.SyncWorker(workers.RouteWorker{Worker: q.Consumers[0].Worker})
 	trim(3)
 	s.enqueue("e", 4)
-	shardtest.Equal(t, "deliveries", s.tick(), "e e e")
+	shardtest.Equal(t, "deliveries", s.tick(), "e e e") //nolint:dupword // one execution id per delivery
 	s.Advance(2 * time.Second)
 	s.Queues.Routes.TrimIdle()
 	shardtest.Equal(t, "consumers of a queue with messages", len(q.Consumers), 3)

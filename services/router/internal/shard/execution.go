@@ -74,7 +74,8 @@ func (sh *shard) discardForPurge(e *broker.Entry) bool {
 
 func (sh *shard) onBrokerRetired(name, id string) {
 	before := sh.accounts.ExpectedOnBrokers(name)
-	if sh.accounts.BrokerRetired(name, id); sh.accounts.ExpectedOnBrokers(name) < before { // the retirement was forced
+	sh.accounts.BrokerRetired(name, id)
+	if sh.accounts.ExpectedOnBrokers(name) < before { // the retirement was forced
 		sh.executions.Abandon(name)
 	}
 }
@@ -159,7 +160,8 @@ func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 	if q.HasEnded() == ended {
 		return
 	}
-	if q.SetEnded(ended); !ended {
+	q.SetEnded(ended)
+	if !ended {
 		sh.controls.Pauses.Forget(q.Name)
 		sh.demand.Update(q)
 	}

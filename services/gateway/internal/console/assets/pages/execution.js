@@ -67,7 +67,7 @@ function executionActions(e) {
 const executionNotices = (e) => [
   e.state === 'failed' && e.dead > 0 && notice('bad', `This execution has failed with ${plural(e.dead, 'dead letter')}`,
     h('a', { href: href('dead-letters', { execution: e.execution }) }, 'Redrive its dead letters to resume it')),
-  e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, or the loss of a message was accepted.'),
+  e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
   e.warnings && notice('warn', 'This execution needs attention', e.warnings),
   e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
   e.completion_pending && notice('info', 'A completion message is waiting for the other messages'),
