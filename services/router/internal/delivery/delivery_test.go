@@ -511,3 +511,19 @@ func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 		shardtest.Equal(t, "deliveries", len(f.dispatch()), deliveries)
 	}
 }
+
+func TestRecovery_RestartsDeadlineAfterOutage(t *testing.T) {
+	f := newFixture(t, wire.Subscription{})
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	f.Queues.Of(e).HoldForRecovery(e)
+	f.Queues.MarkWorkersLoaded()
+	connected := false
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, IsConnected: func() bool { return connected }}
+	rec.Begin()
+	for _, want := range []string{"", "", "m>w"} {
+		f.Advance(clientwire.KeepaliveTimeout - time.Second)
+		rec.Tick()
+		shardtest.Equal(t, "deliveries", f.Deliveries(), want)
+		connected = true
+	}
+}

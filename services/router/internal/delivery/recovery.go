@@ -23,6 +23,8 @@ type Recovery struct {
 	Queues  *queue.Table
 	Jobs    *queue.JobRouter
 	Auditor *Auditor
+	// IsConnected reports whether the router is connected to NATS. If it is nil, the router always is.
+	IsConnected func() bool
 
 	began    int64
 	deadline int64 // when recovery stops waiting for workers
@@ -46,6 +48,9 @@ func (rec *Recovery) Begin() {
 func (rec *Recovery) Tick() {
 	if len(rec.pending) == 0 {
 		return
+	}
+	if rec.IsConnected != nil && !rec.IsConnected() { // no worker can report, and each needs time to reconnect
+		rec.deadline = rec.Clock.Now + int64(clientwire.KeepaliveTimeout)
 	}
 	expired := rec.Clock.Now >= rec.deadline
 	kept := rec.pending[:0]

@@ -89,7 +89,7 @@ func (sh *shard) wireDelivery() {
 		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
 		Request: sh.requestReport, Send: sh.env.PublishJSON, WorkerByID: sh.env.Workers.Worker,
 	}
-	sh.recovery = delivery.Recovery{Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor}
+	sh.recovery = delivery.Recovery{Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, IsConnected: sh.env.Conn.IsConnected}
 	sh.quarantine = delivery.Quarantine{
 		Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Send: sh.env.Conn.Publish,
 	}
