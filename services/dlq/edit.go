@@ -135,7 +135,7 @@ func (s *Service) transfer(ctx context.Context, ref wire.DeadLetterRef) error {
 	defer cancel()
 	reply, err := mesh.RequestOwner[wire.DLQOpReply](ctx, s.host.Conn, s.host.Routers.ForQueue(ref.Queue), shardhost.VerbDLQTransfer, ref)
 	err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
-	if e := protocol.AsError(err); e != nil {
+	if e := shardhost.CauseOf(err); e != nil {
 		return protocol.Errorf(e.Code, "failed to move the dead letter from its broker, and its payload was not changed: %s", e.Message)
 	}
 	return nil

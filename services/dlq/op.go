@@ -127,7 +127,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (
 		err = s.checkHasDLQ(ctx, q.Queue, q.Topic)
 	}
 	if done.Count > 0 && err != nil {
-		err = protocol.Errorf(protocol.AsError(err).Code, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, protocol.AsError(err).Message)
+		err = protocol.Errorf(shardhost.CauseOf(err).Code, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, shardhost.CauseOf(err).Message)
 	}
 	tracing.EndAdmin(span, done.Count, err)
 	if err == nil && done.Count == 0 && done.Refused > 0 {

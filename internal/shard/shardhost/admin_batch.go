@@ -2,6 +2,7 @@ package shardhost
 
 import (
 	"context"
+	"errors"
 	"unicode/utf8"
 
 	"github.com/google/uuid"
@@ -84,7 +85,7 @@ func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, Admi
 		done.Refused += r.Refused
 	}
 	if err != nil {
-		return done, protocol.Errorf(protocol.AsError(err).Code,
+		return done, protocol.Errorf(CauseOf(err).Code,
 			"operation stopped after at least %d messages (%s); repeat the request for the rest: %v", done.Count, first.Action, err)
 	}
 	return done, nil
@@ -154,4 +155,13 @@ func (t Target) FirstBatch(action, actor string, limit int) (first AdminBatch, k
 		return first, err == nil && first.ID != uuid.Nil, nil
 	}
 	return first, true, nil
+}
+
+// CauseOf is like protocol.AsError for the error that has interrupted an operation. If the service is stopping, the code
+// is TIMEOUT, because the result of the last step is unknown.
+func CauseOf(err error) *protocol.Error {
+	if protocol.CodeOf(err) == "" && errors.Is(err, context.Canceled) {
+		return protocol.Errorf(protocol.CodeTimeout, "the service stopped during the request")
+	}
+	return protocol.AsError(err)
 }

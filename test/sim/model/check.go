@@ -218,6 +218,11 @@ func (h *History) hasWrongAttempt(m *Message) bool {
 func (h *History) hasEarlyRun(m *Message) bool {
 	return slices.ContainsFunc(m.Runs, func(r *Run) bool {
 		if p := previousAttempt(m, r); p != nil {
+			for _, other := range m.Runs { // if that attempt ran twice, the backoff follows its first failure
+				if compareAttempts(other, p) == 0 && other.Outcome == p.Outcome && other.End.Before(p.End) {
+					p = other
+				}
+			}
 			return h.isEarly(m, Interval{p.End, r.Start}, p.End.Add(h.Backoff<<(p.Attempt-1)))
 		}
 		return h.isEarly(m, Interval{m.Publish.Start, r.Start}, m.Due)

@@ -276,7 +276,7 @@ func send[R any](ctx context.Context, c *Coordinator, selector wire.QueuesReques
 }
 
 func incomplete(err error, progress string, n int64) error {
-	e := protocol.AsError(err)
+	e := shardhost.CauseOf(err)
 	return protocol.Errorf(e.Code, progress+"; repeat the request for the rest: %s", n, e.Message)
 }
 

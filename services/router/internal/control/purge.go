@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -53,7 +54,7 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 		err := pg.whileHeld(ctx, q.Name, queue.HoldDeliveries, func(held *queue.Queue) error { return p.run(ctx, held) })
 		reply.Ready += p.deleted
 		if err != nil {
-			e := protocol.AsError(err)
+			e := shardhost.CauseOf(err)
 			return reply, protocol.Errorf(e.Code, "failed to purge %s after deleting %d of its messages: %s", q.Name, p.deleted, e.Message)
 		}
 	}
