@@ -63,7 +63,7 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		StallThreshold: time.Minute, SummaryBytes: 1 << 20,
+		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1),
 		ParseFollowUps: func(string, []byte) ([]publish.Request, error) { return nil, errors.ErrUnsupported },
 		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
