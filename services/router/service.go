@@ -55,8 +55,8 @@ type Options struct {
 	Version  string
 	Logger   *slog.Logger
 	// Shards is the number of shards, which is fixed at the first start of a router. The default is
-	// 16. Later starts must pass the same number or 0.
-	Shards int
+	// DefaultShards, or else 16. Later starts must pass the same Shards or 0.
+	Shards, DefaultShards int
 	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
 	// not report to clients. The sync mode that an embedded NATS reports takes precedence.
 	ExternalSyncAlways bool
@@ -138,7 +138,7 @@ func New(o Options) (*Service, error) {
 	if o.StallThreshold < stall.MinThreshold {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid stall threshold %v: must be at least %v", o.StallThreshold, stall.MinThreshold)
 	}
-	if err := cmp.Or(layout.CheckShards(o.Shards), scope.CheckToken(o.Instance)); err != nil {
+	if err := cmp.Or(layout.CheckShards(o.Shards), layout.CheckShards(o.DefaultShards), scope.CheckToken(o.Instance)); err != nil {
 		return nil, err
 	}
 	if o.NewBroker == nil {

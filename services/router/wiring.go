@@ -76,7 +76,7 @@ func (s *Service) wire(context.Context) error {
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
 	env.Limits.PerUser, env.Limits.Tracker.Instance = natsauth.Required(s.conn), o.Instance
 	env.Leases = lease.NewManager(lease.Options{
-		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
+		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, DefaultLedgers: o.DefaultShards, Instance: o.Instance,
 		Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, Memory: o.InMemory, Gate: s.gate,
 		Logger: o.Logger, // the manager adds the service attribute itself
 	})

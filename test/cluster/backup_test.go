@@ -127,6 +127,28 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 	wantOutput(t, runOK(t, single, "mesh", "audit", "--action", "webhook"), "webhook=kept")
 }
 
+func TestRestore_SpreadsSingleNodeOverThreeRouters(t *testing.T) {
+	source, file := harness.StartWithEnv(t, []string{harness.DefaultShards}), filepath.Join(t.TempDir(), "backup")
+	runOK(t, source, "backup", file)
+	source.Kill()
+
+	c := startAwaitingRestore(t, harness.NodeOptions{})
+	wantOutput(t, runExpecting(t, c.Mesh, harness.ExitUsage, "restore", file), "pass --shards 6")
+	runOK(t, c.Mesh, "restore", file, "--shards", "6")
+	c.AwaitReady()
+	awaitTwoShardsPerRouter(t, c)
+}
+
+func TestDefaultShards_SpreadOverThreeRouters(t *testing.T) {
+	awaitTwoShardsPerRouter(t, harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Env = []string{harness.DefaultShards} }}))
+}
+
+func awaitTwoShardsPerRouter(t *testing.T, c *harness.Nodes) {
+	t.Helper()
+	owner := regexp.MustCompile(`(?m)^router .* yes +\d\d \d\d$`)
+	harness.Await(t, "each router owns two shards", func() bool { return len(owner.FindAllString(c.Run("cluster", "status").Stdout, -1)) == 3 })
+}
+
 func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
 	t.Helper()
 	js, _ := jetstream.New(jslogtest.Connect(t, m.URL))

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -100,7 +101,8 @@ func (b *Build) Up(t testing.TB, data string, args ...string) *Process {
 func (b *Build) up(t testing.TB, data, listen, web string, args []string, env ...string) *Process {
 	t.Helper()
 	cmd := exec.Command(b.Binary(t), slices.Concat([]string{"up", "--data", data, "--listen", listen, "--http", web}, args)...)
-	cmd.Env = environment(env...)
+	_, err := os.Stat(filepath.Join(data, "jetstream"))
+	cmd.Env = environment(withRouterShards(env, err == nil)...)
 	return spawn(t, "waybill up", cmd, nil)
 }
 

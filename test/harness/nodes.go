@@ -178,7 +178,7 @@ func (n *Node) Start() {
 		args = append(args, "--advertise", n.network.clients.Address(), "--cluster-advertise", n.network.deadEnd)
 	}
 	cmd := exec.Command(n.Build.Binary(t), append(args, n.Args...)...)
-	cmd.Env = environment(n.Env...)
+	cmd.Env = environment(withRouterShards(n.Env, slices.Contains(n.Args, "--await-restore"))...)
 	n.Process, n.stopped = spawn(t, n.Name, cmd, nil), false
 }
 

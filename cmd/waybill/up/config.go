@@ -100,7 +100,7 @@ func keys(o *Options, dir string) []config.Key {
 		},
 		{
 			Name: "shards", Kind: config.Number, Default: int64(0), Max: layout.MaxShards,
-			Doc: "Number of router shards, fixed when the mesh is created. 0 selects the stored value, initially 16.",
+			Doc: "Number of router shards, fixed when the mesh is created. 0 selects the stored value, initially 1 on a single node and 6 on a cluster.",
 			Set: typedSetter(func(value int64) error { o.Shards = int(value); return nil }),
 		},
 		{

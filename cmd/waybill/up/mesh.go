@@ -331,10 +331,14 @@ func (m *Mesh) dlq() (daemon.Service, error) {
 }
 
 func (m *Mesh) router() (daemon.Service, error) {
+	shards := layout.NodeShards
+	if m.nats.IsClustered() {
+		shards = layout.ClusterShards
+	}
 	return router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Shards: m.o.Shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload, StallThreshold: m.o.StallThreshold,
+		Shards: m.o.Shards, DefaultShards: shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload, StallThreshold: m.o.StallThreshold,
 		Space: m.nats.Space, Local: m.localServer(), Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
 		// the other services.

@@ -70,8 +70,8 @@ type Options struct {
 	BrokerSecrets string
 	// Replicas is the number of nodes that store a copy of the data, and Shards is the number of router
 	// shards. Both are fixed when the mesh is created, and Start returns CONFLICT for a different
-	// value. With 0, an existing mesh keeps its value, and a new one gets 16 shards and 3 replicas in a
-	// cluster or 1 otherwise.
+	// value. With 0, an existing mesh keeps its value, and a new one gets 6 shards and 3 replicas in a
+	// cluster, or 1 of each otherwise.
 	Replicas, Shards int
 	// Sync is the fsync policy.
 	Sync Sync

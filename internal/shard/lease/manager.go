@@ -55,9 +55,8 @@ type LocalServer interface {
 type Options struct {
 	Conn    *nats.Conn
 	Service string // router, retry or dlq
-	// Ledgers is the number of ledgers created at the service's first start. The default is 16 for
-	// the router and 4 for other services. Later starts must pass the same number or 0.
-	Ledgers int
+	// Ledgers and DefaultLedgers are layout.Options.Shards and DefaultShards.
+	Ledgers, DefaultLedgers int
 	// Instance names the lease holder and must be a single subject token. An instance that restarts
 	// under the same name reclaims its ledgers immediately. Two running instances with the same
 	// name keep fencing each other.
@@ -343,6 +342,9 @@ func (m *Manager) Stream(name string) string { return m.streams.of(name).name }
 // Throttle returns the rate limiter for message transfers into a ledger's stream. Pass it as
 // ledger.Options.Throttle in Options.Open.
 func (m *Manager) Throttle(name string) *ledger.Throttle { return &m.streams.of(name).throttle }
+
+// SweepTrigger returns the ledger.Options.SweepTrigger of a ledger.
+func (m *Manager) SweepTrigger(name string) *ledger.SweepTrigger { return m.streams.of(name).trigger }
 
 // Total returns the number of the service's ledgers, or 0 before Start.
 func (m *Manager) Total() int { return len(m.all) }

@@ -32,6 +32,7 @@ type streamSet struct {
 type stream struct {
 	name     string
 	throttle ledger.Throttle
+	trigger  *ledger.SweepTrigger
 
 	mu       sync.Mutex
 	recorded uint64 // the tail in the lease table at the last renewal
@@ -42,13 +43,15 @@ type stream struct {
 
 // openStreams creates or checks the service's streams, and waits until they have leaders.
 func openStreams(ctx context.Context, js jetstream.JetStream, o Options) (*streamSet, error) {
-	record, err := layout.Open(ctx, js, layout.Options{Service: o.Service, Shards: o.Ledgers, Memory: o.Memory, AcceptLoss: o.AcceptLoss, Logger: o.Logger})
+	record, err := layout.Open(ctx, js, layout.Options{
+		Service: o.Service, Shards: o.Ledgers, DefaultShards: o.DefaultLedgers, Memory: o.Memory, AcceptLoss: o.AcceptLoss, Logger: o.Logger,
+	})
 	if err != nil {
 		return nil, err
 	}
 	set := &streamSet{o: o, js: js, shards: record.Services[o.Service].Shards, streams: map[string]*stream{}}
 	for _, name := range shardmap.Streams(o.Service, set.shards) {
-		set.streams[name] = &stream{name: name}
+		set.streams[name] = &stream{name: name, trigger: ledger.NewSweepTrigger()}
 	}
 	return set, nil
 }
@@ -70,7 +73,7 @@ func (set *streamSet) run(ctx context.Context, openLedgers func(stream string) [
 	for _, s := range set.streams {
 		compactor := ledger.Compactor{
 			Conn: set.o.Conn, Stream: s.name, LocalLedgers: func() []ledger.Compactable { return openLedgers(s.name) },
-			Slack: slack, Streams: len(set.streams), Throttle: &s.throttle, Logger: set.o.Logger,
+			Slack: slack, Streams: len(set.streams), Throttle: &s.throttle, Trigger: s.trigger, Logger: set.o.Logger,
 			Size: func(ctx context.Context) (frames, bytes int64, err error) {
 				state, err := set.poll(ctx, s)
 				return int64(state.Msgs), int64(state.Bytes), err

@@ -251,7 +251,8 @@ func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
 				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
-				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
+				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), SweepTrigger: h.leases.SweepTrigger(name),
+				AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err

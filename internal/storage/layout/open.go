@@ -25,9 +25,11 @@ type Options struct {
 	Replicas int
 	// Service, if set, is a service whose streams are opened too: router, retry or dlq.
 	Service string
-	// Shards is the shard count that Service gets at its first start. The default is 16 for the
-	// router and 4 for other services. If it is not 0, later starts must have the same count.
+	// Shards is the shard count that Service gets at its first start. If it is not 0, later starts must have the
+	// same count.
 	Shards int
+	// DefaultShards replaces a Shards of 0 at the first start. The default is 16 for the router and 4 for other services.
+	DefaultShards int
 	// Memory selects memory storage for the streams of Service if none of them exists.
 	Memory bool
 	// AcceptLoss recreates a store that has been lost, as an empty one.
@@ -214,9 +216,9 @@ func (o *opener) recordService(ctx context.Context, r *Record, existing []string
 	streams := shardmap.Streams(o.Service, s.Shards)
 	switch {
 	case !known && o.Service == "router":
-		s = Service{Shards: cmp.Or(o.Shards, routerShards), Memory: o.Memory}
+		s = Service{Shards: cmp.Or(o.Shards, o.DefaultShards, routerShards), Memory: o.Memory}
 	case !known:
-		s = Service{Shards: cmp.Or(o.Shards, otherShards), Memory: o.Memory}
+		s = Service{Shards: cmp.Or(o.Shards, o.DefaultShards, otherShards), Memory: o.Memory}
 	case o.Shards != 0 && o.Shards != s.Shards:
 		return protocol.Errorf(protocol.CodeConflict, "the shard count is %d, but the %s service of this mesh was created with %d: omit --shards; to change the number of router shards, run `waybill backup`, then `waybill restore --shards N`",
 			o.Shards, o.Service, s.Shards)

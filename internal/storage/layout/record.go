@@ -25,9 +25,15 @@ const (
 	MaxShards   = 256
 )
 
+// Default numbers of router shards with `waybill up`. Each shard commits separately, so a process is fastest with few.
+const (
+	NodeShards    = 1
+	ClusterShards = 6 // divides evenly among three nodes, and among two after a failure
+)
+
 const (
 	clusterReplicas = 3  // default on a NATS cluster
-	routerShards    = 16 // default of the router
+	routerShards    = 16 // default of a router that runs as a separate service
 	otherShards     = 4  // default of the retry and dlq services
 
 	recordKey = "mesh"

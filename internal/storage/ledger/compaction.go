@@ -22,6 +22,7 @@ type compaction struct {
 	state   *state
 	env     env
 	fetcher *fetcher
+	trigger *SweepTrigger
 	log     *slog.Logger
 
 	target          uint64 // frames below this sequence must be rewritten

@@ -31,6 +31,8 @@ const (
 	// idleSkips is the number of sweeps that are skipped after one has found the stream unchanged and
 	// small enough. It limits the requests of an idle mesh, and applies only with ample storage.
 	idleSkips = 2
+	// sweepsPerSlack limits the triggered sweeps during the writing of as many bytes as the slack.
+	sweepsPerSlack = 8
 	// minSlack and minSweepInterval are the lower bounds that apply when NATS has very little
 	// storage.
 	minSlack         = 256 << 10
@@ -63,11 +65,14 @@ type Compactor struct {
 	// Throttle, if set, paces incoming transfers from other ledgers. When Slack is below
 	// DefaultSlack, the Compactor refills the throttle's byte allowance after each sweep.
 	Throttle *Throttle
+	// Trigger, if set, starts sweeps between the intervals.
+	Trigger *SweepTrigger
 
-	bytes  int64  // the result of Size at the last sweep
-	idle   bool   // the last sweep found the stream unchanged and within its slack
-	behind bool   // the last sweep left the stream oversized
-	target uint64 // the sequence up to which the current compaction rewrites
+	headroom int64  // the bytes by which the last sweep found the stream below its limit, or a lower bound
+	bytes    int64  // the result of Size at the last sweep
+	idle     bool   // the last sweep found the stream unchanged and within its slack
+	behind   bool   // the last sweep left the stream oversized
+	target   uint64 // the sequence up to which the current compaction rewrites
 
 	heldUntil atomic.Pointer[time.Time] // nil if HoldCompaction was never called
 }
@@ -108,20 +113,23 @@ func (j *Compactor) Run(ctx context.Context) {
 	}
 	t := time.NewTicker(every)
 	defer t.Stop()
+	trigger := cmp.Or(j.Trigger, NewSweepTrigger())
 	for skipped := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-trigger.due:
 		case <-t.C:
-		}
-		if j.idle && j.slack() >= DefaultSlack && skipped < idleSkips {
-			skipped++
-			continue
+			if j.idle && j.slack() >= DefaultSlack && skipped < idleSkips {
+				skipped++
+				continue
+			}
 		}
 		skipped = 0
 		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
 		}
+		trigger.reset(max(j.headroom, j.share(DefaultSlack)/sweepsPerSlack))
 		if j.Throttle != nil && j.slack() < DefaultSlack {
 			j.Throttle.refill(time.Now(), j.share(j.slack()), j.behind)
 		}
@@ -138,7 +146,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	if j.Size != nil {
 		frames, bytes, err := j.Size(ctx)
 		unchanged := bytes == j.bytes
-		j.bytes = bytes
+		j.bytes, j.headroom = bytes, j.share(j.slack())-bytes
 		if err != nil || !j.exceedsSlack(frames, bytes, 0) {
 			j.idle = unchanged && err == nil
 			return err
@@ -164,6 +172,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 			return err
 		}
 	}
+	j.headroom = 2*live + j.share(j.slack()) - s.Bytes
 	if j.behind = oversized(); !j.behind {
 		return nil
 	}

@@ -261,3 +261,35 @@ func TestCompactor_DividesSlackAmongStreams(t *testing.T) {
 		}
 	}
 }
+
+func TestCompactor_TruncatesDuringBurst(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	stream, trigger := jslogtest.MakeStream(t, nc), ledger.NewSweepTrigger()
+	busy := openLedger(t, nc, "test-00", func(o *ledger.Options) { o.SweepTrigger = trigger })
+	j := &ledger.Compactor{
+		Conn: nc, Stream: jslogtest.StreamName, Streams: 64, Interval: time.Hour, Trigger: trigger, // 1 MiB of slack
+		LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{busy} },
+	}
+	swept := make(chan struct{})
+	go func() { j.Run(t.Context()); close(swept) }()
+	t.Cleanup(func() { <-swept })
+
+	body := string(make([]byte, 100_000))
+	for round := range 300 {
+		busy.do(func(l *ledger.Ledger) {
+			for e := range l.Entries() {
+				l.Settle(e, ledger.Acknowledged, nil)
+			}
+			if err := l.Accept(newMessage(body), []message.Meta{{Queue: "q"}}, nil, nil); err != nil {
+				t.Error(err)
+			}
+		})
+		busy.until(t, "the publish", func() bool { return busy.commits(ledger.KindAccept) == round+1 })
+		if info, err := stream.Info(t.Context()); err != nil {
+			t.Fatal(err)
+		} else if info.State.FirstSeq > 20 {
+			return
+		}
+	}
+	t.Error("the stream was not truncated while 30 MB became obsolete")
+}

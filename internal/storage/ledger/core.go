@@ -79,7 +79,7 @@ func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
-	l.compaction = compaction{state: s, env: e, fetcher: reads, log: o.Logger}
+	l.compaction = compaction{state: s, env: e, fetcher: reads, trigger: o.SweepTrigger, log: o.Logger}
 	l.relay = relay{
 		name: o.Name, state: s, stage: staged, env: e, store: st, fetcher: reads, bodies: o.BodyCache, log: o.Logger,
 		byDest: map[string]*outbox{},

@@ -45,6 +45,8 @@ type Options struct {
 	// Throttle, if set, paces messages transferred from other ledgers so that they do not fill the
 	// storage faster than compaction frees it. See lease.Manager.Throttle.
 	Throttle *Throttle
+	// SweepTrigger, if set, is the Compactor.Trigger of the ledger's stream.
+	SweepTrigger *SweepTrigger
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
 	AcceptLoss bool

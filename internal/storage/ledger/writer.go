@@ -214,6 +214,7 @@ func (l *Ledger) onCommitAck(f *pendingCommit, seq uint64, err error) {
 // applyCommit applies the pending commit, which was written at seq.
 func (l *Ledger) applyCommit(seq uint64) {
 	f := l.pending
+	l.compaction.trigger.committed(int64(len(f.frame)), int64(f.header.live)-int64(l.loggedSize))
 	l.begin(&f.header, seq)
 	for i := range f.head {
 		l.apply(&f.head[i])

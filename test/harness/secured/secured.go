@@ -55,6 +55,7 @@ func Start(t testing.TB, configure ...func(*up.Options)) *Mesh {
 	m.Site = NewSite(t, func() string { return m.NATS() }) // m.Mesh is set later
 	o, err := setup.Read(m.Dir)
 	must(t, err)
+	o.Shards = 4 // so that permissions are tested across shards
 	for _, change := range configure {
 		change(&o)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 	"github.com/waybill-mq/waybill/internal/storage/backup"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const remoteBrokersNote = "messages on external brokers (RabbitMQ, Artemis, Pulsar and Redis) are not included"
@@ -121,6 +122,10 @@ func (c *restoreCmd) restore(a *app, f *backup.File) (replicas int, err error) {
 		return 0, err
 	}
 	defer nc.Close()
+	if old := f.Manifest.Mesh; c.Shards == 0 && old.Services["router"].Shards == 1 && old.Cluster == "" && nc.ConnectedClusterName() != "" {
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "the backup has 1 router shard, so only one router of the cluster would handle messages; "+
+			"nothing was restored: pass --shards %d to spread the load, or --shards 1 to keep the count", layout.ClusterShards)
+	}
 	record, err := f.Restore(a.ctx, nc, o)
 	if err != nil {
 		return 0, err

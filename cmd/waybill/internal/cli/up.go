@@ -24,7 +24,7 @@ type upCmd struct {
 	HTTP                string             `name:"http" help:"HTTP listen address for the console, the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
 	Config              string             `help:"YAML configuration file; flags take precedence. The keys that Waybill stores, such as brokers and queues, apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
 	Replicas            int                `help:"Number of nodes that store a copy of the data, at most 5. Fixed when the mesh is created. Default: the stored value, initially 3 in a cluster and 1 otherwise." placeholder:"N"`
-	Shards              int                `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 16." placeholder:"N"`
+	Shards              int                `help:"Number of router shards, at most 256. Fixed when the mesh is created. Default: the stored value, initially 1 on a single node and 6 on a cluster." placeholder:"N"`
 	DrainTimeout        time.Duration      `help:"Time that a shutdown waits for in-flight work before it closes the store. Default 10s." placeholder:"DURATION"`
 	ActivationTimeout   *config.DurationMs `help:"Set the default delivery timeout of observers (durable topic subscribers). The value is stored; initially 30s." placeholder:"TIME"`
 	ObserverGrace       *config.DurationMs `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects. The value is stored; initially 30s." placeholder:"TIME"`
