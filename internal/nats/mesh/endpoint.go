@@ -98,9 +98,10 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 		}
 		s.respondJSON(m, reply)
 	}
+	pool := goroutinePool{&s.requests, make(chan func())}
 	spawn := func(f func()) {
 		e.running.Add(1)
-		s.requests.Go(func() {
+		pool.run(func() {
 			defer e.running.Done()
 			f()
 		})
