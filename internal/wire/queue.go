@@ -212,6 +212,26 @@ func (u Usage) Add(other Usage) Usage {
 	return Usage{Memory: u.Memory + other.Memory, Storage: u.Storage + other.Storage}
 }
 
+// VerbCountDelayed is sent by a router shard to its retry shard: DelayedCountRequest → DelayedCountReply.
+const VerbCountDelayed = "count-delayed"
+
+// DelayedCountRequest counts the messages of queues in a retry shard.
+type DelayedCountRequest struct {
+	Queues []string `json:"queues"`
+}
+
+// DelayedCountReply is the reply to DelayedCountRequest. It omits empty queues.
+type DelayedCountReply struct {
+	Queues map[string]DelayedCount `json:"queues,omitempty"`
+}
+
+// DelayedCount is the size of one queue in a retry shard.
+type DelayedCount struct {
+	Messages  int64 `json:"messages"`
+	Bytes     int64 `json:"bytes"`
+	Returning int64 `json:"returning,omitempty"` // the part of Messages that is in handover to the router shard
+}
+
 // ShardLoad is the backlog of one shard.
 type ShardLoad struct {
 	Usage Usage `json:"usage"`

@@ -65,7 +65,7 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (*Service) requests() []shardhost.Endpoint[*delayQueue] {
-	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC}
+	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC, countRPC}
 }
 
 // Stop finishes pending requests, commits outstanding writes and releases the shards to other

@@ -51,7 +51,7 @@ func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 	if err := w.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	for range 3 {
+	for range 2 { // the delayed message counts, and the dead letter does not
 		publish(t, c, "e", "r", nil)
 	}
 	if !overQuota(t, c, "r") {
@@ -68,22 +68,53 @@ func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 	if result := m.Run("message", "delayed", "release", retried); result.Code != 0 {
 		t.Errorf("releasing the delayed message: %+v", result)
 	}
-	harness.Await(t, "the failed message to be ready again", func() bool { return m.Queue("e", "r").Ready == 4 })
+	harness.Await(t, "the failed message to be ready again", func() bool { return m.Queue("e", "r").Ready == 3 })
 	if n, err := m.Redrive(wire.DLQOpRequest{MessageID: dead}); n != 1 || err != nil {
 		t.Errorf("redriven: %d, %v", n, err)
 	}
-	harness.Await(t, "the redriven message to be ready again", func() bool { return m.Queue("e", "r").Ready == 5 })
+	harness.Await(t, "the redriven message to be ready again", func() bool { return m.Queue("e", "r").Ready == 4 })
 	work(t, c, "e", "r", h.run)
 	received := make(map[string]*observedDelivery)
-	for range 5 {
+	for range 4 {
 		d := h.next(t)
 		received[d.ID] = d
 		h.results <- nil
 	}
 	wantDelivery(t, received[retried], retried, 2, 0)
 	wantDelivery(t, received[dead], dead, 1, 1)
-	harness.Await(t, "all messages to be handled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 5 })
+	harness.Await(t, "all messages to be handled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 4 })
 	publish(t, c, "e", "r", nil)
+}
+
+func TestQueueQuota_CountsDelayedMessages(t *testing.T) {
+	t.Parallel()
+	m := startWith(t, "limits: {queue_messages: 100}")
+	c := m.Connect()
+	var accepted []string
+	for range 1000 {
+		receipt, err := c.Publish(t.Context(), client.Queue("e", "r"), nil, client.Delay(time.Hour))
+		if err == nil {
+			accepted = append(accepted, receipt.MessageID)
+		} else if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
+			t.Fatal(err)
+		}
+	}
+	if len(accepted) != 100 {
+		t.Fatalf("got %d accepted messages, want 100", len(accepted))
+	}
+	m.Terminate()
+	m.Exit(time.Minute)
+	m.Restart()
+	if c = m.Connect(); !overQuota(t, c, "r") {
+		t.Fatal("got a receipt after a restart, want QUOTA_EXCEEDED")
+	}
+	if result := m.Run("message", "cancel", accepted[0]); result.Code != 0 {
+		t.Fatalf("cancelling a delayed message: %+v", result)
+	}
+	harness.Await(t, "the cancelled message to free its place", func() bool { return !overQuota(t, c, "r") })
+	if !overQuota(t, c, "r") {
+		t.Error("got two receipts after one cancellation, want one")
+	}
 }
 
 func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {

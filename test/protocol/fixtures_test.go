@@ -24,6 +24,7 @@ var documents = []any{
 	wire.DLQSelector{}, wire.DLQSearchRequest{}, wire.DLQSearchPage{}, wire.DLQCausesRequest{}, wire.DLQCausesReply{}, wire.DLQCause{}, wire.DLQApplyRequest{}, wire.DLQApplyReply{},
 	wire.DecideReply{}, wire.DecideRequest{}, wire.Decision{}, protocol.Empty{}, protocol.Error{},
 	clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
+	wire.DelayedCountRequest{}, wire.DelayedCountReply{}, wire.DelayedCount{},
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.ForgetOptionsRequest{},
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
 	clientwire.CompletedDelivery{}, wire.FunctionInfo{}, clientwire.FunctionSpec{}, wire.FunctionsPage{}, wire.FunctionsRequest{},

@@ -108,6 +108,7 @@ type Commit struct {
 	Message   *message.Message // set for KindAccept
 	Seq       uint64           // stream sequence of the frame
 	Duplicate bool             // KindAccept: a duplicate publish was not stored; ID and Seq refer to the original
+	Peer      string           // the other ledger of a handover: its sender for KindAccept, and its destination for KindDone
 	ID        protocol.MessageID
 	Tag       any
 }

@@ -259,9 +259,9 @@ func (l *Ledger) notifyOwner(c Commit) {
 }
 
 func (l *Ledger) onAccepted(r *stagedRecord) {
-	overhead := int64(messageOverhead)
-	if r.origin == nil {
-		overhead = publishOverhead
+	overhead, sender := int64(publishOverhead), ""
+	if r.origin != nil {
+		overhead, sender = messageOverhead, r.origin.sender
 	}
 	for _, replaced := range r.entries {
 		l.bodies.detach(replaced)
@@ -269,7 +269,7 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 	l.bodies.attach(r.message, r.Size, overhead, l.touched)
 	l.notifyOwner(Commit{
 		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,
-		Seq: l.seq, Tag: r.tag,
+		Seq: l.seq, Peer: sender, Tag: r.tag,
 	})
 	if r.dedup != nil {
 		l.notifyDuplicates(r)
@@ -311,6 +311,7 @@ func (l *Ledger) onRemoved(r *stagedRecord) {
 		l.bodies.detach(e)
 		c := Commit{Kind: r.kind, Entries: r.entries[i : i+1], ID: e.ID, Seq: l.seq}
 		if r.kind == KindDone {
+			c.Peer = e.handover().dest
 			l.relay.dequeue(e)
 		} else {
 			c.Tag = r.tags[i]

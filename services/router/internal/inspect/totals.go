@@ -22,8 +22,9 @@ func (in *Inspector) Totals() shardhost.Totals {
 		if scope.IsDiagnostic(at.Name) {
 			continue
 		}
-		t.MessagesRatio = max(t.MessagesRatio, limits.Ratio(at.Live, in.Limits.Limits.QueueMessages))
-		t.BytesRatio = max(t.BytesRatio, limits.Ratio(at.Bytes, in.Limits.Limits.QueueBytes))
+		delayed, delayedBytes := in.Queues.Delayed.Of(at.Name)
+		t.MessagesRatio = max(t.MessagesRatio, limits.Ratio(at.Live+delayed, in.Limits.Limits.QueueMessages))
+		t.BytesRatio = max(t.BytesRatio, limits.Ratio(at.Bytes+delayedBytes, in.Limits.Limits.QueueBytes))
 		t.AddBacklog(ledger.EstimateUsage(at.Live, at.Bytes).Add(in.Limits.Tracker.Reported(at.Name)))
 		in.addQueueTotals(&t, in.Queues.Lookup(at.Name), at.Live)
 	}

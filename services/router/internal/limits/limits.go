@@ -13,7 +13,7 @@ import (
 // Limits are quotas on publishes. Zero means unlimited. Messages that were already accepted are
 // delivered, retried and dead-lettered regardless of the limits.
 type Limits struct {
-	QueueMessages int64 // ready and in-flight messages in one queue
+	QueueMessages int64 // ready, in-flight and delayed messages in one queue
 	QueueBytes    int64 // header and payload bytes in one queue
 	TotalMessages int64 // ready, delayed and dead messages in the whole mesh
 	TotalBytes    int64
@@ -23,10 +23,10 @@ type Limits struct {
 // another message of size bytes.
 func (l Limits) CheckQueue(queue string, messages, bytes, size int64) error {
 	if l.QueueMessages > 0 && messages >= l.QueueMessages {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has reached its limit with %d messages: start a worker for it, or raise limits.queue_messages", queue, messages)
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has reached its limit with %d messages: start a worker for it, cancel delayed messages, or raise limits.queue_messages", queue, messages)
 	}
 	if l.QueueBytes > 0 && bytes+size > l.QueueBytes {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s holds %d bytes, and the message would exceed its limit of %d: start a worker for it, or raise limits.queue_bytes", queue, bytes, l.QueueBytes)
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s holds %d bytes, and the message would exceed its limit of %d: start a worker for it, cancel delayed messages, or raise limits.queue_bytes", queue, bytes, l.QueueBytes)
 	}
 	return nil
 }

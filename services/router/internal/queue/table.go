@@ -63,6 +63,8 @@ type Table struct {
 
 	// Routes holds the subscriptions to all executions.
 	Routes Routes
+	// Delayed tracks the messages in the retry service, if a queue limit is set.
+	Delayed DelayedSizes
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool

@@ -15,6 +15,9 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
 	sh.queues.Open()
 	sh.queues.Draining = sh.handle.opensDraining
+	if l := sh.env.Limits.Limits; l.QueueMessages > 0 || l.QueueBytes > 0 {
+		sh.queues.Delayed.Open(&sh.queues, led.Queues(), sh.countDelayed)
+	}
 	sh.backlog.Open()
 	sh.keys.Open()
 	sh.jobs.Open()
@@ -75,6 +78,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.queues.ReleaseThrottled()
 	sh.consumers.Tick()
 	sh.mover.Tick()
+	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
 	sh.queues.FlushCounts()
 	sh.executions.Tick()
@@ -125,7 +129,7 @@ func (sh *shard) nextTick() int64 {
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
-		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(),
+		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -125,6 +125,7 @@ func (sh *shard) Handle(events []event) {
 // Committed passes a completed ledger commit to the component that requested it. The builtin store
 // translates message commits into the broker.Shard callbacks that all stores use.
 func (sh *shard) Committed(c *ledger.Commit) {
+	sh.queues.Delayed.Committed(c)
 	if len(c.Entries) > 0 && c.Entries[0].Unique {
 		sh.keys.Committed(c)
 	}

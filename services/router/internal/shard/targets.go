@@ -12,6 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Targets holds the shard counts of the retry and DLQ services. Each count is fixed when its
@@ -57,4 +59,13 @@ func (t *Targets) Of(shard string) (retry, dlq string) {
 		return "", ""
 	}
 	return shardmap.Name("retry", index%int(t.retry.Load())), shardmap.Name("dlq", index%int(t.dlq.Load()))
+}
+
+// countDelayed implements queue.CountDelayed.
+func (sh *shard) countDelayed(ctx context.Context, q wire.DelayedCountRequest) (wire.DelayedCountReply, error) {
+	retry, _ := sh.env.HandoverTargets.Of(sh.handle.name)
+	if retry == "" {
+		return wire.DelayedCountReply{}, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry service yet")
+	}
+	return mesh.Query[wire.DelayedCountReply](ctx, sh.env.Conn, wire.OwnerSubject(retry, wire.VerbCountDelayed), q)
 }

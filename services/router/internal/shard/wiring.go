@@ -206,7 +206,7 @@ func (sh *shard) wireRequests() {
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
-		Stores: &sh.stores,
+		Stores: &sh.stores, Queues: &sh.queues,
 	}
 	sh.receipts = staging.Receipts{
 		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,

@@ -27,6 +27,7 @@ type Admission struct {
 	Limits *limits.Enforcer
 	Usage  *quota.Shard
 	Stores *stores.Set
+	Queues *queue.Table
 
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
@@ -133,21 +134,22 @@ func (ad *Admission) addStagedForUser(p *Publication, copies int64) {
 }
 
 func (ad *Admission) checkQueueLimits(q *queue.Queue, size int64) error {
-	lim := ad.Limits.Limits
 	messages, bytes := q.StoredSize()
-	if lim.QueueMessages > 0 && q.IsRemote() {
-		messages += ad.remoteDepth(q) - q.Staged()
-	}
-	if err := lim.CheckQueue(q.Name, messages, bytes, size); err != nil {
-		return err
-	}
-	if estimate := ad.depths[q]; estimate != nil {
-		estimate.admit()
-	}
-	return nil
+	otherMessages, otherBytes := ad.sizeElsewhere(q)
+	return ad.Limits.Limits.CheckQueue(q.Name, messages+otherMessages, bytes+otherBytes, size)
 }
 
-// remoteDepth estimates the depth of a remote queue and starts a poll if one is due.
+// sizeElsewhere returns what counts toward q's limits in addition to q.StoredSize: its messages in the retry service
+// and on its remote broker.
+func (ad *Admission) sizeElsewhere(q *queue.Queue) (messages, bytes int64) {
+	messages, bytes = ad.Queues.Delayed.Of(q.Name)
+	if ad.Limits.Limits.QueueMessages > 0 && q.IsRemote() && ad.Queues.Lookup(q.Name) != nil {
+		messages += ad.remoteDepth(q)
+	}
+	return messages, bytes
+}
+
+// remoteDepth estimates the depth of a remote queue without its staged publishes, and starts a poll if one is due.
 func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 	if ad.depths == nil {
 		ad.depths = make(map[*queue.Queue]*depthEstimate)
@@ -157,12 +159,13 @@ func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 		e = new(depthEstimate)
 		ad.depths[q] = e
 	}
-	if e.startPoll(ad.Clock.Now, q.Staged()) {
+	unconfirmed := q.Staged() - e.scheduled
+	if e.startPoll(ad.Clock.Now, unconfirmed) {
 		ad.Stores.QueryDepth(q.Remote(), q.Name, func(d driver.Depth, err error) {
-			e.finishPoll(ad.Clock.Now, d.Ready+int64(q.RemoteEntryCount()), err)
+			e.finishPoll(ad.Clock.Now, d.Ready+d.Delayed+int64(q.RemoteEntryCount()), err)
 		})
 	}
-	return e.messages
+	return e.messages - unconfirmed
 }
 
 // Forget drops the depth estimate of a deleted queue.
@@ -173,6 +176,13 @@ func (ad *Admission) Forget(q *queue.Queue) { delete(ad.depths, q) }
 func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
 	for _, q := range to {
 		q.AddStaged(sign, sign*p.Size)
+		switch e := ad.depths[q]; {
+		case e == nil:
+		case p.Due > 0:
+			e.scheduled = max(0, e.scheduled+sign) // the publish may be older than the estimate
+		case sign > 0:
+			e.admit()
+		}
 	}
 	n := sign * int64(len(to))
 	ad.addStagedForUser(p, n)

@@ -7,15 +7,16 @@ import (
 // depthPollInterval is the minimum time between two depth polls of a remote queue.
 const depthPollInterval = int64(500 * time.Millisecond)
 
-// depthEstimate tracks how many ready and in-flight messages a remote queue holds, so that its
+// depthEstimate tracks how many ready, in-flight and delayed messages a remote queue holds, so that its
 // quota is checked without a broker request per publish. It counts admitted publishes. Periodic
 // polls of the broker correct it for consumed messages and for those that other programs have
 // written.
 type depthEstimate struct {
-	messages int64
-	racing   int64 // publishes that the running poll may or may not count
-	polling  bool
-	nextPoll int64
+	messages  int64
+	racing    int64 // publishes that the running poll may or may not count
+	scheduled int64 // staged publishes that go to the ledger instead of the broker
+	polling   bool
+	nextPoll  int64
 }
 
 // admit counts one publish.

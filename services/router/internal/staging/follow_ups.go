@@ -44,11 +44,9 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 		if held = held.Add(ledger.EstimateUsage(messages, bytes)); messages > 0 {
 			factor = reserveFactor
 		}
-		if ad.Limits.Limits.QueueMessages > 0 && q.IsRemote() && st.Queues.Lookup(name) != nil {
-			messages += ad.remoteDepth(q) - q.Staged()
-		}
+		otherMessages, otherBytes := ad.sizeElsewhere(q)
 		replacesParent := name == f.Parent.Queue.Name && f.Targets[name] == 1
-		if err := ad.Limits.Limits.CheckQueueReserve(reserveFactor, name, messages, bytes); err != nil && !replacesParent {
+		if err := ad.Limits.Limits.CheckQueueReserve(reserveFactor, name, messages+otherMessages, bytes+otherBytes); err != nil && !replacesParent {
 			return err
 		}
 	}
@@ -96,9 +94,6 @@ func (st *Stager) StoreFollowUp(p *Publication, done func(error)) error {
 		if kept, err := st.checkKey(p); kept || err != nil {
 			return err
 		}
-	}
-	if estimate := st.Admission.depths[q]; estimate != nil {
-		estimate.admit()
 	}
 	p.done = done
 	return st.store(p, q, st.prepare(p, q))

@@ -97,14 +97,15 @@ func (st *Stager) ReleaseHeld() bool {
 // IsHolding reports whether publishes to r's destination are held. It is safe for concurrent use.
 func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 
-// trySubmit stages or refuses p. It returns false instead if p must wait for a commit, because:
+// trySubmit stages or refuses p. It returns false instead if p must wait, because:
 //
 //   - A queue's migration to another broker is not committed. After a crash, the next owner would not
 //     know in which order to drain the brokers.
 //   - p's destination has used up its share of the ledger's next commit.
+//   - The shard has just opened, and does not know yet how many delayed messages count toward the queue limits.
 func (st *Stager) trySubmit(p *Publication) bool {
 	st.Segments.BeforePublish(destinationOf(p.Route))
-	if st.Segments.HasUncommitted() || !st.Queues.Draining && !st.shares.fits(p) {
+	if st.Segments.HasUncommitted() || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading()) {
 		return false
 	}
 	st.Admission.Unreserve(p.Size)

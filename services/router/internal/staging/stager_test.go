@@ -36,7 +36,7 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
 	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
 	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnBound: func(*queue.Queue) {}}
-	admission := &Admission{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores}
+	admission := &Admission{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
 	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
 	f.stager = Stager{
