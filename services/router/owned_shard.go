@@ -106,7 +106,7 @@ func (o *ownedShard) drain(ctx context.Context, all ...*shardhost.Endpoints) {
 // before the next owner asks the workers which deliveries they are running.
 func (o *ownedShard) Stop(ctx context.Context) error {
 	o.drain(ctx, &o.publishes) // while the ledger is open, so that buffered publishes get a reply and none also reaches the next owner
-	err := o.Handle.Stop(ctx, o.host.env.Brokers.HasBrokers() && o.host.ledger.Conn.IsConnected())
+	err := o.Handle.Stop(ctx, o.host.ledger.Conn.IsConnected())
 	if !o.host.env.Conn.IsConnected() {
 		return err
 	}

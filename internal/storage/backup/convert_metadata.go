@@ -61,7 +61,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 	case "moved-dead-letter":
 		c.putInAllRouters(key, value)
 		return nil
-	case "clean-stop": // it names an earlier epoch
+	case "clean-stop", "rate-limits": // they name an earlier epoch
 		return nil
 	default:
 		return errUnknownKey

@@ -75,9 +75,7 @@ func (tb *Table) updateLimiter(q *Queue) {
 	if q.Limiter.Limits() == l.Limits() {
 		return
 	}
-	if q.predatesOwner && q.LastDispatch.At == 0 {
-		l.queueFloor, l.groupFloor = l.queue.next(0, tb.openedAt), l.group.next(0, tb.openedAt)
-	}
+	l.queueFloor, l.groupFloor = tb.Rates.floors(l)
 	if q.Limiter != nil {
 		l.notBefore = min(q.Limiter.notBefore, l.queue.next(0, tb.Clock.Now))
 		tb.removeRateTimers(q)
@@ -143,7 +141,7 @@ func (l *RateLimiter) throttle() bool {
 func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
 	tb, until := l.owner.table, g.notBefore
 	if !g.isEmpty() {
-		until = max(until, l.groupFloor)
+		until = max(until, l.groupFloor, tb.Rates.groupFloor(l, g.id))
 	}
 	if tb.Clock.Now >= until {
 		return false
@@ -158,6 +156,7 @@ func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
 
 // ReleaseThrottled resumes the queues and groups whose rate limits allow another delivery.
 func (tb *Table) ReleaseThrottled() {
+	tb.Rates.expire()
 	for tb.NextRateDeadline() <= tb.Clock.Now {
 		t := tb.rateTimers.RemoveFirst()
 		q, g := t.queue, t.group

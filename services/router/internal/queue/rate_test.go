@@ -52,8 +52,9 @@ func (f *limitedShard) deliveriesAfter(d time.Duration) string {
 // failOver replaces the shard with one that opens now and has a stored message of "q".
 func (f *limitedShard) failOver(t *testing.T) {
 	t.Helper()
-	now := f.Clock
+	now, previous := f.Clock, f.Ledger
 	f.Fixture = shardtest.New(t)
+	f.Ledger.CopyMetadata(previous)
 	f.Clock = now
 	f.Queues.Open()
 	f.Enqueue("q", 1, "m")
@@ -71,6 +72,9 @@ func TestRateLimit_HoldsInEveryWindow(t *testing.T) {
 			for range 60_000 {
 				switch r := random.IntN(2000); {
 				case r < 2:
+					if r == 0 {
+						f.Queues.Rates.Save()
+					}
 					f.failOver(t)
 					f.setLimits(limits[0], limits[1])
 				case r < 4:
@@ -137,6 +141,35 @@ func TestRateLimit_NewOwnerWaitsOneInterval(t *testing.T) {
 		f.setLimits(limits[0], limits[1])
 		shardtest.Equal(t, "within the interval", f.deliveriesAfter(100*time.Second), "")
 		shardtest.Equal(t, "after the interval", f.deliveriesAfter(time.Second), "m")
+	}
+}
+
+func TestRateLimit_CleanRestartDelaysOnlyUsedGroups(t *testing.T) {
+	const groups = 3000 // they need several ledger entries
+	f := newLimitedShard(t)
+	f.setLimits("", "1/24h")
+	for group := range uint64(groups) {
+		f.Enqueue("q", group+1, "old")
+	}
+	f.deliveriesAfter(0)
+	for restart := range uint64(2) {
+		f.Advance(10 * time.Hour)
+		f.Queues.Rates.Save()
+		f.Clock.Now = int64(time.Second) // each process has its own clock
+		f.failOver(t)
+		f.setLimits("", "1/24h")
+		for group := range uint64(5) {
+			f.Enqueue("q", groups+1+5*restart+group, "new")
+		}
+		shardtest.Equal(t, "after a clean restart", f.deliveriesAfter(0), "new new new new new")
+	}
+	shardtest.Equal(t, "within the old group's interval", f.deliveriesAfter(4*time.Hour), "")
+	shardtest.Equal(t, "after that interval", f.deliveriesAfter(15*time.Minute), "m")
+	for _, what := range []string{"after a crash", "after a crash and a clean restart"} {
+		f.failOver(t)
+		f.setLimits("", "1/24h")
+		shardtest.Equal(t, what, f.deliveriesAfter(time.Hour), "")
+		f.Queues.Rates.Save()
 	}
 }
 

@@ -26,7 +26,9 @@ type Ledger interface {
 	stores.Metadata
 	CountAll(queue string, counts *[ledger.NumCounters]uint64)
 	CountWith(q *ledger.Queue, c ledger.Counter)
+	Epoch() uint64
 	IsDuplicate(h ledger.DedupKey) bool
+	Metadata(key string) []byte
 	Queue(name string) *ledger.Queue
 	Uncommitted(queue string) (sum [ledger.NumCounters]uint64)
 }
@@ -65,6 +67,8 @@ type Table struct {
 	Routes Routes
 	// Delayed tracks the messages in the retry service, if a queue limit is set.
 	Delayed DelayedSizes
+	// Rates holds the state of the rate limits under previous owners of the shard.
+	Rates RateHistory
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool
@@ -93,6 +97,7 @@ func (tb *Table) Open() {
 	tb.transfers = make(map[*Queue]*transfer)
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
+	tb.Rates.open(tb)
 }
 
 func (tb *Table) newQueue(name string) *Queue {
@@ -181,6 +186,7 @@ func (tb *Table) Remove(q *Queue) {
 	tb.ClearOptions(q)
 	delete(tb.Routes.ownOptions, q)
 	delete(tb.Routes.awake, q)
+	delete(tb.Rates.previous.Queues, q.Name)
 	if q.Limiter != nil {
 		q.Limiter = nil
 		tb.removeRateTimers(q)

@@ -79,10 +79,16 @@ func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
 }
 
 // Stop commits pending records and closes the ledger. If clean is set, it records a clean stop, so
-// that the next owner can rely on the counters of remote queues.
+// that the next owner can rely on the counters of remote queues and continue the rate limits.
 func (o *Handle) Stop(ctx context.Context, clean bool) error {
 	if clean {
-		o.send(funcEvent(func(sh *shard) { sh.accounts.Stop() }))
+		hasBrokers := o.env.Brokers.HasBrokers()
+		o.send(funcEvent(func(sh *shard) {
+			sh.queues.Rates.Save()
+			if hasBrokers {
+				sh.accounts.Stop()
+			}
+		}))
 	}
 	return o.running.Stop(ctx)
 }

@@ -230,7 +230,7 @@ const (
 // other queues. The selector picks each entry and its consumer and passes them to the sender.
 // It reports whether more work is ready immediately.
 func (sh *shard) dispatch() bool {
-	if sh.queues.Draining || sh.sender.IsStalled() || !sh.queues.HasRound() {
+	if sh.queues.Draining || sh.queues.Rates.IsSaved() || sh.sender.IsStalled() || !sh.queues.HasRound() {
 		return false
 	}
 	if !sh.holdsLease() { // another router may own the shard and deliver the same messages
