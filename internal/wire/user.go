@@ -75,6 +75,8 @@ const (
 	// to, for as long as they receive their topic or hold messages.
 	LimitObservers Limit = "observers"
 	LimitQueues    Limit = "queues" // named queues that the user has created
+	// LimitRoutes counts the routes on which the user's workers have set queue options, until those are deleted.
+	LimitRoutes Limit = "routes"
 	// LimitInFlightMiB is the size, in MiB, of the unfinished deliveries from one router shard to the
 	// user's workers. At this limit, further deliveries wait.
 	LimitInFlightMiB Limit = "in_flight_mib"

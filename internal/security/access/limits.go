@@ -16,6 +16,7 @@ var defaultLimits = wire.Limits{
 	wire.LimitFunctions:     10000,
 	wire.LimitObservers:     1000,
 	wire.LimitQueues:        200,
+	wire.LimitRoutes:        10000,
 	wire.LimitInFlightMiB:   32,
 }
 

@@ -13,7 +13,7 @@ import (
 
 type userLimitsCmd struct {
 	Name   string   `arg:"" help:"Name of the user."`
-	Limits []string `arg:"" optional:"" sep:"none" help:"New values as LIMIT=N, where 0 restores the default. The limits are connections, workers, subscriptions, functions, observers, queues and in_flight_mib."`
+	Limits []string `arg:"" optional:"" sep:"none" help:"New values as LIMIT=N, where 0 restores the default. The limits are connections, workers, subscriptions, functions, observers, queues, routes and in_flight_mib."`
 }
 
 func (c *userLimitsCmd) Run(a *app) error {

@@ -2,6 +2,7 @@ package workers
 
 import (
 	"fmt"
+	"sync"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -21,6 +22,7 @@ func (c *workerCache) overrideWarnings(w *wire.Worker) (warnings []string) {
 		}
 		return false
 	}
+	byRoute := sync.OnceValue(c.queuesByRouteLocked)
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		if sub.Route == "" || sub.Ordering() == (protocol.QueueOptions{}) {
@@ -28,9 +30,8 @@ func (c *workerCache) overrideWarnings(w *wire.Worker) (warnings []string) {
 		}
 		found := conflicts(sub, scope.ScopedName(scope.AllExecutions, sub.Route))
 		if sub.Execution == scope.AllExecutions {
-			for queue := range c.byQueue {
-				_, route, _ := scope.ParseScoped(queue)
-				found = found || route == sub.Route && conflicts(sub, queue)
+			for _, queue := range byRoute()[sub.Route] {
+				found = found || conflicts(sub, queue)
 			}
 		}
 		if found {
@@ -39,4 +40,15 @@ func (c *workerCache) overrideWarnings(w *wire.Worker) (warnings []string) {
 		}
 	}
 	return warnings
+}
+
+// queuesByRouteLocked returns the subscribed queues of executions, by route.
+func (c *workerCache) queuesByRouteLocked() map[string][]string {
+	queues := map[string][]string{}
+	for queue := range c.byQueue {
+		if _, route, _ := scope.ParseScoped(queue); route != "" {
+			queues[route] = append(queues[route], queue)
+		}
+	}
+	return queues
 }

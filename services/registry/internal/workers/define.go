@@ -121,5 +121,8 @@ func (d *Directory) ForgetOptions(ctx context.Context, q wire.ForgetOptionsReque
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.Empty{}, err
 	}
-	return protocol.Empty{}, d.store.dropPoliciesBefore(ctx, q.Execution, q.Before)
+	if err := d.store.dropPoliciesBefore(ctx, q.Execution, q.Before); err != nil {
+		return protocol.Empty{}, err
+	}
+	return protocol.Empty{}, d.routes.release(ctx, q.Execution)
 }

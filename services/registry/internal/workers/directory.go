@@ -57,6 +57,7 @@ type Directory struct {
 	ids       *observerIDs
 	limits    *registrationLimits
 	claims    *observerClaims
+	routes    *routeClaims
 	feed      *feed
 	watching  atomic.Bool // true while the cache is in sync with the bucket
 
@@ -74,6 +75,7 @@ func New(o Options) *Directory {
 	}
 	d.limits = &registrationLimits{cache: d.cache, pending: map[*clientwire.RegisterRequest]struct{}{}}
 	d.claims = &observerClaims{bucket: o.Bucket, inUse: d.subscriberQueuesInUse}
+	d.routes = &routeClaims{bucket: o.Bucket, byUser: map[string]*claimedRoutes{}}
 	d.ids = &observerIDs{
 		nc: d.nc, store: d.store, presence: d.presence, config: d.config, log: d.log,
 		evict: func(ctx context.Context, doc *workerDoc) error {

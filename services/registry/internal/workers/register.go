@@ -125,6 +125,9 @@ func (d *Directory) buildRecord(ctx context.Context, h *clientwire.RegisterReque
 	if err := d.claims.claim(ctx, user, worker, &next.Worker); err != nil {
 		return nil, nil, err
 	}
+	if err := d.routes.claim(ctx, user, &next.Worker, now); err != nil {
+		return nil, nil, err
+	}
 	refused, err := d.ids.reserveIDs(ctx, before, &next.Worker)
 	if err != nil {
 		return nil, nil, err

@@ -64,6 +64,9 @@ func (sh *shard) onQueueCreated(name string) {
 func (sh *shard) onConsumerDetached(q *queue.Queue) {
 	sh.bindings.OnConsumerDetached(q)
 	sh.executions.Touch(q.Name)
+	if queue.RouteOf(q.Name) != "" { // otherwise an open execution would keep every route that ever had a worker
+		sh.stager.DeleteIfUnused(q.Name)
+	}
 }
 
 // discardForPurge discards a message of a queue that an operator is purging.

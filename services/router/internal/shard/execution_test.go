@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // wantState applies q to the test's execution and checks its state, which is empty for an unknown execution.
@@ -54,6 +55,16 @@ var (
 	awaitEnd      = wire.ExecutionRequest{WaitMs: meshtest.Timeout.Milliseconds()}
 	cancelAndWait = wire.ExecutionRequest{Cancel: true, WaitMs: awaitEnd.WaitMs}
 )
+
+func TestExecution_FreesUnusedRoutesWhileOpen(t *testing.T) {
+	t.Parallel()
+	f, w := newFixture(t, nil), &workers.Worker{ID: "w", Name: "w"}
+	f.publish(orders, "order")
+	for _, route := range []string{"a", "b", "c"} {
+		f.SyncConsumers(w, "", []wire.Subscription{{ID: "s", Worker: "w", Queue: scope.ScopedName(runID, route)}})
+	}
+	f.run(func(sh *shard) { shardtest.Equal(t, "queues", len(sh.executions.QueuesOf(runID)), 2) })
+}
 
 func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 	t.Parallel()
