@@ -30,6 +30,10 @@ func MemoryLimit() int64 {
 // 64 MiB, or 1/16 of the memory limit if that is less.
 func CacheSize(memoryLimit int64) int64 { return lowest(64<<20, memoryLimit/16) }
 
+// BodyBudget returns the bytes of HTTP request bodies that a gateway handles at a time: 64 MiB, or 1/32 of the memory
+// limit if that is less. A node copies each body about ten times before it is stored.
+func BodyBudget(memoryLimit int64) int64 { return lowest(64<<20, memoryLimit/32) }
+
 // MemoryStoreSize returns the bytes that in-memory streams may occupy: a quarter of
 // the memory limit, or 1 GiB if the limit is unknown.
 func MemoryStoreSize(memoryLimit int64) int64 { return cmp.Or(memoryLimit/4, 1<<30) }

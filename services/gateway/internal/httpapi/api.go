@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -71,7 +72,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[int64]](), reflect.TypeFor[int64]())
 	api := humago.New(mux, config)
 	requireRoles(api, o.Users != nil)
-	api.UseMiddleware(requireNATS(api, o.Conn))
+	api.UseMiddleware(requireNATS(api, o.Conn), limitBodies(quota.BodyBudget(quota.MemoryLimit())))
 
 	nc := o.Conn
 	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}

@@ -23,6 +23,8 @@ const (
 	writeTimeout = lookupTimeout + operationTimeout + 10*time.Second
 	idleTimeout  = 2 * time.Minute
 	maxHeaders   = 2 * protocol.MaxHeaderBytes // message headers plus standard HTTP headers
+	maxStreams   = 60                          // of one HTTP/2 connection
+	streamWindow = 64 << 10
 )
 
 // Options holds the components that the handlers use. All are required, except Users and Hosts.
@@ -66,6 +68,8 @@ func NewServer(o Options) *http.Server {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaders,
 		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
+		// Streams that wait for the body budget must not use up the flow control window of their connection.
+		HTTP2: &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: (maxStreams + 1) * streamWindow},
 	}
 	server.RegisterOnShutdown(shutDown)
 	return server
