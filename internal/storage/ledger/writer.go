@@ -128,6 +128,8 @@ func (l *Ledger) commit(now time.Time) {
 // records come first in the frame because they describe the state before the frame.
 func (l *Ledger) writeHead(space int) *headWriter {
 	w := &headWriter{state: l.state, log: l.log, limit: space}
+	w.writeRound(&l.compaction.round) // first, because its snapshots of counters would undo a deletion
+	w.limit = space
 	slices.Sort(l.stage.deleteQueues)
 	names := slices.Compact(l.stage.deleteQueues) // a second record would add the counters again
 	l.stage.deleteQueues = nil
@@ -144,7 +146,6 @@ func (l *Ledger) writeHead(space int) *headWriter {
 			w.add(record{kind: kindDeleteQueue, name: name, dest: scope.AggregateName(name), counts: &counts})
 		}
 	}
-	w.writeRound(&l.compaction.round)
 	return w
 }
 
