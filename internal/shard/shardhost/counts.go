@@ -72,13 +72,13 @@ func (c *Counts) ByRoute() map[string]map[string]uint64 {
 	result := make(map[string]map[string]uint64, len(c.Routes))
 	var rest [ledger.NumCounters]uint64
 	for i, name := range slices.Sorted(maps.Keys(c.Routes)) {
-		if i >= wire.MaxStatsRoutes {
+		if i >= wire.MaxStatsRoutes || name == wire.OtherRoutes {
 			addTo(&rest, c.Routes[name])
 			continue
 		}
 		result[name] = ledger.CountersByName(c.Routes[name])
 	}
-	if len(c.Routes) > wire.MaxStatsRoutes {
+	if len(c.Routes) > len(result) {
 		result[wire.OtherRoutes] = ledger.CountersByName(&rest)
 	}
 	return result

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"strconv"
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -35,5 +36,27 @@ func TestDeleteQueue_SurvivesCompactionInSameFrame(t *testing.T) {
 	applyHead(l)
 	if got := l.Queue("/queue//r").Counters[Published]; got != 2 || len(l.queues) != 1 {
 		t.Errorf("got %d queues and an aggregate of %d publishes, want only an aggregate of 2", len(l.queues), got)
+	}
+}
+
+func TestAggregates_MergeIdleRoutesBeyondLimit(t *testing.T) {
+	for routes, want := range map[int]int{400: 402, 2000: 4} {
+		l := newHeadLedger()
+		l.count("/queue/live/0", &counters{})
+		for i := range routes {
+			deleteUsedQueue(l, strconv.Itoa(i))
+		}
+		for range 3 {
+			deleteUsedQueue(l, "busy")
+			applyHead(l)
+			l.time += aggregateSweepInterval
+		}
+		published := 0
+		for q := range l.CounterQueues() {
+			published += int(q.Counters[Published])
+		}
+		if len(l.queues) != want || published != routes+3 {
+			t.Errorf("got %d queues with %d publishes, want %d with %d", len(l.queues), published, want, routes+3)
+		}
 	}
 }

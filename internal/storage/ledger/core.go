@@ -35,6 +35,7 @@ type Ledger struct {
 	relay      relay
 	inbox      inbox
 	loader     loader
+	aggregates aggregateSweeper
 
 	pending       *pendingCommit // the commit in progress, or nil
 	commitScratch Commit         // This value is reused for every call to Owner.Committed.

@@ -130,20 +130,21 @@ func (l *Ledger) writeHead(space int) *headWriter {
 	w := &headWriter{state: l.state, log: l.log, limit: space}
 	w.writeRound(&l.compaction.round) // first, because its snapshots of counters would undo a deletion
 	w.limit = space
+	l.stage.deleteQueues = append(l.stage.deleteQueues, l.aggregates.sweep(l.state, l.stage.deleteQueues)...)
 	slices.Sort(l.stage.deleteQueues)
 	names := slices.Compact(l.stage.deleteQueues) // a second record would add the counters again
 	l.stage.deleteQueues = nil
 	for _, name := range names {
 		q := l.queues[name]
 		switch {
-		case q == nil || q.Live > 0:
+		case q == nil || q.Live > 0 || l.aggregates.used[name]:
 		case !w.fits(rewriteOverhead + 2*len(name) + keyBytes*int(NumCounters)):
 			l.stage.deleteQueues = append(l.stage.deleteQueues, name)
 		case scope.IsDiagnostic(name):
 			w.add(record{kind: kindDeleteQueue, name: name}) // a diagnostic test created the queue, so its counters are not added to the totals
 		default:
 			counts := counters(q.Counters)
-			w.add(record{kind: kindDeleteQueue, name: name, dest: scope.AggregateName(name), counts: &counts})
+			w.add(record{kind: kindDeleteQueue, name: name, dest: aggregateOf(name), counts: &counts})
 		}
 	}
 	return w

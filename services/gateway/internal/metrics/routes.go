@@ -21,7 +21,7 @@ var excludedFromRoutes = map[string]bool{wire.CountHandoversReceived: true, wire
 var initialCounters = []string{wire.CountDelivered, wire.CountAcknowledged, wire.CountFailed, wire.CountRejected, wire.CountDeadLettered}
 
 // routeNames limits the cardinality of the route label. Up to limit routes have their own series, and all others are
-// summed under wire.OtherRoutes. The ledgers keep the counters of deleted queues forever, so a route loses its series
+// summed under wire.OtherRoutes. The ledgers keep the counters of deleted queues, so a route loses its series
 // once it has had no queue and no traffic for latency.IdleTimeout.
 type routeNames struct {
 	limit int
