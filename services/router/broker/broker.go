@@ -194,6 +194,9 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// by a program other than Waybill: the broker has requeued it, and its redelivery will be
 	// treated as a new message.
 	HandoverAborted(e *Entry)
+	// BeforeDeadLetter calls write, at once or after a commit, when the store may write a message's dead letter
+	// to a remote broker.
+	BeforeDeadLetter(queue string, id protocol.MessageID, write func())
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
 	Post(f func()) bool

@@ -84,6 +84,8 @@ type Canceler struct {
 	Tracker *delivery.Tracker
 	// Send publishes body as JSON.
 	Send func(subject, reply string, body any) error
+	// OnRemoved is called for a message that was canceled inside a remote broker.
+	OnRemoved func(queueName string, id protocol.MessageID)
 }
 
 // Cancel cancels the shard's copies of a message and returns once that is committed.
@@ -228,6 +230,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	}
 	result.add(&CancelResult{Ready: ready, Delayed: delayed, Queue: rq.QueueName})
 	return c.Commit(ctx, func() error {
+		c.OnRemoved(rq.QueueName, step.ID)
 		c.storeHistory(rq.QueueName, &found[0], step.Actor)
 		return nil
 	})

@@ -100,7 +100,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 		if c.purge && total.Dead == 0 {
 			t.end(r, c, protocol.ExecutionCancelled)
 		}
-	case r.State == protocol.ExecutionFailed:
+	case r.State == protocol.ExecutionFailed, c.hasLostDeadLetters():
 		if total.Dead == 0 { // they are gone without a redrive, which would have resumed r
 			r.Abandoned = true
 			t.end(r, c, protocol.ExecutionFailed)
@@ -220,6 +220,7 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 
 func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
+	s.Abandoned = s.Abandoned || s.State == protocol.ExecutionOpen && c.hasLostDeadLetters()
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
 	for _, name := range c.usedRoutes() {

@@ -34,6 +34,7 @@ type snapshot struct {
 	expectsMore bool // the counters place pending messages on a broker
 	purge       bool
 	abandoned   bool
+	hasMarks    bool  // see deadLetterMarks
 	imports     int64 // admitted imports that may still arrive
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
@@ -74,6 +75,9 @@ func (c *snapshot) total() (sum protocol.ExecutionCounts) {
 // isIdle reports whether the execution certainly has no messages other than dead letters.
 func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
 
+// hasLostDeadLetters reports whether the execution is empty although a dead letter was never redriven.
+func (c *snapshot) hasLostDeadLetters() bool { return c.hasMarks && c.isIdle() && c.total().Dead == 0 }
+
 // mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
 func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
 
@@ -101,6 +105,7 @@ func (t *Table) count(r *run) *snapshot {
 		return c
 	}
 	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
+	c.hasMarks = len(r.marks) > 0
 	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
 		c.imports = r.Imports
 	}
@@ -162,7 +167,7 @@ func (t *Table) isBusy(r *run) bool {
 func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
 	c.isStale = now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
-	c.doubt = cmp.Or(c.doubt, now.doubt)
+	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
 }
 
 // brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".

@@ -79,6 +79,7 @@ type run struct {
 
 	id     string
 	queues []string // sorted; they have state in the shard, in its ledger or on a remote broker
+	marks  deadLetterMarks
 
 	version     uint64 // increases with each write of the record
 	uncommitted int
@@ -100,7 +101,11 @@ func (t *Table) Open() {
 			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}
+	var marks []string
 	for key, value := range t.Ledger.AllMetadata() {
+		if strings.HasPrefix(key, markPrefix) {
+			marks = append(marks, key)
+		}
 		if name, ok := broker.ParseQueueMetadataKey(key); ok {
 			t.Track(name)
 		}
@@ -108,6 +113,7 @@ func (t *Table) Open() {
 			t.restore(t.lookup(id), len(value))
 		}
 	}
+	t.restoreMarks(marks)
 	t.summaries.sort()
 }
 
@@ -309,6 +315,7 @@ func (t *Table) committed(r *run) {
 		return
 	}
 	r.publishing, r.purging = false, r.State == protocol.ExecutionCancelled
+	r.dropNeedlessMarks(t.Ledger)
 	for _, name := range r.queues {
 		if q := t.Queues.Lookup(name); q != nil {
 			t.Shard.SetEnded(q, r.isSealed())

@@ -45,6 +45,7 @@ func (sh *shard) wireControls() {
 		Purger: control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
+			OnRemoved: sh.executions.UnmarkDeadLetter,
 		},
 
 		Mover: move.Mover{

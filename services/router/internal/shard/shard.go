@@ -161,6 +161,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 		sh.queues.ApplyArrivalOptions(q, e, m)
 	}
 	sh.executions.Start(q.Name)
+	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
 	sh.expirer.Track(e, m)
 	sh.blocks.SetLocation(e, true, false)
 	switch {

@@ -1,0 +1,81 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func withRemoteQueue(t *testing.T, scenario func(*fixture)) {
+	simulate(t, testseed.Seed(t), remoteBroker, func(w *world) { scenario(&fixture{w, w.connect(w.newHost("producer"))}) })
+}
+
+// wantOutcome closes the execution and waits for its outcome.
+func (f *fixture) wantOutcome(want protocol.ExecutionState) client.ExecutionStatus {
+	f.Helper()
+	ctx, cancel := context.WithTimeout(f.Context(), 5*time.Minute)
+	defer cancel()
+	_, err := f.producer.CloseExecution(ctx, "e")
+	f.must(err)
+	got, err := f.producer.WaitExecution(ctx, "e")
+	if err != nil || got.State != want {
+		f.Fatalf("got %+v (error %v), want the outcome %s", got, err, want)
+	}
+	return got
+}
+
+// deleteDeadLetter deletes a dead letter directly on the broker.
+func (f *fixture) deleteDeadLetter(id string) {
+	d, err := memory.Adapter(f.broker.NewLink()).New(driver.Config{})
+	f.must(err)
+	defer d.Close(f.Context())
+	_, err = d.VisitDeadLetters(f.Context(), fixtureQueue, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
+		if m.Message.ID.String() == id {
+			return driver.Discard
+		}
+		return driver.Keep
+	}})
+	f.must(err)
+}
+
+// After the crash, reconciliation counts a deleted dead letter as unverified, like a lost count.
+func TestExecution_FailsIfRemoteDeadLetterVanishes(t *testing.T) {
+	for name, c := range map[string]struct {
+		deleted int
+		want    protocol.ExecutionState
+	}{"none": {0, protocol.ExecutionSucceeded}, "one": {1, protocol.ExecutionFailed}, "all": {2, protocol.ExecutionFailed}} {
+		t.Run(name, func(t *testing.T) {
+			withRemoteQueue(t, func(f *fixture) {
+				ids, k := []string{f.publish(), f.publish()}, f.work()
+				for _, id := range ids {
+					k.next(id, 1) <- client.Reject(errScripted)
+				}
+				f.awaitQueue("the dead letters", func(q wire.QueueInfo) bool { return q.Dead == 2 })
+				f.crash()
+				for _, id := range ids[:c.deleted] {
+					f.deleteDeadLetter(id)
+				}
+				f.start()
+				for _, id := range ids[c.deleted:] {
+					_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{MessageID: id})
+					f.must(err)
+					harness.Receive(f, "the redriven message", k.deliveries).End <- nil
+				}
+				if got, want := f.wantOutcome(c.want).Abandoned, c.deleted > 0; got != want {
+					f.Errorf("got Abandoned %v, want %v", got, want)
+				}
+			})
+		})
+	}
+}
