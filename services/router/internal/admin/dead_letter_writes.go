@@ -112,6 +112,9 @@ func (w *DeadLetterWrites) Transfer(ctx context.Context, q wire.DeadLetterRef) (
 			}
 			return driver.Discard
 		}})
+		if sent+result.Changed > 0 { // the dlq service can discard the dead letter before a poll finds it there
+			w.Messages.Shard.RecheckBlocks(rq.QueueName, true, id)
+		}
 		end(ledger.HandoversSent, sent, result.Changed > sent)
 		reply.Count += result.Changed
 		return err

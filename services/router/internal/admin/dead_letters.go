@@ -155,6 +155,7 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	if request := trace.SpanContextFromContext(ctx); a.Tracer != nil && request.IsSampled() {
 		v.Decide = a.traceDecisions(request, rq.QueueName, v.Decide)
 	}
+	var removed []protocol.MessageID
 	// The queue's execution must not succeed after a discard, even if the router crashes during it.
 	var abandonErr error
 	decide, abandon := v.Decide, sync.OnceFunc(func() { abandonErr = a.Shard.Abandon(ctx, rq.QueueName) })
@@ -166,10 +167,14 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		if abandonErr != nil {
 			return driver.Stop
 		}
+		if action == driver.Discard || action == driver.Redrive {
+			removed = append(removed, m.Message.ID)
+		}
 		return action
 	}
 	end := a.Shard.BeginAdminOp(rq.QueueName)
 	result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
+	a.Shard.RecheckBlocks(rq.QueueName, action == driver.Discard, removed...)
 	counter := ledger.Discarded
 	if action == driver.Redrive {
 		counter = ledger.Redriven

@@ -148,14 +148,14 @@ func (b *Blocks) abortHandover(e *broker.Entry) {
 	}
 }
 
-// Recheck discards the results of the running searches for a queue's blocking dead letters. It must be called
-// while a dead letter that is being moved is in both places, because a search could miss it in each. It must
-// also be called after a dead letter is removed from a remote broker other than by a redrive, so that a discard
-// unblocks the group without unexpectedAbsenceWait.
-func (b *Blocks) Recheck(queueName string) {
+// Recheck discards the results of the searches for the given dead letters of a queue. It must be called while a dead
+// letter that is being moved is in both places, because a search could miss it in each, and after a dead letter is
+// removed from a remote broker. hasLeftBrokers means that the messages were discarded or moved to the DLQ service,
+// so that their groups need not wait for a redriven copy.
+func (b *Blocks) Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID) {
 	for name, block := range b.byGroup {
-		if name.queue == queueName {
-			block.invalidate(true)
+		if name.queue == queueName && slices.Contains(ids, block.deadLetterID) {
+			block.invalidate(hasLeftBrokers)
 		}
 	}
 }
@@ -295,7 +295,9 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	x.checking = true
 	step := x.version
 	var queues []brokerpool.Queue
-	if q := b.Queues.Lookup(name.queue); q == nil || b.canReceiveMore(q) {
+	q := b.Queues.Lookup(name.queue)
+	isWindowStuck := q != nil && !b.canReceiveMore(q)
+	if !isWindowStuck || !x.absenceExpected {
 		queues = b.Stores.RemoteQueues(func(queueName string) bool { return queueName == name.queue })
 	}
 	b.Spawn(func() {
@@ -304,7 +306,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 		result := searchBrokers(ctx, b.CurrentPlacement().Connected, queues, name.queue, x.deadLetterID)
 		b.Post(func() {
 			if x.checking = false; x.version == step {
-				x.recordSearch(result, b.Clock.Now)
+				x.recordSearch(result, isWindowStuck, b.Clock.Now)
 			}
 		})
 	})
@@ -312,7 +314,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 }
 
 // canReceiveMore reports whether q's ready messages on the remote brokers can still reach the shard. If they cannot,
-// a group would wait forever for a redriven dead letter among them.
+// a group whose dead letter was discarded must not wait for them.
 func (b *Blocks) canReceiveMore(q *queue.Queue) bool {
 	isMoving := q.IsHeldForMove() || slices.ContainsFunc(b.Stores.Remotes, func(r *stores.Remote) bool { return r.IsMoving(q.Name) })
 	return q.RemoteEntryCount() < q.FifoPrefetch() || b.IsSpilling(q) || isMoving
@@ -324,7 +326,7 @@ type searchResult int
 const (
 	searchFailed     searchResult = iota
 	searchFound                   // a broker has the dead letter
-	searchMayBeReady              // no broker has the dead letter, but the queue has ready messages
+	searchMayBeReady              // no broker has the dead letter, but the queue has messages that the shard has not received
 	searchAbsent
 )
 
@@ -340,7 +342,7 @@ func searchBrokers(ctx context.Context, brokers []*brokerpool.Broker, queues []b
 	for i := range queues {
 		if depth, err := queues[i].AdjustedDepth(ctx); err != nil {
 			return searchFailed
-		} else if depth.Ready > 0 {
+		} else if depth.Ready > 0 || depth.Unacked > queues[i].Live {
 			return searchMayBeReady
 		}
 	}
@@ -348,11 +350,11 @@ func searchBrokers(ctx context.Context, brokers []*brokerpool.Broker, queues []b
 }
 
 // recordSearch applies the result of a search that ended at now.
-func (x *groupBlock) recordSearch(result searchResult, now int64) {
+func (x *groupBlock) recordSearch(result searchResult, isWindowStuck bool, now int64) {
 	switch {
 	case result == searchFound:
 		x.absenceExpected, x.missing = false, false
-	case result == searchFailed:
+	case result == searchFailed, result == searchMayBeReady && isWindowStuck:
 		x.missing = false
 	case !x.missing:
 		x.missing, x.missingSince = true, now

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -22,15 +23,34 @@ func TestBlocks_WaitForDeadLetterMissingFromRemoteBroker(t *testing.T) {
 	}{
 		{"briefly", nil, long / 2, 1},
 		{"for long", nil, long, 0},
-		{"after a discard", func(f *fixture, _ *shardtest.Broker, _ *broker.Entry) { f.blocks.Recheck("q") }, 0, 0},
+		{"after a discard", func(f *fixture, _ *shardtest.Broker, e *broker.Entry) { f.blocks.Recheck("q", true, e.ID) }, 0, 0},
+		{"after the discard of another one", func(f *fixture, _ *shardtest.Broker, _ *broker.Entry) {
+			f.blocks.Recheck("q", true, protocol.MessageID{9, 9})
+		}, 0, 1},
+		{"after a failed discard and a redrive", func(f *fixture, _ *shardtest.Broker, e *broker.Entry) {
+			f.blocks.Recheck("q", true, e.ID)
+			f.blocks.Recheck("q", false, e.ID)
+		}, 0, 1},
+		{"behind a full window", func(f *fixture, b *shardtest.Broker, e *broker.Entry) { f.fillWindow(b, e) }, 2 * long, 1},
+		{"behind a window that was full until now", func(f *fixture, b *shardtest.Broker, e *broker.Entry) {
+			f.fillWindow(b, e)
+			f.Advance(long)
+			f.pollBlocks(t)
+			b.Held.Ready = 0
+		}, 0, 1},
+		{"after a discard with a full window", func(f *fixture, b *shardtest.Broker, e *broker.Entry) {
+			f.fillWindow(b, e)
+			f.blocks.Recheck("q", true, e.ID)
+		}, 0, 0},
+		{"with deliveries to a failed connection", func(_ *fixture, b *shardtest.Broker, _ *broker.Entry) { b.Held.Unacked = 2 }, long, 1},
 		{"after a discard before the broker's confirmation", func(f *fixture, _ *shardtest.Broker, e *broker.Entry) {
 			f.blocks.SetLocation(e, true, false)
-			f.blocks.Recheck("q")
+			f.blocks.Recheck("q", true, e.ID)
 			f.blocks.SetLocation(e, false, true)
 			f.blocks.SetLocation(e, false, false)
 		}, 0, 0},
 		{"after a discard and a redelivery", func(f *fixture, _ *shardtest.Broker, e *broker.Entry) {
-			f.blocks.Recheck("q")
+			f.blocks.Recheck("q", true, e.ID)
 			f.blocks.SetLocation(e, true, false)
 			f.blocks.SetLocation(e, false, false)
 		}, 0, 1},
@@ -59,6 +79,15 @@ func TestBlocks_WaitForDeadLetterMissingFromRemoteBroker(t *testing.T) {
 		f.pollBlocks(t)
 		shardtest.Equal(t, "blocks with a dead letter missing "+c.name, len(f.blocks.byGroup), c.wantBlocked)
 	}
+}
+
+// fillWindow fills the prefetch window of e's queue with messages that are not spilled, and adds one behind it.
+func (f *fixture) fillWindow(b *shardtest.Broker, e *broker.Entry) {
+	f.blocks.IsSpilling = func(*queue.Queue) bool { return false }
+	for range f.Queues.Of(e).FifoPrefetch() {
+		f.NewEntry(b.Store, "q", 1, "next")
+	}
+	b.Held.Ready = 1
 }
 
 // pollBlocks searches the remote brokers and then the DLQ service, which has no dead letters.

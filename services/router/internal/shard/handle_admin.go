@@ -104,10 +104,6 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 			if n > 0 {
 				sh.ledger.Count(queue, counter, uint64(n))
 			}
-			// The DLQ service can discard a dead letter that it was sent before a poll finds it there.
-			if n > 0 && (counter == ledger.Discarded || counter == ledger.HandoversSent) || uncertain {
-				sh.blocks.Recheck(queue)
-			}
 			resume(uncertain)
 			if n > 0 || uncertain {
 				sh.executions.Track(queue)
@@ -118,6 +114,11 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 			}
 		}))
 	}
+}
+
+// RecheckBlocks reports that dead letters were removed from a remote broker; see failure.Blocks.Recheck.
+func (o *Handle) RecheckBlocks(queue string, hasLeftBrokers bool, ids ...protocol.MessageID) {
+	o.send(funcEvent(func(sh *shard) { sh.blocks.Recheck(queue, hasLeftBrokers, ids...) }))
 }
 
 // ListQueues describes the queues that match r. It does not query remote brokers.

@@ -3,6 +3,7 @@ package shard
 import (
 	"context"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/move"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -45,7 +46,10 @@ func (sh *shard) wireControls() {
 		Purger: control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
-			OnRemoved: sh.executions.UnmarkDeadLetter,
+			OnRemoved: func(queueName string, id protocol.MessageID) {
+				sh.executions.UnmarkDeadLetter(queueName, id)
+				sh.blocks.Recheck(queueName, true, id)
+			},
 		},
 
 		Mover: move.Mover{

@@ -122,7 +122,7 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 			m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.HandoversReceived)
 			m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.Moved)
 		}
-		m.RecheckBlocks(m.name)
+		m.RecheckBlocks(m.name, true, letter.Message.ID)
 		return nil
 	})
 }
@@ -152,7 +152,7 @@ func (mv *Mover) importDead(ctx context.Context, name, target string, all []brok
 		}
 		for _, i := range all {
 			i.Meta.Queue, i.Dead, i.Done = name, true, func(err error) {
-				mv.RecheckBlocks(name)
+				mv.RecheckBlocks(name, false, i.Message.ID)
 				results <- err
 			}
 			if err := mv.Stores.Active(target).Store.Import(i); err != nil {

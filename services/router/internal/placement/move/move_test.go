@@ -64,7 +64,7 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 			return run()
 		},
 		ListQueues:   func(wire.QueuesRequest) []wire.QueueInfo { return []wire.QueueInfo{{Queue: name}} },
-		UpdateDemand: func(*queue.Queue) {}, RecheckBlocks: func(string) {}, HoldsLease: func() bool { return true },
+		UpdateDemand: func(*queue.Queue) {}, RecheckBlocks: func(string, bool, ...protocol.MessageID) {}, HoldsLease: func() bool { return true },
 		IsPurged: func(string) bool { return false }, HasPendingShortfall: func(string) bool { return false },
 		BeginAdminOp: func(string) func(bool) { return func(bool) {} }, HasBlocks: func(string) bool { return false },
 		Return: func(e *broker.Entry) {

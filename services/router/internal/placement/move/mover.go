@@ -75,8 +75,8 @@ type Mover struct {
 	BeginAdminOp func(queueName string) (end func(uncertain bool))
 	// HasBlocks reports whether a dead letter blocks one of a queue's FIFO groups.
 	HasBlocks func(queueName string) bool
-	// RecheckBlocks restarts the searches for the dead letters that block a queue's FIFO groups.
-	RecheckBlocks func(queueName string)
+	// RecheckBlocks restarts the searches for the given dead letters, if they block FIFO groups.
+	RecheckBlocks func(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID)
 	// HasPendingShortfall reports whether the brokers report fewer messages than the queue's counters expect.
 	// It blocks, as does StoreDeadLetter, so neither runs on the shard's goroutine.
 	HasPendingShortfall func(queueName string) bool
