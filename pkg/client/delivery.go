@@ -81,6 +81,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		traced:     f.Traced,
 		record:     j,
 	}
+	d.emitted.payloadLimit = f.PayloadLimit
 	d.startTimeout(f.TimeoutMs)
 	return d
 }

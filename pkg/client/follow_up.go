@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -20,10 +21,10 @@ import (
 // Emit copies data and does not block. Follow-ups keep their order and continue the handler's trace. It is safe
 // for concurrent use until the handler returns, and returns INVALID_ARGS afterwards.
 //
-// Emit returns UNSUPPORTED for the delivery of a job or a topic. It returns PAYLOAD_TOO_LARGE once the follow-ups
-// would exceed 3.75 MiB, counting about 150 bytes of overhead each, or 15/16 of a smaller NATS max_payload. An
-// error does not affect the other follow-ups. If the mesh refuses a follow-up, for example because its broker
-// lacks an option, the handler's message is dead-lettered.
+// Emit returns UNSUPPORTED for the delivery of a job or a topic. It returns PAYLOAD_TOO_LARGE if data exceeds the
+// mesh's payload limit, and once the follow-ups would exceed 3.75 MiB, counting about 150 bytes of overhead each, or
+// 15/16 of a smaller NATS max_payload. An error does not affect the other follow-ups. If the mesh refuses a follow-up,
+// for example because its broker lacks an option, the handler's message is dead-lettered.
 func (d *Delivery) Emit(route string, data []byte, opts ...PublishOption) error {
 	if d.handlerCtx.Context == nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %.200q: the delivery did not come from a client", route)
@@ -54,14 +55,20 @@ type followUpBuffer struct {
 	frame    []byte
 	size     int // the sum of frame.FollowUp.Size
 	isSealed bool
+
+	payloadLimit uint32 // see frame.Delivery
 }
 
-// add appends f, unless the total size would exceed limit.
+// add appends f, unless its payload is too large or the total size would exceed limit.
 func (b *followUpBuffer) add(f *frame.FollowUp, execution string, limit int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.isSealed {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: the handler has returned; wait for its goroutines before returning", f.Route)
+	}
+	if maxPayload := int(cmp.Or(b.payloadLimit, protocol.DefaultMaxPayload)); len(f.Body) > maxPayload {
+		return protocol.Errorf(protocol.CodePayloadTooLarge,
+			"cannot emit to %q: the payload of %d bytes exceeds the limit of %d; store it elsewhere and emit a reference", f.Route, len(f.Body), maxPayload)
 	}
 	size := b.size + f.Size(execution)
 	if size > limit {

@@ -26,6 +26,17 @@ func TestFollowUpBuffer_KeepsAcceptedOnesAtLimit(t *testing.T) {
 	}
 }
 
+func TestFollowUpBuffer_RefusesOversizedPayload(t *testing.T) {
+	for sent, limit := range map[uint32]int{0: protocol.DefaultMaxPayload, 100: 100, 2 << 20: 2 << 20} {
+		b := &newDelivery(new(Worker), &frame.Delivery{PayloadLimit: sent}, nil).emitted
+		for size, want := range map[int]protocol.Code{limit: "", limit + 1: protocol.CodePayloadTooLarge} {
+			if err := b.add(&frame.FollowUp{Body: make([]byte, size)}, "run", 8<<20); protocol.CodeOf(err) != want {
+				t.Errorf("%d bytes with a limit of %d: got %v, want the code %q", size, limit, err, want)
+			}
+		}
+	}
+}
+
 func TestTracker_EvictsOutcomeWithItsFollowUps(t *testing.T) {
 	m, followUps := newDeliveryTracker(), make([]byte, maxRetainedBytes/4)
 	for i := range 4 {

@@ -4,6 +4,7 @@ package polyglot_test
 
 import (
 	"maps"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -91,4 +92,24 @@ func checkFanOutAndCancel(t *testing.T, d *driver, id string) {
 		}
 	}
 	d.mustFail(protocol.CodeExecutionClosed, "publish", object{"to": queue(id, "a"), "data": "x"})
+}
+
+// The handler ignores the error and succeeds, so its first follow-up is stored and nothing is dead-lettered.
+func TestEmit_RefusesPayloadAboveMeshLimit(t *testing.T) {
+	t.Parallel()
+	const limit = 1000
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "max_payload: "+strconv.Itoa(limit)))
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		d := l.start(t, m.URL, nil)
+		d.work(l.name, "a", nil)
+		d.must("publish", object{"to": queue(l.name, "a"), "data": instruction{Do: "ok", Name: "split", Emit: encode([]object{
+			{"route": "b", "data": "x", "repeat": limit}, {"route": "b", "data": "x", "repeat": limit + 1},
+		})}.String()})
+		if got := d.awaitEnd("split", 1).Result; got == nil || got.Code != protocol.CodePayloadTooLarge {
+			t.Errorf("got %v, want PAYLOAD_TOO_LARGE", got)
+		}
+		harness.Await(t, "the acknowledgment with one follow-up", func() bool {
+			return maps.Equal(d.must("status", object{"execution": l.name}).Routes, routeCounts{"a": {1, 1, 0}, "b": {1, 0, 0}})
+		})
+	})
 }

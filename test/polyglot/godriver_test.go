@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -469,11 +470,13 @@ func emitFollowUps(d *client.Delivery, list json.RawMessage) error {
 
 		Route  string
 		Copies int
+		Repeat int // of Data within one payload
 	}
 	if err := json.Unmarshal(list, &followUps); err != nil {
 		return err
 	}
 	for _, f := range followUps {
+		f.Data = strings.Repeat(f.Data, max(f.Repeat, 1))
 		for range max(f.Copies, 1) {
 			if err := d.Emit(f.Route, []byte(f.Data), f.apply); err != nil {
 				return err

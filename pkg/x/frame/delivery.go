@@ -25,6 +25,8 @@ type Delivery struct {
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 	// Execution is set only for a subscription to all executions.
 	Execution string
+	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.
+	PayloadLimit uint32
 }
 
 // Bits of the optional flags that follow the body.
@@ -34,6 +36,9 @@ const (
 	flagTraced
 	flagExecution // the execution follows the flags
 )
+
+// flagPayloadLimit means that the payload limit follows the fields of the lower flags.
+const flagPayloadLimit = 32
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
 // to one shard, which the frame's reply subject names. The epoch is that of the shard's owner.
@@ -78,11 +83,17 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	if d.Execution != "" {
 		flags |= flagExecution
 	}
+	if d.PayloadLimit != 0 && d.PayloadLimit != protocol.DefaultMaxPayload {
+		flags |= flagPayloadLimit
+	}
 	if flags != 0 {
 		w.number(flags)
 	}
 	if d.Execution != "" {
 		w.text(d.Execution)
+	}
+	if flags&flagPayloadLimit != 0 {
+		w.number(uint64(d.PayloadLimit))
 	}
 	w.endItem(start)
 	return w
@@ -158,6 +169,9 @@ func (d *Delivery) read(r *reader) error {
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 		if flags&flagExecution != 0 {
 			d.Execution = string(r.bytes())
+		}
+		if flags&flagPayloadLimit != 0 {
+			d.PayloadLimit = r.uint32()
 		}
 	}
 	if r.malformed {

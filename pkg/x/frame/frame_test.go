@@ -40,6 +40,15 @@ func TestDelivery_ExecutionRoundTrips(t *testing.T) {
 	}
 }
 
+func TestDelivery_PayloadLimitIsOmittedIfDefault(t *testing.T) {
+	for limit, want := range map[uint32]uint32{1000: 1000, protocol.DefaultMaxPayload: 0} {
+		got, _, err := readDeliveries(frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &frame.Delivery{Execution: "e", PayloadLimit: limit}))
+		if err != nil || len(got) != 1 || got[0].PayloadLimit != want {
+			t.Errorf("got %v, %v; want one delivery with the payload limit %d", got, err, want)
+		}
+	}
+}
+
 var outcomes = []frame.Outcome{
 	{Token: "t1", Outcome: protocol.Acknowledged},
 	{Token: "t2", Outcome: protocol.Failed, Text: "why", RetryAfterMs: 300},

@@ -19,6 +19,7 @@ class FollowUpsTest(unittest.TestCase):
         delivery.emit("/queue/r", "x", headers={"h": "v"})
         self.assertRaisesRegex(WaybillError, "INVALID_NAME", delivery.emit, "/queue/other/r", "x")
         self.assertRaisesRegex(WaybillError, "PAYLOAD_TOO_LARGE.*continuation", delivery.emit, "r", bytes(682))
+        self.assertRaisesRegex(WaybillError, "PAYLOAD_TOO_LARGE.*reference", delivery.emit, "r", bytes((1 << 20) + 1))
         self.assertEqual(follow_ups.end().follow_ups, b"\x01\x09\x01r\x01\x01h\x01v\x01x")
         self.assertRaisesRegex(WaybillError, "has ended", delivery.emit, "r", "x")
 

@@ -163,7 +163,8 @@ export class Consumer {
 
   #newFollowUps({ wire }: Attempt): FollowUps | undefined {
     const { route, execution = wire.execution } = this.options.origin;
-    return route && execution ? new FollowUps(execution, wire.token, this.runtime.connection.maxPayload) : undefined;
+    const { maxPayload } = this.runtime.connection;
+    return route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */

@@ -8,6 +8,7 @@ import type { Destination, MessageOptions, Payload } from "./message.js";
 import { queuePrefix } from "./names.js";
 import { checkOptions } from "./validate.js";
 
+const defaultPayloadLimit = 1 << 20;
 const maxCommitBytes = 4 << 20;
 const messageOverhead = 128;
 const headerOverhead = 16;
@@ -26,6 +27,7 @@ export class FollowUps {
     private readonly execution: string,
     private readonly token: string,
     maxPayload: number,
+    private readonly payloadLimit = defaultPayloadLimit,
   ) {
     this.#limit = Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
   }
@@ -50,6 +52,13 @@ export class FollowUps {
     const to = queue(this.execution, name);
     const route = to.name.slice(to.name.lastIndexOf("/") + 1);
     const data = encodePayload(payload);
+    if (data.length > this.payloadLimit) {
+      throw new WaybillError(
+        "PAYLOAD_TOO_LARGE",
+        `the payload of ${data.length} bytes exceeds the limit of ${this.payloadLimit} and was not emitted: ` +
+          "store it elsewhere and emit a reference",
+      );
+    }
     const headers = Object.entries(headerRecord(to, options));
     let size = messageOverhead + this.execution.length + route.length + data.length;
     for (const [header, value] of headers) size += headerOverhead + header.length + Buffer.byteLength(value);

@@ -1,7 +1,7 @@
 // Frames batch many deliveries or outcomes into one NATS message. See "Frames" in docs/reference/protocol.md.
 
 const version = 1;
-const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8 };
+const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, payloadLimit: 32 };
 const noHeaders = Object.freeze({});
 
 export interface WireDelivery {
@@ -22,6 +22,8 @@ export interface WireDelivery {
   readonly isTraced: boolean;
   /** Set only for a subscription to all executions. */
   readonly execution?: string | undefined;
+  /** The maximum payload size of a follow-up in bytes, unless it is the default. */
+  readonly payloadLimit?: number | undefined;
 }
 
 /** The result of a delivery. The outcome `cancelled` requeues the message without consuming an attempt. */
@@ -108,6 +110,7 @@ class Reader {
       isFifo: (bits & flags.fifo) !== 0,
       isTraced: (bits & flags.traced) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
+      payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
     };
   }
 }

@@ -138,6 +138,7 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
     data.fill(0);
     assert.throws(() => delivery.emit("/queue/other/r", "x"), /INVALID_NAME/);
     assert.throws(() => delivery.emit("r", Buffer.alloc(682)), /PAYLOAD_TOO_LARGE.*continuation/);
+    assert.throws(() => delivery.emit("r", Buffer.alloc((1 << 20) + 1)), /PAYLOAD_TOO_LARGE.*reference/);
   });
   deliver("t");
   await setImmediate();

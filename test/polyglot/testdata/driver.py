@@ -232,7 +232,7 @@ async def obey(ref, argument):
     try:
         for message in instruction.get("emit", ()):
             for _ in range(message.get("copies", 1)):
-                delivery.emit(message["route"], message["data"], **publish_options(message))
+                delivery.emit(message["route"], message["data"] * message.get("repeat", 1), **publish_options(message))
     except waybill.WaybillError as error:
         fields["result"] = reply_of(error)
     match instruction["do"]:

@@ -56,7 +56,7 @@ async function obey(
   let result: Fields;
   try {
     for (const m of instruction.emit ?? []) {
-      for (let i = 0; i < (m.copies ?? 1); i++) delivery?.emit(m.route, m.data, messageOptions(m));
+      for (let i = 0; i < (m.copies ?? 1); i++) delivery?.emit(m.route, m.data.repeat(m.repeat ?? 1), messageOptions(m));
     }
   } catch (error) {
     result = errorReply(error);

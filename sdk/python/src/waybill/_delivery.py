@@ -65,7 +65,7 @@ class Delivery(Input):
 
     __slots__ = (
         "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
-        "expires_at", "_follow_ups",
+        "expires_at", "_follow_ups", "_payload_limit",
     )  # fmt: skip
 
     def __init__(
@@ -103,6 +103,7 @@ class Delivery(Input):
         self.topic = ""
         """Set instead of `route` for a topic message."""
         self._follow_ups: FollowUps | None = None
+        self._payload_limit = 1 << 20  # a frame omits the default
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         """Add a follow-up: a message to a route of this execution that is stored only if this attempt succeeds.
@@ -115,7 +116,7 @@ class Delivery(Input):
             raise WaybillError(
                 Code.UNSUPPORTED, "the message is not from a route of an execution: publish instead of emitting"
             )
-        self._follow_ups.add(route, data, options)
+        self._follow_ups.add(route, data, options, self._payload_limit)
 
     @property
     def id(self) -> str:

@@ -31,8 +31,14 @@ class FollowUps:
         self._items: list[bytes] | None = []  # None once the handler has ended
         self._entered = _CURRENT.set(self)
 
-    def add(self, route: str, data: bytes | str, options: PublishOptions) -> None:
+    def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None:
         message = Message(Queue(self._execution, route), data, **options)
+        if len(message.data) > payload_limit:
+            raise WaybillError(
+                Code.PAYLOAD_TOO_LARGE,
+                f"the payload of {len(message.data)} bytes exceeds the limit of {payload_limit} and was not emitted: "
+                "store it elsewhere and emit a reference",
+            )
         route, headers = message.to.name.rpartition("/")[2], _tracing.propagate(message._headers)
         size = _MESSAGE_OVERHEAD + len(self._execution) + len(route) + len(message.data)
         size += sum(_HEADER_OVERHEAD + len(name) + len(value.encode()) for name, value in headers.items())

@@ -11,6 +11,7 @@ FLAG_UNSAMPLED = 1
 FLAG_FIFO = 2
 FLAG_TRACED = 4
 FLAG_EXECUTION = 8
+FLAG_PAYLOAD_LIMIT = 32
 
 
 class Outcome(NamedTuple):
@@ -101,14 +102,22 @@ def _decode_items(data: bytes, at: int) -> list[Item]:
             raise IndexError
         flags = data[at] if at < end else 0  # the known flags are in the first byte
         delivery = Delivery(body, message_id, attempt, max_retries, generation, group, priority, headers)
-        if flags & FLAG_EXECUTION:
-            execution, at = _bytes(data, _number(data, at)[1])
-            if at > end:
-                raise IndexError
-            delivery.execution = execution.decode(errors="replace")
+        if flags >= FLAG_EXECUTION and _decode_optional_fields(data, at, delivery) > end:
+            raise IndexError
         items.append((subscription, token, timeout_ms, flags, delivery))
         at = end
     return items
+
+
+def _decode_optional_fields(data: bytes, at: int, delivery: Delivery) -> int:
+    """Read the flags and the fields that they announce, and return the position that follows them."""
+    flags, at = _number(data, at)
+    if flags & FLAG_EXECUTION:
+        execution, at = _bytes(data, at)
+        delivery.execution = execution.decode(errors="replace")
+    if flags & FLAG_PAYLOAD_LIMIT:
+        delivery._payload_limit, at = _number(data, at)
+    return at
 
 
 def _decode_group_and_headers(data: bytes, at: int) -> tuple[str, dict[str, str], int]:

@@ -48,6 +48,9 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	if c.ServesAllExecutions() {
 		item.Execution = c.Execution
 	}
+	if item.PayloadLimit = sn.PayloadLimit; len(sn.Stores.Remotes) == 0 {
+		item.PayloadLimit = min(sn.PayloadLimit, sn.BuiltinPayloadLimit)
+	}
 	fr := sn.frameFor(c.FrameSubject, item.Size())
 	fr.buf = frame.AppendDelivery(fr.buf, &item)
 	fr.deliveries = append(fr.deliveries, d)

@@ -38,6 +38,8 @@ type Sender struct {
 	Quarantine    *Quarantine
 	// SendMsg publishes m and does not retain it.
 	SendMsg func(m *nats.Msg) error
+	// PayloadLimit and BuiltinPayloadLimit are the maximum payload sizes in bytes, on any broker and on builtin.
+	PayloadLimit, BuiltinPayloadLimit uint32
 
 	buffer       deliveryBuffer
 	frames       frameBatcher

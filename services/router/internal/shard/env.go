@@ -42,6 +42,7 @@ type Env struct {
 	StallThreshold  time.Duration // see stall.Detector
 	SummaryBytes    int64         // for the summaries of the executions in all shards
 	DepthSlots      chan struct{} // see execution.Services
+	PayloadLimit    int           // of a publish, in bytes
 	// ParseFollowUps validates a frame of follow-ups.
 	ParseFollowUps func(execution string, frame []byte) ([]publish.Request, error)
 

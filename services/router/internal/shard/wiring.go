@@ -78,6 +78,7 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
 		Quarantine: &sh.quarantine, SendMsg: sh.env.Conn.PublishMsg,
+		PayloadLimit: uint32(sh.env.PayloadLimit), BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()),
 	}
 	sh.outcomes = delivery.Outcomes{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
