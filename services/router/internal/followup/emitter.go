@@ -28,6 +28,9 @@ import (
 const (
 	// refusalDelay is the pause before follow-ups are offered again to a full quota or a failing broker.
 	refusalDelay = 100 * time.Millisecond
+	// invalidDelay is the pause after a refusal that only an operator can resolve. Each such write can close a channel
+	// that other publishes share.
+	invalidDelay = 10 * time.Second
 	// busyDelay is the pause while the ledger has more than maxBacklog uncommitted bytes, or commits a migration.
 	busyDelay  = 5 * time.Millisecond
 	maxBacklog = 16 << 20
@@ -141,6 +144,8 @@ func (em *Emitter) block(l *line, err error) {
 	l.err, l.retryAt = err, em.Clock.Now+int64(refusalDelay)
 	if errors.Is(err, errBusy) {
 		l.retryAt = em.Clock.Now + int64(busyDelay)
+	} else if isInvalid(err) {
+		l.retryAt = em.Clock.Now + int64(invalidDelay)
 	}
 	em.nextTick = min(em.nextTick, l.retryAt)
 }
@@ -162,12 +167,21 @@ func (em *Emitter) advance(b *batch) (isDone bool, err error) {
 	if err, b.err = b.err, nil; err == nil {
 		isDone, err = em.store(b)
 	}
-	switch protocol.CodeOf(err) {
-	case protocol.CodePayloadTooLarge, protocol.CodeUnsupported, protocol.CodeInvalidName, protocol.CodeInvalidArgs, protocol.CodeReservedHeader, protocol.CodeExecutionClosed:
+	// A write to a remote broker cannot be undone, so after the first one the acknowledgment can only wait.
+	if isInvalid(err) && !b.hasStarted {
 		em.reject(b, err)
 		return true, nil
+	}
+	return isDone, err
+}
+
+// isInvalid reports whether err refuses a follow-up for as long as the configuration stays the same.
+func isInvalid(err error) bool {
+	switch protocol.CodeOf(err) {
+	case protocol.CodePayloadTooLarge, protocol.CodeUnsupported, protocol.CodeInvalidName, protocol.CodeInvalidArgs, protocol.CodeReservedHeader, protocol.CodeExecutionClosed:
+		return true
 	default:
-		return isDone, err
+		return false
 	}
 }
 

@@ -20,6 +20,7 @@ type Broker struct {
 	queues   map[string]*queue
 	lastID   int
 	countLag time.Duration
+	maxBody  int
 }
 
 // NewBroker returns an empty broker that executes each request after the given latency.
@@ -36,6 +37,9 @@ func (b *Broker) Close() {
 // SetCountLag makes the broker omit each message that it stores from now on from its ready and delayed
 // counts for the time d.
 func (b *Broker) SetCountLag(d time.Duration) { b.locked(func() { b.countLag = d }) }
+
+// SetMaxBody makes the broker refuse a body above n bytes when it receives the write. Zero removes the limit.
+func (b *Broker) SetMaxBody(n int) { b.locked(func() { b.maxBody = n }) }
 
 func (b *Broker) locked(f func()) {
 	b.mu.Lock()

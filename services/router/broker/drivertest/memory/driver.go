@@ -112,6 +112,10 @@ func (c conn) Write(w *driver.Outgoing) {
 	m, _ := w.Encoded.(record)
 	target, topic, result := w.Target, w.Topic, driver.ErrUnroutable
 	c.d.link.connection().send(func() {
+		if limit := c.d.link.broker.maxBody; limit > 0 && len(m.body) > limit {
+			result = c.d.Errorf(protocol.CodePayloadTooLarge, "did not store the message, which exceeds %d bytes; raise that limit", limit)
+			return
+		}
 		for name, q := range c.d.link.broker.queues {
 			if q.exists && (target != nil && name == target.Name() || target == nil && q.topic == topic) {
 				q.add(m)
