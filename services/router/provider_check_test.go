@@ -12,12 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// A router starts next to another router, but not if a different program serves the subject for
-// enqueueing jobs.
 func TestStart_RejectsConflictingEnqueueProvider(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.startRouter("a", nil)
 	start := func() error {
 		r, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Instance: "b", Shards: shardCount})
 		f.must(err)
@@ -40,5 +37,32 @@ func TestStart_RejectsConflictingEnqueueProvider(t *testing.T) {
 			t.Errorf("%s: got %v, want CONFLICT", name, err)
 		}
 		f.must(provider.Unsubscribe())
+	}
+}
+
+// Another router replies first, and the other program only after the startup.
+func TestRouter_EndsOnLateReplyOfEnqueueProvider(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.startRouter("a", nil)
+	provider, err := f.nc.SubscribeSync(clientwire.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue))
+	f.must(err)
+	f.must(f.nc.FlushWithContext(f.timeoutContext()))
+	r := f.startRouter("b", nil)
+	request, err := provider.NextMsgWithContext(f.timeoutContext())
+	f.must(err)
+	select {
+	case <-r.Done():
+		t.Fatalf("got %v next to another router, want a running router", r.Err())
+	default:
+	}
+	f.must(request.Respond([]byte("{}")))
+	select {
+	case <-r.Done():
+		if protocol.CodeOf(r.Err()) != protocol.CodeConflict {
+			t.Errorf("got %v, want CONFLICT", r.Err())
+		}
+	case <-f.timeoutContext().Done():
+		t.Error("got a running router, want CONFLICT")
 	}
 }

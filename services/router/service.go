@@ -231,7 +231,7 @@ func (s *Service) Stop(ctx context.Context) error {
 }
 
 // Done returns a channel that is closed when the router has stopped, or must be stopped because the
-// mesh's format level was raised beyond this version's.
+// mesh's format level was raised beyond this version's or another program serves the subject for enqueueing jobs.
 func (s *Service) Done() <-chan struct{} { return s.lifecycle.Done() }
 
 // Err returns the error with which the router stopped. Call it only after Done is closed.
