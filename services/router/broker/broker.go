@@ -197,6 +197,9 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// BeforeDeadLetter calls write, at once or after a commit, when the store may write a message's dead letter
 	// to a remote broker.
 	BeforeDeadLetter(queue string, id protocol.MessageID, write func())
+	// HasUncommittedRedrive reports whether the ledger has yet to commit that a dead letter has returned. A store then
+	// delays its acknowledgments until that commit, or a crash would make a handled message look like a lost dead letter.
+	HasUncommittedRedrive() bool
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
 	Post(f func()) bool

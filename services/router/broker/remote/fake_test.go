@@ -180,20 +180,22 @@ func (l *fakeLedger) commit() {
 type fakeShard struct {
 	broker.Shard
 
-	posted   chan func()
-	events   []string
-	key      ledger.Key
-	entry    *broker.Entry // the last entry that arrived
-	receipt  broker.Receipt
-	finished bool // the result of HandlerFinished
-	inFlight *broker.Entry
-	transfer func(e *broker.Entry) bool // implements CopyRefused
+	posted    chan func()
+	events    []string
+	key       ledger.Key
+	entry     *broker.Entry // the last entry that arrived
+	receipt   broker.Receipt
+	finished  bool // the result of HandlerFinished
+	redriving bool // the result of HasUncommittedRedrive
+	inFlight  *broker.Entry
+	transfer  func(e *broker.Entry) bool // implements CopyRefused
 }
 
 func (s *fakeShard) CopyRefused(e *broker.Entry, _ message.Meta) bool { return s.transfer(e) }
 
 func (s *fakeShard) record(event string)                                         { s.events = append(s.events, event) }
 func (*fakeShard) BeforeDeadLetter(_ string, _ protocol.MessageID, write func()) { write() }
+func (s *fakeShard) HasUncommittedRedrive() bool                                 { return s.redriving }
 
 func (s *fakeShard) Post(f func()) bool                          { s.posted <- f; return true }
 func (s *fakeShard) NextKey() ledger.Key                         { s.key++; return broker.RemoteKey | s.key }

@@ -165,7 +165,12 @@ func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
 	case v.own:
 		s.settled.Add(v.copyID)
 	}
-	v.session.Settle(v.tag, done)
+	session, tag := v.session, v.tag
+	if s.shard.HasUncommittedRedrive() {
+		_ = s.ledger.PutMetadata("barrier", nil, broker.OnCommit(func() { session.Settle(tag, done) })) // a deletion cannot fail
+		return
+	}
+	session.Settle(tag, done)
 }
 
 // Requeue returns an entry to its queue.

@@ -215,3 +215,15 @@ func TestArrive_IgnoresRetryStateOfEarlierGeneration(t *testing.T) {
 		want(f, "metadata entries, including the queue's", len(f.ledger.metadata), 1)
 	})
 }
+
+func TestSettle_WaitsForUncommittedRedrive(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		session := f.deliver(own(1))
+		f.shard.redriving = true
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		want(f, "acknowledgments before the commit", session.acknowledged, 0)
+		f.ledger.commit()
+		want(f, "acknowledgments after the commit", session.acknowledged, 1)
+	})
+}

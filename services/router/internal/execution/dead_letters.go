@@ -30,18 +30,11 @@ func (r *run) addMark(key string) {
 	r.marks[key] = struct{}{}
 }
 
-func (m deadLetterMarks) remove(l *ledger.Ledger, key string) {
-	if _, found := m[key]; found {
-		delete(m, key)
-		_ = l.PutMetadata(key, nil, nil) // a deletion cannot exceed the size limit
-	}
-}
-
 // dropNeedlessMarks deletes r's marks if its record, which must be committed, already rules out success.
 func (r *run) dropNeedlessMarks(l *ledger.Ledger) {
 	if r.Abandoned || r.isSealed() {
 		for key := range r.marks {
-			r.marks.remove(l, key)
+			_ = l.PutMetadata(key, nil, nil) // a deletion cannot exceed the size limit
 		}
 		r.marks = nil
 	}
@@ -65,10 +58,20 @@ func (t *Table) MarkDeadLetter(queueName string, id protocol.MessageID, write fu
 
 // UnmarkDeadLetter stages that a message is back in its queue, if it was dead-lettered on a remote broker.
 func (t *Table) UnmarkDeadLetter(queueName string, id protocol.MessageID) {
-	if r := t.of(queueName); r != nil && len(r.marks) > 0 {
-		r.marks.remove(t.Ledger, markKey(queueName, id))
+	r := t.of(queueName)
+	if r == nil || len(r.marks) == 0 {
+		return
+	}
+	key := markKey(queueName, id)
+	if _, found := r.marks[key]; found {
+		delete(r.marks, key)
+		t.unmarking++
+		_ = t.Ledger.PutMetadata(key, nil, broker.OnCommit(func() { t.unmarking-- })) // a deletion cannot exceed the size limit
 	}
 }
+
+// HasUncommittedRedrive reports whether the change of a call of UnmarkDeadLetter is still uncommitted.
+func (t *Table) HasUncommittedRedrive() bool { return t.unmarking > 0 }
 
 // restoreMarks loads the marks with the given keys.
 func (t *Table) restoreMarks(keys []string) {

@@ -46,6 +46,7 @@ type Table struct {
 	active    map[string]*run
 	summaries summaries
 	checks    checks
+	unmarking int // uncommitted deletions of deadLetterMarks
 }
 
 // Shard is the part of a router shard that a Table controls.

@@ -61,6 +61,9 @@ func (sh *shard) BeforeDeadLetter(queueName string, id protocol.MessageID, write
 	sh.executions.MarkDeadLetter(queueName, id, write)
 }
 
+// HasUncommittedRedrive implements broker.Shard.
+func (sh *shard) HasUncommittedRedrive() bool { return sh.executions.HasUncommittedRedrive() }
+
 func (sh *shard) onQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
