@@ -13,8 +13,10 @@ func (l *Ledger) CheckAccept(m *message.Message, metas []message.Meta, dedup *De
 	if _, err := l.stage.acceptSize(m, m.Size(), metas); err != nil {
 		return 0, err
 	}
-	if dedup != nil && l.isDedupFull() && !l.IsDuplicate(*dedup) {
-		return 0, errDedupFull
+	if dedup != nil {
+		if _, err := l.deduplicator.check(*dedup, true); err != nil {
+			return 0, err
+		}
 	}
 	const bodyPrefix = 5
 	withoutBody := *m

@@ -29,19 +29,20 @@ type Ledger struct {
 	gate  *format.Gate
 	kinds *[256]kindInfo // tests replace the table
 
-	bodies     *BodyCache
-	stage      *stage
-	compaction compaction
-	relay      relay
-	inbox      inbox
-	loader     loader
-	aggregates aggregateSweeper
+	bodies       *BodyCache
+	stage        *stage
+	compaction   compaction
+	relay        relay
+	inbox        inbox
+	loader       loader
+	applier      applier
+	deduplicator *deduplicator
+	aggregates   aggregateSweeper
 
-	pending       *pendingCommit // the commit in progress, or nil
-	commitScratch Commit         // This value is reused for every call to Owner.Committed.
-	closing       bool
-	closed        bool
-	err           error
+	pending *pendingCommit // the commit in progress, or nil
+	closing bool
+	closed  bool
+	err     error
 
 	full      atomic.Bool           // the pending commit is blocked by full storage
 	commitErr atomic.Pointer[error] // This is the error of the commit that is being retried, or nil.
@@ -87,6 +88,8 @@ func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	}
 	l.inbox = inbox{state: s, stage: staged, owner: owner, throttle: o.Throttle, log: o.Logger, waiting: map[handoverID][]*inboundBatch{}}
 	l.loader = loader{state: s, env: e, fetcher: reads, bodies: o.BodyCache, owner: owner, fenced: func() { l.close(ErrStale) }}
+	l.deduplicator = newDeduplicator(s, e)
+	l.applier = applier{state: s, owner: owner, bodies: o.BodyCache, relay: &l.relay, inbox: &l.inbox, deduplicator: l.deduplicator}
 	return l
 }
 
@@ -124,9 +127,9 @@ func (l *Ledger) turn() time.Time {
 // flushCallbacks processes the work that needs no commit: it reports duplicate publishes and starts
 // the queued loads.
 func (l *Ledger) flushCallbacks() {
-	for len(l.stage.duplicates) > 0 || len(l.loader.queue) > 0 {
-		answers, queued := l.stage.duplicates, l.loader.queue
-		l.stage.duplicates, l.loader.queue = nil, nil
+	for len(l.deduplicator.duplicates) > 0 || len(l.loader.queue) > 0 {
+		answers, queued := l.deduplicator.duplicates, l.loader.queue
+		l.deduplicator.duplicates, l.loader.queue = nil, nil
 		for i := range answers {
 			l.owner.Committed(&answers[i])
 		}
@@ -147,7 +150,7 @@ func (l *Ledger) close(err error) {
 	l.flushCallbacks()
 	l.closed, l.err = true, err
 	l.inbox.abandon()
-	l.owner.Closed(err, l.stage.tags())
+	l.owner.Closed(err, l.stage.tags(l.deduplicator.waiting))
 	for e := range l.entries.all() {
 		l.bodies.detach(e)
 		l.relay.dropMeta(e)

@@ -52,7 +52,9 @@ func newModel(seed uint64) *model {
 }
 
 // setOwner replaces the owner of the open ledger.
-func (m *model) setOwner(o *modelOwner) { m.l.owner, m.l.loader.owner, m.l.inbox.owner = o, o, o }
+func (m *model) setOwner(o *modelOwner) {
+	m.l.owner, m.l.loader.owner, m.l.inbox.owner, m.l.applier.owner = o, o, o, o
+}
 
 // settle runs the simulation until it is idle.
 func (m *model) settle() {

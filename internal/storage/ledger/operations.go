@@ -27,53 +27,32 @@ func (l *Ledger) Adopt(m *message.Message, meta message.Meta, dedup *DedupKey, t
 }
 
 func (l *Ledger) acceptDeduplicated(m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
-	if dedup != nil && l.handleDuplicate(*dedup, tag) {
-		return nil
+	if dedup == nil {
+		return l.stage.accept(m, metas, o, nil, tag)
 	}
-	if dedup != nil && l.stage.pinned == nil && l.isDedupFull() {
-		return errDedupFull
+	isDuplicate, err := l.deduplicator.check(*dedup, l.stage.pinned == nil)
+	if err != nil {
+		return err
+	}
+	if isDuplicate {
+		l.deduplicator.addDuplicate(*dedup, tag)
+		return nil
 	}
 	if err := l.stage.accept(m, metas, o, dedup, tag); err != nil {
 		return err
 	}
-	if dedup != nil {
-		l.stage.dedup[*dedup] = new([]any)
-	}
+	l.deduplicator.stage(*dedup)
 	return nil
 }
 
-var errDedupFull = protocol.Errorf(protocol.CodeLimitExceeded,
-	"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate", maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
-
-func (l *Ledger) isDedupFull() bool { return len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup }
-
-// IsDuplicate reports whether Accept would treat a publish with key h as a duplicate.
-func (l *Ledger) IsDuplicate(h DedupKey) bool {
-	_, staged := l.stage.dedup[h]
-	_, known := l.dedup.find(h, max(l.time, l.env.now().UnixNano()))
-	return staged || known
+// IsDuplicate reports whether Accept would store nothing for key k because of an earlier publish.
+func (l *Ledger) IsDuplicate(k DedupKey) bool {
+	isDuplicate, _ := l.deduplicator.check(k, false)
+	return isDuplicate
 }
 
-// IsDedupNearlyFull reports whether three quarters of the deduplication keys are in use.
-func (l *Ledger) IsDedupNearlyFull() bool {
-	return len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup/4*3
-}
-
-// handleDuplicate reports whether h is a known key. If so, it arranges for tag to be reported as a
-// duplicate once the original is committed.
-func (l *Ledger) handleDuplicate(h DedupKey, tag any) bool {
-	if waiting, ok := l.stage.dedup[h]; ok {
-		*waiting = append(*waiting, tag)
-		return true
-	}
-	known, ok := l.dedup.find(h, max(l.time, l.env.now().UnixNano()))
-	if ok {
-		l.stage.duplicates = append(l.stage.duplicates, Commit{
-			Kind: KindAccept, Duplicate: true, ID: known.id, Seq: known.seq, Tag: tag,
-		})
-	}
-	return ok
-}
+// IsDedupNearlyFull reports whether three quarters of the deduplication IDs are in use.
+func (l *Ledger) IsDedupNearlyFull() bool { return l.deduplicator.usedIDs() >= maxDedup/4*3 }
 
 // UpdateMeta stages a change to the entry's Meta. A nil History or Extra keeps the current value.
 // It returns false if the entry has already been passed to Settle or Decide.

@@ -20,11 +20,9 @@ type stage struct {
 	maxBatch int          // record bytes per commit; compaction may add as many again
 	backlog  atomic.Int64 // bytes staged or being committed
 
-	batches    []*batch            // in commit order; only the last one accepts records
-	numbers    map[string]uint64   // last handover number assigned per destination
-	numberGap  uint64              // This many handover numbers are skipped after corrupt records were dropped.
-	dedup      map[DedupKey]*[]any // staged deduplication keys, with the tags of their duplicates
-	duplicates []Commit            // duplicate publishes to report
+	batches   []*batch          // in commit order; only the last one accepts records
+	numbers   map[string]uint64 // last handover number assigned per destination
+	numberGap uint64            // This many handover numbers are skipped after corrupt records were dropped.
 
 	counts       map[string]*counters
 	countsSince  time.Time // when the oldest staged count was added; zero if there is none
@@ -91,7 +89,7 @@ const (
 )
 
 func newStage(e env, maxBatch int) *stage {
-	return &stage{env: e, maxBatch: maxBatch, numbers: map[string]uint64{}, dedup: map[DedupKey]*[]any{}, counts: map[string]*counters{}}
+	return &stage{env: e, maxBatch: maxBatch, numbers: map[string]uint64{}, counts: map[string]*counters{}}
 }
 
 func (s *stage) empty() bool {
@@ -349,8 +347,9 @@ func (b *batch) sealKeys(kind Kind, finalState Counter, s settlementGroup) {
 	b.records = append(b.records, stagedRecord{record: r, entries: s.entries, tags: s.tags})
 }
 
-// tags returns the tags of all staged records, excluding the commit in progress.
-func (s *stage) tags() []any {
+// tags returns the tags of all staged records, excluding the commit in progress, and of the duplicates
+// that wait for them.
+func (s *stage) tags(waiting map[DedupKey][]any) []any {
 	var tags []any
 	add := func(tag any) {
 		if tag != nil {
@@ -361,8 +360,8 @@ func (s *stage) tags() []any {
 		for i := range b.records {
 			r := &b.records[i]
 			add(r.tag)
-			if r.dedup != nil && s.dedup[*r.dedup] != nil {
-				tags = append(tags, *s.dedup[*r.dedup]...)
+			if r.dedup != nil {
+				tags = append(tags, waiting[*r.dedup]...)
 			}
 		}
 		for i := range b.settled {

@@ -223,101 +223,15 @@ func (l *Ledger) applyCommit(seq uint64) {
 	}
 	if f.batch != nil {
 		for i := range f.batch.records {
-			l.applyAndNotify(&f.batch.records[i])
+			l.applier.apply(&f.batch.records[i])
 		}
 	}
 	l.end()
-	l.pending, l.commitScratch = nil, Commit{}
+	l.pending, l.applier.scratch = nil, Commit{}
 	l.commitErr.Store(nil)
 	l.compaction.committed(&f.header, f.compacts)
 	if f.batch != nil {
 		l.stage.backlog.Add(-int64(f.batch.backlogBytes))
 		f.batch.reuse()
-	}
-}
-
-// applyAndNotify applies a committed record and reports it to the owner and to any other ledger
-// that is waiting for its transferred message to be stored.
-func (l *Ledger) applyAndNotify(r *stagedRecord) {
-	l.apply(&r.record)
-	switch r.kind {
-	case KindAccept:
-		l.onAccepted(r)
-	case KindUpdate, KindDecide:
-		l.onChanged(r)
-	case KindSettle, KindDone:
-		l.onRemoved(r)
-	case KindMetadata:
-		l.notifyOwner(Commit{Kind: KindMetadata, Seq: l.seq, Tag: r.tag})
-	default: // other kinds are not reported
-	}
-}
-
-// notifyOwner calls Owner.Committed. It reuses one Commit value to avoid an allocation for each of
-// the thousands of records in a frame.
-func (l *Ledger) notifyOwner(c Commit) {
-	l.commitScratch = c
-	l.owner.Committed(&l.commitScratch)
-}
-
-func (l *Ledger) onAccepted(r *stagedRecord) {
-	overhead, sender := int64(publishOverhead), ""
-	if r.origin != nil {
-		overhead, sender = messageOverhead, r.origin.sender
-	}
-	for _, replaced := range r.entries {
-		l.bodies.detach(replaced)
-	}
-	l.bodies.attach(r.message, r.Size, overhead, l.touched)
-	l.notifyOwner(Commit{
-		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,
-		Seq: l.seq, Peer: sender, Tag: r.tag,
-	})
-	if r.dedup != nil {
-		l.notifyDuplicates(r)
-	}
-	if r.origin != nil && !r.origin.isAdopted() {
-		l.inbox.committed(r.origin)
-	}
-}
-
-// notifyDuplicates reports the duplicate publishes that arrived while the original was uncommitted.
-func (l *Ledger) notifyDuplicates(r *stagedRecord) {
-	waiting := l.stage.dedup[*r.dedup]
-	delete(l.stage.dedup, *r.dedup)
-	if waiting == nil {
-		return
-	}
-	for _, tag := range *waiting {
-		l.notifyOwner(Commit{Kind: KindAccept, Duplicate: true, ID: r.ID, Seq: l.seq, Tag: tag})
-	}
-}
-
-func (l *Ledger) onChanged(r *stagedRecord) {
-	if len(l.touched) == 0 {
-		return
-	}
-	e := l.touched[0]
-	if r.kind == KindDecide {
-		l.relay.keepMeta(e, r.meta)
-		l.relay.enqueue(e)
-	}
-	l.notifyOwner(Commit{Kind: r.kind, Entries: l.touched, ID: e.ID, Seq: l.seq, Tag: r.tag})
-}
-
-func (l *Ledger) onRemoved(r *stagedRecord) {
-	for i, e := range r.entries {
-		if !e.flags.has(flagRemoved) {
-			continue
-		}
-		l.bodies.detach(e)
-		c := Commit{Kind: r.kind, Entries: r.entries[i : i+1], ID: e.ID, Seq: l.seq}
-		if r.kind == KindDone {
-			c.Peer = e.handover().dest
-			l.relay.dequeue(e)
-		} else {
-			c.Tag = r.tags[i]
-		}
-		l.notifyOwner(c)
 	}
 }
