@@ -58,8 +58,9 @@ type Client struct {
 	online           *gate // open while connected
 	session          *session
 	shards           *shardCache
-	pool             workerPool      // runs all handlers
-	sender           *Publisher      // used by Publish and PublishMany
+	pool             workerPool // runs all handlers
+	sender           *Publisher // used by Publish and PublishMany
+	publishSlots     publishSlots
 	tracer           *tracing.Tracer // nil if tracing is disabled
 	destinations     sync.Map        // maps publish subjects to *tracing.Destination
 	destinationCount atomic.Int64    // number of entries in destinations

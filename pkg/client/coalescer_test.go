@@ -46,7 +46,7 @@ func (f *coalescerFixture) add(producer, subject, body string) *call {
 	n := f.last.Add(1)
 	c := &call{slot: int(n), number: n, destination: subject[:1], done: func(_ *Receipt, err error) { f.results[n] = protocol.CodeOf(err) }}
 	f.calls[n].Store(c)
-	reply := c.replySubject(clientwire.PublishStamp{Producer: "inbox." + producer, ExpiresMs: 1}, false)
+	reply := c.replySubject(clientwire.PublishStamp{Producer: "inbox." + producer, ExpiresMs: 1}, clientwire.PublishSlot{}, false)
 	if err := f.coalescer.send(c, &nats.Msg{Subject: subject, Reply: reply, Data: []byte(body)}); err != nil {
 		f.t.Fatal(err)
 	}

@@ -23,7 +23,7 @@ type Result struct {
 
 // Publish publishes one message and returns when it is committed. While the mesh is unavailable or
 // does not reply, Publish retries until ctx is done, or for 10 s (25 s on a cluster) if ctx has no
-// deadline. All attempts share one DedupID, generated if none is set, so that the message is stored once. Retries
+// deadline. The mesh recognizes repeated attempts, even without a DedupID, and stores the message once. Retries
 // end one minute after the first attempt with an unknown result, because later ones might not be
 // deduplicated.
 //

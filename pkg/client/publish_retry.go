@@ -26,7 +26,7 @@ type publishRetry struct {
 	c           *Client
 	m           Message
 	from        *producer
-	generatedID bool // the client generated the DedupID
+	slot        clientwire.PublishSlot // zero if m has a DedupID, or if the router had no room for the slot
 	deadline    time.Time
 	backoff     time.Duration // delay before the next attempt
 	maybeStored bool          // an attempt had an unknown result
@@ -38,9 +38,10 @@ type publishRetry struct {
 func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message) (receipt *Receipt, err error) {
 	ctx, span := c.tracePublish(ctx, &m)
 	defer func() { endPublish(span, receipt, err) }()
-	r := publishRetry{c: c, m: m, from: from, generatedID: m.DedupID == "", backoff: minPublishBackoff}
-	if r.generatedID {
-		r.m.DedupID = c.sender.nextID()
+	r := publishRetry{c: c, m: m, from: from, backoff: minPublishBackoff}
+	if m.DedupID == "" {
+		r.slot = c.publishSlots.acquire()
+		defer c.publishSlots.release(r.slot)
 	}
 	var isSet bool
 	if r.deadline, isSet = ctx.Deadline(); !isSet {
@@ -49,7 +50,6 @@ func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message
 	for {
 		receipt, err := r.attempt(ctx)
 		if err == nil {
-			receipt.Duplicate = receipt.Duplicate && !r.generatedID || receipt.KeyHeld
 			return receipt, nil
 		}
 		if !r.shouldRetry(ctx, err) {
@@ -58,18 +58,21 @@ func (c *Client) publishWithRetry(ctx context.Context, from *producer, m Message
 	}
 }
 
+// isDeduplicated reports whether a router would recognize a second attempt.
+func (r *publishRetry) isDeduplicated() bool { return r.m.DedupID != "" || r.slot.Number != 0 }
+
 // attempt publishes the message and waits for one reply.
 func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	ctx, cancel := context.WithDeadline(ctx, r.deadline)
 	defer cancel()
 	sender := r.c.sender
 	f := &Future{done: make(chan struct{})}
-	c, msg, err := sender.call(ctx, r.from, &r.m, nil, f.resolve)
+	c, msg, err := sender.call(ctx, r.from, &r.m, r.slot, nil, f.resolve)
 	if err != nil {
 		return nil, err
 	}
 	f.call = c
-	resent := r.m.DedupID != "" && r.resend(ctx, f, msg)
+	resent := r.isDeduplicated() && r.resend(ctx, f, msg)
 	receipt, err := sender.waitOrAbandon(ctx, f)
 	if err != nil && (resent || protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
 		r.maybeStored = true
@@ -107,8 +110,8 @@ func (r *publishRetry) shouldRetry(ctx context.Context, err error) bool {
 	}
 	switch protocol.CodeOf(err) {
 	case protocol.CodeTimeout, protocol.CodeUnavailable:
-		if r.maybeStored && r.m.DedupID == "" {
-			return false // without an id, another attempt could store a second copy
+		if r.maybeStored && !r.isDeduplicated() {
+			return false // another attempt could store a second copy
 		}
 		if time.Until(r.deadline) <= r.backoff {
 			return false // the deadline would pass during the backoff
@@ -116,9 +119,9 @@ func (r *publishRetry) shouldRetry(ctx context.Context, err error) bool {
 		r.backoff = backOff(ctx, r.backoff, maxPublishBackoff)
 		return time.Now().Before(r.deadline) // a late attempt would replace err with TIMEOUT
 	case protocol.CodeLimitExceeded:
-		// The mesh's deduplication table is full. Try once more without the generated id.
-		again := r.generatedID && !r.maybeStored && r.m.DedupID != ""
-		r.m.DedupID = ""
+		// The shard may have no room for another publish slot. Try once more without it.
+		again := r.slot.Number != 0 && !r.maybeStored
+		r.slot = clientwire.PublishSlot{}
 		return again
 	default:
 		return false

@@ -5,26 +5,28 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// If the deduplication table is full, a publish is repeated without its id only if that cannot
+// If a shard has no room for a publish slot, the publish is repeated without it only if that cannot
 // store the message twice.
-func TestPublishRetry_DropsDedupIDOnlyIfSafe(t *testing.T) {
+func TestPublishRetry_DropsSlotOnlyIfSafe(t *testing.T) {
 	t.Parallel()
 	full := protocol.Errorf(protocol.CodeLimitExceeded, "too many deduplication IDs")
 	for name, tc := range map[string]struct {
-		id                     string
-		generated, maybeStored bool
-		want                   bool
+		id          string
+		number      uint64
+		maybeStored bool
+		want        bool
 	}{
-		"generated id":                  {id: "id", generated: true, want: true},
+		"slot":                          {number: 1, want: true},
 		"caller's id":                   {id: "id"},
-		"id already dropped":            {generated: true},
-		"earlier attempt may be stored": {id: "id", generated: true, maybeStored: true},
+		"slot already dropped":          {},
+		"earlier attempt may be stored": {number: 1, maybeStored: true},
 	} {
 		r := publishRetry{
 			c: &Client{lifetime: t.Context()}, m: Message{DedupID: tc.id}, deadline: time.Now().Add(time.Hour),
-			generatedID: tc.generated, maybeStored: tc.maybeStored,
+			slot: clientwire.PublishSlot{Number: tc.number}, maybeStored: tc.maybeStored,
 		}
 		if got := r.shouldRetry(t.Context(), full); got != tc.want {
 			t.Errorf("%s: shouldRetry() = %v, want %v", name, got, tc.want)
@@ -38,7 +40,7 @@ func TestPublishRetry_StopsAfterUnknownResultWithoutDedupID(t *testing.T) {
 		for id, want := range map[string]bool{"id": true, "": false} {
 			r := publishRetry{
 				c: &Client{lifetime: t.Context()}, m: Message{DedupID: id}, deadline: time.Now().Add(time.Hour),
-				generatedID: true, maybeStored: true,
+				maybeStored: true,
 			}
 			if got := r.shouldRetry(t.Context(), protocol.Errorf(code, "no reply")); got != want {
 				t.Errorf("%s with id %q: shouldRetry() = %v, want %v", code, id, got, want)

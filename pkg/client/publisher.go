@@ -136,7 +136,7 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 	if c.clustered {
 		p.resender = &resender{
 			publish: p.sendAttempt, expiry: func(now time.Time) int64 { return c.shards.latest.Load().expiry(now) },
-			pipelines: make(map[pipelineKey]*pipeline), dedupFull: make(map[string]time.Time),
+			pipelines: make(map[pipelineKey]*pipeline), slots: &c.publishSlots, slotsFull: make(map[string]time.Time),
 		}
 	}
 	p.freeSlots = make(chan int, len(p.calls))
@@ -241,7 +241,7 @@ func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(*Recei
 
 func (p *Publisher) begin(ctx context.Context, from *producer, m *Message, done func(*Receipt, error)) (*call, error) {
 	ctx, span := p.c.tracePublish(ctx, m)
-	c, _, err := p.call(ctx, from, m, span, done)
+	c, _, err := p.call(ctx, from, m, clientwire.PublishSlot{}, span, done)
 	if err != nil {
 		tracing.EndPublish(span, "", err)
 	}
@@ -250,7 +250,8 @@ func (p *Publisher) begin(ctx context.Context, from *producer, m *Message, done 
 
 // call sends m and returns the pending call and the NATS message that it sent. If the connection is
 // down, it waits for the reconnect. On a cluster, the resender repeats the call if from is ordered.
-func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span trace.Span, done func(*Receipt, error)) (*call, *nats.Msg, error) {
+// A caller that repeats m itself passes the publish slot of m as id.
+func (p *Publisher) call(ctx context.Context, from *producer, m *Message, id clientwire.PublishSlot, span trace.Span, done func(*Receipt, error)) (*call, *nats.Msg, error) {
 	msg, err := m.encode(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -278,7 +279,7 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		}
 		p.calls[slot].Store(c)
 		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp clientwire.PublishStamp) error {
-			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
+			msg.Reply = c.replySubject(stamp, id, p.c.isUnsampled(ctx, msg))
 			return p.send(c, msg)
 		})
 		switch {
@@ -391,11 +392,8 @@ func errPublisherClosed() error {
 	return protocol.Errorf(protocol.CodeUnavailable, "the publisher is closed; the message was not sent")
 }
 
-func (c *call) replySubject(stamp clientwire.PublishStamp, unsampled bool) string {
-	b := stamp.AppendReply(make([]byte, 0, 192))
-	if c.attempts != nil && c.attempts.generated {
-		b = append(b, protocol.ReplyDedup...)
-	}
+func (c *call) replySubject(stamp clientwire.PublishStamp, id clientwire.PublishSlot, unsampled bool) string {
+	b := id.Append(stamp.AppendReply(make([]byte, 0, 192)))
 	b = strconv.AppendInt(b, int64(c.slot), 36)
 	b = append(b, '-')
 	b = strconv.AppendUint(b, c.number, 36)
@@ -461,14 +459,14 @@ func (p *Publisher) pendingCalls(yield func(*call) bool) {
 
 // complete completes the call that a reply belongs to. It ignores duplicate and late replies.
 func (p *Publisher) complete(requestID string, msg *nats.Msg) {
-	id, generated := strings.CutPrefix(requestID, protocol.ReplyDedup)
+	publishSlot, id, _ := clientwire.CutPublishSlot(requestID) // a malformed id matches no call
 	c, number := p.lookup(strings.TrimSuffix(id, protocol.ReplyUnsampled))
 	if c == nil || c.number != number {
 		return
 	}
 	receipt, err := parseReceipt(msg, &p.lastReceipt)
 	if err == nil {
-		receipt.Duplicate = receipt.Duplicate && !generated || receipt.KeyHeld
+		receipt.Duplicate = receipt.Duplicate && publishSlot.Number == 0 || receipt.KeyHeld
 		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
 		p.c.shards.invalidate() // the cached router clock or shard count may be wrong

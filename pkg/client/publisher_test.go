@@ -25,7 +25,7 @@ func TestPublisher_IgnoresLateReplyForReusedSlot(t *testing.T) {
 	p := &Publisher{c: &Client{}, calls: make([]atomic.Pointer[call], 1), freeSlots: make(chan int, 1)}
 	p.calls[0].Store(current)
 	reply := func(c *call, id string) {
-		subject := c.replySubject(clientwire.PublishStamp{Producer: "inbox.1"}, false)
+		subject := c.replySubject(clientwire.PublishStamp{Producer: "inbox.1"}, clientwire.PublishSlot{}, false)
 		p.receive(&nats.Msg{Subject: subject, Data: []byte(`{"message_id":"` + id + `"}`)})
 	}
 	reply(expired, "expired")

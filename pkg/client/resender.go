@@ -14,25 +14,26 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// dedupPause is how long publishes to a destination omit the generated deduplication id after a router
+// slotPause is how long publishes to a destination omit their publish slots after a router
 // had no room for one.
-const dedupPause = 10 * time.Second
+const slotPause = 10 * time.Second
 
 var errNotSent = protocol.Errorf(protocol.CodeUnavailable, "the connection was lost or an earlier message to this destination failed; this message was not sent")
 
 // resender sends the ordered publishes of one Publisher on a cluster, and repeats them during a failover.
 //
 // The pending publishes of one producer to one destination form a pipeline. Each names its predecessor,
-// so a router rejects those that follow a lost one, and each has a deduplication id. A pipeline stalls if
+// so a router rejects those that follow a lost one, and each has a publish slot or a DedupID. A pipeline stalls if
 // a publish fails or its oldest publish is unanswered. It then holds new publishes back and repeats only
 // the oldest. When that one has a result, it sends the others again in order.
 type resender struct {
 	publish func(*call, *nats.Msg) error
 	expiry  func(now time.Time) int64 // returns clientwire.PublishStamp.ExpiresMs
+	slots   *publishSlots
 
 	mu        sync.Mutex
 	pipelines map[pipelineKey]*pipeline
-	dedupFull map[string]time.Time // by destination: the end of its dedupPause
+	slotsFull map[string]time.Time // by destination: the end of its slotPause
 }
 
 type pipelineKey struct {
@@ -59,8 +60,9 @@ type attempts struct {
 	timeout   time.Duration // constant; replaces the publisher's AckTimeout if it is longer
 	msg       *nats.Msg     // Reply is that of the latest attempt
 	unsampled bool
-	ownID     bool // the caller set a DedupID
-	generated bool // the latest attempt requested a generated deduplication id
+	ownID     bool                   // the caller set a DedupID
+	slot      clientwire.PublishSlot // zero if ownID is set
+	usesSlot  bool                   // the latest attempt named slot
 
 	unanswered  bool  // the latest attempt has no reply
 	maybeStored bool  // an earlier attempt has an unknown result
@@ -71,7 +73,7 @@ type attempts struct {
 // canRepeat reports whether another attempt cannot store a second copy of the message.
 func (c *call) canRepeat(now time.Time) bool {
 	a := c.attempts
-	return !a.unanswered && !a.maybeStored || (a.ownID || a.generated) && now.Sub(c.since) < clientwire.PublishRetryWindow
+	return !a.unanswered && !a.maybeStored || (a.ownID || a.usesSlot) && now.Sub(c.since) < clientwire.PublishRetryWindow
 }
 
 // isHopeless reports whether c has no attempt in progress and must not get another one.
@@ -104,6 +106,9 @@ func (r *resender) add(from *producer, destination string, c *call) error {
 	}
 	l.calls, l.added = append(l.calls, c), l.added+1
 	c.attempts.pipeline, c.attempts.position = l, l.added
+	if !c.attempts.ownID {
+		c.attempts.slot = r.slots.acquire()
+	}
 	if l.stalled || r.send(c, l.sequence, c.since) || isTransient(c.attempts.refusal) {
 		return nil
 	}
@@ -116,11 +121,15 @@ func (r *resender) send(c *call, previous uint64, now time.Time) bool {
 	a := c.attempts
 	l := a.pipeline
 	if a.maybeStored = a.maybeStored || a.unanswered; !a.maybeStored {
-		a.generated = !a.ownID && !now.Before(r.dedupFull[l.destination])
+		a.usesSlot = !a.ownID && !now.Before(r.slotsFull[l.destination])
 	}
 	l.from.sequence++
 	stamp := clientwire.PublishStamp{Producer: l.from.id, Sequence: l.from.sequence, Previous: previous, ExpiresMs: r.expiry(now)}
-	a.msg.Reply = c.replySubject(stamp, a.unsampled)
+	var slot clientwire.PublishSlot
+	if a.usesSlot {
+		slot = a.slot
+	}
+	a.msg.Reply = c.replySubject(stamp, slot, a.unsampled)
 	err := r.publish(c, a.msg)
 	if err == nil {
 		a.unanswered, a.refusal, l.sequence = true, nil, stamp.Sequence
@@ -146,9 +155,9 @@ func (r *resender) retries(c *call, subject string, err error) bool {
 	}
 	a.unanswered, a.refusal, a.pipeline.stalled = false, err, true
 	a.maybeStored = a.maybeStored || protocol.CodeOf(err) == protocol.CodeTimeout
-	if noRoom && a.generated { // the router would have recognized the id of a stored message
+	if noRoom && a.usesSlot { // the router would have recognized the slot of a stored message
 		a.maybeStored, a.refusal = false, nil
-		r.dedupFull[a.pipeline.destination] = time.Now().Add(dedupPause)
+		r.slotsFull[a.pipeline.destination] = time.Now().Add(slotPause)
 		return true
 	}
 	return isTransient(err)
@@ -160,7 +169,8 @@ func (r *resender) finish(c *call, err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a := c.attempts
-	a.finished = true
+	r.slots.release(a.slot)
+	a.finished, a.slot = true, clientwire.PublishSlot{}
 	l := a.pipeline
 	if l == nil {
 		return err
@@ -225,7 +235,7 @@ func (r *resender) repeat(calls []*call, now time.Time) bool {
 func (r *resender) probe(now time.Time) (stalled bool, hopeless map[*call]error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.dedupFull, func(_ string, until time.Time) bool { return now.After(until) })
+	maps.DeleteFunc(r.slotsFull, func(_ string, until time.Time) bool { return now.After(until) })
 	hopeless = make(map[*call]error)
 	for _, l := range r.pipelines {
 		if !l.calls[0].attempts.unanswered || now.Sub(l.waitSince) >= resendInterval {

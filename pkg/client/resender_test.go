@@ -33,7 +33,7 @@ func testResender(t *testing.T, test func(f *resenderFixture)) {
 		f := &resenderFixture{t: t, from: &producer{id: "inbox"}, calls: make(map[string]*call), names: make(map[uint64]string)}
 		f.resender = &resender{
 			publish: f.record, expiry: time.Time.UnixMilli,
-			pipelines: make(map[pipelineKey]*pipeline), dedupFull: make(map[string]time.Time),
+			pipelines: make(map[pipelineKey]*pipeline), slots: new(publishSlots), slotsFull: make(map[string]time.Time),
 		}
 		test(f)
 	})
@@ -49,7 +49,7 @@ func (f *resenderFixture) record(_ *call, m *nats.Msg) error {
 	if stamp.Previous != 0 {
 		text = fmt.Sprintf("%s after %s", text, f.names[stamp.Previous])
 	}
-	if stamp.GeneratedDedupID(m.Reply) == "" {
+	if slot, _, _ := clientwire.CutPublishSlot(m.Reply); slot.Number == 0 {
 		text = "no id: " + text
 	}
 	f.sent = append(f.sent, text)
@@ -184,5 +184,21 @@ func TestResender_DoesNotRepeatUnsafely(t *testing.T) {
 		f.start("old")
 		f.probeAfter(clientwire.PublishRetryWindow)
 		f.wantSent("old")
+	})
+}
+
+func TestResender_KeepsSlotUntilResult(t *testing.T) {
+	testResender(t, func(f *resenderFixture) {
+		f.start("a b")
+		f.reply("a", nil)
+		f.start("c")
+		f.probeAfter(resendInterval)
+		f.wantSent("a", "b after a", "c after b", "b")
+		for name, want := range map[string]clientwire.PublishSlot{"a": {Number: 1}, "b": {Index: 1, Number: 1}, "c": {Number: 2}} {
+			want.Session = f.slots.session
+			if got, _, _ := clientwire.CutPublishSlot(f.calls[name].attempts.msg.Reply); got != want {
+				f.t.Errorf("%s: got slot %+v, want %+v", name, got, want)
+			}
+		}
 	})
 }

@@ -66,10 +66,9 @@ const (
 	// the message as not sampled by the publisher, so that the mesh does not sample it again, and
 	// avoids the cost of a header.
 	ReplyUnsampled = "~"
-	// ReplyDedup is a prefix for the request id in the reply subject of a publish on a shard subject
-	// (see PublishStamp). It makes the producer and the request id the deduplication id of a message
-	// that has none, and avoids the cost of a header.
-	ReplyDedup = "="
+	// ReplySlot starts a request id that names a publish slot, in the reply subject of a publish on a
+	// shard subject. The slot makes it safe to resend a message that has no HeaderDedup.
+	ReplySlot = "="
 
 	// HeaderTraceparent, HeaderTracestate and HeaderBaggage carry the publisher's W3C Trace Context
 	// and W3C Baggage. They are stored unchanged, except that SanitizeTrace removes malformed or

@@ -3,7 +3,9 @@
 package sim
 
 import (
+	"context"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -122,5 +124,29 @@ func TestPublish_RetryAfterCutIsDeduplicated(t *testing.T) {
 		f.awaitQueue("one copy of each message", func(q wire.QueueInfo) bool {
 			return q.Ready == n && q.Counters[wire.CountDeduplicated] == n
 		})
+	})
+}
+
+// The receipt is lost, and the resend reaches a router that knows the message only from its log.
+func TestPublish_ResendAfterCrashIsStoredOnce(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		h := f.newHost("publisher")
+		c := f.connect(h)
+		harness.Publish(f, c, client.Queue("warmup", "r"), "")
+		h.stall(inbound, forever)
+		var publishing sync.WaitGroup
+		publishing.Go(func() {
+			ctx, cancel := context.WithTimeout(f.Context(), time.Minute)
+			defer cancel()
+			if receipt, err := c.Publish(ctx, client.Queue("e", "r"), nil); err != nil || receipt.Duplicate {
+				f.Errorf("got %+v and %v, want a receipt that is not a duplicate", receipt, err)
+			}
+		})
+		f.awaitQueue("the message", func(q wire.QueueInfo) bool { return q.Ready == 1 })
+		h.cut(forever)
+		f.crashAndRestart()
+		h.heal()
+		publishing.Wait()
+		f.awaitQueue("one message", func(q wire.QueueInfo) bool { return q.Ready == 1 && q.Counters[wire.CountPublished] == 1 })
 	})
 }

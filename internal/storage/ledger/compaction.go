@@ -252,7 +252,7 @@ func (c *compaction) collectLive(at *frame, index uint32, ordinal uint64, r *rec
 		c.collectDedup(at, *r.dedup)
 	}
 	for _, s := range r.dedupEntries {
-		c.collectDedup(at, s.hash)
+		c.collectDedup(at, s.key)
 	}
 	live := rewrite{at: at, message: r.raw}
 	for i := range r.to {
@@ -275,9 +275,9 @@ func (c *compaction) collectLive(at *frame, index uint32, ordinal uint64, r *rec
 	}
 }
 
-func (c *compaction) collectDedup(at *frame, h DedupKey) {
-	if d, ok := c.state.dedup.seen[h]; ok && d.at == at {
-		c.dedupEntries = append(c.dedupEntries, pinnedDedup{dedupEntry{hash: h, id: d.id, seq: d.seq}, at})
+func (c *compaction) collectDedup(at *frame, k DedupKey) {
+	if d, ok := c.state.dedup.seen[k.name]; ok && d.at == at && d.number == k.number {
+		c.dedupEntries = append(c.dedupEntries, pinnedDedup{d.entry(k.name), at})
 	}
 }
 
@@ -358,7 +358,7 @@ func (w *headWriter) writeDedup(list []pinnedDedup) {
 	byBucket := map[int64][]dedupEntry{}
 	var order []int64
 	for i := range list {
-		d, ok := w.state.dedup.seen[list[i].hash]
+		d, ok := w.state.dedup.seen[list[i].key.name]
 		if !ok || d.at != list[i].at {
 			continue
 		}
@@ -369,7 +369,7 @@ func (w *headWriter) writeDedup(list []pinnedDedup) {
 	}
 	for _, bucket := range order {
 		seen := byBucket[bucket]
-		if n := (w.limit - len(w.buf) - rewriteOverhead) / dedupEntryBytes; n < len(seen) {
+		if n := (w.limit - len(w.buf) - rewriteOverhead) / maxDedupEntryBytes; n < len(seen) {
 			seen = seen[:max(0, n)]
 		}
 		if len(seen) > 0 {

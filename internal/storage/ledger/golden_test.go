@@ -12,13 +12,15 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/pbwire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 var goldenNew = flag.Bool("ledger.golden", false, "write missing golden files; existing files are never changed")
 
 var (
 	goldenID   = protocol.MessageID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
-	goldenHash = DedupKey{0xd, 0xe, 0xd}
+	goldenHash = DedupKey{name: dedupName{0xd, 0xe, 0xd}}
+	goldenSlot = NewSlotKey("alice", clientwire.PublishSlot{Session: 0x0102030405060708, Index: 9, Number: 300})
 	// unknownField is field 99 with the varint 7, as a later version might add.
 	unknownField  = []byte{0x98, 0x06, 0x07}
 	goldenMessage = &message.Message{
@@ -70,7 +72,7 @@ func goldenRecords() map[string][]byte {
 		"sender":             of(record{kind: kindSender, name: "dlq-00", number: 12}),
 		"receiver":           of(record{kind: kindReceiver, name: "router-01", number: 12, keys: []Key{14, 20}}),
 		"counters":           of(record{kind: kindCounters, name: "/queue/e/r", counts: &all}),
-		"dedup":              of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {DedupKey{1}, goldenID, 78}}}),
+		"dedup":              of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {DedupKey{name: dedupName{1}}, goldenID, 78}}}),
 		"accept-history":     appendAccept(nil, &message.Message{ID: goldenID, History: history}, []message.Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil, 0),
 		"delete-queue-into":  of(record{kind: kindDeleteQueue, name: "/queue/e/r", dest: "/queue//r", counts: &counters{Delivered: 2}}),
 		"settle-final-state": of(record{kind: KindSettle, keys: []Key{9}, finalState: Discarded}),
@@ -80,6 +82,8 @@ func goldenRecords() map[string][]byte {
 		"accept-publisher": appendAccept(nil, &message.Message{ID: goldenID, Publisher: "a/b"}, []message.Meta{{Queue: "q"}}, nil, nil, 0),
 		"accept-adopted":   appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash, 0),
 		"accept-replacing": appendAccept(nil, &message.Message{ID: goldenID, Body: []byte("b"), Edits: 2, Original: []byte("o")}, []message.Meta{{Queue: "q"}}, nil, nil, 70),
+		"accept-slot":      appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{Queue: "q"}}, nil, &goldenSlot, 0),
+		"dedup-slot":       of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {goldenSlot, goldenID, 78}}}),
 		"counts-later":     of(record{kind: kindCounts, name: "q", counts: &counters{HandoversReceived: 1, HandoversSent: 2, Requeued: 3, WrittenOff: 4}}),
 	}
 }

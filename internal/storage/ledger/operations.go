@@ -14,7 +14,8 @@ import (
 // within protocol.DedupWindow, nothing is stored and Owner.Committed reports a duplicate.
 //
 // Accept returns PAYLOAD_TOO_LARGE if the message does not fit into a commit, and LIMIT_EXCEEDED if
-// there are too many deduplication keys or queues. Nothing is staged on error.
+// there are too many deduplication keys or queues. It returns TIMEOUT if the publish slot of dedup
+// already holds a later message. Nothing is staged on error.
 func (l *Ledger) Accept(m *message.Message, metas []message.Meta, dedup *DedupKey, tag any) error {
 	return l.acceptDeduplicated(m, metas, nil, dedup, tag)
 }

@@ -3,6 +3,7 @@ package ledger
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -57,12 +58,16 @@ type counters [NumCounters]uint64
 
 // dedupEntry identifies the original publish for a deduplication key.
 type dedupEntry struct {
-	hash DedupKey
-	id   protocol.MessageID
-	seq  uint64
+	key DedupKey
+	id  protocol.MessageID
+	seq uint64
 }
 
-const dedupEntryBytes = 40
+const (
+	dedupEntryBytes = 40
+	// maxDedupEntryBytes includes the number of the message in a publish slot.
+	maxDedupEntryBytes = dedupEntryBytes + binary.MaxVarintLen64
+)
 
 // ordinals returns how many of the log's running record numbers the record uses: one per recipient
 // for an accept record, and otherwise one.
@@ -89,7 +94,8 @@ func appendAccept(b []byte, m *message.Message, metas []message.Meta, o *origin,
 		b = appendOrigin(b, o)
 	}
 	if dedup != nil {
-		b = pbwire.AppendPresent(b, 5, dedup[:])
+		b = pbwire.AppendPresent(b, 5, dedup.name[:])
+		b = pbwire.AppendUint(b, 9, dedup.number)
 	}
 	b = pbwire.AppendUint(b, 6, uint64(replaced))
 	return pbwire.EndNested(b, start)
@@ -177,9 +183,17 @@ func appendValue(b []byte, r *record) []byte {
 func appendDedupEntries(b []byte, seen []dedupEntry) []byte {
 	b, start := pbwire.BeginNested(b, 12)
 	for i := range seen {
-		b = append(b, seen[i].hash[:]...)
+		b = append(b, seen[i].key.name[:]...)
 		b = append(b, seen[i].id[:]...)
 		b = binary.LittleEndian.AppendUint64(b, seen[i].seq)
+	}
+	b = pbwire.EndNested(b, start)
+	if !slices.ContainsFunc(seen, func(e dedupEntry) bool { return e.key.IsSlot() }) {
+		return b
+	}
+	b, start = pbwire.BeginNested(b, 18)
+	for i := range seen {
+		b = protowire.AppendVarint(b, seen[i].key.number)
 	}
 	return pbwire.EndNested(b, start)
 }
@@ -197,6 +211,7 @@ func appendCounters(b []byte, c *counters) []byte {
 
 // decodeRecord decodes one record. The raw fields of the record and its recipients alias b.
 func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
+	var slotNumbers []uint64
 	f := pbwire.NewReader(b)
 	for f.Next() {
 		switch f.Num {
@@ -210,11 +225,12 @@ func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
 		case 4:
 			r.origin, err = decodeOrigin(f.Slice(), intern)
 		case 5:
-			h := DedupKey(f.Fixed(len(DedupKey{})))
-			r.dedup = &h
+			r.dedup = &DedupKey{name: dedupName(f.Fixed(len(dedupName{})))}
 		case 7:
 			r.meta = new(message.Meta)
 			*r.meta, err = message.DecodeMeta(f.Slice(), intern)
+		case 18:
+			slotNumbers = f.Uints(slotNumbers)
 		default:
 			r.decodePlain(&f, intern)
 		}
@@ -225,7 +241,24 @@ func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
 	if err = f.Err; err == nil {
 		err = r.check()
 	}
+	if err == nil {
+		err = r.setSlotNumbers(slotNumbers)
+	}
 	return r, err
+}
+
+// setSlotNumbers completes the deduplication keys of a decoded record. numbers belongs to r.dedupEntries.
+func (r *record) setSlotNumbers(numbers []uint64) error {
+	if r.dedup != nil {
+		r.dedup.number, r.number = r.number, 0
+	}
+	if len(numbers) > 0 && len(numbers) != len(r.dedupEntries) {
+		return fmt.Errorf("log record that stores %d deduplication keys has %d slot numbers", len(r.dedupEntries), len(numbers))
+	}
+	for i, n := range numbers {
+		r.dedupEntries[i].key.number = n
+	}
+	return nil
 }
 
 func (r *record) decodePlain(f *pbwire.Reader, intern message.Interner) {
@@ -359,7 +392,7 @@ func (r *record) decodeDedupEntries() error {
 	}
 	for b := r.value; len(b) > 0; b = b[dedupEntryBytes:] {
 		r.dedupEntries = append(r.dedupEntries, dedupEntry{
-			hash: DedupKey(b[:16]), id: protocol.MessageID(b[16:32]), seq: binary.LittleEndian.Uint64(b[32:]),
+			key: DedupKey{name: dedupName(b[:16])}, id: protocol.MessageID(b[16:32]), seq: binary.LittleEndian.Uint64(b[32:]),
 		})
 	}
 	r.value = nil

@@ -29,7 +29,7 @@ type Resharder struct {
 	targets    map[string]*logBuilder
 	received   map[pairID]*receiver
 	inTransit  []transit
-	dedupKeys  int
+	dedup      map[string]map[dedupName]dedupState // by service
 
 	// The new logs continue from the highest epoch and time, so that Ledger.WorkerEpoch increases in every shard.
 	epoch uint64
@@ -50,6 +50,7 @@ func NewResharder(scratch *os.File, shards map[string]int, natsPayload int64) *R
 	r := &Resharder{
 		spool: spool{file: scratch}, shards: shards, frameBytes: min(maxFrameBytes, jslog.MaxFrameSize(natsPayload)/4),
 		sources: map[string][]spooledFrame{}, targets: map[string]*logBuilder{}, received: map[pairID]*receiver{},
+		dedup: map[string]map[dedupName]dedupState{},
 	}
 	for service, n := range shards {
 		for _, name := range shardmap.Names(service, n) {
@@ -118,36 +119,51 @@ func (r *Resharder) Move(ctx context.Context, name string, isForeign func(queue 
 		}
 	}
 	l := &Ledger{state: old.state}
-	return Remainder{l.Audit().Queues, l.AllMetadata()}, cmp.Or(r.copyDedup(service, &old.dedup), r.spool.err)
+	return Remainder{l.Audit().Queues, l.AllMetadata()}, cmp.Or(r.collectDedup(service, &old.dedup), r.spool.err)
 }
 
-// copyDedup copies the unexpired keys to every ledger of a service, because a key does not reveal its queue.
-func (r *Resharder) copyDedup(service string, index *dedupIndex) error {
-	now, byBucket := time.Now().UnixNano(), map[int64][]dedupEntry{}
-	for hash, d := range index.seen {
-		if !expired(d.bucket, now) {
-			byBucket[d.bucket] = append(byBucket[d.bucket], dedupEntry{hash, d.id, d.seq})
-			r.dedupKeys++
+// collectDedup adds the unexpired keys of an old ledger to those of its service. Several ledgers can know one publish
+// slot. Only the message with the highest number can still be resent.
+func (r *Resharder) collectDedup(service string, index *dedupIndex) error {
+	if r.dedup[service] == nil {
+		r.dedup[service] = map[dedupName]dedupState{}
+	}
+	now, all := time.Now().UnixNano(), r.dedup[service]
+	for name, d := range index.seen {
+		if !expired(d.bucket, now) && d.number >= all[name].number {
+			d.at = nil
+			all[name] = d
 		}
 	}
-	if r.dedupKeys > min(maxDedup/2, 4*maxDedup/r.shards[service]) {
+	if len(all) > min(maxDedup/2, 4*maxDedup/r.shards[service]) {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the backup has too many deduplication IDs to copy them to every shard, and nothing was changed: "+
 			"try again when they have expired, %s after the last publish", time.Duration(dedupWindow+dedupBucket))
 	}
+	return nil
+}
+
+// copyDedup copies the collected keys to every ledger of a service, because a key does not reveal its queue.
+func (r *Resharder) copyDedup(service string) {
+	byBucket := map[int64][]dedupEntry{}
+	for name, d := range r.dedup[service] {
+		byBucket[d.bucket] = append(byBucket[d.bucket], d.entry(name))
+	}
 	for bucket, all := range byBucket {
-		for part := range slices.Chunk(all, max(r.frameBytes/dedupEntryBytes, 1)) {
+		for part := range slices.Chunk(all, max(r.frameBytes/maxDedupEntryBytes, 1)) {
 			encoded := appendRecord(nil, &record{kind: kindDedup, number: uint64(bucket), dedupEntries: part})
 			for _, name := range shardmap.Names(service, r.shards[service]) {
 				r.targets[name].add(encoded)
 			}
 		}
 	}
-	return nil
 }
 
 // Finish resolves the pending handovers. It drops the sender's copy if the receiver has stored the message. Any other
 // handover between two services gets a new destination and number, and completes when the mesh starts.
 func (r *Resharder) Finish() error {
+	for service := range r.dedup {
+		r.copyDedup(service)
+	}
 	slices.SortStableFunc(r.inTransit, func(a, b transit) int { return cmp.Compare(a.number, b.number) })
 	for _, t := range r.inTransit {
 		if w := r.received[t.pairID]; w != nil && w.has(t.number) {

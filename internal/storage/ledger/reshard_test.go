@@ -49,7 +49,7 @@ func (m offlineMesh) accept(t *testing.T, name string, id byte, from *origin, qu
 	for i, queue := range queues {
 		metas[i].Queue = queue
 	}
-	return m.commit(t, name, len(metas), appendAccept(nil, &message.Message{ID: protocol.MessageID{id}, Body: make([]byte, 1000)}, metas, from, &DedupKey{id}, 0))
+	return m.commit(t, name, len(metas), appendAccept(nil, &message.Message{ID: protocol.MessageID{id}, Body: make([]byte, 1000)}, metas, from, &DedupKey{name: dedupName{id}}, 0))
 }
 
 func (m offlineMesh) reshard(t *testing.T, routers int) offlineMesh {
@@ -102,7 +102,7 @@ func TestResharder_RoundTripKeepsState(t *testing.T) {
 	describe := func(s *state) map[string]string {
 		all := map[string]string{"bytes": strconv.FormatInt(s.bytes, 10)} // a shared body counts once
 		for e := range s.entries.inOrder() {
-			all[e.Queue.Name] += fmt.Sprintln(e.ID, e.Unique, s.metaOf(e), e.Queue.Counters, s.dedup.seen[DedupKey{e.ID[0]}].id, uint64(e.Key) <= s.last, s.epoch)
+			all[e.Queue.Name] += fmt.Sprintln(e.ID, e.Unique, s.metaOf(e), e.Queue.Counters, s.dedup.seen[dedupName{e.ID[0]}].id, uint64(e.Key) <= s.last, s.epoch)
 		}
 		return all
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -486,8 +487,12 @@ func (o *simOwner) publish() {
 	if w.chance(0.2) {
 		h := NewDedupKey(metas[0].Queue, strconv.Itoa(w.rng.IntN(20)))
 		d = &h
+	} else if or.counter%2 == 0 { // each message is sent several times, and some attempts arrive after its successor
+		d = new(slotKey("", uint32(or.counter%3), 1+or.counter/24+or.counter%5/4))
 	}
-	if err := o.p.l.Accept(m, metas, d, m.ID); err != nil {
+	if err := o.p.l.Accept(m, metas, d, m.ID); errors.Is(err, errSlotReused) {
+		return
+	} else if err != nil {
 		panic(err)
 	}
 	for i := range metas {

@@ -37,7 +37,7 @@ func snapshot(s *state) string {
 	}
 	var seen []string
 	for h, d := range s.dedup.seen {
-		seen = append(seen, fmt.Sprintf("seen %x %s %d %d\n", h, d.id, d.seq, d.bucket))
+		seen = append(seen, fmt.Sprintf("seen %x %s %d %d %d\n", h, d.id, d.seq, d.number, d.bucket))
 	}
 	slices.Sort(seen)
 	b.WriteString(strings.Join(seen, ""))

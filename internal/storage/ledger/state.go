@@ -186,7 +186,7 @@ func (s *state) accept(r *record) {
 		s.remove(s.entries.get(r.key))
 	}
 	if r.dedup != nil {
-		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)
+		s.dedup.put(dedupEntry{key: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)
 	}
 	if o := r.origin; o != nil && !o.isAdopted() {
 		w := s.receiver(o.sender, o.watermark)
@@ -258,7 +258,7 @@ func (s *state) setDetailSize(e *Entry, m *message.Summary, meta *message.Meta) 
 // liveSize returns the approximate size of the log after a compaction at time now. If it were less
 // than half of the real size, the Compactor would rewrite the log endlessly.
 func (s *state) liveSize(now int64) uint64 {
-	return uint64(s.weight + s.details + s.dedup.count(now)*dedupEntryBytes)
+	return uint64(s.weight + s.details + s.dedup.size(now)*dedupEntryBytes)
 }
 
 // applyRewrite applies a record written by compaction, which moves existing entries to the current

@@ -43,7 +43,7 @@ func EstimateUsage(messages, bytes int64) wire.Usage {
 func (l *Ledger) Usage(now int64) wire.Usage {
 	// Expired deduplication IDs are deleted only by the next commit. If they counted toward the
 	// quota, they could block the publish that would cause that commit.
-	ids := l.dedup.count(now)
+	ids := l.dedup.size(now)
 	return wire.Usage{
 		Memory: l.messages*memoryPerMessage + ids*memoryPerDedupID +
 			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +

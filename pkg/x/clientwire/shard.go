@@ -102,19 +102,3 @@ func ParsePublishStamp(reply string) (PublishStamp, error) {
 	}
 	return PublishStamp{Producer: head[:dot], Sequence: sequence, Previous: previous, ExpiresMs: expires}, nil
 }
-
-// generatedDedupPrefix starts the ids that GeneratedDedupID returns. No header value can contain it.
-const generatedDedupPrefix = "\n"
-
-// GeneratedDedupID returns the deduplication id that the reply subject with stamp s requests through
-// ReplyDedup, or "".
-func (s PublishStamp) GeneratedDedupID(reply string) string {
-	id := reply[strings.LastIndexByte(reply, '.')+1:]
-	if s.Producer == "" || !strings.HasPrefix(id, protocol.ReplyDedup) {
-		return ""
-	}
-	return generatedDedupPrefix + s.Producer + id
-}
-
-// IsGeneratedDedupID reports whether id is a result of PublishStamp.GeneratedDedupID.
-func IsGeneratedDedupID(id string) bool { return strings.HasPrefix(id, generatedDedupPrefix) }

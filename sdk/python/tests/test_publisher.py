@@ -1,12 +1,13 @@
 """The resend rules of a pipeline, with a scripted router and clock."""
 
 import itertools
+import re
 import unittest
 from time import monotonic
 
 import waybill
 from waybill import Code, WaybillError
-from waybill._publisher import Batch, Outgoing, Pipeline
+from waybill._publisher import Batch, Outgoing, Pipeline, PublishSlots
 
 STORED = waybill.Receipt("id", False, 0, "builtin", "fsync")
 
@@ -18,6 +19,7 @@ class FakePublisher:
 
     def __init__(self):
         self.connection = self.shards = self
+        self.slots = PublishSlots()
         self.pending, self.ids, self.sent = {}, itertools.count(), []
 
     def send(self, subject, data, reply, headers):
@@ -50,9 +52,9 @@ class PipelineTest(unittest.TestCase):
         self.pipeline.advance(monotonic())
 
     def take_sent(self):
-        """Return `<sequence>-<previous> <request id>` for each publish since the last call."""
+        """Return `<sequence>-<previous> <request id>` for each publish since the last call, with `=` for a slot."""
         sent, self.publisher.sent = self.publisher.sent, []
-        return [reply.split(".", 3)[3].replace("-1.", " ") for reply in sent]
+        return [re.sub("=.*-", "=", reply).split(".", 3)[3].replace("-1.", " ") for reply in sent]
 
     def answer(self, index, result):
         item = self.items[index]
@@ -95,7 +97,7 @@ class PipelineTest(unittest.TestCase):
         self.answer(1, Code.UNAVAILABLE)
         self.assertEqual((self.results(), self.take_sent()), ([Code.QUOTA_EXCEEDED, Code.UNAVAILABLE], []))
 
-    def test_full_deduplication_table_allows_one_attempt_without_id(self):
+    def test_refused_slot_allows_one_attempt_without_it(self):
         self.start(1)
         self.answer(0, Code.LIMIT_EXCEEDED)
         self.pipeline.check(monotonic() + 2)
@@ -108,3 +110,10 @@ class PipelineTest(unittest.TestCase):
         self.assertTrue(self.publisher.is_invalidated)
         self.pipeline.check(monotonic() + 2)
         self.assertEqual((self.results(), self.take_sent()), ([None], ["0-0 =0", "0-0 =0"]))
+
+    def test_slot_is_kept_for_resend_and_reused_after_result(self):
+        self.start(1025)  # one more than the window
+        self.answer(0, STORED)
+        self.pipeline.check(monotonic() + 2)
+        slots = [re.search(r"\.=[0-9a-f]{16}-(\w+-\w+)-\d+$", reply)[1] for reply in self.publisher.sent]
+        self.assertEqual(slots[:2] + slots[1024:], ["0-1", "1-2", "0-401", "1-2"])

@@ -1,10 +1,11 @@
 // The publisher implements "Pipelined publishing" of docs/reference/protocol.md.
 //
 // The pending publishes of one producer to one destination form a pipeline. Each names its predecessor, so a router
-// refuses those that follow a lost one, and each has a deduplication id. A pipeline stalls if a publish is refused or
+// refuses those that follow a lost one, and each is deduplicated. A pipeline stalls if a publish is refused or
 // its oldest publish is unanswered. It then holds new publishes back and repeats only the oldest, as a probe. When the
 // probe has a result, the pipeline sends the others again in order.
 
+import { randomBytes } from "node:crypto";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { completes, deferred, type Deferred, Queue } from "./async.js";
 import type { Connection } from "./connection.js";
@@ -17,7 +18,7 @@ const sweepIntervalMs = 100;
 const refusedRetryMs = 200;
 const unansweredRetryMs = 1000;
 const retryWindowMs = 60_000; // a later attempt might fall outside the deduplication window
-const dedupPauseMs = 10_000; // how long generated ids are omitted after a shard had no room for one
+const slotPauseMs = 10_000; // how long publish slots are omitted after a shard had no room for one
 
 /** A validated message. */
 export interface Outgoing {
@@ -36,6 +37,33 @@ export interface Producer {
   readonly pipelines: Map<string, Pipeline>; // by destination name
   /** Set only for a batch. It holds the destinations at which no further message may be stored. */
   readonly failed: Set<string> | undefined;
+}
+
+interface PublishSlot {
+  readonly index: number;
+  /** The start of the request id for all attempts of one message. */
+  readonly prefix: string;
+}
+
+/**
+ * Assigns the publish slots by which routers recognize a resent message. Routers keep state for each slot in use, so
+ * the slot that was released last is reused first.
+ */
+class PublishSlots {
+  readonly #session = randomBytes(8).toString("hex");
+  readonly #free: number[] = [];
+  #created = 0;
+  #lastNumber = 0;
+
+  acquire(): PublishSlot {
+    const index = this.#free.pop() ?? this.#created++;
+    return { index, prefix: `=${this.#session}-${index.toString(16)}-${(++this.#lastNumber).toString(16)}-` };
+  }
+
+  /** Frees the slot of a message that will not be sent again. */
+  release(slot: PublishSlot): void {
+    this.#free.push(slot.index);
+  }
 }
 
 class Pipeline {
@@ -61,7 +89,8 @@ class Call {
   chainedReply = ""; // of the latest attempt that was not a probe
   sentAt = -Infinity;
   uncertainSince = 0;
-  hasGeneratedId = false;
+  slot: PublishSlot | undefined;
+  usesSlot = false; // the latest attempt named the slot
   isUnanswered = false; // the latest attempt has no reply
   unknownAttempts = 0; // attempts that may have stored the message
   refusal: WaybillError | undefined;
@@ -79,7 +108,7 @@ class Call {
     const { to, hasDedupId, signal } = this.message;
     if (signal?.aborted || this.producer.failed?.has(to.name)) return false;
     if (this.unknownAttempts > 0)
-      return (hasDedupId || this.hasGeneratedId) && now - this.uncertainSince < retryWindowMs;
+      return (hasDedupId || this.usesSlot) && now - this.uncertainSince < retryWindowMs;
     // A remote broker can refuse a message and store a later one. A batch must not reorder them unnoticed.
     return !this.producer.failed || (this.pipeline?.lastStoredId ?? 0) < this.id;
   }
@@ -98,9 +127,10 @@ export class Publisher {
   readonly #shards: ShardInfo;
   readonly #defaultProducer: Producer;
   readonly #calls = new Map<number, Call>();
+  readonly #slots = new PublishSlots();
   readonly #waiting = new Queue<Call>();
   readonly #pipelines = new Set<Pipeline>();
-  readonly #dedupPausedUntil = new Map<string, number>(); // by destination name
+  readonly #slotPausedUntil = new Map<string, number>(); // by destination name
   #admitted = 0; // calls in pipelines
   #lastId = 0;
   #lastSequence = 0;
@@ -194,11 +224,12 @@ export class Publisher {
     }
     if (call.unknownAttempts === 0) {
       call.uncertainSince = now;
-      call.hasGeneratedId = !hasDedupId && now >= (this.#dedupPausedUntil.get(to.name) ?? 0);
+      call.usesSlot = !hasDedupId && now >= (this.#slotPausedUntil.get(to.name) ?? 0);
     }
     const sequence = ++this.#lastSequence;
     const stamp = `${sequence}-${isProbe ? 0 : pipeline.lastSequence}-${shards.expiry(now)}`;
-    const reply = `${call.producer.id}.${stamp}.${call.hasGeneratedId ? "=" : ""}${call.id}${isUnsampled ? "~" : ""}`;
+    const slot = call.usesSlot ? (call.slot ??= this.#slots.acquire()).prefix : "";
+    const reply = `${call.producer.id}.${stamp}.${slot}${call.id}${isUnsampled ? "~" : ""}`;
     call.subject = `${this.connection.prefix}shard.${pipeline.shard}.${to.path}`;
     try {
       if (!this.connection.publish(call.subject, data, reply, headers)) {
@@ -229,8 +260,8 @@ export class Publisher {
 
   #receive(msg: Msg): void {
     const { subject } = msg;
-    const start = subject.lastIndexOf(".") + 1;
-    const call = this.#calls.get(parseInt(subject.slice(subject[start] === "=" ? start + 1 : start), 10));
+    const start = Math.max(subject.lastIndexOf("."), subject.lastIndexOf("-")) + 1;
+    const call = this.#calls.get(parseInt(subject.slice(start), 10));
     const pipeline = call?.pipeline;
     if (!call || !pipeline) return;
     const endsStall = pipeline.isStalled && pipeline.head === call;
@@ -263,12 +294,12 @@ export class Publisher {
     if (isTransient(error)) {
       call.refusal = error;
       pipeline.isStalled = true;
-    } else if (error.code === "LIMIT_EXCEEDED" && call.hasGeneratedId) {
-      // The shard may have no room for the generated id. It would have recognized the id of a stored message.
+    } else if (error.code === "LIMIT_EXCEEDED" && call.usesSlot) {
+      // The shard may have no room for another slot. It would have recognized the slot of a stored message.
       const now = performance.now();
       call.unknownAttempts = 0;
       pipeline.isStalled = true;
-      this.#dedupPausedUntil.set(call.message.to.name, now + dedupPauseMs);
+      this.#slotPausedUntil.set(call.message.to.name, now + slotPauseMs);
       if (pipeline.head === call) this.#send(call, pipeline, now, true);
     } else {
       this.#fail(call, error);
@@ -319,7 +350,7 @@ export class Publisher {
       this.#send(head, pipeline, now, true);
       this.#refreshShards(now); // the estimate of the routers' clock may be wrong, and the reply names an outage
     }
-    for (const [name, until] of this.#dedupPausedUntil) if (now >= until) this.#dedupPausedUntil.delete(name);
+    for (const [name, until] of this.#slotPausedUntil) if (now >= until) this.#slotPausedUntil.delete(name);
     this.#admit();
     if (this.#calls.size > 0) return;
     clearInterval(this.#sweeper);
@@ -387,6 +418,8 @@ export class Publisher {
   #remove(call: Call): void {
     const { pipeline } = call;
     this.#calls.delete(call.id);
+    if (call.slot) this.#slots.release(call.slot);
+    call.slot = undefined;
     if (this.#calls.size === 0) this.#closing?.resolve();
     if (!pipeline) return;
     this.#admitted--;

@@ -34,9 +34,10 @@ function setUp(t: TestContext, maxPending = 100) {
   };
 }
 
+/** Abbreviates the publish slot in the id to "=". */
 function parse({ data, reply }: Sent) {
   const [, sequence, previous, id] = /\.(\d+)-(\d+)-\d+\.([^.]+)$/.exec(reply) ?? [];
-  return { data, sequence, previous, id };
+  return { data, sequence, previous, id: id?.replace(/^=.*-/, "=") };
 }
 
 test("a refused publish and its successors are sent again in order", async (t) => {
@@ -57,7 +58,7 @@ test("a refused publish and its successors are sent again in order", async (t) =
   assert.deepEqual(await Promise.all(results), ["stored", "stored", "stored"]);
 });
 
-test("a reconnect repeats a publish with the same deduplication id", async (t) => {
+test("a reconnect repeats a publish with the same request id", async (t) => {
   const { fake, publish, advance } = setUp(t);
   const result = publish("a");
   await fake.take();
@@ -94,7 +95,7 @@ test("the code is TIMEOUT only if the message may have been stored", async (t) =
   assert.deepEqual(await Promise.all(results), ["TIMEOUT", "UNAVAILABLE", "UNAVAILABLE"]);
 });
 
-test("a publish without room for its generated id is sent without it, and is then never repeated", async (t) => {
+test("a publish without room for its slot is sent without it, and is then never repeated", async (t) => {
   const { fake, publish, advance } = setUp(t);
   const result = publish("a");
   fake.reply((await fake.take())[0]!, refused("LIMIT_EXCEEDED"));
@@ -142,4 +143,17 @@ test("a publish to the wrong shard is repeated with the new shard count", async 
   assert.equal(sent?.subject, "wb.v1.shard.0.queue.E.r");
   fake.reply(sent, stored);
   assert.equal(await result, "stored");
+});
+
+test("a slot is kept for a resend and reused after the result", async (t) => {
+  const { fake, publish, advance } = setUp(t, 2);
+  const results = [publish("a"), publish("b"), publish("c")];
+  const sent = await fake.take();
+  fake.reply(sent[0]!, stored);
+  fake.reply(sent[1]!, refused("TIMEOUT"));
+  sent.push(...(await advance(200)));
+  const slots = sent.map(({ reply }) => /\.=[0-9a-f]{16}-(\w+-\w+)-\d+$/.exec(reply)?.[1]);
+  assert.deepEqual(slots, ["0-1", "1-2", "0-3", "1-2"]);
+  for (const attempt of sent) fake.reply(attempt, stored);
+  assert.deepEqual(await Promise.all(results), ["stored", "stored", "stored"]);
 });

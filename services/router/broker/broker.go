@@ -21,7 +21,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -53,6 +52,8 @@ type Publish struct {
 	Spans string
 	// Dedup is the publisher's deduplication ID, if any.
 	Dedup string
+	// Slot identifies the message by its publish slot. It is zero if there is none, or if Dedup is set.
+	Slot ledger.DedupKey
 	// UniqueKey is nil unless the message has one. Only the builtin store supports it, and only for a queue.
 	UniqueKey *message.UniqueKey
 	// Segment identifies the period between two broker migrations of the queue in which the message
@@ -63,6 +64,9 @@ type Publish struct {
 	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
 }
+
+// IsDeduplicated reports whether p has a deduplication ID or a publish slot.
+func (p *Publish) IsDeduplicated() bool { return p.Dedup != "" || p.Slot.IsSlot() }
 
 // Demand describes what the consumers of a queue need from its Store.
 type Demand struct {
@@ -118,7 +122,7 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// Publish stores a message and calls Shard.Stored once it is durable. If Publish returns an
 	// error, nothing was stored.
 	Publish(p Publish) error
-	// IsDuplicate reports whether p repeats a recent Publish.Dedup ID. The router checks it so that a
+	// IsDuplicate reports whether p repeats a recent Publish.Dedup or Publish.Slot. The router checks it so that a
 	// duplicate is not stored on another broker after a queue migrates.
 	IsDuplicate(p Publish) bool
 	// Demand updates the consumer demand for a queue. The builtin store ignores it.
@@ -323,7 +327,3 @@ type OnCommit func()
 
 // Committed calls f.
 func (f OnCommit) Committed() { f() }
-
-// ErrDedupReserved refuses a publish with a generated deduplication id (see protocol.ReplyDedup), so that
-// such ids cannot displace the ids that publishers choose.
-var ErrDedupReserved = protocol.Errorf(protocol.CodeLimitExceeded, "the shard has no room for another generated deduplication id; the message was not stored: publish it without one")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import secrets
 from collections.abc import Callable, Iterable
 from time import monotonic
 from urllib.parse import quote
@@ -30,7 +31,7 @@ class Outgoing:
 
     __slots__ = (
         "message", "headers", "unsampled", "span", "result",
-        "id", "index", "subject", "reply", "unknown", "unknown_since", "deduplicated", "refusal",
+        "id", "index", "subject", "reply", "unknown", "unknown_since", "deduplicated", "refusal", "slot",
     )  # fmt: skip
 
     def __init__(self, message: Message) -> None:
@@ -47,6 +48,29 @@ class Outgoing:
         self.unknown_since = 0.0
         self.deduplicated = False
         self.refusal: WaybillError | None = None
+        self.slot = ""  # see PublishSlots
+
+
+class PublishSlots:
+    """Assigns the publish slots by which routers recognize a resent message.
+
+    Routers keep state for each slot in use, so the slot that was released last is reused first.
+    """
+
+    def __init__(self) -> None:
+        self._session = secrets.token_hex(8)
+        self._indexes = itertools.count()
+        self._numbers = itertools.count(1)
+        self._free: list[str] = []
+
+    def acquire(self) -> str:
+        """Return the start of the request id for all attempts of one message."""
+        index = self._free.pop() if self._free else f"{next(self._indexes):x}"
+        return f"={self._session}-{index}-{next(self._numbers):x}-"
+
+    def release(self, slot: str) -> None:
+        """Free the slot of a message that will not be sent again."""
+        self._free.append(slot.split("-")[1])
 
 
 class Batch:
@@ -82,6 +106,7 @@ class Publisher:
         self.shards = Shards(connection, self._tasks)
         self.pending: dict[str, tuple[Pipeline, Outgoing]] = {}
         self.ids = itertools.count()
+        self.slots = PublishSlots()
         inbox = connection.new_inbox()
         self.inbox = f"{inbox}.{publisher_token(name)}" if name else inbox
         self._pipelines: set[Pipeline] = set()
@@ -117,7 +142,7 @@ class Publisher:
         await self._tasks.close()
 
     def _receive(self, message: Msg) -> None:
-        if entry := self.pending.get(message.subject.rpartition(".")[2].strip("=~")):
+        if entry := self.pending.get(message.subject.rpartition(".")[2].rpartition("-")[2].rstrip("~")):
             entry[0].receive(entry[1], message.subject, _parse_receipt(message, entry[1]))
 
     def _deny(self, subject: str) -> None:
@@ -205,11 +230,13 @@ class Pipeline:
             return False
         if not item.unknown:
             item.unknown_since, item.deduplicated = now, self._requests_dedup or "Nats-Msg-Id" in item.headers
+        if not item.slot and "Nats-Msg-Id" not in item.headers:
+            item.slot = publisher.slots.acquire()
         if len(self._items) > 1:
             self._sequence += 1  # 0 disables the order checks
         reply = (
             f"{self._producer}.{self._sequence}-{self._previous}-{publisher.shards.expiry_ms(now)}."
-            f"{'=' if item.deduplicated else ''}{item.id}{'~' if item.unsampled else ''}"
+            f"{item.slot if item.deduplicated else ''}{item.id}{'~' if item.unsampled else ''}"
         )
         try:
             if not publisher.connection.send(subject, item.message.data, reply, item.headers):
@@ -240,7 +267,7 @@ class Pipeline:
             error = WaybillError(Code.UNAVAILABLE, error.message)
         item.reply, item.refusal = "", error
         if error.code is Code.LIMIT_EXCEEDED and item.deduplicated and "Nats-Msg-Id" not in item.headers:
-            # The shard has no room for a generated id. It would have recognized the id of a stored message.
+            # The shard has no room for another publish slot. It would have recognized the slot of a stored message.
             item.unknown, self._requests_dedup = 0, False
         elif not is_transient(error):
             self._is_broken = self._is_broken or error.code is Code.QUOTA_EXCEEDED
@@ -259,6 +286,9 @@ class Pipeline:
                 f"publish was not confirmed{cause}; the message may have been stored, so publish it again only with "
                 "the same dedup_id",
             )
+        if item.slot:
+            self._publisher.slots.release(item.slot)
+            item.slot = ""
         self._publisher.pending.pop(item.id, None)
         self._batch.complete(item, result)
 

@@ -3,7 +3,9 @@ package brokertest
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"hash/crc64"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -117,4 +119,52 @@ func (s *suite) checkStamps(route string, inFrame bool) {
 		equal(s, step.name+", "+route, got, step.want)
 	}
 	s.wantReady(queue, 2)
+}
+
+// publishSlots checks that a resent publish is stored once and gets its original receipt, even after its execution
+// has ended, and that a late attempt is not stored after its slot was reused.
+func (s *suite) publishSlots() {
+	first, second := s.publishInSlot(1), s.publishInSlot(2)
+	if first.MessageID == "" || second.MessageID == "" || first.Duplicate || second.Duplicate {
+		s.Fatalf("got %+v and %+v, want two stored messages", first, second)
+	}
+	repeat := func(when string) {
+		if ack := s.publishInSlot(2); !ack.Duplicate || ack.MessageID != second.MessageID || ack.Seq != second.Seq {
+			s.Errorf("%s: got %+v, want a duplicate of %+v", when, ack, second)
+		}
+		s.publishInSlot(1)
+	}
+	repeat("before the close")
+	s.closeExecution(nil)
+	repeat("after the close")
+	w := s.worker(s.on("r"))
+	for range 2 {
+		w.next().end(protocol.Acknowledged)
+	}
+	s.awaitDeleted(s.execution)
+	repeat("after the end")
+	equal(s, "message id of a new publish", s.publishInSlot(3).MessageID, "")
+	s.awaitDeleted(s.execution)
+	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, 2)
+}
+
+// publishInSlot publishes to the route "r" in the test's only slot. The receipt is empty after a refusal.
+func (s *suite) publishInSlot(number uint64) (ack protocol.PublishAck) {
+	s.Helper()
+	info := mustRequest[clientwire.ShardInfo](s, clientwire.SubjectShardInfo, protocol.Empty{})
+	stamp := clientwire.PublishStamp{Producer: s.producer.nc.NewInbox(), ExpiresMs: info.TimeMs + clientwire.PublishTTL.Milliseconds()}
+	slot := clientwire.PublishSlot{Session: crc64.Checksum([]byte(s.execution), crc64.MakeTable(crc64.ECMA)), Number: number}
+	replies, err := s.producer.nc.SubscribeSync(string(slot.Append(stamp.AppendReply(nil))))
+	if err != nil {
+		s.Fatal(err)
+	}
+	shard := clientwire.ShardOf(scope.ScopedName(s.execution, "r"), info.Shards)
+	subject := s.producer.subject(clientwire.ShardSubject(shard, clientwire.PublishQueueSubject(s.execution, "r")))
+	equal(s, "publish", s.producer.nc.PublishRequest(subject, replies.Subject, nil), nil)
+	reply, err := replies.NextMsgWithContext(s.callContext())
+	if err != nil {
+		s.Fatal(err)
+	}
+	equal(s, "decoding the reply", json.Unmarshal(reply.Data, &ack), nil)
+	return ack
 }

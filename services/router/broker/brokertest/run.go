@@ -56,6 +56,7 @@ var parallelCases = []testCase{
 	{"PublishBursts", (*suite).publishBursts},
 	{"PipelinedOrder", (*suite).pipelinedOrder},
 	{"PublishStamps", (*suite).publishStamps},
+	{"PublishSlots", (*suite).publishSlots},
 	{"Dedup", (*suite).dedup},
 	{"RouteForms", (*suite).routeForms},
 	{"OneConsumerPerMessage", (*suite).oneConsumer},

@@ -5,7 +5,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -55,17 +54,16 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 		s.metas[0].SetUniqueKey(*p.UniqueKey)
 	}
 	var dedup *ledger.DedupKey
-	if p.Dedup != "" {
-		d := dedupKey(p)
-		dedup = &d
-		if clientwire.IsGeneratedDedupID(p.Dedup) && s.ledger.IsDedupNearlyFull() && !s.ledger.IsDuplicate(d) {
-			return nil, broker.ErrDedupReserved
-		}
+	if p.IsDeduplicated() {
+		dedup = new(dedupKey(p))
 	}
 	return dedup, nil
 }
 
 func dedupKey(p *broker.Publish) ledger.DedupKey {
+	if p.Slot.IsSlot() {
+		return p.Slot
+	}
 	if p.Topic != "" {
 		return ledger.NewDedupKey(scope.TopicPrefix+p.Topic, p.Dedup)
 	}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -98,7 +99,10 @@ type dedupCache struct {
 	all expiringMap[dedupKey, *dedupEntry]
 }
 
-type dedupKey struct{ queue, topic, id string }
+type dedupKey struct {
+	queue, topic, id string
+	slot             ledger.DedupKey
+}
 
 // dedupEntry holds the result of a publish with a deduplication ID, and the duplicates waiting for
 // that result.
@@ -117,12 +121,12 @@ type unconfirmedPublish struct {
 	published int64
 }
 
-func newDedupKey(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic, p.Dedup} }
+func newDedupKey(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic, p.Dedup, p.Slot} }
 
 // Deduplicate reports whether p is a duplicate, and if so arranges for it to receive the original's
 // result. Otherwise it records p as the original.
 func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
-	if p.Dedup == "" {
+	if !p.IsDeduplicated() {
 		return false
 	}
 	first, known := d.all.get(newDedupKey(p))
@@ -145,7 +149,7 @@ func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 // MarkUnconfirmed records that the result of p is unknown. The next publish with the same
 // deduplication ID reuses p's message ID, so that a second copy is detected on delivery.
 func (d *dedupCache) MarkUnconfirmed(p *broker.Publish) {
-	if first, known := d.all.get(newDedupKey(p)); known && p.Dedup != "" {
+	if first, known := d.all.get(newDedupKey(p)); known && p.IsDeduplicated() {
 		first.unconfirmed = unconfirmedPublish{p.Message.ID, p.Message.PublishedAt}
 	}
 }
@@ -154,7 +158,7 @@ func (d *dedupCache) MarkUnconfirmed(p *broker.Publish) {
 // deduplication ID.
 func (d *dedupCache) ReuseID(p *broker.Publish) {
 	first, known := d.all.get(newDedupKey(p))
-	if known && p.Dedup != "" && first.retryable && time.Since(first.at) <= protocol.DedupWindow {
+	if known && p.IsDeduplicated() && first.retryable && time.Since(first.at) <= protocol.DedupWindow {
 		p.Message.ID, p.Message.PublishedAt = first.unconfirmed.id, first.unconfirmed.published
 	}
 }
@@ -167,7 +171,7 @@ func (d *dedupCache) IsDuplicate(p *broker.Publish) bool {
 
 // Stored records the receipt of p and passes it to the waiting duplicates.
 func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
-	if p.Dedup == "" {
+	if !p.IsDeduplicated() {
 		return
 	}
 	first, known := d.all.get(newDedupKey(p))
@@ -184,7 +188,7 @@ func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Sh
 
 // Rejected fails the duplicates waiting for p and lets the next publish with its ID proceed.
 func (d *dedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) {
-	if p.Dedup == "" {
+	if !p.IsDeduplicated() {
 		return
 	}
 	first, known := d.all.get(newDedupKey(p))

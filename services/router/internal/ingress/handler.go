@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -78,10 +79,14 @@ func (h *handler) admitPublish(m *nats.Msg, r *route, stamp clientwire.PublishSt
 		if err := p.buildMessage(m, maxPayload); err != nil {
 			return err
 		}
-		if p.Dedup == "" {
-			p.Dedup = stamp.GeneratedDedupID(m.Reply)
+		if stamp.Producer == "" {
+			return nil
 		}
-		return nil
+		slot, _, err := clientwire.CutPublishSlot(m.Reply)
+		if slot.Number != 0 && p.Dedup == "" {
+			p.Slot = ledger.NewSlotKey(p.Message.Publisher, slot)
+		}
+		return err
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -27,10 +28,11 @@ var (
 type Request struct {
 	Message message.Message
 	Route   *Route
-	Dedup   string  // deduplication id; empty if there is none
-	Unique  *Unique // nil unless the publish has a unique key
-	Due     int64   // Unix nanoseconds; 0 means immediately
-	Parent  string  // see clientwire.HeaderParent
+	Dedup   string          // deduplication id; empty if there is none
+	Slot    ledger.DedupKey // see broker.Publish.Slot
+	Unique  *Unique         // nil unless the publish has a unique key
+	Due     int64           // Unix nanoseconds; 0 means immediately
+	Parent  string          // see clientwire.HeaderParent
 	Reply   string
 	Size    int64      // bytes of headers and body
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off

@@ -85,7 +85,7 @@ func (s *Store) Import(i broker.Import) error {
 
 // IsDuplicate reports whether p's deduplication id was published.
 func (s *Store) IsDuplicate(p broker.Publish) bool {
-	return slices.ContainsFunc(s.Published, func(earlier broker.Publish) bool { return earlier.Dedup == p.Dedup })
+	return slices.ContainsFunc(s.Published, func(earlier broker.Publish) bool { return earlier.Dedup == p.Dedup && earlier.Slot == p.Slot })
 }
 
 // Demand updates s.Windows.

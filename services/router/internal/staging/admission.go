@@ -56,10 +56,10 @@ func (ad *Admission) admit(p *Publication, to ...*queue.Queue) error {
 	return err
 }
 
-// isRepeat reports whether a publish with p's deduplication id was stored or is being stored.
+// isRepeat reports whether a publish with p's deduplication id or publish slot was stored or is being stored.
 func (ad *Admission) isRepeat(p *Publication) bool {
-	repeat := broker.Publish{Queue: p.Route.Queue, Topic: p.Route.Topic, Dedup: p.Dedup}
-	return p.Dedup != "" && ad.Stores.DedupStore(repeat, ad.Stores.Builtin).IsDuplicate(repeat)
+	repeat := broker.Publish{Queue: p.Route.Queue, Topic: p.Route.Topic, Dedup: p.Dedup, Slot: p.Slot}
+	return repeat.IsDeduplicated() && ad.Stores.DedupStore(repeat, ad.Stores.Builtin).IsDuplicate(repeat)
 }
 
 func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {

@@ -5,9 +5,9 @@ import (
 	"hash/maphash"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -82,12 +82,12 @@ func (t *producerTable) admit(stamp clientwire.PublishStamp, to *publish.Route, 
 // publish's successors are rejected so that they do not overtake the retry.
 func (t *producerTable) fail(stamp clientwire.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
-	reserved := errors.Is(err, broker.ErrDedupReserved) // the producer retries without an id
-	retryable := reserved || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
+	noSlot := errors.Is(err, ledger.ErrNoPublishSlot) // the producer retries without a slot
+	retryable := noSlot || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
 	if stamp.Sequence == 0 || !retryable {
 		return
 	}
-	if reserved || code == protocol.CodeTimeout {
+	if noSlot || code == protocol.CodeTimeout {
 		err = errSequenceGap // the successors are certainly not stored
 	}
 	key := producerKey(stamp, to)

@@ -5,9 +5,9 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
@@ -47,7 +47,7 @@ func TestProducerTable_RefusedGeneratedIDRejectsSuccessors(t *testing.T) {
 	t.Parallel()
 	var table producerTable
 	wantAdmit(t, &table, stampAt(1, 0), "a", nil)
-	table.fail(stampAt(1, 0), &publish.Route{Queue: "a"}, broker.ErrDedupReserved)
+	table.fail(stampAt(1, 0), &publish.Route{Queue: "a"}, ledger.ErrNoPublishSlot)
 	wantAdmit(t, &table, stampAt(2, 1), "a", errSequenceGap)
 }
 

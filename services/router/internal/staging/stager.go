@@ -33,6 +33,7 @@ type Publication struct {
 	receiptStore   broker.Store   // the first store that it was sent to; nil if none
 	currentStore   broker.Store   // the store that is currently storing it
 	durability     string         // the weakest level among its stores; empty if nothing was stored
+	receiptOnly    bool           // see repeatReceipt
 	done           func(error)    // receives the result of a follow-up instead of a publisher; may be nil
 }
 
@@ -161,6 +162,9 @@ func (st *Stager) stage(p *Publication) error {
 	if p.Route.Topic != "" {
 		return st.stageTopic(p)
 	}
+	if st.Queues.Lookup(p.Route.Queue) == nil && st.isInSlot(p) {
+		return st.repeatReceipt(p)
+	}
 	if err := st.CheckOpen(&p.Request); err != nil {
 		return st.stageRepeat(p, err)
 	}
@@ -182,6 +186,22 @@ func (st *Stager) stage(p *Publication) error {
 	}
 	st.OnStaged(&p.Request)
 	return nil
+}
+
+// isInSlot reports whether p's publish slot in the ledger holds p or a later message.
+func (st *Stager) isInSlot(p *Publication) bool {
+	return p.Slot.IsSlot() && st.Stores.Builtin.IsDuplicate(broker.Publish{Slot: p.Slot})
+}
+
+// repeatReceipt arranges for the original receipt of a resent publish whose queues do not exist. It must not create
+// a queue: a resend is exempt from the quotas, and its slot does not prove that it names the original destination.
+func (st *Stager) repeatReceipt(p *Publication) error {
+	p.receiptOnly, p.currentStore, p.receiptStore = true, st.Stores.Builtin, st.Stores.Builtin
+	err := p.currentStore.Publish(broker.Publish{Message: &p.Message, Queue: p.Route.Queue, Topic: p.Route.Topic, Slot: p.Slot, Refusal: errExpired, Tag: p})
+	if err == nil {
+		st.addPending(p, 1)
+	}
+	return err
 }
 
 // stageRepeat arranges for the original receipt if p repeats a stored publish, and otherwise returns refusal.
@@ -210,7 +230,7 @@ func (st *Stager) prepare(p *Publication, q *queue.Queue) broker.Publish {
 	st.applyOptions(p, q)
 	st.applyPriorityField(p, q)
 	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.Segments.PublishTag(q)
-	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p}
+	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Slot: p.Slot, Segment: p.segmentID, Tag: p}
 	if p.Unique != nil {
 		out.UniqueKey = &p.Unique.Key
 	}
@@ -252,7 +272,7 @@ func checkPublishSupport(r *stores.Remote, p *Publication) error {
 	if p.Due > 0 {
 		features = append(features, broker.FeatureScheduling)
 	}
-	if p.Dedup != "" {
+	if p.Dedup != "" || p.Slot.IsSlot() {
 		features = append(features, broker.FeatureDedup)
 	}
 	if p.Unique != nil {
@@ -315,6 +335,10 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 	}
 	st.Receipts.recordDurability(p)
 	st.addPending(p, -1)
+	if p.receiptOnly {
+		st.Receipts.ack(p, r, 0)
+		return
+	}
 	if p.Route.Topic != "" {
 		st.onPartStored(p, r)
 		return

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
@@ -151,4 +152,15 @@ func TestStager_HoldsPublishesWhileSegmentsAreUncommitted(t *testing.T) {
 	shardtest.Equal(t, "publishes before the commit", len(f.Builtin.Published), 0)
 	f.Ledger.Commit()
 	shardtest.Equal(t, "publishes after the commit", len(f.Builtin.Published), 1)
+}
+
+func TestStager_ResendInSlotCreatesNoQueue(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	slot := ledger.NewSlotKey("", clientwire.PublishSlot{Number: 1})
+	for i, to := range []publish.Route{{Queue: "q"}, {Queue: "other"}, {Topic: "unobserved"}} {
+		f.stager.Submit(&Publication{Request: publish.Request{Route: &to, Reply: "reply", Slot: slot}})
+		f.stager.OnStored(f.Builtin.Published[i].Tag, broker.Receipt{Seq: 7, Duplicate: i > 0})
+		f.wantReply(t, `"seq":7`, `"durability":"fsync"`)
+	}
+	shardtest.Equal(t, "the other queue exists", f.Queues.Lookup("other") != nil, false)
 }

@@ -23,6 +23,9 @@ func (st *Stager) stageTopic(p *Publication) error {
 		return st.publishToPubSub(p, r)
 	}
 	if len(p.targets) == 0 {
+		if st.isInSlot(p) {
+			return st.repeatReceipt(p)
+		}
 		st.Bindings.RecordPublish(p.Route.Topic)
 		st.countFiltered(p)
 		st.Receipts.ack(p, broker.Receipt{ID: p.Message.ID}, len(p.filtered))
@@ -120,7 +123,7 @@ func (st *Stager) publishTopic(p *Publication, copies []broker.Copy) error {
 	if len(builtinCopies) > 0 {
 		p.remainingParts = append(p.remainingParts, publishPart{st.Stores.Builtin, builtinCopies})
 	}
-	repeat := broker.Publish{Topic: p.Route.Topic, Dedup: p.Dedup}
+	repeat := broker.Publish{Topic: p.Route.Topic, Dedup: p.Dedup, Slot: p.Slot}
 	if at := st.Stores.DedupStore(repeat, p.remainingParts[0].store); at != p.remainingParts[0].store {
 		p.remainingParts = []publishPart{{at, copies}}
 	}
@@ -137,7 +140,7 @@ func (st *Stager) publishNextPart(p *Publication) error {
 func (st *Stager) storePart(p *Publication, x publishPart) error {
 	p.currentStore = x.store
 	err := x.store.Publish(broker.Publish{
-		Message: &p.Message, Topic: p.Route.Topic, To: x.copies, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p,
+		Message: &p.Message, Topic: p.Route.Topic, To: x.copies, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Slot: p.Slot, Segment: p.segmentID, Tag: p,
 	})
 	if err == nil {
 		st.addPending(p, 1)

@@ -188,7 +188,7 @@ func (ss *Set) RemoteWithoutDLQ(queue, topic string) *Remote {
 // DedupStore returns the store that has already accepted p's deduplication id, so that it can
 // report the duplicate. If there is none, it returns to.
 func (ss *Set) DedupStore(p broker.Publish, to broker.Store) broker.Store {
-	if p.Dedup == "" || len(ss.Remotes) == 0 || to.IsDuplicate(p) {
+	if !p.IsDeduplicated() || len(ss.Remotes) == 0 || to.IsDuplicate(p) {
 		return to
 	}
 	if ss.Builtin.IsDuplicate(p) {
