@@ -547,6 +547,7 @@ components:
         sdk: {type: string, maxLength: 256}
         revision: {type: integer, minimum: 0, description: "Must increase with each registration request, including retries."}
         frames: {type: boolean, description: "Whether the worker accepts frames, which batch deliveries. They arrive on the reply's `deliver` subject."}
+        enforces_timeouts: {type: boolean, description: "Whether the worker measures timeouts from the start of its handlers, and sends `overdue` and `timeout`."}
         outcomes: {type: array, items: {type: string}, description: "The outcomes that the worker can report. Informational only."}
         subscriptions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/SubscriptionSpec"}}
         functions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/DeclaredFunction"}}
@@ -872,8 +873,9 @@ components:
     Outcome:
       type: string
       description: >-
-        The outcome of a delivery. Any other value, including timeout and worker_lost, counts as incomplete.
-      examples: [acknowledged, failed, rejected, cancelled, revoked, pending, delivered, expired]
+        The outcome of a delivery, or one of the signals hold, ready and overdue. Any other value, including
+        worker_lost, counts as incomplete.
+      examples: [acknowledged, failed, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
 
     DeliveryHeaders:
       description: Headers that the mesh adds to the producer's headers.

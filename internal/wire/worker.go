@@ -25,6 +25,8 @@ type Worker struct {
 	Restrictions Restrictions `json:"restrictions,omitzero"`
 	// InFlightMiB is the user's LimitInFlightMiB at the time of the registration, or 0 if it has none.
 	InFlightMiB int `json:"in_flight_mib,omitempty"`
+	// EnforcesTimeouts reports that the worker times out its own handlers.
+	EnforcesTimeouts bool `json:"enforces_timeouts,omitempty"`
 	// Frames is the subject for delivery frames. It is empty if the worker does not accept frames.
 	Frames     string `json:"frames,omitempty"`
 	Removed    bool   `json:"removed,omitempty"` // only in WorkerChanged: the worker deregistered or expired

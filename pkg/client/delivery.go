@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
-	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -51,10 +50,12 @@ type Delivery struct {
 	unsampled    bool // the router marked the message as not sampled for tracing
 	traced       bool // the traceparent header names the router's span for this delivery
 	record       *deliveryRecord
+	arrivedAt    time.Time // when it joined the line
+	startedAt    time.Time // when its handler started
 	deadline     time.Time // zero if there is no timeout
 	limit        time.Duration
-	slotReleased atomic.Bool // the delivery no longer counts against the concurrency limit
-	watch        watchEntry  // state for enforcing the timeout; accessed only by the watchdog
+	slotReleased bool       // it no longer counts against the concurrency limit; accessed only by the line
+	watch        watchEntry // state for enforcing the timeout; accessed only by the watchdog
 
 	assignment assignment
 
@@ -62,9 +63,9 @@ type Delivery struct {
 	emitted    followUpBuffer
 }
 
-// newDelivery builds a Delivery from its wire form f and starts its timeout.
+// newDelivery builds a Delivery from its wire form f.
 func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
-	d := &Delivery{
+	return &Delivery{
 		ID:         f.ID.String(),
 		Execution:  cmp.Or(f.Execution, w.spec.Execution),
 		Route:      w.spec.Route,
@@ -80,17 +81,15 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		unsampled:  f.Unsampled,
 		traced:     f.Traced,
 		record:     j,
+		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
+		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
 	}
-	d.emitted.payloadLimit = f.PayloadLimit
-	d.startTimeout(f.TimeoutMs)
-	return d
 }
 
-// startTimeout sets the deadline to ms milliseconds from now. It does nothing if ms is 0.
-func (d *Delivery) startTimeout(ms int64) {
-	if ms > 0 {
-		d.limit = time.Duration(ms) * time.Millisecond
-		d.deadline = time.Now().Add(d.limit)
+// start records the start of the handler, from which the timeout runs.
+func (d *Delivery) start() {
+	if d.startedAt = time.Now(); d.limit > 0 {
+		d.deadline = d.startedAt.Add(d.limit)
 	}
 }
 
@@ -118,7 +117,9 @@ func (d *Delivery) withDeadline(ctx context.Context) (context.Context, context.C
 	return context.WithDeadlineCause(ctx, d.deadline, timeoutError{d.limit})
 }
 
-func (d *Delivery) isOverdue() bool { return !d.deadline.IsZero() && !time.Now().Before(d.deadline) }
+func (d *Delivery) isOverdue(now time.Time) bool {
+	return !d.deadline.IsZero() && !now.Before(d.deadline)
+}
 
 // Reject marks err as permanent. When a Handler returns the result, the message is dead-lettered
 // immediately with err's text.

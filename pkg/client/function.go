@@ -116,7 +116,7 @@ func (f *Function) receive(msg *nats.Msg) {
 }
 
 func (f *Function) run(call *functionCall) {
-	defer f.limiter.release(false)
+	defer f.limiter.release()
 	ctx, cancel := call.withDeadline(tracing.Extract(f.ctx, tracing.Headers(call.msg.Header)))
 	defer cancel()
 	if ctx.Err() != nil {

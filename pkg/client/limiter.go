@@ -2,9 +2,7 @@ package client
 
 import "sync"
 
-// limiter starts jobs in order on a workerPool, with at most limit running at once. A job that has
-// timed out keeps running but releases its slot, so that handlers that ignore their deadline do not
-// block the others.
+// limiter starts jobs in order on a workerPool, with at most limit running at once.
 type limiter[J any] struct {
 	pool *workerPool
 	run  func(J)
@@ -79,14 +77,11 @@ func (p *limiter[J]) next() (j J, ok bool) {
 	return j, true
 }
 
-// release frees the slot of a job that has finished or timed out.
-func (p *limiter[J]) release(overdue bool) {
+// release frees the slot of a job that has finished.
+func (p *limiter[J]) release() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.busy--
-	if overdue {
-		p.wake()
-	}
 }
 
 // leave unregisters an exiting goroutine. It also runs if a job calls runtime.Goexit.
@@ -104,17 +99,14 @@ func (p *limiter[J]) endIfEmpty() {
 	}
 }
 
-// takeQueued removes and returns the jobs that have not started.
-func (p *limiter[J]) takeQueued() []J {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.queue.takeAll()
-}
-
 // close rejects further jobs. p.ended is closed once the accepted jobs have finished.
 func (p *limiter[J]) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.closeLocked()
+}
+
+func (p *limiter[J]) closeLocked() {
 	if p.closed {
 		return
 	}

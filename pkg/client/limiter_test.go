@@ -27,7 +27,7 @@ func newConcurrencyProbe(c *workerPool, limit int, running func(job int)) *concu
 }
 
 func (k *concurrencyProbe) run(job int) {
-	defer k.pool.release(false)
+	defer k.pool.release()
 	defer k.current.Add(-1)
 	n := k.current.Add(1)
 	for peak := k.peak.Load(); n > peak && !k.peak.CompareAndSwap(peak, n); peak = k.peak.Load() {
@@ -90,32 +90,6 @@ func TestLimiter_StartsJobsInOrder(t *testing.T) {
 	if !slices.IsSorted(order) || len(order) != 1000 {
 		t.Errorf("got %d jobs, sorted = %v; want 1000, true", len(order), slices.IsSorted(order))
 	}
-	c.close()
-}
-
-func TestLimiter_OverdueJobReleasesSlot(t *testing.T) {
-	var c workerPool
-	release, other := make(chan struct{}), make(chan struct{})
-	var p *limiter[int]
-	p = newLimiter(&c, 1, func(job int) {
-		if job == 1 {
-			p.release(true)
-			<-release
-			return
-		}
-		close(other)
-		p.release(false)
-	})
-	p.submit(1)
-	p.submit(2)
-	select {
-	case <-other:
-	case <-time.After(testTimeout):
-		t.Fatal("the second job did not start")
-	}
-	close(release)
-	p.close()
-	<-p.ended
 	c.close()
 }
 

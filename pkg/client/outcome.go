@@ -5,6 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
@@ -23,6 +24,11 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 func (p *session) sendOutcome(j *deliveryRecord) {
 	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
 	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(), FollowUps: j.followUps})
+}
+
+// signal queues a signal about a delivery. Unlike an outcome, it is never sent again.
+func (p *session) signal(j *deliveryRecord, signal protocol.Outcome) {
+	p.outbox.put(j.shard, &frame.Outcome{Token: lastToken(j.key), Outcome: signal})
 }
 
 func (p *session) onInFlightRequest(msg *nats.Msg) {

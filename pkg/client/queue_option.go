@@ -144,7 +144,7 @@ func InitialDelay(d time.Duration) QueueOption {
 	return option("delay_ms", min(d.Milliseconds(), d.Nanoseconds())) // a negative fraction must stay invalid
 }
 
-// Timeout limits the duration of an attempt, measured from when the mesh sends the delivery. On
+// Timeout limits the duration of an attempt, measured from the start of its handler. On
 // expiry, the handler's context is canceled and the attempt fails. The resolution and minimum are
 // one millisecond. The default is 30 s for an observer, and otherwise 30 minutes. A subscription's timeout
 // applies only to its own deliveries.

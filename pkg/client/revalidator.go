@@ -139,7 +139,6 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 		case slices.Contains(reply.Valid, tokens[i]):
 			d.assignment.term, d.assignment.checkAt = term, time.Now().Add(revalidateInterval)
 			if r.takeDeferred(d) {
-				d.startTimeout(d.limit.Milliseconds()) // a new shard owner restarts the timeout too
 				d.assignment.worker.enqueue(d)
 			}
 		case slices.Contains(reply.Revoked, tokens[i]):

@@ -476,7 +476,8 @@ func (p *session) buildRegistration(item any, others int) *registration {
 	p.revision++
 	d := &registration{workers: make(map[string]*Worker, len(p.workers)), functions: make(map[clientwire.FunctionSpec]*Function), request: clientwire.RegisterRequest{
 		WorkerID: p.id, Name: p.c.name, Namespace: p.c.namespace, SDK: sdk, Revision: p.revision, Frames: true, Jobs: !p.closed,
-		Outcomes: []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled},
+		Outcomes:         []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Declined, protocol.Timeout},
+		EnforcesTimeouts: true,
 	}}
 	others = min(others, maxRegisterBatch-(len(p.workers)+len(p.functions)-len(p.unregistered))-1)
 	included := func(x any) bool {

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -82,7 +81,7 @@ func (m *deliveryTracker) begin(key, shard string, epoch uint64, w *Worker) (del
 	}
 	j := m.records[key]
 	switch {
-	case j == nil, j.worker == nil && j.outcome == protocol.Cancelled:
+	case j == nil, j.worker == nil && j.outcome.Requeues():
 		j = &deliveryRecord{key: key, shard: shard, worker: w}
 		m.records[key] = j
 		m.running++

@@ -80,18 +80,14 @@ func (o *watchdog) schedule(at time.Time) {
 		return
 	}
 	o.at = at
-	if o.timer == nil {
-		o.timer = time.AfterFunc(time.Until(at), o.onTimer)
-		return
-	}
-	o.timer.Reset(time.Until(at))
+	o.timer = resetTimer(o.timer, time.Until(at), o.onTimer)
 }
 
 // onTimer logs a warning or releases the slot for each due delivery.
 func (o *watchdog) onTimer() {
 	for _, one := range o.due(time.Now()) {
 		if one.warned {
-			o.w.releaseSlot(one.d, true)
+			o.w.line.finish(one.d, time.Now())
 			continue
 		}
 		o.w.deliveryLogger(one.ctx, one.d).WarnContext(one.ctx, "handler has used 80% of its timeout; raise the subscription's timeout_ms (client.Timeout) if it needs longer",

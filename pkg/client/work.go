@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -18,7 +19,7 @@ type Worker struct {
 	c           *Client
 	spec        clientwire.SubscriptionSpec
 	handler     Handler
-	limiter     *limiter[*Delivery]
+	line        line
 	destination *tracing.Destination
 	ready       *gate
 
@@ -76,7 +77,7 @@ func (c *Client) newWorker(spec clientwire.SubscriptionSpec, h Handler) *Worker 
 	if spec.Concurrency != nil {
 		limit = *spec.Concurrency
 	}
-	w.limiter = newLimiter(&c.pool, limit, w.run)
+	w.line = line{limiter: newLimiter(&c.pool, limit, w.run), out: c.session}
 	return w
 }
 
@@ -171,31 +172,30 @@ func (w *Worker) submit(d *Delivery) {
 	w.enqueue(d)
 }
 
-// enqueue adds d to the limiter, or requeues it if the worker is stopping.
+// enqueue adds d to the line, or declines it if the worker is stopping.
 func (w *Worker) enqueue(d *Delivery) {
-	if w.draining.Load() || !w.limiter.submit(d) {
-		w.c.session.settle(d.record, requeued(errShutdown.Error()))
+	if w.draining.Load() {
+		w.c.session.settle(d.record, settlement{outcome: protocol.Declined})
+		return
 	}
+	w.line.submit(d)
 }
 
 // run calls the handler for d and settles the delivery.
 func (w *Worker) run(d *Delivery) {
 	if !w.c.session.revalidator.admit(d) {
-		w.limiter.release(false)
-		return
-	}
-	defer w.releaseSlot(d, false)
-	if d.isOverdue() {
-		w.dropExpired(d)
+		w.line.skip()
 		return
 	}
 	parent := w.parents.acquire(d.record)
 	if parent == nil {
+		w.line.skip()
 		w.c.session.settle(d.record, settlement{outcome: protocol.Revoked})
 		return
 	}
 	defer w.parents.release(d.record)
 	ctx, span := w.traceHandler(parent, d)
+	d.start()
 	ctx, cancel := d.withDeadline(ctx)
 	defer cancel()
 	d.assignment.cancel, d.handlerCtx = cancel, deliveryContext{ctx, d}
@@ -203,7 +203,12 @@ func (w *Worker) run(d *Delivery) {
 	defer w.watchdog.remove(d)
 	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}
 	defer func() {
+		now := time.Now()
 		endHandler(span, end)
+		w.line.finish(d, now)
+		if d.isOverdue(now) && end.outcome != protocol.Revoked {
+			end.outcome = protocol.Timeout
+		}
 		end.followUps = d.emitted.seal(end.outcome)
 		if d.assignment.ended.Swap(true) {
 			w.c.session.revalidator.discard(d)
@@ -215,23 +220,6 @@ func (w *Worker) run(d *Delivery) {
 	end = outcomeOf(ctx, err)
 	if end.outcome != protocol.Acknowledged && w.c.log.Enabled(ctx, slog.LevelDebug) {
 		w.deliveryLogger(ctx, d).DebugContext(ctx, "delivery not acknowledged", "outcome", end.outcome)
-	}
-}
-
-// dropExpired handles a delivery that timed out before its handler started. The mesh has already
-// counted the timeout, but a FIFO queue blocks the group until the worker confirms that the handler
-// is not running.
-func (w *Worker) dropExpired(d *Delivery) {
-	if w.isFIFO() {
-		w.c.session.settle(d.record, requeued("the delivery timed out before its handler started"))
-		return
-	}
-	w.c.session.tracker.drop(d.record)
-}
-
-func (w *Worker) releaseSlot(d *Delivery, overdue bool) {
-	if d.slotReleased.CompareAndSwap(false, true) {
-		w.limiter.release(overdue)
 	}
 }
 
@@ -249,14 +237,11 @@ func (w *Worker) Stop(ctx context.Context) error {
 	return err
 }
 
-// drain requeues the deliveries that have not started and waits for the running handlers. The
+// drain declines the deliveries that have not started and waits for the running handlers. The
 // caller must already have told the registry that the worker is draining.
 func (w *Worker) drain(ctx context.Context) error {
 	w.drained.Do(func() {
-		for _, d := range w.limiter.takeQueued() {
-			w.c.session.settle(d.record, requeued(errShutdown.Error()))
-		}
-		w.limiter.close()
+		w.line.close()
 		w.drainErr = w.finish(ctx)
 		if r := w.c.session.revalidator; r != nil {
 			r.abandon(w)
@@ -268,7 +253,7 @@ func (w *Worker) drain(ctx context.Context) error {
 // finish waits for handlers until the drain timeout expires and then cancels them. It requeues the
 // messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
-	if w.c.awaitHandlers(ctx, w.limiter.ended, w.parents.cancelAll) {
+	if w.c.awaitHandlers(ctx, w.line.limiter.ended, w.parents.cancelAll) {
 		return nil
 	}
 	held := w.c.session.tracker.runningOn(w)

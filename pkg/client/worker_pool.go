@@ -106,6 +106,8 @@ func (q *queue[T]) size() int { return len(q.items) - q.head }
 
 func (q *queue[T]) push(t T) { q.items = append(q.items, t) }
 
+func (q *queue[T]) peek() T { return q.items[q.head] }
+
 func (q *queue[T]) pop() T {
 	var none T
 	t := q.items[q.head]

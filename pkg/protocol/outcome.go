@@ -10,7 +10,19 @@ const (
 	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter it immediately
 	Cancelled    Outcome = "cancelled"    // requeue without consuming an attempt, as on shutdown
 	Revoked      Outcome = "revoked"      // the worker found the delivery no longer assigned to it; the message is unaffected
+	Declined     Outcome = "declined"     // the handler was not started; requeue as if the message had not been delivered
+	Timeout      Outcome = "timeout"      // the handler exceeded its timeout; a router can also determine this
 )
+
+// Signals are sent like outcomes, but are not the worker's final reply to a delivery.
+const (
+	SignalHold    Outcome = "hold"    // keep the delivery's concurrency slot occupied after its outcome
+	SignalReady   Outcome = "ready"   // free the slot that SignalHold has kept
+	SignalOverdue Outcome = "overdue" // the handler has exceeded its timeout and may still be running
+)
+
+// Requeues reports whether o returns the message to its queue immediately, without consuming an attempt.
+func (o Outcome) Requeues() bool { return o == Cancelled || o == Declined }
 
 // Non-final outcomes. Like unknown outcomes, they mark the delivery as incomplete, and the message
 // is redelivered.
@@ -20,11 +32,8 @@ const (
 	Expired   Outcome = "expired"
 )
 
-// Outcomes that the router determines and reports to the retry service. Workers do not send them.
-const (
-	Timeout    Outcome = "timeout"
-	WorkerLost Outcome = "worker_lost"
-)
+// WorkerLost is the outcome that a router assigns to the deliveries of a lost worker. Workers do not send it.
+const WorkerLost Outcome = "worker_lost"
 
 // Reason is the cause of a dead letter.
 type Reason string

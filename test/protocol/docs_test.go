@@ -214,6 +214,7 @@ func TestDocs_MatchCodesAndOutcomes(t *testing.T) {
 	outcomes := object(t, schemas, "Outcome")["examples"].([]any)
 	for _, outcome := range []protocol.Outcome{
 		protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Pending, protocol.Delivered, protocol.Expired,
+		protocol.Declined, protocol.Timeout, protocol.SignalHold, protocol.SignalReady, protocol.SignalOverdue,
 	} {
 		if !slices.Contains(outcomes, any(string(outcome))) || !strings.Contains(page, "`"+string(outcome)+"`") {
 			t.Errorf("the outcome %s is not in both documents", outcome)

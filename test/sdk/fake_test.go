@@ -253,6 +253,9 @@ func (s *fakeMesh) outcomes(shard string) chan *nats.Msg {
 				s.t.Errorf("%s: %v", m.Subject, err)
 				return
 			}
+			if o.Outcome == protocol.SignalHold || o.Outcome == protocol.SignalReady {
+				continue // these depend on timing
+			}
 			outcomes <- &nats.Msg{Subject: prefix + "." + o.Token, Data: []byte(o.Text), Header: nats.Header{
 				protocol.HeaderOutcome: {string(o.Outcome)}, protocol.HeaderRetryAfter: {strconv.FormatInt(o.RetryAfterMs, 10)},
 			}}

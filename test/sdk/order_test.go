@@ -47,9 +47,7 @@ func TestWork_RegistersOrderingOptions(t *testing.T) {
 	}
 }
 
-// TestFIFO_ExpiredDeliveryIsRequeued checks that the worker reports a FIFO delivery that expired
-// before its handler started as canceled. The router waits for the outcome of every FIFO delivery.
-func TestFIFO_ExpiredDeliveryIsRequeued(t *testing.T) {
+func TestFIFO_SurplusIsDeclined(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	begun, release := make(chan struct{}, 1), make(chan struct{})
@@ -61,12 +59,9 @@ func TestFIFO_ExpiredDeliveryIsRequeued(t *testing.T) {
 	s.deliver(w, delivery{shard: "shard", token: "a", data: "a"})
 	receive(t, begun)
 	s.deliver(w, delivery{shard: "shard", token: "b", data: "b", timeout: time.Millisecond})
-	s.flush()
-	probe(t, s) // the delivery has arrived
-	sleep(2 * time.Millisecond)
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Declined)
 	close(release)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
-	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
 }
 
 // TestFIFO_RunningHandlerIsNotRequeuedOnStop checks that Stop does not requeue a message whose

@@ -2,6 +2,7 @@ package sdk_test
 
 import (
 	"context"
+	"log/slog"
 	"testing"
 	"time"
 
@@ -33,30 +34,36 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	started := make(chan string, 3)
-	w := s.work(s.connect(), func(ctx context.Context, d *client.Delivery) error {
+	// The client logs a delivery with an old epoch. Blocking that call leaves the later deliveries unread.
+	resume := make(chan struct{})
+	block := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == "epoch" {
+			<-resume
+		}
+		return a
+	}
+	log := slog.New(slog.NewTextHandler(make(lines), &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: block}))
+	w := s.work(s.connect(client.Logger(log)), func(ctx context.Context, d *client.Delivery) error {
 		started <- string(d.Data)
 		if string(d.Data) == "running" {
 			<-ctx.Done()
 		}
 		return nil
-	}, client.Concurrency(1))
-	// The client immediately resends the outcome (handler result) of a duplicate delivery. The test
-	// therefore sends "marker" twice: its second outcome shows that the client has received all
-	// earlier deliveries.
-	s.deliver(w, delivery{shard: "shard", token: "marker"})
+	})
+	s.deliver(w, delivery{shard: "shard", token: "running", data: "running", epoch: 2, timeout: time.Hour})
 	receive(t, started)
-	receive(t, outcomes)
-	for _, name := range []string{"running", "stale", "valid", "marker"} {
-		s.deliver(w, delivery{shard: "shard", token: name, data: name, timeout: time.Hour})
+	s.deliver(w, delivery{shard: "shard", token: "old", epoch: 1})
+	for _, name := range []string{"stale", "valid"} {
+		s.deliver(w, delivery{shard: "shard", token: name, data: name, epoch: 2, timeout: time.Hour})
 	}
-	receive(t, started)
-	receive(t, outcomes)
+	probe(t, s)
 
 	receive(t, s.registrations)
 	s.cut()
 	receive(t, s.registrations)
 	s.revoked.Store("stale", true)
 	s.revoked.Store("running", true)
+	close(resume)
 
 	want := map[string]protocol.Outcome{"running": protocol.Revoked, "stale": protocol.Revoked, "valid": protocol.Acknowledged}
 	for len(want) > 0 {

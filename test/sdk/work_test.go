@@ -48,7 +48,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"panic":   {protocol.Failed, "panic: boom\ngoroutine"},
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
-		"late":    {protocol.Failed, "timeout_ms"},
+		"late":    {protocol.Timeout, "timeout_ms"},
 		"cancel":  {protocol.Failed, "context canceled"},
 	} {
 		limit := testTimeout
@@ -56,6 +56,9 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 			limit = 300 * time.Millisecond
 		}
 		s.deliver(w, delivery{shard: "shard", token: name, data: name, timeout: limit})
+		if name == "late" {
+			wantOutcome(t, receive(t, outcomes), name, protocol.SignalOverdue)
+		}
 		got := receive(t, outcomes)
 		wantOutcome(t, got, name, want.outcome)
 		if !strings.Contains(string(got.Data), want.text) {
@@ -174,16 +177,14 @@ func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
 	}, client.Concurrency(1))
 	s.deliver(w, delivery{shard: "shard", token: "a", data: "stuck", timeout: time.Second})
 	receive(t, begun)
+	wantOutcome(t, receive(t, outcomes), "a", protocol.SignalOverdue)
 	s.deliver(w, delivery{shard: "shard", token: "b", timeout: testTimeout})
 	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 	close(release)
-	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged) // The client still reports the late outcome, and the router decides whether to use it.
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Timeout)
 }
 
-// TestDelivery_ExpiredBeforeStartIsSkipped checks that the client skips a delivery that times out
-// before its handler starts. The router has already counted the timeout and may have redelivered
-// the message elsewhere.
-func TestDelivery_ExpiredBeforeStartIsSkipped(t *testing.T) {
+func TestDelivery_DeclinedRunsOnRedelivery(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	begun := make(chan string, 10)
@@ -196,23 +197,14 @@ func TestDelivery_ExpiredBeforeStartIsSkipped(t *testing.T) {
 	s.deliver(w, delivery{shard: "shard", token: "a", data: "a"})
 	receive(t, begun)
 	s.deliver(w, delivery{shard: "shard", token: "b", data: "b", timeout: time.Millisecond})
-	s.deliver(w, delivery{shard: "shard", token: "c", data: "c"})
-	s.flush()
-	probe(t, s) // the deliveries have arrived
-	sleep(2 * time.Millisecond)
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Declined)
 	close(release)
-	if got := receive(t, begun); got != "c" {
-		t.Fatalf("%s ran", got)
-	}
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
-	wantOutcome(t, receive(t, outcomes), "c", protocol.Acknowledged)
-}
-
-// sleep blocks for duration d.
-func sleep(d time.Duration) {
-	tick := time.NewTicker(d)
-	defer tick.Stop()
-	<-tick.C
+	s.deliver(w, delivery{shard: "shard", token: "b", data: "again"})
+	if got := receive(t, begun); got != "again" {
+		t.Fatalf("got a run of %q, want \"again\"", got)
+	}
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 }
 
 func TestDelivery_DuplicateRunsOnce(t *testing.T) {
@@ -402,9 +394,9 @@ func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- w.Stop(context.Background()) }()
 	draining := receiveUntil(t, s.registrations, func(h clientwire.RegisterRequest) bool { return h.Subscriptions[0].Draining })
-	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Declined)
 	s.deliver(w, delivery{shard: "shard", token: "c"}) // This simulates a delivery sent before the router learned that the worker is draining.
-	wantOutcome(t, receive(t, outcomes), "c", protocol.Cancelled)
+	wantOutcome(t, receive(t, outcomes), "c", protocol.Declined)
 	close(release)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
 	if err := receive(t, stopped); err != nil {

@@ -26,7 +26,13 @@ type RegisterRequest struct {
 	// Jobs reports that the worker accepts jobs for its functions on the subjects in
 	// RegisterReply.Functions.
 	Jobs bool `json:"jobs,omitempty"`
+	// EnforcesTimeouts reports that the worker measures each timeout from the start of the handler, and sends
+	// protocol.SignalOverdue and protocol.Timeout. Otherwise routers measure it from the dispatch.
+	EnforcesTimeouts bool `json:"enforces_timeouts,omitempty"`
 }
+
+// HoldTimeout is how long protocol.SignalHold keeps a slot occupied if no protocol.SignalReady arrives.
+const HoldTimeout = 5 * time.Second
 
 // SubscriptionSpec requests the deliveries of one topic, or of one route (queue name) within an
 // execution (pipeline run). Zero values mean unset: the queue keeps its stored QueueOptions, or

@@ -31,7 +31,7 @@ func BuildWorker(h *clientwire.RegisterRequest, before *wire.Worker, now time.Ti
 	user := userOf(h)
 	w := wire.Worker{
 		ID: h.WorkerID, Name: clientwire.QualifyWorker(user, h.Name), Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: user,
-		SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h),
+		SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h), EnforcesTimeouts: h.EnforcesTimeouts,
 	}
 	if h.Frames {
 		w.Frames = deliverSubject(h, wire.DeliverFrames)

@@ -192,11 +192,11 @@ func (s *suite) incomplete() {
 }
 
 // reservedOutcomes checks that a worker cannot report an oversized outcome or one that only the
-// router may assign, such as a timeout. The delivery is counted as incomplete and repeated without
+// router may assign, such as worker_lost. The delivery is counted as incomplete and repeated without
 // consuming an attempt.
 func (s *suite) reservedOutcomes() {
 	w := s.worker(s.on("r"))
-	outcomes := []protocol.Outcome{protocol.Timeout, protocol.WorkerLost, protocol.Outcome(strings.Repeat("x", 64<<10))}
+	outcomes := []protocol.Outcome{protocol.WorkerLost, protocol.Outcome(strings.Repeat("x", 64<<10))}
 	for _, o := range outcomes {
 		s.publish("r", []byte("x"))
 		w.next().end(o)

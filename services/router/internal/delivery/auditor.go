@@ -111,6 +111,7 @@ func (au *Auditor) pollOldDeliveries() {
 	newest := make(map[*workers.Worker]int64) // start of each worker's newest old delivery
 	for _, list := range au.Tracker.deadlines {
 		for d := list.first; d != nil && d.Started < au.Clock.Now-int64(auditMargin); d = d.next {
+			d.observeQueueTime(au.Clock)
 			newest[d.Consumer.Worker] = max(newest[d.Consumer.Worker], d.Started)
 		}
 	}
@@ -200,8 +201,8 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.CompletedDelivery, reported map[token.Token]bool) (missed []string) {
 	for _, f := range completed {
 		t, ok := au.Tracker.signer.Verify(f.Token)
-		// After a failover, w may receive the token of a cancelled delivery again, so that counts only as an omission.
-		if !ok || reported[t] || f.Outcome == protocol.Cancelled {
+		// After a failover, w may receive the token of a requeued delivery again, so that counts only as an omission.
+		if !ok || reported[t] || f.Outcome.Requeues() {
 			continue
 		}
 		reported[t] = true

@@ -30,6 +30,8 @@ type Delivery struct {
 	token     token.Token // zero without a consumer
 	stage     Stage
 	Started   int64
+	timeout   int64  // nanoseconds, without the worker's TimeoutGrace
+	held      bool   // the worker has sent protocol.SignalHold
 	omittedAt int64  // when an in-flight report first omitted it, or 0
 	frame     uint64 // number of the batch it was sent in; 0 if it was sent alone
 	deadlines *deadlineList
@@ -48,6 +50,8 @@ type Delivery struct {
 
 	span trace.Span // nil if the message is not traced
 
+	queueTime   *latency.Histogram // nil unless waited has yet to be recorded
+	waited      time.Duration
 	handlerTime *latency.Histogram // nil if the start is unknown, because a previous owner of the shard sent the delivery
 	traceparent string             // empty unless the message is sampled
 }
@@ -145,11 +149,20 @@ func (d *Delivery) RecordFailure(meta *message.Meta) {
 	}
 }
 
-// observeDispatch records the queue time of the delivery, whose message is m.
-func (d *Delivery) observeDispatch(m *broker.Message, now *clock.Tick) {
+// observeDispatch measures the queue time of the delivery, whose message is m.
+func (d *Delivery) observeDispatch(m *broker.Message) {
 	route := d.Queue.Latencies()
 	d.handlerTime, d.traceparent = &route.Handler, latency.Traceparent(m.Headers)
-	route.Queue.Observe(d.Queue.RecordDispatch(d.Entry, m), now.Wall, d.traceparent)
+	d.queueTime, d.waited = &route.Queue, d.Queue.RecordDispatch(d.Entry, m)
+}
+
+// observeQueueTime records the queue time once. It is called when the delivery ends or has run for some seconds,
+// because a declined delivery must not count.
+func (d *Delivery) observeQueueTime(now *clock.Tick) {
+	if d.queueTime != nil {
+		d.queueTime.Observe(d.waited, now.Wall, d.traceparent)
+		d.queueTime = nil
+	}
 }
 
 // observeOutcome records the handler time of a delivery that has ended.

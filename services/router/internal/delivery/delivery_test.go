@@ -481,7 +481,8 @@ func TestLatencies_DoNotAllocate(t *testing.T) {
 	m.Headers = map[string][]string{protocol.HeaderTraceparent: {"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}}
 	d := f.tracker.newDelivery(e, f.Queues.Of(e))
 	shardtest.Equal(t, "allocations", testing.AllocsPerRun(100, func() {
-		d.observeDispatch(m, &f.Clock)
+		d.observeDispatch(m)
+		d.observeQueueTime(&f.Clock)
 		d.observeOutcome(&f.Clock)
 	}), 0)
 }

@@ -84,6 +84,9 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	if t.IsFrame() {
 		return // its key is a frame number, which may equal the key of another worker's message
 	}
+	if oc.applySignal(t, result.outcome) {
+		return
+	}
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || token.MessageHash(e) != t.Message {
 		oc.Tracker.finishCanceled(t)
@@ -109,12 +112,31 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		oc.countSuperseded(e)
 	case inFlight:
 		oc.finishUnacknowledged(d, result)
-	case result.outcome == protocol.Cancelled || queue.StateOf(e) == queue.StateUnreadable:
+	case result.outcome.Requeues() || queue.StateOf(e) == queue.StateUnreadable:
 		// The entry is not in flight, so there is nothing to requeue.
 	default:
 		oc.Backlog.Unlink(e)
 		oc.fail(oc.Tracker.newDelivery(e, oc.Queues.Of(e)), result)
 	}
+}
+
+// applySignal applies value if it is a signal, and reports whether it is one. A stale signal has no effect.
+func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
+	switch value {
+	case protocol.SignalReady:
+		oc.Tracker.holds.release(t)
+	case protocol.SignalHold:
+		for _, d := range oc.runningDeliveries(t) {
+			oc.Tracker.holds.add(d, oc.Clock.Now)
+		}
+	case protocol.SignalOverdue:
+		for _, d := range oc.runningDeliveries(t) {
+			oc.Tracker.timeOut(d)
+		}
+	default:
+		return false
+	}
+	return true
 }
 
 // acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
@@ -140,25 +162,12 @@ func (oc *Outcomes) countSuperseded(e *broker.Entry) {
 	oc.Queues.Count(oc.Queues.Of(e), ledger.Superseded)
 }
 
-// finishUnacknowledged requeues a canceled delivery and requests a retry action for any other
+// finishUnacknowledged requeues a canceled or declined delivery and requests a retry action for any other
 // result.
 func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
-	if result.outcome == protocol.Cancelled {
-		// The worker is shutting down, so prefer other consumers.
-		oc.Consumers.BackOff(d.Consumer)
-		oc.Tracker.countRequeue(d)
-		oc.Queues.Count(d.Queue, ledger.Delivered)
-		d.endSpan(protocol.Cancelled, "")
-		oc.Queues.Count(d.Queue, ledger.Requeued)
-		q, deregistered := d.Queue, d.Consumer.Removed
-		oc.Tracker.requeue(d)
-		if deregistered && q.InFlight() == 0 {
-			// The worker's deregistration arrived before this outcome. If the queue has no
-			// consumers left, updating the demand returns its prefetched messages to their remote
-			// broker.
-			oc.UpdateDemand(q)
-		}
+	if result.outcome.Requeues() {
+		oc.requeue(d, result.outcome)
 		return
 	}
 	d.Consumer.ResetBackoff()
@@ -166,7 +175,37 @@ func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 	oc.fail(d, result)
 }
 
+// requeue returns a canceled or declined delivery to its queue. A declined one does not count as a delivery.
+func (oc *Outcomes) requeue(d *Delivery, outcome protocol.Outcome) {
+	if outcome == protocol.Declined {
+		d.dropSpan()
+		d.queueTime = nil
+		d.Queue.Limiter.Refund(d.Entry, d.Started)
+	} else {
+		oc.Queues.Count(d.Queue, ledger.Delivered)
+		d.endSpan(outcome, "")
+		oc.Queues.Count(d.Queue, ledger.Requeued)
+	}
+	if outcome == protocol.Declined && d.held {
+		d.Consumer.ResetBackoff()
+	} else {
+		oc.Consumers.BackOff(d.Consumer) // the message would otherwise return to this worker at once
+	}
+	oc.Tracker.countRequeue(d, outcome)
+	q, deregistered := d.Queue, d.Consumer.Removed
+	oc.Tracker.requeue(d)
+	if deregistered && q.InFlight() == 0 {
+		// The worker's deregistration arrived before this outcome. If the queue has no
+		// consumers left, updating the demand returns its prefetched messages to their remote
+		// broker.
+		oc.UpdateDemand(q)
+	}
+}
+
 func (oc *Outcomes) fail(d *Delivery, result deliveryResult) {
+	if result.outcome == protocol.Timeout {
+		result = deliveryResult{outcome: protocol.Timeout, errorText: timeoutErrorText(d.timeout)}
+	}
 	d.retryAfterMs = result.retryAfterMs
 	oc.Tracker.fail(d, result.outcome, result.errorText)
 }

@@ -56,10 +56,10 @@ func parseMilliseconds(header string) int64 {
 const maxOutcomeLength = 64
 
 // sanitizeOutcome replaces outcomes that a worker may not report with protocol.Pending. Only the
-// router determines timeouts and lost workers, and the length limit keeps requests to the retry
+// router determines lost workers, and the length limit keeps requests to the retry
 // service small.
 func sanitizeOutcome(outcome protocol.Outcome) protocol.Outcome {
-	if outcome == protocol.Timeout || outcome == protocol.WorkerLost || len(outcome) > maxOutcomeLength {
+	if outcome == protocol.WorkerLost || len(outcome) > maxOutcomeLength {
 		return protocol.Pending
 	}
 	return outcome

@@ -35,7 +35,7 @@ func TestParseOutcome_ReadsHeadersAndBody(t *testing.T) {
 		{"service error", h(protocol.HeaderServiceError, "bad", protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "bad"},
 		{"service error code only", h(protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "500"},
 		{"outcome overrides service error", h(protocol.HeaderOutcome, "rejected", protocol.HeaderServiceError, "bad"), "", protocol.Rejected, "bad"},
-		{"reserved timeout outcome", h(protocol.HeaderOutcome, "timeout"), "x", protocol.Pending, "x"},
+		{"timeout", h(protocol.HeaderOutcome, "timeout"), "x", protocol.Timeout, "x"},
 		{"reserved worker lost outcome", h(protocol.HeaderOutcome, "worker_lost"), "x", protocol.Pending, "x"},
 		{"outcome too long", h(protocol.HeaderOutcome, strings.Repeat("x", maxOutcomeLength+1)), "x", protocol.Pending, "x"},
 		{"unknown", h(protocol.HeaderOutcome, "Acknowledged"), "x", "Acknowledged", "x"},

@@ -60,7 +60,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 		return
 	}
 	d := sn.Tracker.start(e, c.Source, c)
-	d.observeDispatch(m, sn.Clock)
+	d.observeDispatch(m)
 	sn.unflushed += int(e.Size)
 	if d.Consumer.FrameSubject != "" {
 		sn.addToFrame(d, m)

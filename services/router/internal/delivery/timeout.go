@@ -6,37 +6,46 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Expire ends the deliveries that have timed out. It does nothing just after a process
+// Expire ends the holds and deliveries that have timed out. It ends no delivery just after a process
 // stall, when their outcomes may still be unread.
 func (tr *Tracker) Expire() {
+	tr.holds.expire(tr.Clock.Now)
 	tr.stallDetector.observe(tr.Clock.Now)
 	if tr.Clock.Now < tr.stallDetector.graceUntil {
 		return
 	}
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
-			d.Consumer.Waste(d.Entry)
-			if d.Queue.IsFIFO() {
-				tr.markOverdue(d)
-				continue
-			}
-			tr.releaseCapacity(d)
-			tr.fail(d, protocol.Timeout, timeoutErrorText(list.timeout))
+			tr.timeOut(d)
 		}
 	}
 }
 
+// timeOut fails a delivery whose handler may still be running.
+func (tr *Tracker) timeOut(d *Delivery) {
+	d.Consumer.Waste(d.Entry)
+	if d.Queue.IsFIFO() {
+		tr.markOverdue(d)
+		return
+	}
+	tr.releaseCapacity(d)
+	tr.fail(d, protocol.Timeout, timeoutErrorText(d.timeout))
+}
+
+// timeoutErrorText describes a timeout of limit nanoseconds. The limit is 0 if a previous owner sent the delivery.
 func timeoutErrorText(limit int64) string {
+	if limit == 0 {
+		return "TIMEOUT: the handler exceeded its timeout"
+	}
 	return fmt.Sprintf("TIMEOUT: no reply within %v", time.Duration(limit))
 }
 
-// NextDeadline returns when the next delivery times out.
+// NextDeadline returns when the next delivery or hold times out.
 func (tr *Tracker) NextDeadline() int64 {
-	next := clock.Never
+	next := tr.holds.nextDeadline()
 	for _, list := range tr.deadlines {
 		if list.first != nil {
 			next = min(next, max(list.first.Started+list.timeout, tr.stallDetector.graceUntil))
@@ -54,7 +63,7 @@ func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 // replies, the worker no longer reports the delivery, or the worker is lost. The result is always a
 // timeout.
 func (tr *Tracker) markOverdue(d *Delivery) {
-	d.errorText = timeoutErrorText(d.deadlines.timeout)
+	d.errorText = timeoutErrorText(d.timeout)
 	d.stage = stageOverdue
 	tr.cancelDeadline(d)
 	d.Consumer.Release(d.Entry)

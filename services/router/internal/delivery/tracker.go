@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -43,31 +44,40 @@ type Tracker struct {
 	overdue         []*Delivery
 	nextOverduePoll int64
 	stallDetector   stallDetector
-	requeueCounts   map[ledger.Key]map[uint32]uint16 // canceled deliveries of each entry, by token.WorkerHash
+	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and token.WorkerHash
+	holds           holdTable
 	freeDeliveries  freeList[Delivery]
 	inFlight        atomic.Int64
 	unrecorded      atomic.Int64 // ended deliveries whose retry action is not committed
 }
 
+// requeueCount counts the deliveries of one entry that one worker has requeued.
+type requeueCount struct {
+	all      uint16 // distinguishes their tokens, and may wrap around
+	canceled uint16 // excludes the declined ones
+}
+
 // Open prepares the tracker for use. secret signs the delivery tokens.
 func (tr *Tracker) Open(secret [16]byte) {
 	tr.signer = token.NewSigner(secret)
-	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]uint16)
+	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]requeueCount)
 }
 
 // start records a delivery of e to c and starts its timeout.
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
-	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker]
+	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
 	q.BeginDelivery()
 	tr.inFlight.Add(1)
-	limit := tr.deadlines[c.Timeout]
+	d.timeout = c.Timeout
+	timeout := min(c.Timeout, math.MaxInt64/2) + c.Worker.TimeoutGrace.Load()
+	limit := tr.deadlines[timeout]
 	if limit == nil {
-		limit = &deadlineList{timeout: c.Timeout}
-		tr.deadlines[c.Timeout] = limit
+		limit = &deadlineList{timeout: timeout}
+		tr.deadlines[timeout] = limit
 	}
 	limit.add(d)
 	if queue.IsSuspect(e) {
@@ -144,6 +154,7 @@ func (tr *Tracker) releaseCapacity(d *Delivery) {
 
 // cancelDeadline stops d's timeout.
 func (tr *Tracker) cancelDeadline(d *Delivery) {
+	d.observeQueueTime(tr.Clock)
 	limit := d.deadlines
 	d.unlink()
 	if limit.size == 0 && len(tr.deadlines) > maxIdleDeadlineLists {
@@ -198,17 +209,21 @@ func (tr *Tracker) ForgetRequeues(e *broker.Entry) { delete(tr.requeueCounts, e.
 // Requeues returns the number of e's deliveries that workers have canceled.
 func (tr *Tracker) Requeues(e *broker.Entry) (total int) {
 	for _, n := range tr.requeueCounts[e.Key] {
-		total += int(n)
+		total += int(n.canceled)
 	}
 	return total
 }
 
-// countRequeue records that d's worker has canceled it.
-func (tr *Tracker) countRequeue(d *Delivery) {
+// countRequeue records that d's worker has canceled or declined it.
+func (tr *Tracker) countRequeue(d *Delivery, outcome protocol.Outcome) {
 	if tr.requeueCounts[d.Entry.Key] == nil {
-		tr.requeueCounts[d.Entry.Key] = map[uint32]uint16{}
+		tr.requeueCounts[d.Entry.Key] = map[uint32]requeueCount{}
 	}
-	tr.requeueCounts[d.Entry.Key][d.token.Worker] = d.token.Requeues + 1
+	n := tr.requeueCounts[d.Entry.Key][d.token.Worker]
+	if n.all = d.token.Requeues + 1; outcome == protocol.Cancelled {
+		n.canceled++
+	}
+	tr.requeueCounts[d.Entry.Key][d.token.Worker] = n
 }
 
 // SettleFiltered settles an entry that matches no consumer's filter.
@@ -340,6 +355,7 @@ func (tr *Tracker) UnsettledCount() int64 { return tr.inFlight.Load() + tr.unrec
 // Close abandons the in-flight deliveries to the shard's next owner.
 func (tr *Tracker) Close() {
 	for _, d := range tr.Deliveries() {
+		d.observeQueueTime(tr.Clock)
 		d.endSpan(outcomeMoved, "")
 		d.Consumer.Worker.InFlight.Add(-1)
 	}

@@ -16,7 +16,7 @@ type Consumer struct {
 	wire.Subscription
 	Source   *Queue
 	Worker   *workers.Worker
-	InFlight int
+	InFlight int  // includes held slots
 	Removed  bool // unsubscribed; its in-flight deliveries may still complete
 
 	servedAt int64 // time of its latest delivery
@@ -105,6 +105,25 @@ func (c *Consumer) hasCapacity(now int64) bool {
 		return false
 	}
 	return (now >= c.probationUntil || c.InFlight == 0) && c.window.admits(c)
+}
+
+// HoldSlot occupies one unit of the consumer's concurrency without a delivery, because its worker is busy.
+func (c *Consumer) HoldSlot() {
+	c.InFlight++
+	if c.shared != nil {
+		c.shared.account.Force()
+	}
+}
+
+// ReleaseHeldSlot reverses HoldSlot.
+func (c *Consumer) ReleaseHeldSlot() {
+	c.InFlight--
+	if c.shared != nil {
+		c.shared.account.Release() // schedules the next queue that waits for a slot
+	}
+	if tb := c.Source.table; tb != nil { // nil if the queue was removed
+		tb.MarkDispatchable(c.Source)
+	}
 }
 
 // backOff pauses deliveries to a consumer that was unreachable or requeued a delivery.

@@ -99,8 +99,8 @@ func (l *RateLimiter) charge(e *broker.Entry) {
 	}
 }
 
-// Refund stops counting the delivery of e that began at the given time, because it certainly
-// reached no worker. That is common for the first delivery to a worker that is still subscribing.
+// Refund stops counting the delivery of e that began at the given time, because it was declined or certainly
+// reached no worker. The latter is common for the first delivery to a worker that is still subscribing.
 func (l *RateLimiter) Refund(e *broker.Entry, started int64) {
 	if l == nil {
 		return

@@ -194,6 +194,7 @@ func (c *Cache) applyLocked(w wire.Worker) {
 		c.presence.markDeregistered(r.worker)
 		w.Subscriptions, w.Functions = nil, nil
 	}
+	r.worker.TimeoutGrace.Store(timeoutGrace(&w))
 	previous, previousJobs, previousRoutes := r.byShard, r.jobWorker(), r.routes
 	r.routes = routeSubscriptions(&w, previousRoutes)
 	r.record, r.byShard, r.jobs, r.changeSeq = w, c.groupByShard(w), jobFunctions(&w), c.changeSeq

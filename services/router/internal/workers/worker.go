@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -26,8 +27,20 @@ type Worker struct {
 	WindowBytes atomic.Int64
 	LastSeen    atomic.Int64 // time of the last keepalive, outcome or reply
 	Suspect     SuspectSlot
+	// TimeoutGrace is the nanoseconds that routers add to the timeouts of the worker's deliveries; see timeoutGrace.
+	TimeoutGrace atomic.Int64
 
 	reconnects atomic.Uint64 // as of the last keepalive
+}
+
+// timeoutGrace returns 0 unless w enforces timeouts itself. The router's timeout is then only a backstop. A delivery
+// can wait unread for as long as w's process is blocked, so the grace outlasts the detection of a lost worker.
+func timeoutGrace(w *wire.Worker) int64 {
+	const margin = 5 * time.Second
+	if !w.EnforcesTimeouts {
+		return 0
+	}
+	return Timeout + int64(margin)
 }
 
 // JobWorker is the part of a worker's registration that concerns jobs.

@@ -1,0 +1,147 @@
+package client
+
+import (
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// lineFixture records the events of a line with one slot. A delivery keeps its slot until finish is called.
+type lineFixture struct {
+	t          *testing.T
+	line       line
+	deliveries map[string]*Delivery
+
+	mu     sync.Mutex
+	events []string
+}
+
+func withLine(t *testing.T, scenario func(*lineFixture)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		var pool workerPool
+		defer pool.close()
+		f := &lineFixture{t: t, deliveries: map[string]*Delivery{}}
+		f.line = line{out: f, limiter: newLimiter(&pool, 1, func(d *Delivery) {
+			d.start()
+			f.signal(d.record, "start")
+		})}
+		defer f.line.close()
+		f.submit("a")
+		f.want(0, "start a")
+		scenario(f)
+	})
+}
+
+func (f *lineFixture) settle(j *deliveryRecord, end settlement) { f.signal(j, end.outcome) }
+
+func (f *lineFixture) signal(j *deliveryRecord, signal protocol.Outcome) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.events = append(f.events, string(signal)+" "+j.key)
+}
+
+func (f *lineFixture) submit(names ...string) {
+	for _, name := range names {
+		f.deliveries[name] = &Delivery{record: &deliveryRecord{key: name}, limit: time.Minute}
+		f.line.submit(f.deliveries[name])
+	}
+}
+
+func (f *lineFixture) finish(name string) { f.line.finish(f.deliveries[name], time.Now()) }
+
+// want advances the time and checks the events since the previous call.
+func (f *lineFixture) want(after time.Duration, want string) {
+	f.t.Helper()
+	<-time.After(after)
+	synctest.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if got := strings.Join(f.events, ", "); got != want {
+		f.t.Errorf("got the events %q, want %q", got, want)
+	}
+	f.events = nil
+}
+
+func TestLine_SendsNoSignalWithoutSurplus(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.want(time.Second, "")
+		f.finish("a")
+		f.submit("b")
+		f.want(time.Second, "start b")
+	})
+}
+
+func TestLine_DeclinesSurplusAndRotatesSlot(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b")
+		f.want(maxLineWait-1, "")
+		f.want(1, "hold b, declined b")
+		f.submit("c")
+		f.want(0, "hold c, declined c")
+		f.finish("a")
+		f.submit("slow")
+		f.want(time.Second, "hold a, ready b, start slow")
+		f.finish("slow")
+		f.submit("fast")
+		f.want(0, "hold slow, ready c, start fast")
+		f.finish("fast")
+		f.want(0, "ready a")
+	})
+}
+
+func TestLine_SkipsRoutersWithoutMessages(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b", "c")
+		f.want(maxLineWait, "hold b, declined b, hold c, declined c")
+		f.finish("a")
+		f.want(0, "hold a, ready b")
+		f.want(refillWait, "ready c, ready a")
+	})
+}
+
+func TestLine_ForgetsExpiredHolds(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b")
+		f.want(maxLineWait+clientwire.HoldTimeout, "hold b, declined b")
+		f.submit("c")
+		f.want(0, "hold c, declined c, ready b")
+	})
+}
+
+func TestLine_OverdueHandlerReleasesSlotOnce(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.want(time.Minute, "")
+		f.finish("a")
+		f.finish("a")
+		f.submit("b", "c")
+		f.want(0, "overdue a, start b")
+	})
+}
+
+func TestLine_WaitingDoesNotUseTimeout(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.deliveries["a"].deadline = time.Now().Add(maxLineWait / 2)
+		f.submit("b")
+		f.want(maxLineWait/2, "")
+		f.finish("a")
+		f.want(0, "overdue a, start b")
+		if got := time.Until(f.deliveries["b"].deadline); got != time.Minute {
+			f.t.Errorf("got a timeout of %v, want %v", got, time.Minute)
+		}
+	})
+}
+
+func TestLine_CloseDeclinesWithoutHolds(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b")
+		f.line.close()
+		f.submit("c")
+		f.want(time.Second, "declined b, declined c")
+	})
+}

@@ -1,0 +1,90 @@
+package delivery
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+)
+
+func TestDeclined_DoesNotCountAsDelivery(t *testing.T) {
+	limited := wire.Subscription{Stored: wire.StoredOptions{QueueOptions: protocol.QueueOptions{RateLimit: "1/1h"}}}
+	limited.Stored.UpdatedAt = time.Unix(1, 0)
+	f := newFixture(t, limited)
+	e := f.Enqueue("q", 0, "first")
+	f.Enqueue("q", 0, "second")
+	f.Advance(time.Second)
+	first := f.dispatch()[0]
+	shardtest.Equal(t, "throttled", f.Queues.Of(e).Limiter.IsThrottled(), true)
+	f.reply(&first, protocol.SignalHold)
+	f.reply(&first, protocol.Declined)
+	shardtest.Equal(t, "deliveries during the hold", len(f.dispatch()), 0)
+	shardtest.Equal(t, "counted", f.Count("q", ledger.Delivered)+f.Count("q", ledger.Requeued), 0)
+	shardtest.Equal(t, "requeues, which end the expiry", f.tracker.Requeues(e), 0)
+	f.reply(&first, protocol.SignalReady)
+	again := f.dispatch()[0]
+	shardtest.Equal(t, "next message", string(again.Data), "first")
+	f.reply(&first, protocol.Declined)
+	shardtest.Equal(t, "in flight after a repeated outcome", f.tracker.InFlightCount(), 1)
+	f.reply(&again, protocol.Acknowledged)
+	shardtest.Equal(t, "failures", len(f.failed), 0)
+	shardtest.Equal(t, "total queue time", f.Queues.Latencies.Report().Routes["q"][latency.Queue].SumMicros, 1e6)
+}
+
+func TestDeclined_BacksOffWithoutHold(t *testing.T) {
+	f := newFixture(t, wire.Subscription{})
+	f.Enqueue("q", 0, "m")
+	f.reply(&f.dispatch()[0], protocol.Declined)
+	shardtest.Equal(t, "deliveries during the backoff", len(f.dispatch()), 0)
+	f.Subscribe("idle", wire.Subscription{Queue: "q"})
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "m>idle")
+}
+
+func TestHold_ExpiresAndIgnoresRepeatedSignals(t *testing.T) {
+	f := newFixture(t, wire.Subscription{})
+	for range 3 {
+		f.Enqueue("q", 0, "m")
+	}
+	sent := f.dispatch()[0]
+	f.reply(&sent, protocol.SignalHold)
+	f.reply(&sent, protocol.SignalHold)
+	f.reply(&sent, protocol.Acknowledged)
+	shardtest.Equal(t, "deliveries during the hold", len(f.dispatch()), 0)
+	shardtest.Equal(t, "deadline", f.tracker.NextDeadline(), f.Clock.Now+int64(clientwire.HoldTimeout))
+	f.Advance(clientwire.HoldTimeout)
+	f.tracker.Expire()
+	shardtest.Equal(t, "deliveries after the hold", len(f.dispatch()), 1)
+	f.reply(&sent, protocol.SignalReady)
+	shardtest.Equal(t, "deliveries after a late release", len(f.dispatch()), 0)
+}
+
+func TestTimeout_RouterIsBackstopForWorkerThatEnforcesIt(t *testing.T) {
+	f := newFixture(t, wire.Subscription{})
+	f.worker.TimeoutGrace.Store(int64(time.Minute))
+	f.Enqueue("q", 0, "m")
+	f.dispatch()
+	for want := range 2 {
+		f.Advance(time.Minute)
+		f.tracker.Expire()
+		shardtest.Equal(t, "timeouts", len(f.failed), want)
+	}
+}
+
+func TestOverdue_FailsAtOnceUnlessFIFO(t *testing.T) {
+	for want, sub := range []wire.Subscription{shardtest.FIFO("q", ""), {}} {
+		f := newFixture(t, sub)
+		f.Enqueue("q", 1, "m")
+		sent := f.dispatch()[0]
+		f.reply(&sent, protocol.SignalOverdue)
+		f.reply(&sent, protocol.SignalOverdue)
+		shardtest.Equal(t, "failures while it runs", len(f.failed), want)
+		f.reply(&sent, protocol.Timeout)
+		shardtest.Equal(t, "failures", fmt.Sprint(f.failed), "[timeout]")
+	}
+}
