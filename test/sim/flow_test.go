@@ -154,7 +154,23 @@ func TestFlow_SurplusMovesToIdleWorkers(t *testing.T) {
 	})
 }
 
-func TestFlow_KeepsWorkersBusyAndServesAllRouters(t *testing.T) {
+// Each router gets every third turn and has at most ten of the executions, which take turns within it.
+func TestFlow_RoutersTakeTurns(t *testing.T) {
+	withThreeRouters(t, builtinBroker, func(f *flow) {
+		const executions, messages, round = 12, 240, 3 * 10
+		f.fill(executions, messages, func() time.Duration { return 200 * time.Millisecond })
+		f.workAll(1, client.Concurrency(1))
+		served := map[string]int{}
+		for _, r := range f.wantRuns(messages)[:round] {
+			served[r.execution]++
+		}
+		if len(served) != executions {
+			f.Errorf("got %v in the first %d runs, want all %d executions", served, round, executions)
+		}
+	})
+}
+
+func TestFlow_KeepsWorkersBusy(t *testing.T) {
 	const workers, executions, window = 12, 12, 20 * time.Second
 	for _, concurrency := range []int{1, 4} {
 		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
@@ -162,17 +178,14 @@ func TestFlow_KeepsWorkersBusyAndServesAllRouters(t *testing.T) {
 				slots := workers * concurrency
 				f.fill(executions, 25*slots, func() time.Duration { return time.Duration(100+f.random.IntN(1901)) * time.Millisecond })
 				f.workAll(workers, client.Concurrency(concurrency), client.Timeout(3*time.Second))
-				from, busy, served := time.Now(), time.Duration(0), map[string]bool{}
+				from, busy := time.Now(), time.Duration(0)
 				for _, r := range f.wantRuns(25 * slots) {
 					busy += max(0, min(r.end.Sub(from), window)-max(r.start.Sub(from), 0))
-					if r.start.Sub(from) < window/4 {
-						served[r.execution] = true
-					}
 				}
 				share := busy.Seconds() / window.Seconds() / float64(slots)
 				f.Logf("busy share: %.4f", share)
-				if share < 0.98 || len(served) != executions {
-					f.Errorf("got a busy share of %.3f and %d executions served early, want at least 0.98 and %d", share, len(served), executions)
+				if share < 0.98 {
+					f.Errorf("got a busy share of %.3f, want at least 0.98", share)
 				}
 			})
 		})
