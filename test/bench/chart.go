@@ -32,7 +32,7 @@ func (r *report) chart() string {
 			rates[i] = median(r.find(sc.name, "", sys.name).Values)
 		}
 		y += lineHeight
-		fmt.Fprintf(&body, `<text x="%d" y="%d" font-weight="bold">%s (messages per second)</text>`+"\n", chartMargin, y-8, html.EscapeString(sc.title))
+		fmt.Fprintf(&body, `<text x="%d" y="%d" font-weight="bold">%s (per second)</text>`+"\n", chartMargin, y-8, html.EscapeString(sc.title))
 		for i, sys := range systems {
 			writeBar(&body, y, sys, rates[i], rates[i]/slices.Max(rates))
 			y += lineHeight

@@ -80,45 +80,52 @@ func connectRawCluster(ctx context.Context, urls string) (broker, error) {
 		return nil, err
 	}
 	defer nc.Close()
-	var last error
-	err = poll(ctx, clusterPollInterval, func() (bool, error) {
-		last = placeRawQueue(ctx, nc)
-		return last == nil, nil
-	})
-	if err != nil {
-		return nil, fmt.Errorf("creating the replicated stream: %w", errors.Join(err, last))
+	if _, err := createRawQueue(ctx, nc, rawStreamConfig(clusterNodes), rawConsumer(rawWorkers, rawQueues+"*", maxInFlight)); err != nil {
+		return nil, err
 	}
 	return connectRawBroker(ctx, first, false, clusterNodes)
 }
 
-// placeRawQueue creates the stream and its consumer, and returns nil if the server of nc leads both.
+// createRawQueue creates a stream and its consumer, and waits until the server of nc leads both.
+func createRawQueue(ctx context.Context, nc *nats.Conn, s jetstream.StreamConfig, c jetstream.ConsumerConfig) (consumer jetstream.Consumer, err error) {
+	timeout := poll(ctx, clusterPollInterval, func() (bool, error) {
+		consumer, err = placeRawQueue(ctx, nc, s, c)
+		return err == nil, nil
+	})
+	if timeout != nil {
+		return nil, fmt.Errorf("creating the stream %s: %w", s.Name, errors.Join(timeout, err))
+	}
+	return consumer, nil
+}
+
+// placeRawQueue creates the stream and its consumer, and succeeds if the server of nc leads both.
 // Otherwise it requests a change of leader, and the caller must call it again.
-func placeRawQueue(ctx context.Context, nc *nats.Conn) error {
+func placeRawQueue(ctx context.Context, nc *nats.Conn, s jetstream.StreamConfig, c jetstream.ConsumerConfig) (jetstream.Consumer, error) {
 	ctx, cancel := context.WithTimeout(ctx, clusterRequestTimeout)
 	defer cancel()
 	js, err := jetstream.New(nc)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	stream, err := js.CreateStream(ctx, rawStreamConfig(clusterNodes))
+	stream, err := js.CreateStream(ctx, s)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := requireLeader(ctx, nc, stream.CachedInfo().Cluster, "STREAM.LEADER.STEPDOWN."+rawStream); err != nil {
-		return err
+	if err := requireLeader(ctx, nc, stream.CachedInfo().Cluster, "STREAM.LEADER.STEPDOWN."+s.Name); err != nil {
+		return nil, err
 	}
-	consumer, err := stream.CreateConsumer(ctx, rawConsumer(rawWorkers, rawQueues+"*", maxInFlight))
+	consumer, err := stream.CreateConsumer(ctx, c)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return requireLeader(ctx, nc, consumer.CachedInfo().Cluster, "CONSUMER.LEADER.STEPDOWN."+rawStream+"."+rawWorkers)
+	return consumer, requireLeader(ctx, nc, consumer.CachedInfo().Cluster, "CONSUMER.LEADER.STEPDOWN."+s.Name+"."+c.Durable)
 }
 
 // requireLeader returns nil if the server of nc leads group. Otherwise it sends the JetStream request
 // stepDown in favor of that server and returns an error.
 func requireLeader(ctx context.Context, nc *nats.Conn, group *jetstream.ClusterInfo, stepDown string) error {
 	want := nc.ConnectedServerName()
-	if group != nil && group.Leader == want {
+	if nc.ConnectedClusterName() == "" || group != nil && group.Leader == want {
 		return nil
 	}
 	request, err := json.Marshal(map[string]map[string]string{"placement": {"preferred": want}})

@@ -81,15 +81,10 @@ func (e *executionMesh) prepare(ctx context.Context) error {
 	if err := e.start(ctx); err != nil {
 		return err
 	}
-	c, err := client.Connect(ctx, e.url, client.Name("bench/worker"))
-	if err != nil {
-		return err
-	}
-	e.workers = append(e.workers, c)
-	_, err = c.WorkAll(ctx, route(0), func(context.Context, *client.Delivery) error {
+	err := e.workAll(ctx, route(0), maxInFlight, func(context.Context, *client.Delivery) error {
 		e.handled.Add(1)
 		return nil
-	}, client.Concurrency(maxInFlight))
+	})
 	if err == nil {
 		err = e.repeat(ctx, fewExecutions, e.runExecution)
 	}

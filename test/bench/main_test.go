@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,10 +26,11 @@ var smokeSettings = settings{
 	Rounds: 1, Warmup: 50 * time.Millisecond, Publish: 50 * time.Millisecond, Pace: 100 * time.Millisecond,
 	Queues: 20, ManyQueues: 50, Redriven: 200, Waiting: 200, Due: 300 * time.Millisecond, Timeout: time.Minute,
 	FloodWindow: 2, Backlog: 200, RestartMiB: 1, Idle: 20 * time.Millisecond, Executions: 50,
+	Burst: 50,
 }
 
 // variants lists scenarios that run the same code as another one with different sizes.
-var variants = []string{"window-512", "jobs-64k", "queues-2k", "traced-1", "backlog-10m"}
+var variants = []string{"pipeline-1", "pipeline-1k", "window-512", "jobs-64k", "queues-2k", "traced-1", "backlog-10m"}
 
 // fakeBroker delivers each message a configurable number of times.
 type fakeBroker struct {
@@ -81,7 +83,8 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	o := settings{Rounds: 3, ManyQueues: 10_000, Redriven: 1}
 	r := &report{Settings: o, scenarios: scenarios(o), systems: systems}
 	costs := cost{Messages: 10, Client: usage{CPU: 10 * time.Microsecond, Mallocs: 20}, Server: usage{CPU: 30 * time.Microsecond, Mallocs: 40, PeakRSS: 2048}}
-	add := func(scenario int, system int, rounds ...float64) {
+	add := func(name string, system int, rounds ...float64) {
+		scenario := slices.IndexFunc(r.scenarios, func(s scenario) bool { return s.name == name })
 		for _, v := range rounds {
 			values := make([]float64, len(r.scenarios[scenario].rows))
 			for i := range values {
@@ -90,13 +93,16 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 			r.add(&r.scenarios[scenario], systems[system], values, costs)
 		}
 	}
-	add(0, 0, 50_000, 100_000, 40_000)
-	add(0, 3, 100_000, 110_000, 90_000) // ratios 2, 1.1, 2.25
-	add(1, 3, 0.5)
+	add("jobs", 0, 50_000, 100_000, 40_000)
+	add("jobs", 3, 100_000, 110_000, 90_000) // ratios 2, 1.1, 2.25
+	add("jobs-1k", 3, 0.5)
+	add(pipelineScenario, 0, 10)
+	add(pipelineScenario, 3, 8)
 	out := r.String()
 	for _, want := range []string{
 		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 of raw", "0.50",
 		"4,096 in flight: ratio to raw", "2.00 (1.10–2.25) | missed", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
+		"at least 0.70", "reached | at least 1.50 | missed",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("report does not contain %q:\n%s", want, out)
@@ -111,7 +117,7 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 		t.Error("report lists broker costs without a broker")
 	}
 	costs.BrokerCPU = 70 * time.Microsecond
-	add(0, 1, 50_000)
+	add("jobs", 1, 50_000)
 	if out := r.String(); !strings.Contains(out, ofBroker) || !strings.Contains(out, "7.00") {
 		t.Errorf("report lacks the broker costs:\n%s", out)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 )
 
@@ -38,7 +39,7 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 	ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %v", o.Timeout))
 	defer cancel()
 	if sys.peerProgram != "" {
-		values, err = measurePeer(ctx, sys, o, data)
+		values, err = measurePeer(ctx, sc, sys, o, data)
 		return values, costs, err
 	}
 	untrace, err := traceShare(ctx, sc.traced)
@@ -46,6 +47,9 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 		return nil, costs, err
 	}
 	defer func() { err = errors.Join(err, untrace()) }()
+	if sc.shards > 0 {
+		sys.serve = append(slices.Clone(sys.serve), fmt.Sprint("--shards=", sc.shards))
+	}
 	m := &measurement{settings: o, system: sys, baseline: sys.baseline}
 	url := cmp.Or(sys.at, data)
 	if sys.serve != nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -22,8 +24,8 @@ import (
 
 const (
 	meshTopic = "bench"
-	// meshShards is the number of router shards, which is also their default.
-	meshShards = 16
+	// spreadExecutions is the number of executions over which numbered queues are spread.
+	spreadExecutions = 16
 	// maxQueuesPerWorker limits the queues per client, because a real deployment with thousands of
 	// queues has several workers.
 	maxQueuesPerWorker = 2500
@@ -101,14 +103,30 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 	return nil
 }
 
-// executionOf returns the execution of a queue. Consecutive queues are in consecutive router shards.
-func executionOf(queue int) string {
-	for i := 0; ; i++ {
-		if id := "bench" + strconv.Itoa(i); shardmap.ExecutionIndex(id, meshShards) == queue%meshShards {
-			return id
+// workAll starts a worker for a route of all executions, on a client of its own.
+func (b *meshBroker) workAll(ctx context.Context, route string, concurrency int, handle client.Handler) error {
+	c, err := client.Connect(ctx, b.url, client.Name("bench/worker"), client.Auth(b.logins.worker))
+	if err != nil {
+		return err
+	}
+	b.workers = append(b.workers, c)
+	_, err = c.WorkAll(ctx, route, handle, client.Concurrency(concurrency))
+	return err
+}
+
+// executionOf returns the execution of a queue. Consecutive executions are in consecutive router shards, both
+// with a cluster's default number of shards and with spreadExecutions shards.
+func executionOf(queue int) string { return spreadIDs()[queue%spreadExecutions] }
+
+var spreadIDs = sync.OnceValue(func() (ids []string) {
+	for i := 0; len(ids) < spreadExecutions; i++ {
+		id := "bench" + strconv.Itoa(i)
+		if shardmap.ExecutionIndex(id, spreadExecutions) == len(ids) && shardmap.ExecutionIndex(id, layout.ClusterShards) == len(ids)%layout.ClusterShards {
+			ids = append(ids, id)
 		}
 	}
-}
+	return ids
+})
 
 func route(queue int) string { return fmt.Sprintf("q%05d", queue) }
 
@@ -194,6 +212,33 @@ func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err 
 		}
 	}
 	return unsettled, dead, err
+}
+
+// minRouterShare is the fraction of all deliveries below which a router does not count as carrying load.
+const minRouterShare = 0.15
+
+// checkRouterLoad returns an error unless the router of every node has made minRouterShare of the deliveries.
+func (b *meshBroker) checkRouterLoad(ctx context.Context) error {
+	stats, err := b.stats(ctx)
+	if err != nil {
+		return err
+	}
+	return checkDeliveryShares(slices.DeleteFunc(stats, func(s wire.Stats) bool { return s.Service != "router" }))
+}
+
+func checkDeliveryShares(routers []wire.Stats) error {
+	var total uint64
+	delivered := make([]uint64, len(routers))
+	for i, s := range routers {
+		for _, counters := range s.Routes {
+			delivered[i] += counters[wire.CountDelivered]
+		}
+		total += delivered[i]
+	}
+	if total == 0 || float64(slices.Min(delivered)) < minRouterShare*float64(total) {
+		return fmt.Errorf("the routers made %v deliveries, want at least %.0f%% from each", delivered, 100*minRouterShare)
+	}
+	return nil
 }
 
 // storageServices lists the services that store messages.

@@ -42,6 +42,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 	}
 	if c.For > 0 {
 		o.Publish = c.For
+		o.Timeout += (burstCycles + 1) * c.For
 	}
 	chosen, err := choose(scenarios(o), c.Only, func(s scenario) string { return s.name })
 	if len(c.Workloads) > 0 {
@@ -50,7 +51,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	selected, err := c.selectSystems(ctx)
+	selected, err := c.selectSystems(ctx, chosen)
 	if err != nil {
 		return err
 	}
@@ -77,7 +78,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 }
 
 // selectSystems returns the systems to measure. It starts the broker that --broker selects.
-func (c *runCommand) selectSystems(ctx context.Context) (available []system, err error) {
+func (c *runCommand) selectSystems(ctx context.Context, chosen []scenario) (available []system, err error) {
 	available = systems
 	if c.Broker != "" {
 		start := brokers[c.Broker]
@@ -89,14 +90,22 @@ func (c *runCommand) selectSystems(ctx context.Context) (available []system, err
 		}
 		available = c.baseline.systems
 	}
+	var peers []system
 	if c.Peers != "" {
-		peers, err := listPeers(ctx, c.Peers)
-		if err != nil {
-			return nil, err
-		}
-		available = slices.Concat(available, peers)
+		peers, err = listPeers(ctx, c.Peers, "")
+	} else if c.needsAsynq(chosen) {
+		peers, err = listAsynq(ctx)
 	}
-	return choose(available, c.Systems, func(s system) string { return s.name })
+	if err != nil {
+		return nil, err
+	}
+	return choose(slices.Concat(available, peers), c.Systems, func(s system) string { return s.name })
+}
+
+// needsAsynq reports whether a chosen scenario compares with Asynq and no flag excludes it.
+func (c *runCommand) needsAsynq(chosen []scenario) bool {
+	return c.Broker == "" && (len(c.Systems) == 0 || slices.Contains(c.Systems, asynqAlways)) &&
+		slices.ContainsFunc(chosen, func(sc scenario) bool { return slices.Contains(sc.systems, asynqAlways) })
 }
 
 // updateFile writes the report to the --into file, if one was given.
@@ -183,7 +192,7 @@ func (c *runCommand) measureOne(ctx context.Context, r *report, sc *scenario, sy
 	for i, v := range values {
 		shown[i] = strings.TrimSpace(sc.rows[i].title + " " + figure(v) + " " + sc.rows[i].unit)
 	}
-	fmt.Fprintf(os.Stderr, "round %d  %-12s %-14s %s\n", round+1, sc.name, sys.name, strings.Join(shown, ", "))
+	fmt.Fprintf(os.Stderr, "round %d  %-16s %-14s %s\n", round+1, sc.name, sys.name, strings.Join(shown, ", "))
 	return nil
 }
 

@@ -19,6 +19,7 @@ type scenario struct {
 	rows    []row    // in the order of the values that run returns
 	systems []string // nil means defaultSystems
 	once    bool     // run in the first round only, because it is slow
+	shards  int      // router shards; 0 selects the default of waybill up
 	traced  string   // trace sampling ratio; empty disables tracing
 	run     func(ctx context.Context, m *measurement) ([]float64, error)
 }
@@ -55,6 +56,7 @@ type settings struct {
 	Idle        time.Duration `json:"idle_ns"`      // duration of the idle scenario
 	Executions  int           `json:"executions"`   // finished executions in the executions scenario
 	Settle      time.Duration `json:"settle_ns"`    // pause before their heap is measured, in which deduplication ids expire
+	Burst       int           `json:"burst"`        // small messages in each burst of the bursts scenario
 	Timeout     time.Duration `json:"timeout_ns"`   // timeout of one measurement
 }
 
@@ -64,12 +66,14 @@ var (
 		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, Timeout: 5 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
+		Burst: 100_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
 		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: time.Minute,
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
+		Burst:      5_000,
 	}
 )
 
@@ -91,6 +95,11 @@ func scenarios(s settings) []scenario {
 	withFile, meshOnly := []string{raw, mesh2m, meshAlways, fileLog}, []string{meshAlways}
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
+		{name: pipelineScenario, title: "three-stage pipeline, 100 executions", rows: perSecond, systems: []string{raw, rawAsync, meshAlways, asynqAlways}, run: pipeline(100)},
+		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
+		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
+		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
+		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
 		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
 		{name: "publish-64", title: "jobs of 128 B, 64 blocking publishes", rows: perSecond, systems: withFile, run: blockingJobs},
@@ -126,7 +135,7 @@ func scenarios(s settings) []scenario {
 			name: "lateness", title: fmt.Sprintf("retry lateness, 1,000/s due of %s delayed", thousands(s.Waiting+int(s.Due.Seconds())*dueRate)),
 			rows: lateness, systems: []string{raw, meshAlways}, once: true, run: retryLateness,
 		},
-		{name: "flood", title: "128 B beside a flood of 1 MiB", rows: floodRows, systems: meshOnly, run: flood},
+		{name: "flood", title: "128 B beside a flood of 1 MiB", rows: floodRows, systems: meshOnly, shards: spreadExecutions, run: flood},
 		{name: "backlog", title: fmt.Sprintf("backlog of %s", thousands(s.Backlog)), rows: backlogRows, systems: meshOnly, run: backlog(s.Backlog)},
 		{name: "backlog-10m", title: fmt.Sprintf("backlog of %s", thousands(5*s.Backlog)), rows: backlogRows, systems: meshOnly, run: backlog(5 * s.Backlog)},
 		{name: "restart", title: fmt.Sprintf("backlog of %s MiB", thousands(s.RestartMiB)), rows: restartRows, systems: meshOnly, run: restart},
@@ -154,7 +163,7 @@ func (s *scenario) rounds(n int) int {
 // runsOn reports whether the scenario runs on sys.
 func (s *scenario) runsOn(sys system) bool {
 	if sys.peerProgram != "" {
-		return s.name == peerScenario
+		return s.name == peerScenario || slices.Contains(s.systems, sys.name)
 	}
 	if slices.Contains(brokerSystems, sys.name) {
 		return slices.Contains(brokerScenarios, s.name)

@@ -19,6 +19,7 @@ type serveMeshCommand struct {
 	Data         string    `required:""`
 	Adapter      string    `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
 	At           string    `help:"Address of the broker."`
+	Shards       int       `help:"Number of router shards. Default: that of waybill up."`
 	Secured      bool      `help:"Require TLS and authentication, and write the credentials to the data directory."`
 	ProfileStart string    `help:"Path prefix for profiles of the start."`
 	Node         nodeFlags `embed:""`
@@ -32,7 +33,7 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 		return err
 	}
 	defer flush()
-	o := up.Options{Data: c.Data, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Sync: c.Sync, Shards: meshShards, Version: version, Logger: log}
+	o := up.Options{Data: c.Data, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Sync: c.Sync, Shards: c.Shards, Version: version, Logger: log}
 	o.Name, o.ClusterListen, o.Peers = c.Node.Name, c.Node.ClusterListen, c.Node.Peers
 	if name, key, chosen := strings.Cut(c.Adapter, " "); chosen {
 		of := map[string]any{key: c.At}

@@ -35,6 +35,7 @@ const (
 	meshAlways  = "mesh-always"
 	meshSecured = "mesh-secured"
 	rawEach     = "raw-each"
+	rawAsync    = "raw-async"
 	rawCluster  = "raw-cluster"
 	meshCluster = "mesh-cluster"
 	inProcess   = "in-process"
@@ -54,15 +55,19 @@ const (
 	confirmedByBroker = "confirmed by the broker, with its settings from deploy/brokers"
 )
 
+// rawArgs start JetStream with its default sync interval.
+var rawArgs = []string{"serve-raw", "--sync=2m"}
+
 // systems lists the systems in run order. Systems with the same durability guarantee are adjacent.
 var systems = []system{
-	{name: raw, title: "raw JetStream, sync 2m", durability: written, serve: []string{"serve-raw", "--sync=2m"}, connect: connectRaw},
+	{name: raw, title: "raw JetStream, sync 2m", durability: written, serve: rawArgs, connect: connectRaw},
 	{name: mesh2m, title: "mesh, sync 2m", durability: written, serve: []string{"serve-mesh", "--sync=2m"}, connect: connectMesh},
 	{name: rawAlways, title: "raw JetStream, sync always", durability: fsynced, serve: []string{"serve-raw", "--sync=always"}, connect: connectRaw},
 	{name: meshAlways, title: "mesh, sync always", durability: fsynced, serve: []string{"serve-mesh", "--sync=always"}, connect: connectMesh},
 	{name: meshSecured, title: "mesh, sync always, TLS and authentication", durability: fsynced, serve: []string{"serve-mesh", "--sync=always", "--secured"}, secured: true},
-	{name: rawEach, title: "raw JetStream, sync 2m, a consumer for each queue", durability: written, serve: []string{"serve-raw", "--sync=2m"}, connect: connectRawEach},
-	{name: rawCluster, title: "raw JetStream, 3 replicas, sync 2m", durability: "written by 2 of 3 nodes; fsynced within 2 minutes", serve: []string{"serve-raw", "--sync=2m"}, clustered: true, connect: connectRawCluster},
+	{name: rawEach, title: "raw JetStream, sync 2m, a consumer for each queue", durability: written, serve: rawArgs, connect: connectRawEach},
+	{name: rawAsync, title: "raw JetStream, sync 2m, handlers publish asynchronously", durability: written, serve: rawArgs, connect: connectRaw},
+	{name: rawCluster, title: "raw JetStream, 3 replicas, sync 2m", durability: "written by 2 of 3 nodes; fsynced within 2 minutes", serve: rawArgs, clustered: true, connect: connectRawCluster},
 	{name: meshCluster, title: "mesh, 3 replicas, sync always", durability: "fsynced by 2 of 3 nodes", serve: []string{"serve-mesh", "--sync=always"}, clustered: true, connect: connectMeshCluster},
 	{name: fileLog, title: "group-commit file", durability: fsynced, connect: openFile},
 	{name: inProcess, title: "a Go channel", durability: "in memory only", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},

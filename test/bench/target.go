@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// target is a performance goal for the mesh. A missed target is reported but does not fail the run.
+// target is a required performance figure of the mesh. A missed target is reported but does not fail the run.
 type target struct {
 	workload string // name for --workloads; empty if the target has none
 	title    string
@@ -15,7 +15,11 @@ type target struct {
 	atLeast  float64                   // minimum value, or 0
 	below    float64                   // exclusive maximum value, or 0
 	unit     string
+	goal     goal
 }
+
+// goal is a bound beyond the required one. Its fields have the same meaning as those of target.
+type goal struct{ atLeast, below float64 }
 
 // cell identifies a result.
 type cell struct{ scenario, system, row string }
@@ -30,6 +34,12 @@ const withoutFsync = "bound: the same without fsync"
 // The tracing targets fsync only every two minutes, so that disk waits do not hide the CPU cost of
 // tracing. The other targets apply to a mesh that fsyncs every publish before confirming it.
 var targets = []target{
+	{workload: pipelineScenario, title: "pipeline: ratio to raw JetStream", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, raw), atLeast: 0.7, goal: goal{atLeast: 1.5}},
+	{workload: pipelineScenario, title: "pipeline: ratio to raw JetStream with asynchronous publishes", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, rawAsync)},
+	{workload: "pipeline-asynq", title: "pipeline: ratio to Asynq with fsync", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, asynqAlways), atLeast: 4, goal: goal{atLeast: 10}},
+	{workload: "pipeline-cluster", title: "pipeline, 3 replicas: ratio to raw JetStream", of: on("pipeline-cluster", meshCluster), per: on("pipeline-cluster", rawCluster), goal: goal{atLeast: 1}},
+	{workload: "pipeline-1k", title: "pipeline, 1,000 executions: ratio to one", of: on("pipeline-1k", meshAlways), per: on("pipeline-1", meshAlways), atLeast: 0.7, goal: goal{atLeast: 0.9}},
+	{workload: "bursts", title: "latency p99 after the worst burst: ratio to a fresh mesh", of: cell{"bursts", meshAlways, worstBurstRow}, per: cell{"bursts", meshAlways, freshRow}, below: 5, goal: goal{below: 2}},
 	{workload: "publish-64", title: "64 goroutines calling Publish: ratio to raw JetStream with 64 in flight", of: on("publish-64", meshAlways), per: on("publish-64", raw), atLeast: 1},
 	{workload: "publish-64", title: withoutFsync, of: on("publish-64", mesh2m), per: on("publish-64", raw)},
 	{workload: "publish-64", title: "64 goroutines calling Publish: ratio to the file", of: on("publish-64", meshAlways), per: on("publish-64", fileLog)},
@@ -153,13 +163,14 @@ func (a target) evaluate(v float64) (bound, status string) {
 	}
 }
 
-// targetTable lists the measured targets and whether the median of each reaches its bound.
+// targetTable lists the measured targets and whether the median of each reaches its bound and its goal.
 func (r *report) targetTable() table {
-	t := table{{"workload", "", "target", "measured", ""}}
+	t := table{{"workload", "", "required", "measured", "", "goal", ""}}
 	for _, a := range targets {
 		if values := a.measured(r); len(values) > 0 {
 			bound, status := a.evaluate(median(values))
-			t = append(t, []string{a.workload, a.title, bound, summarize(values), status})
+			goalBound, goalStatus := target{atLeast: a.goal.atLeast, below: a.goal.below, unit: a.unit}.evaluate(median(values))
+			t = append(t, []string{a.workload, a.title, bound, summarize(values), status, goalBound, goalStatus})
 		}
 	}
 	return t

@@ -9,20 +9,23 @@ DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
 # The number of messages in each measurement of `make bench-sdks`.
 SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 
-.PHONY: bench bench-peers bench-incident bench-recovery bench-sdks
+.PHONY: bin/bench-peers bench bench-peers bench-incident bench-recovery bench-sdks
 
 # With these flags, `make bench` runs only bin/bench.
 BENCH_ALONE = $(filter --help -h --workloads% --only% --peers%,$(BENCH))
 
 bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|pulsar, BENCH=--quick|--workloads=all|--help)
 	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
+	@$(if $(BROKER),,$(MAKE) -s bin/bench-peers)
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
 	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
 
+bin/bench-peers:
+	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
+
 bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both servers)
-	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/bin/bench-peers' .
 	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=publish-64 $(if $(filter --quick,$(BENCH)),,--for=5s) $(BENCH)'
 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)

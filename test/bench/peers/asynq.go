@@ -51,7 +51,7 @@ type asynqQueue struct {
 }
 
 func connectAsynq(_ context.Context, address string) (queue, error) {
-	redis := asynq.RedisClientOpt{Addr: address, PoolSize: callers}
+	redis := asynq.RedisClientOpt{Addr: address, PoolSize: callers + pipelineStages*pipelineHandlers}
 	client := asynq.NewClient(redis)
 	if err := client.Ping(); err != nil {
 		return nil, errors.Join(err, client.Close())

@@ -1,5 +1,5 @@
-// Command peers runs the publish-64 scenario of test/bench on Asynq and River. It measures one system
-// once and prints the messages per second as JSON; test/bench interleaves the runs and reports them.
+// Command peers runs the publish-64 scenario of test/bench on Asynq and River, and the pipeline scenario on
+// Asynq. It measures one system once and prints the rate as JSON; test/bench interleaves the runs and reports them.
 //
 // It is a separate module outside the workspace, so that these libraries are not dependencies of Waybill.
 package main
@@ -51,7 +51,8 @@ func main() {
 func run() error {
 	var (
 		list     = flag.Bool("list", false, "Print the systems as JSON.")
-		name     = flag.String("system", "", "Measure this system.")
+		name     = flag.String("system", "", "Measure or list only this system.")
+		pipeline = flag.Bool("pipeline", false, "Run the pipeline scenario instead of publish-64.")
 		data     = flag.String("data", os.TempDir(), "Directory for server data.")
 		warmup   = flag.Duration("warmup", time.Second, "Publish duration before the measurement.")
 		duration = flag.Duration("for", 5*time.Second, "Publish duration of the measurement.")
@@ -59,24 +60,35 @@ func run() error {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	asynqs, asynqErr := asynqSystems(ctx)
-	river, riverErr := riverSystem(ctx)
-	if err := errors.Join(asynqErr, riverErr); err != nil {
+	systems, err := findSystems(ctx, *name)
+	if err != nil {
 		return err
 	}
-	systems := slices.Concat(asynqs, []system{river})
 	if *list {
 		return json.NewEncoder(os.Stdout).Encode(systems)
 	}
-	i := slices.IndexFunc(systems, func(s system) bool { return s.Name == *name })
-	if i < 0 {
+	if len(systems) != 1 {
 		return fmt.Errorf("unknown system %q (see -list)", *name)
 	}
-	rate, err := measure(ctx, systems[i], *data, *warmup, *duration)
+	rate, err := measure(ctx, systems[0], *pipeline, *data, *warmup, *duration)
 	if err != nil {
 		return err
 	}
 	return json.NewEncoder(os.Stdout).Encode(rate)
+}
+
+// findSystems returns the named system, or all systems if name is empty. It requires only their servers.
+func findSystems(ctx context.Context, name string) ([]system, error) {
+	asynqs, asynqErr := asynqSystems(ctx)
+	river, riverErr := riverSystem(ctx)
+	switch name {
+	case "":
+		return append(asynqs, river), errors.Join(asynqErr, riverErr)
+	case "river":
+		return []system{river}, riverErr
+	default:
+		return slices.DeleteFunc(asynqs, func(s system) bool { return s.Name != name }), asynqErr
+	}
 }
 
 // moduleVersion returns the version of a module that this program was built with.

@@ -26,7 +26,7 @@ const startTimeout = 30 * time.Second
 
 // measure starts the system's server on a fresh directory below data. It returns the jobs per second
 // from the first enqueue after the warm-up until the last job is completed.
-func measure(ctx context.Context, sys system, data string, warmup, duration time.Duration) (rate float64, err error) {
+func measure(ctx context.Context, sys system, pipeline bool, data string, warmup, duration time.Duration) (rate float64, err error) {
 	dir, err := os.MkdirTemp(data, "waybill-bench-")
 	if err != nil {
 		return 0, err
@@ -41,11 +41,18 @@ func measure(ctx context.Context, sys system, data string, warmup, duration time
 		return 0, err
 	}
 	defer func() { err = s.stop(err) }()
-	f := &flow{calls: make([]atomic.Uint32, maxJobs)}
+	f := &flow{stages: 1, size: payloadSize, calls: make([]atomic.Uint32, maxJobs)}
 	if f.queue, err = awaitServer(ctx, sys, net.JoinHostPort(loopback, port)); err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, f.queue.close(ctx)) }()
+	if pipeline {
+		q, ok := f.queue.(*asynqQueue)
+		if !ok {
+			return 0, fmt.Errorf("%s cannot run a pipeline", sys.Name)
+		}
+		f.queue, f.stages, f.size = &asynqPipeline{q, make(chan struct{}, pipelineItems)}, pipelineStages, pipelinePayload
+	}
 	if err := f.queue.work(ctx, f.handle); err != nil {
 		return 0, err
 	}
@@ -71,6 +78,8 @@ func awaitServer(ctx context.Context, sys system, address string) (q queue, err 
 // flow sends numbered jobs through a queue and counts how often each is handled.
 type flow struct {
 	queue         queue
+	stages        int64 // expected handler calls per job
+	size          int   // of a payload, in bytes
 	sent, handled atomic.Int64
 	calls         []atomic.Uint32 // handler calls per job
 }
@@ -81,14 +90,14 @@ func (f *flow) handle(payload []byte) {
 }
 
 // run enqueues jobs for duration d and waits until all are completed. It returns an error unless each
-// was handled once.
+// was handled once per stage.
 func (f *flow) run(ctx context.Context, d time.Duration) error {
 	end := time.Now().Add(d)
 	var producers errgroup.Group
 	for range callers {
 		producers.Go(func() (err error) {
 			for err == nil && time.Now().Before(end) && f.sent.Load() <= maxJobs-callers {
-				payload := make([]byte, payloadSize)
+				payload := make([]byte, f.size)
 				binary.LittleEndian.PutUint64(payload, uint64(f.sent.Add(1)-1))
 				err = f.queue.enqueue(ctx, payload)
 			}
@@ -99,17 +108,17 @@ func (f *flow) run(ctx context.Context, d time.Duration) error {
 		return err
 	}
 	err := poll(ctx, func() (bool, error) {
-		if f.handled.Load() < f.sent.Load() {
+		if f.handled.Load() < f.stages*f.sent.Load() {
 			return false, nil
 		}
 		n, err := f.queue.running(ctx)
 		return n == 0, err
 	})
 	if err != nil {
-		return fmt.Errorf("%d of %d jobs were handled: %w", f.handled.Load(), f.sent.Load(), err)
+		return fmt.Errorf("%d of %d calls: %w", f.handled.Load(), f.stages*f.sent.Load(), err)
 	}
 	for job := range f.sent.Load() {
-		if n := f.calls[job].Load(); n != 1 {
+		if n := f.calls[job].Load(); int64(n) != f.stages {
 			return fmt.Errorf("job %d was handled %d times", job, n)
 		}
 	}
