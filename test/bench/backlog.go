@@ -83,7 +83,7 @@ func restart(ctx context.Context, m *measurement) ([]float64, error) {
 		return nil, err
 	}
 	m.broker = f.broker
-	err = f.awaitRemaining(ctx, n, 0)
+	err = awaitRemaining(ctx, f.broker, n, 0)
 	return []float64{time.Since(began).Seconds(), read.Seconds(), float64(size) / mebibyte}, err
 }
 

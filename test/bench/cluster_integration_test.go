@@ -23,3 +23,24 @@ func TestClusterSystems_HandleEveryMessage(t *testing.T) {
 		})
 	}
 }
+
+func TestClusterSystems_RunTheirWorkloads(t *testing.T) {
+	o := smokeSettings
+	o.Publish, o.Timeout = quick.Publish, full.Timeout
+	needed, err := restrictToWorkloads(scenarios(o), []string{"pipeline-cluster", "node-stop", "busy"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, sc := range needed {
+		for _, sys := range systems {
+			if !sc.runsOn(sys) {
+				continue
+			}
+			t.Run(sys.name+"/"+sc.name, func(t *testing.T) {
+				if values, _, err := measure(t.Context(), &sc, sys, o, t.TempDir(), ""); err != nil || values[0] <= 0 {
+					t.Errorf("got %v, %v, want a positive value", values, err)
+				}
+			})
+		}
+	}
+}

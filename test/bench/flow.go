@@ -101,7 +101,7 @@ func (f *flow) fill(ctx context.Context, n int) error {
 	if err := f.publishMany(ctx, n); err != nil {
 		return err
 	}
-	return f.awaitRemaining(ctx, f.sent, 0)
+	return awaitRemaining(ctx, f.broker, f.sent, 0)
 }
 
 // publishFor sends messages for duration d, as fast as the limit on unconfirmed publishes allows.
@@ -171,10 +171,10 @@ func (f *flow) awaitHandled(ctx context.Context, times int) error {
 
 // awaitRemaining waits until the broker reports exactly the given numbers of unsettled messages and
 // dead letters.
-func (f *flow) awaitRemaining(ctx context.Context, unsettled, dead int) error {
+func awaitRemaining(ctx context.Context, b broker, unsettled, dead int) error {
 	var u, d int64
 	err := poll(ctx, serverPollInterval, func() (is bool, err error) {
-		u, d, err = f.broker.remaining(ctx)
+		u, d, err = b.remaining(ctx)
 		return u == int64(unsettled) && d == int64(dead), err
 	})
 	if err != nil {
@@ -189,7 +189,7 @@ func (f *flow) finish(ctx context.Context, times int) error {
 	if err := f.awaitHandled(ctx, times); err != nil {
 		return err
 	}
-	if err := f.awaitRemaining(ctx, 0, 0); err != nil {
+	if err := awaitRemaining(ctx, f.broker, 0, 0); err != nil {
 		return err
 	}
 	return f.check(0, times)

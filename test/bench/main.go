@@ -20,6 +20,7 @@ var version = "dev" // set by the build
 
 type commands struct {
 	Run       runCommand       `cmd:"" default:"withargs"   help:"Run the benchmarks (default)."`
+	Soak      soakCommand      `cmd:"" help:"Run mixed pipelines, and fail if the resource use of the mesh grows."`
 	ServeRaw  serveRawCommand  `cmd:"" hidden:""            help:"Run the JetStream server for one measurement."`
 	ServeMesh serveMeshCommand `cmd:"" hidden:""            help:"Run NATS and the Waybill services for one measurement."`
 }

@@ -36,6 +36,9 @@ type cost struct {
 
 // measure starts the system's server and runs one scenario against it.
 func measure(ctx context.Context, sc *scenario, sys system, o settings, data, profiles string) (values []float64, costs cost, err error) {
+	if sc.name == sustainedScenario {
+		o.Timeout += sustainedPeriods * o.Period
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %v", o.Timeout))
 	defer cancel()
 	if sys.peerProgram != "" {

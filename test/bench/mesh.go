@@ -44,6 +44,17 @@ type meshBroker struct {
 	failure      atomic.Pointer[error] // first asynchronous error
 }
 
+// onMesh adapts a scenario that uses the SDK directly.
+func onMesh(run func(context.Context, *measurement, *meshBroker) ([]float64, error)) func(context.Context, *measurement) ([]float64, error) {
+	return func(ctx context.Context, m *measurement) ([]float64, error) {
+		mesh, ok := m.broker.(*meshBroker)
+		if !ok {
+			return nil, fmt.Errorf("%s is not a mesh", m.system.name)
+		}
+		return run(ctx, m, mesh)
+	}
+}
+
 func connectMesh(ctx context.Context, url string) (broker, error) {
 	return connectMeshAs(ctx, url, logins{})
 }
@@ -67,8 +78,16 @@ func (b *meshBroker) start(ctx context.Context) error {
 	if b.producer, err = client.Connect(ctx, b.url, client.Name("bench/producer"), client.Auth(b.logins.producer)); err != nil {
 		return err
 	}
-	b.destinations = []client.Destination{client.Queue(executionOf(0), b.routePrefix+route(0))}
+	b.setQueues(1)
 	return b.setWindow(window)
+}
+
+// setQueues makes the queues numbered below n available to publish.
+func (b *meshBroker) setQueues(n int) {
+	b.destinations = make([]client.Destination, n)
+	for queue := range n {
+		b.destinations[queue] = client.Queue(executionOf(queue), b.routePrefix+route(queue))
+	}
 }
 
 // setWindow replaces the publisher. Closing the producer also closes the previous one.
@@ -87,9 +106,7 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 	if w.observers > 0 {
 		return b.observe(ctx, w)
 	}
-	for queue := 1; queue < w.queues; queue++ {
-		b.destinations = append(b.destinations, client.Queue(executionOf(queue), b.routePrefix+route(queue)))
-	}
+	b.setQueues(w.queues)
 	for first := 0; first < w.queues; first += maxQueuesPerWorker {
 		c, err := client.Connect(ctx, b.url, client.Name("bench/worker"), client.Auth(b.logins.worker))
 		if err != nil {

@@ -20,8 +20,8 @@ type runCommand struct {
 	Only      []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME" xor:"selection"`
 	Peers     string        `help:"Also measure the job queues of this program, which make bench-peers builds." placeholder:"FILE" type:"existingfile"`
 	Systems   []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
-	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick)."`
-	For       time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick). Longer runs give better profiles."`
+	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick and for sustained)."`
+	For       time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick), and each of the ten periods of sustained (default 1m). Longer runs give better profiles."`
 	Data      string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
 	Profile   string        `help:"Directory for CPU and allocation profiles of clients and servers." placeholder:"DIR"`
 	JSON      bool          `help:"Print every value as JSON instead of the tables."`
@@ -38,10 +38,10 @@ func (c *runCommand) Run(ctx context.Context) error {
 		o = quick
 	}
 	if c.Rounds > 0 {
-		o.Rounds = c.Rounds
+		o.Rounds, o.RepeatSustained = c.Rounds, true
 	}
 	if c.For > 0 {
-		o.Publish = c.For
+		o.Publish, o.Period = c.For, c.For
 		o.Timeout += (burstCycles + 1) * c.For
 	}
 	chosen, err := choose(scenarios(o), c.Only, func(s scenario) string { return s.name })

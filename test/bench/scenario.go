@@ -42,22 +42,27 @@ var (
 type settings struct {
 	Rounds      int           `json:"rounds"`
 	Warmup      time.Duration `json:"warmup_ns"`
-	Compile     time.Duration `json:"compile_ns"`   // JIT warmup per system on a JVM broker
-	Publish     time.Duration `json:"publish_ns"`   // publish duration of the throughput scenarios
-	Pace        time.Duration `json:"pace_ns"`      // duration of the latency and flood scenarios
-	Queues      int           `json:"queues"`       // number of queues in the queues-each scenario
-	ManyQueues  int           `json:"many_queues"`  // number of queues in the queues-many scenario
-	Redriven    int           `json:"redriven"`     // dead letter count of the redrive scenario
-	Waiting     int           `json:"delayed"`      // delayed messages that do not become due in the lateness scenario
-	Due         time.Duration `json:"due_ns"`       // period during which 1,000 messages per second become due
-	FloodWindow int           `json:"flood_window"` // unconfirmed publishes of 1 MiB in the flood scenario
-	Backlog     int           `json:"backlog"`      // messages in the backlog scenario; backlog-10m has five times as many
-	RestartMiB  int           `json:"restart_mib"`  // size of the backlog in the restart scenario
-	Idle        time.Duration `json:"idle_ns"`      // duration of the idle scenario
-	Executions  int           `json:"executions"`   // finished executions in the executions scenario
-	Settle      time.Duration `json:"settle_ns"`    // pause before their heap is measured, in which deduplication ids expire
-	Burst       int           `json:"burst"`        // small messages in each burst of the bursts scenario
-	Timeout     time.Duration `json:"timeout_ns"`   // timeout of one measurement
+	Compile     time.Duration `json:"compile_ns"`      // JIT warmup per system on a JVM broker
+	Publish     time.Duration `json:"publish_ns"`      // publish duration of the throughput scenarios
+	Pace        time.Duration `json:"pace_ns"`         // duration of the latency and flood scenarios
+	Queues      int           `json:"queues"`          // number of queues in the queues-each scenario
+	ManyQueues  int           `json:"many_queues"`     // number of queues in the queues-many scenario
+	Redriven    int           `json:"redriven"`        // dead letter count of the redrive scenario
+	Waiting     int           `json:"delayed"`         // delayed messages that do not become due in the lateness scenario
+	Due         time.Duration `json:"due_ns"`          // period during which 1,000 messages per second become due
+	FloodWindow int           `json:"flood_window"`    // unconfirmed publishes of 1 MiB in the flood scenario
+	Backlog     int           `json:"backlog"`         // messages in the backlog scenario; backlog-10m has five times as many
+	RestartMiB  int           `json:"restart_mib"`     // size of the backlog in the restart scenario
+	Idle        time.Duration `json:"idle_ns"`         // duration of the idle scenario
+	Executions  int           `json:"executions"`      // finished executions in the executions scenario
+	Settle      time.Duration `json:"settle_ns"`       // pause before their heap is measured, in which deduplication ids expire
+	Burst       int           `json:"burst"`           // small messages in each burst of the bursts scenario
+	Period      time.Duration `json:"period_ns"`       // each of the ten periods of the sustained scenario
+	StopBacklog int           `json:"stop_backlog"`    // queued messages in the node-stop scenario
+	ShortestJob time.Duration `json:"shortest_job_ns"` // in the busy scenario
+	Timeout     time.Duration `json:"timeout_ns"`      // timeout of one measurement
+
+	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
 
 var (
@@ -66,14 +71,14 @@ var (
 		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, Timeout: 5 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
-		Burst: 100_000,
+		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
 		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: time.Minute,
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
-		Burst:      5_000,
+		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond,
 	}
 )
 
@@ -100,6 +105,12 @@ func scenarios(s settings) []scenario {
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
+		{
+			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,
+			systems: meshOnly, once: !s.RepeatSustained, run: onMesh(sustained),
+		},
+		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
+		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
 		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
 		{name: "publish-64", title: "jobs of 128 B, 64 blocking publishes", rows: perSecond, systems: withFile, run: blockingJobs},
@@ -317,7 +328,7 @@ func redrive(ctx context.Context, m *measurement) ([]float64, error) {
 	if err := f.awaitHandled(ctx, 1); err != nil {
 		return nil, err
 	}
-	if err := f.awaitRemaining(ctx, 0, f.sent); err != nil {
+	if err := awaitRemaining(ctx, f.broker, 0, f.sent); err != nil {
 		return nil, err
 	}
 	took, err := m.timed(ctx, func() (int, error) {
@@ -380,7 +391,7 @@ func (f *flow) runDueRetries(ctx context.Context, m *measurement, queue int) err
 	if err := poll(ctx, pollInterval, func() (bool, error) { return f.handled.Load() >= want, nil }); err != nil {
 		return err
 	}
-	if err := f.awaitRemaining(ctx, crowd, 0); err != nil {
+	if err := awaitRemaining(ctx, f.broker, crowd, 0); err != nil {
 		return err
 	}
 	return f.check(crowd, 2)

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"runtime/debug"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/config"
@@ -15,14 +17,16 @@ import (
 )
 
 type serveMeshCommand struct {
-	Sync         up.Sync   `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
-	Data         string    `required:""`
-	Adapter      string    `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
-	At           string    `help:"Address of the broker."`
-	Shards       int       `help:"Number of router shards. Default: that of waybill up."`
-	Secured      bool      `help:"Require TLS and authentication, and write the credentials to the data directory."`
-	ProfileStart string    `help:"Path prefix for profiles of the start."`
-	Node         nodeFlags `embed:""`
+	Sync          up.Sync       `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
+	Data          string        `required:""`
+	Adapter       string        `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
+	At            string        `help:"Address of the broker."`
+	Shards        int           `help:"Number of router shards. Default: that of waybill up."`
+	MemoryLimit   int64         `help:"Memory limit in MiB, as set by GOMEMLIMIT. Default: detected."`
+	DeadLetterAge time.Duration `help:"Retention of dead letters. Default: unlimited."`
+	Secured       bool          `help:"Require TLS and authentication, and write the credentials to the data directory."`
+	ProfileStart  string        `help:"Path prefix for profiles of the start."`
+	Node          nodeFlags     `embed:""`
 }
 
 // Run starts the same services as `waybill up`.
@@ -45,6 +49,12 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 		}
 		o.Change = config.Document{"adapter": map[string]any{"name": name, "config": of}}
 	}
+	if c.MemoryLimit > 0 {
+		debug.SetMemoryLimit(c.MemoryLimit * mebibyte)
+	}
+	if c.DeadLetterAge > 0 {
+		o.Seed = config.Document{"dead_letters": map[string]any{"max_age_ms": c.DeadLetterAge.Milliseconds()}}
+	}
 	if c.Secured {
 		if err := secure(&o); err != nil {
 			return err
@@ -55,7 +65,13 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return serveCommands(mesh.NATS(), os.Stdin, os.Stdout)
+	stop := func() string {
+		if err := mesh.Stop(ctx); err != nil { // an unfinished handover is measured as a longer stall
+			log.Warn("node did not stop cleanly", "error", err)
+		}
+		return "stopped"
+	}
+	return serveCommands(mesh.NATS(), map[string]func() string{commandGateway: mesh.HTTP, commandStop: stop}, os.Stdin, os.Stdout)
 }
 
 // start starts the mesh, and profiles the start if that was requested.

@@ -39,6 +39,8 @@ const (
 	commandCollect      = "gc"      // runs the garbage collector
 	commandStartProfile = "profile" // takes a path prefix and starts profiling
 	commandStopProfile  = "end"     // takes a path prefix and writes the profiles
+	commandGateway      = "gateway" // replies with the HTTP URL of a mesh
+	commandStop         = "stop"    // stops a mesh as SIGTERM stops waybill up; the process stays to report its usage
 )
 
 // startServer starts the system's server on a fresh directory below data.
@@ -204,14 +206,15 @@ func (s *server) stop() {
 }
 
 // serveCommands runs in the child. It prints url and then handles commands until its input ends.
-func serveCommands(url string, in io.Reader, out io.Writer) error {
+// own holds the commands that only this kind of server has.
+func serveCommands(url string, own map[string]func() string, in io.Reader, out io.Writer) error {
 	if _, err := fmt.Fprintln(out, url); err != nil {
 		return err
 	}
 	var p profiler
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {
-		reply, err := p.handleCommand(lines.Text())
+		reply, err := p.handleCommand(lines.Text(), own)
 		if err != nil {
 			return err
 		}
@@ -222,7 +225,10 @@ func serveCommands(url string, in io.Reader, out io.Writer) error {
 	return lines.Err()
 }
 
-func (p *profiler) handleCommand(command string) (reply string, err error) {
+func (p *profiler) handleCommand(command string, own map[string]func() string) (reply string, err error) {
+	if handle := own[command]; handle != nil {
+		return handle(), nil
+	}
 	switch word, prefix, _ := strings.Cut(command, " "); word {
 	case commandUsage:
 		b, err := json.Marshal(processUsage())

@@ -42,5 +42,5 @@ func (c *serveRawCommand) Run(context.Context) error {
 	if !s.ReadyForConnections(time.Minute) {
 		return errors.New("NATS server did not become ready")
 	}
-	return serveCommands(s.ClientURL(), os.Stdin, os.Stdout)
+	return serveCommands(s.ClientURL(), nil, os.Stdin, os.Stdout)
 }

@@ -15,6 +15,9 @@ type usage struct {
 	Written uint64        `json:"disk_bytes"` // bytes written to disk, in whole pages
 	PeakRSS uint64        `json:"peak_rss_kib"`
 	Heap    uint64        `json:"heap_bytes"` // current size of the heap objects, including garbage
+	// RSS and Goroutines are current values, which costs omit.
+	RSS        uint64 `json:"rss_kib,omitempty"`
+	Goroutines int    `json:"goroutines,omitempty"`
 }
 
 // blockSize is the unit in bytes in which getrusage counts disk writes on Linux.
@@ -23,10 +26,13 @@ const blockSize = 512
 func processUsage() usage {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	u := usage{Mallocs: m.Mallocs, Bytes: m.TotalAlloc, Heap: m.HeapAlloc}
+	u := usage{Mallocs: m.Mallocs, Bytes: m.TotalAlloc, Heap: m.HeapAlloc, Goroutines: runtime.NumGoroutine()}
 	// The peak RSS from getrusage would be inherited from the parent process.
 	if _, err := fmt.Sscan(field("/proc/self/status", "VmHWM"), &u.PeakRSS); err != nil {
 		u.PeakRSS = m.Sys >> 10
+	}
+	if _, err := fmt.Sscan(field("/proc/self/status", "VmRSS"), &u.RSS); err != nil {
+		u.RSS = (m.Sys - m.HeapReleased) >> 10
 	}
 	var r syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &r); err == nil {
@@ -42,5 +48,8 @@ func (u usage) since(before usage) usage {
 
 // plus returns the combined usage of two processes. Its PeakRSS is that of the larger one.
 func (u usage) plus(other usage) usage {
-	return usage{CPU: u.CPU + other.CPU, Mallocs: u.Mallocs + other.Mallocs, Bytes: u.Bytes + other.Bytes, Written: u.Written + other.Written, PeakRSS: max(u.PeakRSS, other.PeakRSS), Heap: u.Heap + other.Heap}
+	return usage{
+		CPU: u.CPU + other.CPU, Mallocs: u.Mallocs + other.Mallocs, Bytes: u.Bytes + other.Bytes, Written: u.Written + other.Written,
+		PeakRSS: max(u.PeakRSS, other.PeakRSS), Heap: u.Heap + other.Heap, RSS: u.RSS + other.RSS, Goroutines: u.Goroutines + other.Goroutines,
+	}
 }

@@ -3,6 +3,8 @@
 
 # The minimum time for which each soak test repeats its faults.
 SOAK ?= 1m
+# The duration of soak-pipelines. It needs about ten minutes for a verdict.
+SOAK_PIPELINES ?= 25m
 
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
@@ -16,7 +18,7 @@ SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-r
 SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
 	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-artemis soak-pulsar soak-power soak-damage $(SOAK_FAULTS) \
 	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
-	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release
+	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
 SOAKTEST = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
 
@@ -34,6 +36,10 @@ soak-sim:
 
 soak-builtin:
 	$(SOAKTEST) ./internal/storage/ledger ./test/fault
+
+soak-pipelines:
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
+	bin/bench soak --for=$(SOAK_PIPELINES)
 
 soak-chaos:
 	$(SOAKTEST) ./test/chaos -skip RabbitMQ
