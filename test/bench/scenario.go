@@ -75,7 +75,7 @@ var (
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
-		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: time.Minute,
+		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: 3 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond,

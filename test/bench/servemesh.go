@@ -22,7 +22,7 @@ type serveMeshCommand struct {
 	Adapter       string        `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
 	At            string        `help:"Address of the broker."`
 	Shards        int           `help:"Number of router shards. Default: that of waybill up."`
-	MemoryLimit   int64         `help:"Memory limit in MiB, as set by GOMEMLIMIT. Default: detected."`
+	MemoryLimit   int64         `help:"Memory limit in MiB from which the services size their caches and retention. Default: detected."`
 	DeadLetterAge time.Duration `help:"Retention of dead letters. Default: unlimited."`
 	Secured       bool          `help:"Require TLS and authentication, and write the credentials to the data directory."`
 	ProfileStart  string        `help:"Path prefix for profiles of the start."`
@@ -49,9 +49,6 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 		}
 		o.Change = config.Document{"adapter": map[string]any{"name": name, "config": of}}
 	}
-	if c.MemoryLimit > 0 {
-		debug.SetMemoryLimit(c.MemoryLimit * mebibyte)
-	}
 	if c.DeadLetterAge > 0 {
 		o.Seed = config.Document{"dead_letters": map[string]any{"max_age_ms": c.DeadLetterAge.Milliseconds()}}
 	}
@@ -76,6 +73,11 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 
 // start starts the mesh, and profiles the start if that was requested.
 func (c *serveMeshCommand) start(ctx context.Context, o up.Options) (*up.Mesh, error) {
+	if c.MemoryLimit > 0 {
+		// The services read the limit when they start. Keeping it would cause constant garbage collection.
+		previous := debug.SetMemoryLimit(c.MemoryLimit * mebibyte)
+		defer debug.SetMemoryLimit(previous)
+	}
 	if c.ProfileStart == "" {
 		return up.Start(ctx, o)
 	}

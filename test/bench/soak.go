@@ -22,7 +22,7 @@ type soakCommand struct {
 }
 
 // soakMesh is a single node with small retention limits. Execution summaries get a sixteenth of the memory limit.
-var soakMesh = system{name: meshAlways, serve: []string{"serve-mesh", "--sync=always", "--memory-limit=128", "--dead-letter-age=10s"}}
+var soakMesh = system{name: meshAlways, serve: []string{"serve-mesh", "--sync=always", "--memory-limit=32", "--dead-letter-age=10s"}}
 
 const (
 	soakSampleInterval = 5 * time.Second
@@ -37,10 +37,11 @@ type resource struct {
 	fraction, margin float64
 }
 
-// resources is in the order of the values that sampleResources returns. Disk use and RSS rise and fall with
-// compaction and garbage collection, so their tolerances are wider.
+// resources is in the order of the values that sampleResources returns. Memory and disk use rise and fall with the
+// block caches of NATS and with compaction. Small objects exclude those caches, so they reveal a much smaller leak.
 var resources = []resource{
-	{"live heap, MiB", 0.05, 1}, {"RSS, MiB", 0.15, 0}, {"disk, MiB", 0.15, 0}, {"goroutines", 0, 20}, {"metric series", 0, 5},
+	{"small objects, MiB", 0.05, 0.5}, {"live heap, MiB", 0.15, 0}, {"RSS, MiB", 0.15, 0}, {"disk, MiB", 0.15, 0},
+	{"goroutines", 0, 20}, {"metric series", 0, 5},
 }
 
 // Run runs the load, and returns an error if an execution has the wrong result or a resource grows.
@@ -76,7 +77,7 @@ func (c *soakCommand) collect(ctx context.Context) (steady [][]float64, err erro
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error { return load.run(running, int(c.Rate), began.Add(c.For)) })
 	group.Go(func() error {
-		fmt.Fprintln(os.Stderr, "time; executions; at the limits; live heap, RSS and disk in MiB, goroutines, metric series")
+		fmt.Fprintln(os.Stderr, "time; executions; at the limits; small objects, live heap, RSS and disk in MiB, goroutines, metric series")
 		return poll(running, soakSampleInterval, func() (bool, error) {
 			values, err := sampleResources(running, s)
 			elapsed, isAtLimit := time.Since(began), load.hasExpiredSummary(running)
@@ -121,8 +122,10 @@ func sampleResources(ctx context.Context, s *server) ([]float64, error) {
 	u, err := s.usageAfterGC()
 	disk, diskErr := directorySize(s.dir)
 	series, seriesErr := countSeries(ctx, s.processes[0])
-	return []float64{float64(u.Heap) / mebibyte, float64(u.RSS) / 1024, float64(disk) / mebibyte, float64(u.Goroutines), float64(series)},
-		errors.Join(err, diskErr, seriesErr)
+	return []float64{
+		float64(u.SmallHeap) / mebibyte, float64(u.Heap) / mebibyte, float64(u.RSS) / 1024, float64(disk) / mebibyte,
+		float64(u.Goroutines), float64(series),
+	}, errors.Join(err, diskErr, seriesErr)
 }
 
 func directorySize(dir string) (size int64, err error) {

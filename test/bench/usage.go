@@ -15,7 +15,8 @@ type usage struct {
 	Written uint64        `json:"disk_bytes"` // bytes written to disk, in whole pages
 	PeakRSS uint64        `json:"peak_rss_kib"`
 	Heap    uint64        `json:"heap_bytes"` // current size of the heap objects, including garbage
-	// RSS and Goroutines are current values, which costs omit.
+	// The remaining fields are current values, which costs omit.
+	SmallHeap  uint64 `json:"small_heap_bytes,omitempty"` // the part of Heap in objects of up to 18 KiB
 	RSS        uint64 `json:"rss_kib,omitempty"`
 	Goroutines int    `json:"goroutines,omitempty"`
 }
@@ -27,6 +28,9 @@ func processUsage() usage {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	u := usage{Mallocs: m.Mallocs, Bytes: m.TotalAlloc, Heap: m.HeapAlloc, Goroutines: runtime.NumGoroutine()}
+	for _, class := range &m.BySize {
+		u.SmallHeap += uint64(class.Size) * (class.Mallocs - class.Frees)
+	}
 	// The peak RSS from getrusage would be inherited from the parent process.
 	if _, err := fmt.Sscan(field("/proc/self/status", "VmHWM"), &u.PeakRSS); err != nil {
 		u.PeakRSS = m.Sys >> 10
@@ -50,6 +54,7 @@ func (u usage) since(before usage) usage {
 func (u usage) plus(other usage) usage {
 	return usage{
 		CPU: u.CPU + other.CPU, Mallocs: u.Mallocs + other.Mallocs, Bytes: u.Bytes + other.Bytes, Written: u.Written + other.Written,
-		PeakRSS: max(u.PeakRSS, other.PeakRSS), Heap: u.Heap + other.Heap, RSS: u.RSS + other.RSS, Goroutines: u.Goroutines + other.Goroutines,
+		PeakRSS: max(u.PeakRSS, other.PeakRSS), Heap: u.Heap + other.Heap,
+		SmallHeap: u.SmallHeap + other.SmallHeap, RSS: u.RSS + other.RSS, Goroutines: u.Goroutines + other.Goroutines,
 	}
 }
