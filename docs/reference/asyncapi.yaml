@@ -545,6 +545,7 @@ components:
         name: {type: string, maxLength: 256, description: "A human-readable name, such as host/program. It identifies the owner of an observer."}
         namespace: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$", description: "The namespace of the worker name.", default: default}
         sdk: {type: string, maxLength: 256}
+        liveness_timeout_ms: {type: integer, minimum: 0, description: "How long the worker may be silent or disconnected: from 15000 to the mesh's max_liveness_timeout_ms. 0 means unset."}
         revision: {type: integer, minimum: 0, description: "Must increase with each registration request, including retries."}
         frames: {type: boolean, description: "Whether the worker accepts frames, which batch deliveries. They arrive on the reply's `deliver` subject."}
         enforces_timeouts: {type: boolean, description: "Whether the worker measures timeouts from the start of its handlers, and sends `overdue` and `timeout`."}

@@ -68,7 +68,7 @@ func TestCheck_Defaults(t *testing.T) {
 	}
 	want := wire.Config{
 		Adapter:               wire.Adapter{Name: "builtin", Config: json.RawMessage(`{"save_interval_ms":5000,"store_method":"file_based"}`)},
-		SubscriberRetentionMs: 30000, RunJobsIn: "enqueuer",
+		SubscriberRetentionMs: 30000, RunJobsIn: "enqueuer", MaxLivenessTimeoutMs: 600000,
 		Observers:    wire.ObserverSettings{ActivationTimeoutMs: 30000, ObserverGraceMs: 30000},
 		QueueConfigs: map[string]wire.QueueDefinition{"default": wire.DefaultQueueDefinition()},
 	}

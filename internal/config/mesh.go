@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Values of run_jobs_in, which selects the namespace that runs the jobs of named queues.
@@ -37,6 +38,9 @@ const (
 // maxMillis is one year in milliseconds.
 const maxMillis = 365 * 24 * 60 * 60 * 1000
 
+// defaultMaxLivenessMs is ten minutes.
+const defaultMaxLivenessMs = 10 * 60 * 1000
+
 // Keys returns the configuration keys of a mesh.
 func Keys() []Key {
 	return []Key{
@@ -44,6 +48,10 @@ func Keys() []Key {
 		{
 			Name: "subscriber_retention_ms", Kind: Number, Default: int64(wire.DefaultSubscriberRetentionMs), Max: maxMillis,
 			Doc: "How long the queue of an observer (durable topic subscriber) or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
+		},
+		{
+			Name: "max_liveness_timeout_ms", Kind: Number, Default: int64(defaultMaxLivenessMs), Min: clientwire.KeepaliveTimeout.Milliseconds(), Max: maxMillis,
+			Doc: "Longest liveness timeout that a worker may set, in milliseconds. The messages of a crashed worker wait for its liveness timeout. A change does not affect registered workers.",
 		},
 		{
 			Name: "run_jobs_in", Default: RunInEnqueuer, Allowed: []string{RunInEnqueuer, RunInWorker},

@@ -15,6 +15,7 @@ type Config struct {
 	Observers             ObserverSettings           `json:"observers"`
 	Brokers               map[string]Broker          `json:"brokers,omitempty"` // brokers other than Adapter, by name
 	Routes                []Route                    `json:"routes,omitempty"`  // the first match wins
+	MaxLivenessTimeoutMs  int64                      `json:"max_liveness_timeout_ms,omitempty"`
 	DeadLetters           DLQRetention               `json:"dead_letters,omitzero"`
 }
 

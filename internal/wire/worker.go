@@ -20,6 +20,8 @@ type Worker struct {
 	Since         time.Time                   `json:"since"`
 	Subscriptions []Subscription              `json:"subscriptions,omitempty"`
 	Functions     []clientwire.ServedFunction `json:"functions,omitempty"`
+	// LivenessTimeoutMs is the value in the worker's clientwire.RegisterRequest, or 0 if it set none.
+	LivenessTimeoutMs int64 `json:"liveness_timeout_ms,omitempty"`
 	// Restrictions are those of the worker's user. Routers send the worker jobs only from the named
 	// queues that they permit.
 	Restrictions Restrictions `json:"restrictions,omitzero"`
@@ -32,6 +34,9 @@ type Worker struct {
 	Removed    bool   `json:"removed,omitempty"` // only in WorkerChanged: the worker deregistered or expired
 	KVRevision uint64 `json:"kv_revision"`       // orders the changes of one worker
 }
+
+// LivenessTimeout returns LivenessTimeoutMs as a duration.
+func (w *Worker) LivenessTimeout() time.Duration { return ms(w.LivenessTimeoutMs) }
 
 // Subscription is a worker's consumer of a queue, in the form that routers use for dispatch.
 // Options that the worker left unset are zero.

@@ -54,6 +54,7 @@ type Client struct {
 	namespace        string
 	log              *slog.Logger
 	drainTimeout     time.Duration
+	liveness         time.Duration // 0 unless LivenessTimeout is set
 	middleware       []Middleware
 	online           *gate // open while connected
 	session          *session
@@ -95,6 +96,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
 		middleware: o.middleware,
+		liveness:   o.liveness,
 		online:     newGate(),
 		publishers: make(map[*Publisher]struct{}),
 		closed:     make(chan struct{}),

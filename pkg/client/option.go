@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // DefaultDrainTimeout is the default for DrainTimeout.
@@ -31,6 +32,7 @@ type options struct {
 	namespace    string
 	logger       *slog.Logger
 	drainTimeout time.Duration
+	liveness     time.Duration
 	nats         []nats.Option
 	auth         natsauth.Options
 	user         string
@@ -115,6 +117,21 @@ func DrainTimeout(d time.Duration) Option {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid drain timeout %v: must not be negative", d)
 		}
 		o.drainTimeout = d
+		return nil
+	})
+}
+
+// LivenessTimeout sets how long the process may be unresponsive or disconnected before the mesh redelivers its
+// messages. Use the longest expected pause plus 10 s. After a crash, the worker's messages and observer ids are
+// unavailable for this long. By default a worker is lost after 15 s, or when its connection closes.
+//
+// The minimum is 15 s. Subscribing returns INVALID_ARGS if d exceeds the mesh's max_liveness_timeout_ms.
+func LivenessTimeout(d time.Duration) Option {
+	return connectFunc(func(o *options) error {
+		if d < clientwire.KeepaliveTimeout {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid liveness timeout %v: must be at least %v", d, clientwire.KeepaliveTimeout)
+		}
+		o.liveness = d
 		return nil
 	})
 }

@@ -479,6 +479,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 		Outcomes:         []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Declined, protocol.Timeout},
 		EnforcesTimeouts: true,
 	}}
+	d.request.LivenessTimeoutMs = p.c.liveness.Milliseconds()
 	others = min(others, maxRegisterBatch-(len(p.workers)+len(p.functions)-len(p.unregistered))-1)
 	included := func(x any) bool {
 		if x == item || !p.unregistered[x] {

@@ -54,6 +54,7 @@ type command struct {
 	Concurrency                               *int
 	Messages                                  []message
 	Options                                   commandOptions
+	LivenessTimeout                           *milliseconds `json:"liveness_timeout_ms"`
 	DrainTimeout                              *milliseconds `json:"drain_timeout_ms"`
 	Timeout                                   milliseconds  `json:"timeout_ms"`
 	OnSuccess                                 *message      `json:"on_success"`
@@ -299,6 +300,9 @@ func (r *commandRunner) connect(ctx context.Context, c *command) error {
 	if c.DrainTimeout != nil {
 		opts = append(opts, client.DrainTimeout(c.DrainTimeout.duration()))
 	}
+	if c.LivenessTimeout != nil {
+		opts = append(opts, client.LivenessTimeout(c.LivenessTimeout.duration()))
+	}
 	if c.Tracing {
 		opts = append(opts, client.TracerProvider(sdktrace.NewTracerProvider(sdktrace.WithSyncer(spanPrinter{}))))
 	}
@@ -496,7 +500,9 @@ func (r *commandRunner) act(ctx context.Context, i *instruction, e *event) error
 		return client.RetryAfter(errNoLuck, milliseconds(i.DelayMs).duration())
 	case i.Do == "late" && e.Attempt == 1:
 		<-r.released(i.Name)
-	case i.Do == "hold":
+	case i.Do == "sleep" || i.Do == "compute":
+		<-time.After(time.Duration(i.DelayMs) * time.Millisecond)
+	case i.Do == "hold" || i.Do == "compute_hold":
 		select {
 		case <-r.released(i.Name):
 		case <-ctx.Done():

@@ -127,6 +127,7 @@ export class Client {
     this.#session = new Session(connection, this.#tracing, options.drainTimeoutMs ?? 25_000, {
       name,
       namespace: this.#namespace,
+      liveness_timeout_ms: options.livenessTimeoutMs,
     });
     connection.on("ended", () => {
       // The credentials are no longer valid. No outcome can be sent, so the handlers are aborted at once.

@@ -46,6 +46,12 @@ export interface ConnectOptions extends AbortOptions {
    * s.
    */
   drainTimeoutMs?: number | undefined;
+  /**
+   * How long the event loop may be blocked, or the client disconnected, before the mesh redelivers its messages, in
+   * milliseconds: from 15,000 to the mesh's `max_liveness_timeout_ms`. Use the longest block plus 10 s. After a crash,
+   * the messages wait this long. By default a worker is lost after 15 s, or when its connection closes.
+   */
+  livenessTimeoutMs?: number | undefined;
   /** Limits the publishes that await their acknowledgement. Further ones wait in memory. The default is 4,096. */
   maxPending?: number | undefined;
   /** By default, warnings and errors go to standard error. */
@@ -214,6 +220,7 @@ export const rules = {
     auth: checkAuth,
     user: is.text,
     drainTimeoutMs: is.integer(0, is.maxTimerMs),
+    livenessTimeoutMs: is.integer(15_000, is.maxScheduleMs),
     maxPending: is.integer(1, 1 << 20),
     logger: is.withMethods("debug", "info", "warn", "error"),
     tracerProvider: is.withMethods("getTracer"),

@@ -42,6 +42,7 @@ interface RegisterReply {
 interface Identity {
   readonly name: string;
   readonly namespace: string;
+  readonly liveness_timeout_ms: number | undefined;
 }
 
 /** Represents a client as a worker. It registers, sends keepalives, receives deliveries and replies to routers. */

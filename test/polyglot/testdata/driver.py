@@ -5,12 +5,14 @@ and each command's coroutine runs on a thread of its own, without an event loop.
 """
 
 import asyncio
+import ctypes
 import inspect
 import json
 import os
 import signal
 import sys
 import threading
+import time
 from datetime import datetime, timezone
 
 from opentelemetry import context, trace
@@ -108,7 +110,7 @@ async def connect(command):
     global client
     if command.get("tracing"):
         print_spans()
-    options = pick(command, "name", "namespace", "drain_timeout_ms")
+    options = pick(command, "name", "namespace", "drain_timeout_ms", "liveness_timeout_ms")
     auth = waybill.Auth(**pick(command, "nkey", "ca"))
     open_client = waybill.connect_sync if IS_SYNC else waybill.connect
     client = await resolved(open_client(command["url"], auth=auth, **options))
@@ -235,14 +237,18 @@ async def obey(ref, argument):
                 delivery.emit(message["route"], message["data"] * message.get("repeat", 1), **publish_options(message))
     except waybill.WaybillError as error:
         fields["result"] = reply_of(error)
+    if instruction["do"].startswith("compute"):
+        ctypes.PyDLL(None).usleep(instruction["delay_ms"] * 1000)  # keeps the GIL
     match instruction["do"]:
+        case "sleep":
+            await resolved((time if IS_SYNC else asyncio).sleep(instruction["delay_ms"] / 1000))
         case "fail" if attempt <= instruction.get("times", 0):
             raise OSError("no luck")
         case "reject":
             raise waybill.Reject("never")
         case "retry_after" if attempt == 1:
             raise waybill.RetryAfter(instruction["delay_ms"] / 1000, "no luck")
-        case "hold":
+        case "hold" | "compute_hold":
             try:
                 await wait_for_release(name, argument)
             except (asyncio.CancelledError, waybill.Cancelled):

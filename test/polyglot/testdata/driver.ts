@@ -61,7 +61,13 @@ async function obey(
   } catch (error) {
     result = errorReply(error);
   }
+  if (instruction.do?.startsWith("compute")) {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, instruction.delay_ms);
+  }
   switch (instruction.do) {
+    case "sleep":
+      await new Promise((resolve) => setTimeout(resolve, instruction.delay_ms));
+      break;
     case "fail":
       if (attempt <= (instruction.times ?? 0)) throw new Error("no luck");
       break;
@@ -70,6 +76,7 @@ async function obey(
     case "retry_after":
       if (attempt === 1) throw new waybill.RetryAfterError("no luck", instruction.delay_ms);
       break;
+    case "compute_hold":
     case "hold":
       await Promise.race([aborted(releaseOf(name).signal), aborted(signal)]);
       if (releaseOf(name).signal.aborted) break;
@@ -192,6 +199,7 @@ async function execute(c: Fields): Promise<Fields> {
         name: c.name,
         namespace: c.namespace,
         drainTimeoutMs: c.drain_timeout_ms,
+        livenessTimeoutMs: c.liveness_timeout_ms,
         auth,
       });
       return {};

@@ -43,6 +43,8 @@ class Core:
         self.name = name
         self.namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         drain_timeout = milliseconds("drain_timeout", options.get("drain_timeout", 25), minimum=0) / 1000
+        liveness = options.get("liveness_timeout")
+        liveness_ms = 0 if liveness is None else milliseconds("liveness_timeout", liveness, minimum=15)
         urls = parse_urls(url)
         dialer = Dialer(urls, Login(options.get("auth", Auth()), options.get("user"), urls), name)
 
@@ -60,7 +62,7 @@ class Core:
         self._io = LoopThread("waybill-io")
         executor = Executor(self._io.mailbox)
         self.runtime = Runtime(self.connection, executor, Tracker(self.connection), self.tracing, drain_timeout)
-        self.session = Session(self.runtime, name, self.namespace)
+        self.session = Session(self.runtime, name, self.namespace, liveness_ms)
         asyncio.run_coroutine_threadsafe(self._main(), self._io.loop)
 
     async def _main(self) -> None:

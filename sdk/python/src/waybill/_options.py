@@ -30,6 +30,10 @@ class ConnectOptions(TypedDict, total=False):
     """Qualifies `name`, and is the namespace of the functions in `enqueue`. The default is `default`."""
     drain_timeout: float
     """Seconds for which `close` and `stop` wait for running handlers before they cancel them. The default is 25."""
+    liveness_timeout: float
+    """Seconds for which the process may be blocked or disconnected before the mesh redelivers its messages, from 15 to
+    the mesh's `max_liveness_timeout_ms`. If a handler holds the GIL, use its longest run plus 10 s. After a crash, the
+    messages wait this long. By default a worker is lost after 15 s, or when its connection closes."""
     auth: Auth
     """The credentials and TLS settings. The default is no credentials."""
     user: str

@@ -28,11 +28,12 @@ _BLOCKED_LOOP_SECONDS = 5
 class Session:
     """Keeps the client's subscriptions and functions registered, and routes deliveries to them."""
 
-    def __init__(self, runtime: Runtime, name: str, namespace: str) -> None:
+    def __init__(self, runtime: Runtime, name: str, namespace: str, liveness_ms: int) -> None:
         self._runtime = runtime
         self._connection = runtime.connection
         self._id = secrets.token_hex(11)
         self._identity = {"worker_id": self._id, "name": name, "namespace": namespace, "sdk": "python"}
+        self._liveness_ms = liveness_ms
         self._consumers: dict[Consumer, str] = {}  # with their refs
         self._by_id: dict[bytes, Consumer] = {}
         self._functions: dict[tuple[str, str], Function] = {}
@@ -153,6 +154,7 @@ class Session:
         request = {
             **self._identity,
             "revision": self._revision,
+            "liveness_timeout_ms": self._liveness_ms,
             "frames": True,
             "jobs": True,
             "outcomes": ["acknowledged", "failed", "rejected", "cancelled"],

@@ -81,7 +81,7 @@ func TestPresence_ExpiresAfterTimeoutAndGrace(t *testing.T) {
 		seen, start := newPresence(timeout), time.Now()
 		seen.restart(start.Add(-time.Hour))
 		seen.touch("w")
-		expired := func(grace, after time.Duration) bool { return seen.isExpired("w", grace, start.Add(after)) }
+		expired := func(grace, after time.Duration) bool { return seen.isExpired("w", 0, grace, start.Add(after)) }
 		registrytest.Equal(t, "expired at the timeout", expired(time.Minute, timeout), false)
 		registrytest.Equal(t, "expired after the timeout", expired(time.Minute, timeout+1), true)
 		seen.restart(start.Add(timeout))

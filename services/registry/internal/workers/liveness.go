@@ -85,14 +85,37 @@ func (d *Directory) expire(ctx context.Context) {
 		}
 		now := time.Now()
 		d.presence.checkConnection(d.nc, now)
-		overdue := slices.DeleteFunc(d.cache.all(), func(doc *workerDoc) bool { return !d.presence.isExpired(doc.ID, d.recoveryGrace(doc), now) })
+		overdue := slices.DeleteFunc(d.cache.all(), func(doc *workerDoc) bool { return !d.isExpired(doc, now) })
 		d.probeOverdue(ctx, overdue)
 		for _, doc := range overdue {
-			if d.presence.isExpired(doc.ID, d.recoveryGrace(doc), now) {
+			if d.isExpired(doc, now) {
 				d.expireOne(ctx, doc)
 			}
 		}
 	}
+}
+
+func (d *Directory) isExpired(doc *workerDoc, now time.Time) bool {
+	return d.presence.isExpired(doc.ID, doc.LivenessTimeout(), d.recoveryGrace(doc), now)
+}
+
+// checkLivenessTimeout validates the liveness timeout of a registration. For a new worker, before is nil. A registered
+// worker keeps its timeout if the limit is lowered, because it must register again to drain.
+func (d *Directory) checkLivenessTimeout(ctx context.Context, ms int64, before *wire.Worker) error {
+	if ms == 0 || before != nil && before.LivenessTimeoutMs == ms {
+		return nil
+	}
+	if least := clientwire.KeepaliveTimeout.Milliseconds(); ms < least {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid liveness timeout of %d ms: must be at least %d ms", ms, least)
+	}
+	state, err := d.config.Load(ctx) // the cache may lack a change that another registry has just confirmed
+	if err != nil {
+		return err
+	}
+	if limit := state.Config().MaxLivenessTimeoutMs; ms > limit {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the liveness timeout of %d ms exceeds the mesh's limit of %d ms: lower it, or raise max_liveness_timeout_ms in the mesh configuration", ms, limit)
+	}
+	return nil
 }
 
 // probeOverdue counts a reply to a probe as a keepalive. On a cluster, this registry misses keepalives
@@ -130,7 +153,7 @@ func (d *Directory) expireOne(ctx context.Context, doc *workerDoc) {
 	defer cancel()
 	switch _, err := d.removeWorker(ctx, doc, 0); {
 	case err == nil:
-		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", d.presence.timeout)
+		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", max(d.presence.timeout, doc.LivenessTimeout()))
 	case errors.Is(err, kvdoc.ErrConflict):
 	default:
 		d.presence.restart(time.Now()) // the same outage may have cut this registry off from the workers

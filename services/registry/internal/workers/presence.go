@@ -73,13 +73,14 @@ func (p *presence) listeningStart() time.Time {
 	return p.listeningSince
 }
 
-// isExpired reports whether a worker has exceeded the keepalive timeout. After an interruption in
-// which keepalives may have been missed, no worker expires until the longer of the timeout and
-// grace has passed.
-func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool {
+// isExpired reports whether a worker has exceeded the keepalive timeout and its own liveness timeout. After an
+// interruption in which keepalives may have been missed, no worker expires until the longer of the timeout
+// and grace has passed.
+func (p *presence) isExpired(id string, liveness, grace time.Duration, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return now.Sub(p.lastSeen[id]) > p.timeout && now.Sub(p.listeningSince) > max(p.timeout, grace)
+	timeout := max(p.timeout, liveness)
+	return now.Sub(p.lastSeen[id]) > timeout && now.Sub(p.listeningSince) > max(timeout, grace)
 }
 
 // beginLookup marks a worker's record as being read from the bucket. It returns false if a read is

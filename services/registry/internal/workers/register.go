@@ -118,6 +118,10 @@ func (d *Directory) buildRecord(ctx context.Context, h *clientwire.RegisterReque
 	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
+	if err := d.checkLivenessTimeout(ctx, h.LivenessTimeoutMs, worker); err != nil {
+		return nil, nil, err
+	}
+	next.LivenessTimeoutMs = h.LivenessTimeoutMs
 	next.KVRevision, next.InFlightMiB = revision, access.LimitOf(user, wire.LimitInFlightMiB)
 	if next.brokerWarnings, err = d.validateWorker(ctx, &next.Worker, now); err != nil {
 		return nil, nil, err

@@ -158,7 +158,7 @@ func (o *observerIDs) isIDAvailable(ctx context.Context, w *wire.Worker, sub *wi
 			return false, nil
 		}
 		return false, o.releaseID(ctx, doc.Worker, sub.Queue, false) // the owner left without releasing the id
-	case !doc.belongsTo(w) || o.isConnected(ctx, holder.ID):
+	case !doc.belongsTo(w) || holder.LivenessTimeoutMs > 0 || o.isConnected(ctx, holder.ID): // NATS disconnects a blocked holder
 		return false, o.idConflictError(sub, doc)
 	}
 	if err := o.evict(ctx, holder); err != nil && !errors.Is(err, kvdoc.ErrConflict) {
@@ -211,7 +211,7 @@ func probeWorker(ctx context.Context, nc *nats.Conn, worker string) error {
 // its reservation.
 func (o *observerIDs) idConflictError(sub *wire.Subscription, doc *idReservation) error {
 	settings := o.config.Settings()
-	detail := fmt.Sprintf("it has owned the id since %s and keeps it while connected and for %v afterwards",
+	detail := fmt.Sprintf("it has owned the id since %s and keeps it while registered and for %v afterwards",
 		doc.Since.Format(time.RFC3339), settings.ObserverGrace())
 	if doc.Worker == "" {
 		detail = fmt.Sprintf("it disconnected at %s, and the id is reserved until %s",

@@ -71,7 +71,7 @@ type purge struct {
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	ctx = context.WithoutCancel(ctx) // an abandoned Exec would race on p; every step fails once the shard closes
-	// After a failover, it takes at most clientwire.KeepaliveTimeout to learn which messages are still running.
+	// After a failover, it takes at most the workers' liveness timeout to learn which messages are still running.
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -26,16 +25,16 @@ type Recovery struct {
 	// IsConnected reports whether the router is connected to NATS. If it is nil, the router always is.
 	IsConnected func() bool
 
-	began    int64
-	deadline int64 // when recovery stops waiting for workers
-	pending  []*queue.Queue
-	reported map[*workers.Worker]bool
-	retryAt  map[*workers.Worker]int64 // when to repeat the request
+	began        int64
+	waitingSince int64 // start of the period in which workers could report
+	pending      []*queue.Queue
+	reported     map[*workers.Worker]bool
+	retryAt      map[*workers.Worker]int64 // when to repeat the request
 }
 
 // Begin starts the recovery of the queues that hold replayed entries.
 func (rec *Recovery) Begin() {
-	rec.began, rec.deadline = rec.Clock.Now, rec.Clock.Now+int64(clientwire.KeepaliveTimeout)
+	rec.began, rec.waitingSince = rec.Clock.Now, rec.Clock.Now
 	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
 	for _, q := range rec.Queues.All() {
 		if q.IsRecovering() {
@@ -50,12 +49,11 @@ func (rec *Recovery) Tick() {
 		return
 	}
 	if rec.IsConnected != nil && !rec.IsConnected() { // no worker can report, and each needs time to reconnect
-		rec.deadline = rec.Clock.Now + int64(clientwire.KeepaliveTimeout)
+		rec.waitingSince = rec.Clock.Now
 	}
-	expired := rec.Clock.Now >= rec.deadline
 	kept := rec.pending[:0]
 	for _, q := range rec.pending {
-		if expired || rec.pollWorkers(q) {
+		if rec.pollWorkers(q) {
 			q.FinishRecovery()
 			continue
 		}
@@ -67,17 +65,18 @@ func (rec *Recovery) Tick() {
 	}
 }
 
-// pollWorkers reports whether every worker of q has sent its in-flight report, and requests the
-// missing reports. It returns false for a queue without workers, because they may be about to
+// pollWorkers reports whether every worker of q has sent its in-flight report or exceeded its liveness timeout, and
+// requests the missing reports. A queue without workers waits for the default timeout, because they may be about to
 // reconnect.
 func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 	if !q.IsRecovering() {
 		return true
 	}
 	polled := rec.Jobs.WorkersOf(q)
-	all := len(polled) > 0 && rec.Queues.WorkersLoaded
+	waited := rec.Clock.Now - rec.waitingSince
+	all := len(polled) > 0 && rec.Queues.WorkersLoaded || waited >= workers.Timeout
 	for _, w := range polled {
-		if rec.reported[w] {
+		if rec.reported[w] || waited >= w.LivenessTimeout() {
 			continue
 		}
 		all = false
@@ -105,5 +104,5 @@ func (rec *Recovery) NextDeadline() int64 {
 	if len(rec.pending) == 0 {
 		return clock.Never
 	}
-	return min(rec.deadline, rec.Clock.Now+int64(inFlightRetryInterval))
+	return rec.Clock.Now + int64(inFlightRetryInterval) - (rec.Clock.Now-rec.waitingSince)%int64(inFlightRetryInterval)
 }

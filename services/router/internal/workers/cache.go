@@ -103,9 +103,9 @@ func (c *Cache) fetchPage(ctx context.Context, after string) (wire.WorkersPage, 
 func (c *Cache) removeUnlisted(listed map[string]bool, startSeq uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	cutoff := c.opts.Clock.Now() - Timeout
+	now := c.opts.Clock.Now()
 	for id, r := range c.workers {
-		if !listed[id] && r.changeSeq <= startSeq && r.worker.LastSeen.Load() <= cutoff {
+		if !listed[id] && r.changeSeq <= startSeq && r.worker.LastSeen.Load() <= now-r.worker.LivenessTimeout() {
 			removed := r.record
 			removed.Removed = true
 			c.applyLocked(removed)
@@ -188,6 +188,7 @@ func (c *Cache) applyLocked(w wire.Worker) {
 		r.worker.LastSeen.Store(c.opts.Clock.Now())
 		c.workers[w.ID] = r
 	}
+	r.worker.liveness.Store(int64(w.LivenessTimeout()))
 	r.worker.WindowBytes.Store(int64(w.InFlightMiB) << 20)
 	if w.Removed {
 		delete(c.workers, w.ID)

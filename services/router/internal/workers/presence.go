@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// Timeout is how long a worker may send nothing before it counts as lost, in nanoseconds.
+// Timeout is the default of Worker.LivenessTimeout, in nanoseconds.
 const Timeout = int64(clientwire.KeepaliveTimeout)
 
 const (
@@ -115,10 +115,11 @@ func (p *Presence) isLost(w *Worker, now int64) bool {
 	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
 		return true
 	}
-	if p.probed[w.ID] == w && now-max(w.LastSeen.Load(), p.listeningSince) >= Timeout {
+	if p.probed[w.ID] == w && now-max(w.LastSeen.Load(), p.listeningSince) >= w.LivenessTimeout() {
 		return true
 	}
-	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Timeout
+	// NATS disconnects a blocked process, so misses prove nothing about a worker that has set a liveness timeout.
+	return w.liveness.Load() == 0 && p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Timeout
 }
 
 func (p *Presence) probe(w *Worker) {

@@ -31,6 +31,7 @@ type Worker struct {
 	TimeoutGrace atomic.Int64
 
 	reconnects atomic.Uint64 // as of the last keepalive
+	liveness   atomic.Int64  // the liveness timeout that the worker has set, or 0
 }
 
 // timeoutGrace returns 0 unless w enforces timeouts itself. The router's timeout is then only a backstop. A delivery
@@ -40,8 +41,11 @@ func timeoutGrace(w *wire.Worker) int64 {
 	if !w.EnforcesTimeouts {
 		return 0
 	}
-	return Timeout + int64(margin)
+	return max(Timeout, int64(w.LivenessTimeout())) + int64(margin)
 }
+
+// LivenessTimeout returns how long w may send nothing before it counts as lost, in nanoseconds.
+func (w *Worker) LivenessTimeout() int64 { return max(Timeout, w.liveness.Load()) }
 
 // JobWorker is the part of a worker's registration that concerns jobs.
 type JobWorker struct {

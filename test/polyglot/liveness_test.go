@@ -1,0 +1,51 @@
+//go:build integration
+
+package polyglot_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestLivenessTimeout_BlockingHandlerRunsOnce(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		m, liveness, options := m.For(t), object{"liveness_timeout_ms": 60_000}, object{"timeout_ms": 120_000}
+		blocked, idle := l.start(t, m.URL, liveness), l.start(t, m.URL, liveness)
+		blocked.work(l.name, "jobs", options)
+		publish(t, m.Connect(), client.Queue(l.name, "jobs"), instruction{Do: "compute_hold", Name: "long", DelayMs: 20_000})
+		blocked.awaitStart("long", 1)
+		idle.work(l.name, "jobs", options)
+		if l.name == "go" { // a handler cannot block a Go process
+			blocked.Pause()
+			harness.Wait(t, 20*time.Second)
+			blocked.Resume()
+		}
+		blocked.AwaitOutput(regexp.MustCompile("connection to the mesh lost"))
+		blocked.release("long")
+		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0, "worker_lost": 0})
+		blocked.checkStarts("long", 1)
+		idle.checkStarts("long", 0)
+	})
+}
+
+func TestLivenessTimeout_OutOfRangeIsRefused(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		d := l.launch(t)
+		d.mustFail(protocol.CodeInvalidArgs, "connect", object{"url": m.URL, "liveness_timeout_ms": 14_999})
+		d.must("connect", object{"url": m.URL, "liveness_timeout_ms": 600_001})
+		e := d.mustFail(protocol.CodeInvalidArgs, "subscribe", with(queue(l.name, "jobs"), object{"ref": "r", "kind": "work", "options": object{}}))
+		if !strings.Contains(e.Error, "max_liveness_timeout_ms") {
+			t.Errorf("got the error %q, want it to name max_liveness_timeout_ms", e.Error)
+		}
+	})
+}

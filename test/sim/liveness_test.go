@@ -1,0 +1,108 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+const livenessTimeout = 90 * time.Second
+
+func (f *fixture) workWithLiveness(deliveryTimeout time.Duration) *manualWorker {
+	k := &manualWorker{t: f.T, host: f.newHost("blocked")}
+	k.client = f.connect(k.host, client.LivenessTimeout(livenessTimeout), client.DrainTimeout(0))
+	k.deliveries, _ = harness.WorkManually(f, k.client, "e", "r", client.Timeout(deliveryTimeout))
+	return k
+}
+
+// checkSilentWorker runs a scenario in which a worker with livenessTimeout has become silent during a delivery.
+func checkSilentWorker(t *testing.T, scenario func(f *fixture, id string, resume func())) {
+	withQueue(t, func(f *fixture) {
+		k := f.workWithLiveness(time.Hour)
+		id := f.publish()
+		result := k.next(id, 1)
+		k.stall(both, forever)
+		scenario(f, id, func() {
+			result <- nil
+			k.heal()
+		})
+	})
+}
+
+func TestLivenessTimeout_SilentWorkerKeepsDelivery(t *testing.T) {
+	for name, disrupt := range map[string]func(*fixture){"stable": func(*fixture) {}, "failover": (*fixture).crashAndRestart} {
+		t.Run(name, func(t *testing.T) {
+			checkSilentWorker(t, func(f *fixture, _ string, resume func()) {
+				f.work()
+				disrupt(f)
+				time.Sleep(livenessTimeout - 30*time.Second)
+				resume()
+				f.wantTotals(totals{acknowledged: 1})
+			})
+		})
+	}
+}
+
+func TestLivenessTimeout_UnreadDeliveryConsumesNoAttempt(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.workWithLiveness(time.Second)
+		k.stall(both, forever)
+		id := f.publish()
+		time.Sleep(livenessTimeout - 30*time.Second)
+		k.heal()
+		k.next(id, 1) <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
+}
+
+func TestLivenessTimeout_WorkerIsLostAfterwards(t *testing.T) {
+	checkSilentWorker(t, func(f *fixture, id string, resume func()) {
+		other, began := f.work(), time.Now()
+		time.Sleep(livenessTimeout - 10*time.Second)
+		other.next(id, 1) <- nil
+		if took := time.Since(began); (took - livenessTimeout).Abs() > 5*time.Second {
+			f.Errorf("got a redelivery after %v, want about %v", took, livenessTimeout)
+		}
+		resume()
+		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
+	})
+}
+
+func (f *fixture) wantObserve(c *client.Client, id string, want protocol.Code) {
+	f.Helper()
+	_, err := c.Observe(f.Context(), "t", func(context.Context, *client.Delivery) error { return nil }, client.ObserverID(id))
+	if protocol.CodeOf(err) != want {
+		f.Errorf("observer %s: got the error %v, want the code %q", id, err, want)
+	}
+}
+
+func TestLivenessTimeout_DisconnectedWorkerKeepsObserverID(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		h, namesake := f.newHost("blocked"), f.producer
+		f.wantObserve(f.connect(h, client.LivenessTimeout(livenessTimeout)), "a", "")
+		h.cut(forever)
+		time.Sleep(livenessTimeout - 10*time.Second)
+		f.wantObserve(namesake, "a", protocol.CodeObserverIDConflict)
+		time.Sleep(15 * time.Second)
+		f.wantObserve(namesake, "a", "")
+	})
+}
+
+func TestLivenessTimeout_LowerLimitRefusesOnlyNewWorkers(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		registered := f.connect(f.newHost("registered"), client.LivenessTimeout(livenessTimeout))
+		f.wantObserve(registered, "a", "")
+		_, err := mesh.Call(f.Context(), f.admin, wire.OpConfigEdit, wire.ConfigEdit{Change: []byte(`{"max_liveness_timeout_ms":20000}`)})
+		f.must(err)
+		f.wantObserve(registered, "b", "")
+		f.wantObserve(f.connect(f.newHost("new"), client.LivenessTimeout(livenessTimeout)), "c", protocol.CodeInvalidArgs)
+	})
+}
