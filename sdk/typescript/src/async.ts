@@ -74,6 +74,14 @@ export class Queue<T> {
     this.#incoming.push(item);
   }
 
+  get size(): number {
+    return this.#incoming.length + this.#outgoing.length;
+  }
+
+  peek(): T | undefined {
+    return this.#outgoing.at(-1) ?? this.#incoming[0];
+  }
+
   shift(): T | undefined {
     if (this.#outgoing.length === 0) {
       const empty = this.#outgoing;

@@ -1,19 +1,23 @@
 import type { Connection } from "./connection.js";
 import {
   acknowledged,
+  declined,
   type Handler,
   type Origin,
   ReceivedDelivery,
   revoked,
   settlementOf,
   shuttingDown,
+  timedOut,
 } from "./delivery.js";
 import { WaybillError } from "./errors.js";
 import { FollowUps } from "./follow-ups.js";
 import type { Settlement } from "./frames.js";
-import { Limiter } from "./limiter.js";
+import { Running } from "./limiter.js";
+import { Line } from "./line.js";
 import { queuePrefix } from "./names.js";
 import { revalidateIntervalMs, type Revalidator } from "./revalidator.js";
+import type { Scheduler } from "./scheduler.js";
 import { endProcess, type Subscriber, type Tracing, withContext } from "./tracing.js";
 import type { Attempt, Tracker } from "./tracker.js";
 import { maxTimerMs } from "./validate.js";
@@ -25,6 +29,7 @@ export interface Runtime {
   readonly connection: Connection;
   readonly tracker: Tracker;
   readonly revalidator: Revalidator;
+  readonly scheduler: Scheduler;
   readonly tracing: Tracing;
   readonly drainTimeoutMs: number;
 }
@@ -42,7 +47,8 @@ export interface ConsumerOptions {
 export class Consumer {
   isDraining = false;
   #isFifo: boolean;
-  readonly #limiter: Limiter<Attempt>;
+  readonly #line: Line;
+  readonly #running = new Running<Attempt>();
 
   constructor(
     private readonly runtime: Runtime,
@@ -50,7 +56,11 @@ export class Consumer {
     private readonly handler: Handler,
   ) {
     this.#isFifo = options.isFifo;
-    this.#limiter = new Limiter(options.concurrency ?? Infinity, (attempt) => this.#start(attempt));
+    this.#line = new Line(options.concurrency ?? Infinity, runtime.tracker, runtime.scheduler, {
+      admit: (attempt) => this.#admit(attempt),
+      run: (attempt, now) => this.#run(attempt, now),
+      decline: (attempt) => this.#requeue(attempt),
+    });
   }
 
   receive(attempt: Attempt): void {
@@ -68,10 +78,10 @@ export class Consumer {
    */
   async drain(signal: AbortSignal | undefined): Promise<void> {
     this.isDraining = true;
-    for (const attempt of this.#limiter.takeQueued()) this.#requeue(attempt);
+    this.#line.close();
+    const running = this.#running;
     const abort = (attempt: Attempt) => attempt.abort("shutdown", shuttingDown.text);
-    if (await this.#limiter.drain(this.runtime.drainTimeoutMs, signal, abort)) return;
-    const { running } = this.#limiter;
+    if (await running.drain(this.runtime.drainTimeoutMs, signal, abort)) return;
     for (const attempt of running) {
       clearTimeout(attempt.timer);
       if (!this.#isFifo) this.#requeue(attempt); // a requeued FIFO message could run twice concurrently
@@ -87,34 +97,26 @@ export class Consumer {
 
   #submit(attempt: Attempt): void {
     if (this.isDraining) return this.#requeue(attempt);
-    attempt.startTimeout(performance.now());
-    this.#limiter.submit(attempt);
+    this.#line.submit(attempt);
   }
 
   #requeue(attempt: Attempt): void {
     const { connection, tracker } = this.runtime;
     // An unconfirmed delivery may have been reassigned under the same token, and an outcome would affect that worker.
     if (attempt.isRevoked || !connection.lease.covers(attempt.term)) tracker.drop(attempt);
-    else tracker.settle(attempt, shuttingDown);
+    else tracker.settle(attempt, attempt.isRunning ? shuttingDown : declined);
   }
 
-  #start(attempt: Attempt): boolean {
+  #admit(attempt: Attempt): boolean {
     const { connection, tracker, revalidator } = this.runtime;
-    const now = performance.now();
     if (this.isDraining) {
       this.#requeue(attempt);
     } else if (attempt.reason) {
       tracker.settle(attempt, revoked); // an operator has cancelled the message
     } else if (!connection.lease.covers(attempt.term)) {
-      revalidator.defer(attempt, () => this.#submit(attempt)); // a new shard owner restarts the timeout too
-    } else if (now < attempt.deadline) {
-      this.#run(attempt, now);
-      return true;
-    } else if (this.#isFifo) {
-      // The mesh has counted the timeout, but blocks the group until it learns that the handler is not running.
-      tracker.settle(attempt, { outcome: "cancelled", text: "the delivery timed out before its handler started" });
+      revalidator.defer(attempt, () => this.#submit(attempt));
     } else {
-      tracker.drop(attempt);
+      return true;
     }
     return false;
   }
@@ -126,18 +128,22 @@ export class Consumer {
     const { ctx, span } = runtime.tracing.startProcess(source, options.origin, attempt.wire);
     const emitted = this.#newFollowUps(attempt);
     const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt, emitted);
-    attempt.isRunning = true;
+    attempt.start(now);
+    this.#running.add(attempt);
     attempt.checkAt = now + revalidateIntervalMs;
     this.#watch(attempt, now, false);
     const finish = (settlement: Settlement) => {
+      const endedAt = performance.now();
+      if (!attempt.isOverdue) this.#line.finish(attempt, endedAt);
       const followUps = emitted?.end();
       if (followUps && settlement === acknowledged) settlement = { ...acknowledged, followUps };
       clearTimeout(attempt.timer);
       attempt.isRunning = false;
+      const isLate = endedAt >= attempt.deadline && settlement !== revoked;
       if (attempt.isRevoked) runtime.tracker.discard(attempt);
-      else runtime.tracker.settle(attempt, settlement);
+      else runtime.tracker.settle(attempt, isLate ? timedOut : settlement);
       endProcess(span, settlement);
-      this.#limiter.finish(attempt, !attempt.isOverdue);
+      this.#running.finish(attempt);
     };
     let result: unknown;
     try {
@@ -146,7 +152,7 @@ export class Consumer {
     } catch (error) {
       result = Promise.reject(error);
     }
-    // The limiter owns this promise: drain waits until finish has been called.
+    // The consumer owns this promise: drain waits until finish has been called.
     Promise.resolve(result).then(
       () => finish(acknowledged),
       (error: unknown) => {
@@ -185,7 +191,7 @@ export class Consumer {
       }
       attempt.isOverdue = true;
       attempt.abort("timeout", `delivery timed out after ${timeoutMs} ms (set by timeoutMs)`);
-      this.#limiter.releaseSlot();
+      this.#line.finish(attempt, later);
     };
     attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
   }

@@ -169,6 +169,8 @@ export class RequeueError extends Error {}
 
 export const acknowledged: Settlement = { outcome: "acknowledged", text: "" };
 export const revoked: Settlement = { outcome: "revoked", text: "" };
+export const declined: Settlement = { outcome: "declined", text: "" };
+export const timedOut: Settlement = { outcome: "timeout", text: "" };
 export const shuttingDown: Settlement = { outcome: "cancelled", text: "the worker is shutting down" };
 
 /** Converts the error that a handler threw to its delivery's result. */

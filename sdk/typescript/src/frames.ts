@@ -28,12 +28,15 @@ export interface WireDelivery {
 
 /** The result of a delivery. The outcome `cancelled` requeues the message without consuming an attempt. */
 export interface Settlement {
-  readonly outcome: "acknowledged" | "failed" | "rejected" | "cancelled" | "revoked";
+  readonly outcome: "acknowledged" | "failed" | "rejected" | "cancelled" | "revoked" | "declined" | "timeout" | Signal;
   readonly text: string;
   readonly retryAfterMs?: number;
   /** The follow-up frame of an acknowledgment, which must never be sent without it. Each character is one byte. */
   readonly followUps?: string;
 }
+
+/** A signal is encoded like an outcome, but does not end its delivery. */
+export type Signal = "hold" | "ready" | "overdue";
 
 class Reader {
   offset = 0;

@@ -221,7 +221,7 @@ export class FunctionServer implements ServedFunction, Member {
       for (const { msg } of this.#calls.takeQueued()) this.#refuse(msg);
       call.abort("shutdown", shuttingDown.text);
     };
-    if (await this.#calls.drain(this.session.drainTimeoutMs, signal, abort)) return;
+    if (await this.#calls.running.drain(this.session.drainTimeoutMs, signal, abort)) return;
     for (const call of this.#calls.running) clearTimeout(call.timer);
     throw new WaybillError("TIMEOUT", `calls of ${this.name.id} are still running after their signal was aborted`);
   }
@@ -244,7 +244,7 @@ export class FunctionServer implements ServedFunction, Member {
     // The limiter owns this promise: drain waits until finish has been called.
     void this.#runCall(call).finally(() => {
       clearTimeout(call.timer);
-      this.#calls.finish(call, true);
+      this.#calls.finish(call);
     });
     return true;
   }

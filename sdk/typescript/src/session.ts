@@ -7,6 +7,7 @@ import { clientClosed, errorText, isTransient, WaybillError, wireError } from ".
 import { decodeDeliveries } from "./frames.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "./request.js";
 import { Revalidator } from "./revalidator.js";
+import { Scheduler } from "./scheduler.js";
 import type { Tracing } from "./tracing.js";
 import { Tracker } from "./tracker.js";
 
@@ -49,6 +50,7 @@ interface Identity {
 export class Session implements Runtime {
   readonly tracker: Tracker;
   readonly revalidator: Revalidator;
+  readonly scheduler: Scheduler;
   readonly members = new Set<Member>();
   readonly #id = randomBytes(11).toString("hex");
   readonly #unregistered = new Set<Member>(); // members whose first registration is pending
@@ -87,6 +89,7 @@ export class Session implements Runtime {
       }
     });
     this.revalidator = new Revalidator(connection, this.tracker, this.#id, this.#tasks);
+    this.scheduler = new Scheduler(() => this.tracker.flush(), this.#tasks);
     connection.on("connected", () => this.#onReconnect());
     connection.on("renewed", () => this.revalidator.checkDue());
   }
@@ -219,8 +222,9 @@ export class Session implements Runtime {
       ...this.identity,
       sdk: "typescript",
       revision: ++this.#revision,
-      outcomes: ["acknowledged", "failed", "rejected", "cancelled"],
+      outcomes: ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
       frames: true,
+      enforces_timeouts: true,
       jobs: !this.#isClosing,
       subscriptions: declarations("subscriptions"),
       functions: declarations("functions"),

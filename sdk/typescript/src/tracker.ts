@@ -1,5 +1,5 @@
 import { LazyAbort, revoked } from "./delivery.js";
-import { OutcomeFrame, type Settlement, type WireDelivery } from "./frames.js";
+import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "./frames.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
@@ -10,6 +10,8 @@ const maxFrameBytes = 64 << 10;
 export class Attempt extends LazyAbort {
   /** The lease term in which the delivery arrived or was last confirmed. */
   term = 0;
+  arrivedAt = 0;
+  startedAt = 0;
   deadline = Infinity;
   /** When a running handler's delivery is next revalidated. */
   checkAt = 0;
@@ -26,7 +28,10 @@ export class Attempt extends LazyAbort {
     super();
   }
 
-  startTimeout(now: number): void {
+  /** Records the start of the handler, from which the timeout runs. */
+  start(now: number): void {
+    this.isRunning = true;
+    this.startedAt = now;
     if (this.wire.timeoutMs > 0) this.deadline = now + this.wire.timeoutMs;
   }
 }
@@ -64,7 +69,8 @@ export class Tracker {
     const key = `${shard}.${wire.token}`;
     if (this.held.has(key)) return undefined;
     const previous = this.#recent.get(key) ?? this.#older.get(key);
-    if (previous && previous.outcome !== "cancelled") return void this.#send(shard, wire.token, previous);
+    const wasRequeued = previous?.outcome === "cancelled" || previous?.outcome === "declined";
+    if (previous && !wasRequeued) return void this.#send(shard, wire.token, previous);
     if (previous && !this.#recent.delete(key)) this.#older.delete(key);
     const attempt = new Attempt(key, shard, wire);
     this.held.set(key, attempt);
@@ -76,6 +82,11 @@ export class Tracker {
     if (!this.drop(attempt)) return;
     this.#retain(attempt.key, settlement);
     this.#send(attempt.shard, attempt.wire.token, settlement);
+  }
+
+  /** Sends a signal once, in order with the outcomes. */
+  signal(shard: string, token: string, signal: Signal): void {
+    this.#send(shard, token, { outcome: signal, text: "" });
   }
 
   /** Reports a reassigned delivery as revoked. It keeps no record, because the same token may arrive again. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { test } from "node:test";
+import { mock, test, type TestContext } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { deferred, Tasks } from "../src/async.js";
 import { Consumer } from "../src/consumer.js";
@@ -8,9 +8,13 @@ import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/
 import { RejectError, RetryAfterError } from "../src/errors.js";
 import type { WireDelivery } from "../src/frames.js";
 import { Revalidator } from "../src/revalidator.js";
+import { Scheduler } from "../src/scheduler.js";
 import { Tracing } from "../src/tracing.js";
 import { Tracker } from "../src/tracker.js";
 import { FakeConnection } from "./fake.js";
+
+let now = 0;
+mock.method(performance, "now", () => now);
 
 function wire(token: string, timeoutMs = 0): WireDelivery {
   const flags = { isUnsampled: false, isFifo: false, isTraced: false };
@@ -36,7 +40,8 @@ function setUp(handler: Handler, concurrency = 1) {
   const frames: string[] = [];
   const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString()));
   const revalidator = new Revalidator(connection, tracker, "w", new Tasks(assert.ifError));
-  const runtime = { connection, tracker, revalidator, tracing: new Tracing(), drainTimeoutMs: 0 };
+  const scheduler = new Scheduler(() => tracker.flush(), new Tasks(assert.ifError));
+  const runtime = { connection, tracker, revalidator, scheduler, tracing: new Tracing(), drainTimeoutMs: 0 };
   const origin = { execution: "E", route: "q" };
   const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, handler);
   const deliver = (token: string, timeoutMs = 0) => consumer.receive(tracker.begin("s0", wire(token, timeoutMs))!);
@@ -77,19 +82,19 @@ test("a shutdown requeues queued deliveries and handlers that throw the abort er
     throw new Error("unrelated");
   }, 2);
   for (const token of ["aborted", "failing", "queued"]) deliver(token);
+  await setImmediate();
   await consumer.drain(undefined);
   const { aborted, failing, queued } = outcomes();
-  assert.deepEqual([aborted?.outcome, failing?.outcome, queued?.outcome], ["cancelled", "failed", "cancelled"]);
+  assert.deepEqual([aborted?.outcome, failing?.outcome, queued?.outcome], ["cancelled", "failed", "declined"]);
 });
 
-test("a handler that ignores its timeout frees its slot", async (t) => {
-  let now = 0;
-  t.mock.method(performance, "now", () => now);
+test("a handler that ignores its timeout frees its slot", async () => {
   const next = deferred();
   const { tracker, deliver } = setUp(({ id }) => (id === "stuck" ? new Promise(() => {}) : next.resolve()));
   deliver("stuck", 1);
   deliver("next");
-  now = 1;
+  await setImmediate();
+  now += 1;
   await next.promise;
   assert.equal(tracker.held.get("s0.stuck")?.reason?.kind, "timeout");
 });
@@ -99,6 +104,7 @@ test("after a pause, only the deliveries that the router confirms start", async 
   const { fake, lease, tracker, revalidator, deliver } = setUp(({ id }) => started.push(id));
   lease.isFresh = false;
   for (const token of ["valid", "revoked", "unknown"]) deliver(token);
+  await setImmediate();
   lease.isFresh = true;
   revalidator.checkDue();
   fake.reply((await fake.take())[0]!, { valid: ["valid"], revoked: ["revoked"] });
@@ -151,4 +157,86 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
   tracker.flush();
   const item = "\x1d\x01t\x0cacknowledged\x00\x00\x0b\x01\x09\x01r\x01\x01h\x01v\x01x";
   assert.deepEqual(frames, [`\x01${item}`, `\x01${item.repeat(3)}`]);
+});
+
+/** Like setUp, with fake timers. The tokens must be single letters. */
+function setUpFlow(t: TestContext, handler: Handler, concurrency: number) {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const parts = setUp(handler, concurrency);
+  const takeSent = () => {
+    const items = [];
+    for (const frame of parts.frames.splice(0)) {
+      for (let at = 1; at < frame.length; at += 1 + frame.charCodeAt(at)) {
+        items.push(`${frame.slice(at + 4, at - 1 + frame.charCodeAt(at)) || "acknowledged"}:${frame[at + 2]}`);
+      }
+    }
+    return items.join(" ");
+  };
+  const expect = async (sent: string, afterMs = 0) => {
+    now += afterMs;
+    t.mock.timers.tick(afterMs);
+    for (let i = 0; i < 5; i++) await setImmediate();
+    assert.equal(takeSent(), sent);
+  };
+  return { ...parts, takeSent, expect };
+}
+
+test("a surplus is declined, and the routers take turns", async (t) => {
+  const end = deferred();
+  const { deliver, expect } = setUpFlow(t, () => end.promise, 1);
+  for (const token of "ab") deliver(token);
+  await expect("");
+  await expect("", 99);
+  await expect("hold:b declined:b", 1);
+  deliver("c");
+  await expect("hold:c declined:c");
+  end.resolve();
+  await expect("hold:a ready:b acknowledged:a");
+  await expect("ready:c ready:a", 20);
+  for (const token of "bc") deliver(token);
+  await expect("acknowledged:b acknowledged:c");
+});
+
+test("the timeout starts with the handler, after the previous outcome was sent", async (t) => {
+  const sentBefore: string[] = [];
+  const handler = async () => {
+    sentBefore.push(takeSent());
+    now += 50;
+    for (let i = 0; i < 10; i++) await null;
+  };
+  const { deliver, expect, takeSent } = setUpFlow(t, handler, 10);
+  for (const token of "abc") deliver(token, 60);
+  await expect("acknowledged:c");
+  assert.deepEqual(sentBefore, ["", "acknowledged:a", "acknowledged:b"]);
+});
+
+test("a handler that blocks receives one delivery at a time", async (t) => {
+  const { deliver, expect } = setUpFlow(t, ({ id }) => (now += id === "c" ? 0 : 1000), 10);
+  for (const token of "abc") deliver(token, 3000);
+  await expect("hold:b declined:b hold:c declined:c hold:a ready:b acknowledged:a");
+  for (const token of "bd") deliver(token, 3000);
+  await expect("hold:d declined:d hold:b ready:c acknowledged:b");
+  deliver("c");
+  await expect("ready:a ready:d ready:b acknowledged:c");
+});
+
+test("a late handler is reported as overdue once, and then as timed out", async (t) => {
+  const end = deferred();
+  const { deliver, expect } = setUpFlow(t, ({ id }) => (id === "a" ? end.promise : (now += 50)), 1);
+  deliver("a", 50);
+  await expect("");
+  await expect("", 40);
+  await expect("overdue:a", 10);
+  end.resolve();
+  await expect("timeout:a");
+  deliver("b", 50);
+  await expect("overdue:b timeout:b");
+});
+
+test("a delivery that may have been reassigned is not declined", async (t) => {
+  const { deliver, expect, lease } = setUpFlow(t, () => new Promise(() => {}), 1);
+  for (const token of "ab") deliver(token);
+  await expect("");
+  lease.isFresh = false;
+  await expect("", 100);
 });

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
@@ -17,8 +18,11 @@ from ._delivery import Call, Delivery
 from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, error_text, milliseconds
 from ._executor import BoundHandler, Executor, Run
 from ._follow_ups import FollowUps
-from ._frames import ACKNOWLEDGED, FLAG_EXECUTION, FLAG_FIFO, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED, Item, Outcome
+from ._frames import (
+    ACKNOWLEDGED, DECLINED, FLAG_EXECUTION, FLAG_FIFO, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED, TIMEOUT, Item, Outcome,
+)  # fmt: skip
 from ._limiter import Limiter
+from ._line import Line
 from ._options import MAX_CONCURRENCY
 from ._tracker import Shard, Tracker
 
@@ -54,8 +58,8 @@ class Consumer:
         self.id = ""
         self.refusal: WaybillError | None = None
         self.stopping: asyncio.Task[WaybillError | None] | None = None
-        self.limiter = Limiter(runtime.executor, spec.get("concurrency", MAX_CONCURRENCY), source)
-        self.limiters = [self.limiter]
+        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency", MAX_CONCURRENCY), source)
+        self.limiters: list[Limiter[Any]] = [self.limiter]
         self.destination = _tracing.describe(source)
         if group := spec.get("group"):
             self.destination[1]["messaging.consumer.group.name"] = group
@@ -94,14 +98,17 @@ class Attempt(Run):
 
     __slots__ = (
         "consumer", "shard", "token", "delivery", "term", "valid_until", "checked_at", "is_parked",
-        "_flags", "_span", "_outcome",
+        "arrived_at", "began_at", "was_blocked", "_flags", "_span", "_outcome",
     )  # fmt: skip
 
     def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
         _, self.token, timeout_ms, self._flags, delivery = item
         context = handler.unsampled_context if self._flags & FLAG_UNSAMPLED else handler.context
         argument = Call(delivery.data, delivery) if consumer.calls_function else delivery
-        Run.__init__(self, handler, argument, context, timeout_ms, now)
+        Run.__init__(self, handler, argument, context, timeout_ms, math.inf)  # begin sets the deadline
+        self.arrived_at = self.began_at = now
+        self.was_blocked = False
+        """Whether the attempt did not begin because its predecessor blocked the event loop."""
         self.consumer = consumer
         self.shard = shard
         self.delivery: Delivery = delivery
@@ -116,16 +123,19 @@ class Attempt(Run):
         self._span: Span | None = None
         self._outcome = _INTERNAL_FAILURE
 
-    def _is_assigned(self, now: float) -> bool:
+    def is_assigned(self, now: float) -> bool:
+        """Report whether the delivery is certain not to have been reassigned."""
         connection = self.consumer.runtime.connection
         return now < connection.contact_until and self.term == connection.term or now < self.valid_until
 
     def begin(self) -> bool:
         # The check is made here because the process or the event loop can stall after the delivery has arrived.
         now = monotonic()
-        if self.argument._reason or now >= self.deadline or not self._is_assigned(now):
+        if self.argument._reason or not self.is_assigned(now) or not self.consumer.limiter.claim(self, now):
             return False
-        self.has_begun = True
+        self.has_begun, self.began_at = True, now
+        if self.timeout:
+            self.deadline = now + self.timeout
         consumer = self.consumer
         if self.delivery.route:
             max_payload = consumer.runtime.connection.max_payload
@@ -140,6 +150,7 @@ class Attempt(Run):
         return True
 
     def end(self, result: object, error: BaseException | None) -> None:
+        self.ended_at = monotonic()
         follow_ups = self.delivery._follow_ups
         acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
         self._outcome = acknowledgment if error is None else self._outcome_of(error)
@@ -174,11 +185,9 @@ class Attempt(Run):
         elif reason == "cancelled":
             runtime.tracker.settle(self, REVOKED)
         elif self.has_begun:
-            runtime.tracker.settle(self, self._outcome)
-        elif monotonic() >= self.deadline:  # a FIFO group stays blocked until the worker replies
-            runtime.tracker.settle(self, Outcome("cancelled", "the delivery timed out before its handler started"))
-        elif self.consumer.limiter.is_closed:
-            self._hand_back()
+            runtime.tracker.settle(self, TIMEOUT if self.ended_at >= self.deadline else self._outcome)
+        elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
+            self.hand_back()
         else:
             self.is_parked = True
             runtime.needs_revalidation.set()
@@ -186,10 +195,11 @@ class Attempt(Run):
     def abandon(self) -> None:
         # Requeuing a message of a FIFO queue would let it run twice concurrently.
         if not self.has_begun or not self._flags & FLAG_FIFO:
-            self._hand_back()
+            self.hand_back()
 
-    def _hand_back(self) -> None:
-        if self._is_assigned(monotonic()):
-            self.consumer.runtime.tracker.settle(self, _SHUTTING_DOWN)
+    def hand_back(self) -> None:
+        """Return the delivery to its queue without consuming an attempt."""
+        if self.is_assigned(monotonic()):
+            self.consumer.runtime.tracker.settle(self, _SHUTTING_DOWN if self.has_begun else DECLINED)
         else:
             self.consumer.runtime.tracker.discard(self)

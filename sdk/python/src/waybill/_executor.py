@@ -49,9 +49,9 @@ class BoundHandler:
 class Run:
     """One execution of a handler. `begin` and `end` are called on the handler's thread, the rest on the I/O thread."""
 
-    __slots__ = ("handler", "argument", "context", "timeout", "deadline", "on_finished", "task", "has_begun")
+    __slots__ = ("handler", "argument", "context", "timeout", "deadline", "on_finished", "task", "has_begun", "ended_at")
 
-    on_finished: Callable[[Run], None]
+    on_finished: Callable[[Any], None]
 
     def __init__(
         self, handler: BoundHandler, argument: Input, context: contextvars.Context, timeout_ms: int, now: float
@@ -63,6 +63,13 @@ class Run:
         self.deadline = now + self.timeout if timeout_ms else math.inf
         self.task: asyncio.Task[Any] | None = None
         self.has_begun = False
+        self.ended_at = 0.0
+        """When the handler of a delivery ended, or 0."""
+
+    def occupies_event_loop(self) -> bool:
+        """Report whether the handler's event loop is executing it at this moment."""
+        task = self.task
+        return self.has_begun and task is not None and asyncio.current_task(task.get_loop()) is task
 
     def begin(self) -> bool:
         """Set `has_begun` and prepare the handler's context, or return False if the handler must not start."""

@@ -26,6 +26,11 @@ class Outcome(NamedTuple):
 
 ACKNOWLEDGED = Outcome("acknowledged")
 REVOKED = Outcome("revoked")
+DECLINED = Outcome("declined")
+TIMEOUT = Outcome("timeout")
+
+# Signals are encoded like outcomes, but do not end a delivery.
+HOLD, READY, OVERDUE = Outcome("hold"), Outcome("ready"), Outcome("overdue")
 
 Item = tuple[bytes, bytes, int, int, Delivery]
 """The subscription id, token, timeout in milliseconds, flags and content of one delivery."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from time import monotonic
+from typing import Generic, TypeVar
 
 from ._concurrency import Flag, log
 from ._executor import Executor, Run
@@ -13,8 +14,10 @@ _CANCEL_GRACE = 5
 _WARNING_SHARE = 0.8
 _MIN_SWEEP_INTERVAL = 0.02
 
+R = TypeVar("R", bound=Run)
 
-class Limiter:
+
+class Limiter(Generic[R]):
     """Starts runs in order, at most `limit` at a time.
 
     A run that has timed out releases its slot, so that handlers that ignore cancellation do not block the others.
@@ -25,14 +28,14 @@ class Limiter:
         self._executor = executor
         self._limit = limit
         self._source = source
-        self._queue: deque[Run] = deque()
-        self._active: dict[Run, float] = {}  # with the time of the warning, and then of the timeout
-        self._overdue: set[Run] = set()
+        self._queue: deque[R] = deque()
+        self._active: dict[R, float] = {}  # with the time of the warning, and then of the timeout
+        self._overdue: set[R] = set()
         self._idle = Flag()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = float("inf")
 
-    def submit(self, run: Run) -> None:
+    def submit(self, run: R) -> None:
         if self.is_closed:
             run.report()
         elif len(self._active) < self._limit:
@@ -67,14 +70,14 @@ class Limiter:
             if run.handler.is_orphaned:
                 self._finish(run)
 
-    def _start(self, run: Run) -> None:
-        due = self._active[run] = run.deadline - (1 - _WARNING_SHARE) * run.timeout
+    def _start(self, run: R) -> None:
+        due = self._active[run] = _warning_time(run, monotonic())
         if due < self._timer_due:
             self._schedule(due)
         run.on_finished = self._finish
         self._executor.start(run)
 
-    def _finish(self, run: Run) -> None:
+    def _finish(self, run: R) -> None:
         if self._active.pop(run, None) is None:
             self._overdue.discard(run)
         if self._queue:
@@ -97,18 +100,30 @@ class Limiter:
         """Warn about and time out the runs that are due. One timer serves all runs."""
         now, self._timer_due = monotonic(), float("inf")
         for run in [run for run, due in self._active.items() if due <= now]:
-            if now < run.deadline:
+            if run.ended_at:  # its result is on the way to this thread
+                self._active[run] = float("inf")
+            elif now < (due := _warning_time(run, now)):
+                self._active[run] = due
+            elif now < run.deadline:
                 self._active[run] = run.deadline
                 log.warning(
                     "handler has used 80%% of its timeout; raise the timeout if it needs longer: queue=%s timeout=%gs",
                     self._source,
                     run.timeout,
                 )
-                continue
-            del self._active[run]
-            self._overdue.add(run)
-            if not run.argument._reason:
-                self._executor.cancel(run, "timeout")
+            else:
+                self._time_out(run)
         self._start_queued()
         if (due := min(self._active.values(), default=float("inf"))) < self._timer_due:
             self._schedule(due)
+
+    def _time_out(self, run: R) -> None:
+        del self._active[run]
+        self._overdue.add(run)
+        if not run.argument._reason:
+            self._executor.cancel(run, "timeout")
+
+
+def _warning_time(run: Run, now: float) -> float:
+    """Return the earliest time for the warning. A delivery has no deadline until its handler begins."""
+    return min(run.deadline, now + run.timeout) - (1 - _WARNING_SHARE) * run.timeout if run.timeout else float("inf")

@@ -157,7 +157,8 @@ class Session:
             "liveness_timeout_ms": self._liveness_ms,
             "frames": True,
             "jobs": True,
-            "outcomes": ["acknowledged", "failed", "rejected", "cancelled"],
+            "enforces_timeouts": True,
+            "outcomes": ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
             "subscriptions": [{**c.spec, "ref": ref, "draining": bool(c.stopping)} for ref, c in subscriptions.items()],
             "functions": [function.spec for function in functions.values()],
         }

@@ -29,6 +29,7 @@ class Shard:
         self.running: dict[bytes, Attempt] = {}
         self.finished: dict[bytes, Outcome] = {}
         self.unsent: dict[bytes, Outcome] = {}
+        self.outbox: list[bytes] = []  # the unsent outcomes and signals, encoded and in order
 
 
 class Sent(NamedTuple):
@@ -59,7 +60,7 @@ class Tracker:
     def is_duplicate(self, shard: Shard, token: bytes) -> bool:
         """Report whether a delivery must not run, and repeat its outcome if it has one."""
         if token in shard.finished:
-            if shard.finished[token].name != "cancelled":
+            if shard.finished[token].name not in ("cancelled", "declined"):
                 self._send(shard, token, shard.finished[token])
                 return True
             del shard.finished[token]
@@ -124,23 +125,33 @@ class Tracker:
         shards, self._unsent = self._unsent, []
         for shard in shards:
             outcomes, shard.unsent = shard.unsent, {}
-            size = self._write(shard, outcomes)
+            items, shard.outbox = shard.outbox, []
+            size = self._write_items(shard, items)
+            if not outcomes:
+                continue
             self._history.append(Sent(monotonic(), shard, outcomes, size))
             self._history_count += len(outcomes)
             self._history_size += size
         while self._history_count > _MAX_OUTCOMES or self._history_size > _MAX_OUTCOME_BYTES:
             self._evict()
 
-    def _send(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
-        if not shard.unsent:
+    def signal(self, shard: Shard, token: bytes, value: Outcome) -> None:
+        """Send a value once, in order with the outcomes."""
+        if not shard.outbox:
             if not self._unsent:
                 asyncio.get_running_loop().call_soon(self.flush)
             self._unsent.append(shard)
+        shard.outbox.append(encode_outcome(token, value))
+
+    def _send(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
+        self.signal(shard, token, outcome)
         shard.unsent[token] = outcome
 
-    def _write(self, shard: Shard, outcomes: dict[bytes, Outcome]) -> int:
-        """Send outcomes if there is a connection, and return their encoded size."""
-        items = list(map(encode_outcome, outcomes, outcomes.values()))
+    def _write(self, shard: Shard, outcomes: dict[bytes, Outcome]) -> None:
+        self._write_items(shard, list(map(encode_outcome, outcomes, outcomes.values())))
+
+    def _write_items(self, shard: Shard, items: list[bytes]) -> int:
+        """Send encoded outcomes if there is a connection, and return their size."""
         step = max(1, self._connection.max_payload // 2 // max(map(len, items), default=1))
         for start in range(0, len(items), step):
             frame = VERSION + b"".join(items[start : start + step])

@@ -1,0 +1,130 @@
+"""Flow control and timeouts, on a fake clock. The tests take the place of the executor."""
+
+import asyncio
+import math
+import unittest
+from types import SimpleNamespace
+from unittest import mock
+
+from waybill import Delivery
+from waybill._consumer import Consumer, Runtime
+from waybill._executor import BoundHandler
+from waybill._tracker import Tracker
+
+
+class LineTest(unittest.IsolatedAsyncioTestCase):
+    def subscribe(self, concurrency):
+        self.now, self.frames, self.runs = 1000.0, [], {}
+        patches = [mock.patch(f"waybill.{m}.monotonic", lambda: self.now) for m in ("_consumer", "_limiter", "_line")]
+        patches.append(mock.patch.object(asyncio.get_running_loop(), "time", lambda: self.now))
+        patches.append(mock.patch("waybill._tracker.encode_outcome", lambda t, o: b"%b:%b " % (o.name.encode(), t)))
+        for patch in patches:
+            patch.start()
+            self.addCleanup(patch.stop)
+        asyncio.get_running_loop().set_debug(False)
+        self.connection = SimpleNamespace(max_payload=4096, term=0, contact_until=math.inf)
+        self.connection.send = lambda _, frame: self.frames.append(frame[1:].decode())
+        executor = SimpleNamespace(start=lambda run: self.runs.update({run.token.decode(): run}), cancel=mock.Mock())
+        self.tracker, handler = Tracker(self.connection), BoundHandler(asyncio.sleep, None)
+        runtime = Runtime(self.connection, executor, self.tracker, None, 0)
+        self.consumer = Consumer(runtime, {"concurrency": concurrency}, "/queue/E/q", lambda: handler)
+
+    def deliver(self, tokens):
+        for token in map(str.encode, tokens):
+            self.assertFalse(self.tracker.is_duplicate(self.tracker.shard("s"), token))
+            self.consumer.receive(self.tracker.shard("s"), (b"", token, 3000, 0, Delivery(b"")), self.now)
+
+    def handle(self, token, seconds=0):
+        """Run a handler to its end, while no timer can fire."""
+        run = self.runs[token]
+        if run.has_begun or run.begin():
+            self.now += seconds
+            run.end(None, None)
+        run.on_finished(run)
+
+    async def expect(self, sent, after=0):
+        self.now += after
+        for _ in range(3):
+            await asyncio.sleep(0)
+        self.assertEqual("".join(self.frames).strip(), sent)
+        self.frames.clear()
+
+    async def test_surplus_is_declined_and_routers_take_turns(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.runs["a"].begin()
+        await self.expect("", after=0.09)
+        await self.expect("hold:b declined:b", after=0.02)
+        self.deliver("c")
+        await self.expect("hold:c declined:c")
+        self.handle("a")
+        await self.expect("hold:a acknowledged:a ready:b")
+        await self.expect("ready:c ready:a", after=0.021)
+        self.deliver("b")
+        self.handle("b")
+        await self.expect("acknowledged:b")
+
+    async def test_fast_handlers_need_no_signals(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.handle("a", 0.01)
+        self.handle("b", 0.01)
+        await self.expect("acknowledged:a acknowledged:b", after=1)
+
+    async def test_timeout_runs_from_start_of_handler(self):
+        self.subscribe(1)
+        self.deliver("a")
+        await self.expect("", after=0.9)
+        self.assertTrue(self.runs["a"].begin())
+        with self.assertLogs("waybill", "WARNING"):
+            await self.expect("", after=2.9)
+        await self.expect("overdue:a", after=0.2)
+        self.handle("a")
+        await self.expect("timeout:a")
+
+    async def test_end_of_handler_decides_timeout(self):
+        self.subscribe(1)
+        self.deliver("a")
+        self.handle("a", 3)
+        await self.expect("overdue:a timeout:a")
+        self.deliver("b")
+        (run := self.runs["b"]).begin()
+        run.end(None, None)
+        await self.expect("", after=10)
+        run.on_finished(run)
+        await self.expect("acknowledged:b")
+
+    async def test_successors_of_handler_that_held_gil_are_declined(self):
+        self.subscribe(10)
+        self.deliver("abc")
+        for token in "abc":
+            self.handle(token, 1)
+        await self.expect("acknowledged:a hold:b declined:b hold:c declined:c ready:b")
+
+    async def test_deliveries_leave_blocked_event_loop(self):
+        self.subscribe(10)
+        self.deliver("abc")
+        self.runs["a"].begin()
+        with mock.patch("waybill._executor.Run.occupies_event_loop", lambda run: run.has_begun):
+            await self.expect("hold:b declined:b hold:c declined:c", after=0.11)
+        self.handle("b")
+        self.assertFalse(self.runs["b"].has_begun)
+        await self.expect("ready:b ready:c", after=0.11)
+
+    async def test_delivery_leaves_event_loop_that_other_code_blocks(self):
+        self.subscribe(1)
+        self.deliver("a")
+        await self.expect("hold:a declined:a ready:a", after=1.1)
+
+    async def test_delivery_that_may_be_reassigned_is_not_declined(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.connection.term += 1
+        await self.expect("", after=0.11)
+        self.assertTrue(self.tracker.shard("s").running[b"b"].is_parked)
+
+    async def test_shutdown_declines_without_hold(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.consumer.limiter.close()
+        await self.expect("declined:b", after=1)
