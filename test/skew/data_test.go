@@ -125,7 +125,7 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	}
 	config := "auth: {users_file: users.json}\nshards: 2\nobservers: {activation_timeout_ms: 12345}\n"
 	must(t, os.WriteFile(filepath.Join(dir, "waybill.yaml"), []byte(config), 0o600))
-	url, process := startSecured(t, b, dir, "--audit-retention", "876000h")
+	url, process := startSecured(t, b, dir, "--audit-retention", "876000h", "--shards", "2") // the harness would override the file's count
 	do := func(command string, args ...string) { run(t, b, url, append(strings.Fields(command), args...)...) }
 
 	do("user add worker --role worker --dir", dir)
