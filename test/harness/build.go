@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -17,6 +18,13 @@ import (
 const (
 	module  = "github.com/waybill-mq/waybill/"
 	program = module + "cmd/waybill"
+)
+
+// These environment variables make a suite test parts of another version. The skew suite sets them for the
+// baseline's copy of this package, so their names must not change.
+const (
+	ProgramVariable = "WAYBILL_TEST_PROGRAM" // the path of the waybill program of Current
+	SDKsVariable    = "WAYBILL_TEST_SDKS"    // the directory that replaces sdk/
 )
 
 // Build is one version of the programs. Each program is compiled when a test first uses it.
@@ -53,6 +61,9 @@ func ServiceBinary(t testing.TB, service string) string {
 // Binary returns the path of the waybill program, building it if necessary.
 func (b *Build) Binary(t testing.TB) string {
 	t.Helper()
+	if path := os.Getenv(ProgramVariable); path != "" && b == Current {
+		return path
+	}
 	return filepath.Join(b.compile(t, nil, program), "waybill")
 }
 
@@ -132,6 +143,14 @@ func repositoryRoot() (string, error) {
 		return "", fmt.Errorf("failed to locate the test module: %w", err)
 	}
 	return filepath.Dir(filepath.Dir(strings.TrimSpace(string(module)))), nil
+}
+
+// sdkDir returns the directory of the Python or TypeScript SDK under test.
+func sdkDir(t testing.TB, language string) string {
+	t.Helper()
+	root, err := repositoryRoot()
+	must(t, err)
+	return filepath.Join(cmp.Or(os.Getenv(SDKsVariable), filepath.Join(root, "sdk")), language)
 }
 
 var (

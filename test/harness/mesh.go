@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 )
 
 // Mesh is `waybill up` running as a child process.
@@ -34,7 +35,23 @@ type Mesh struct {
 	process       *Process
 	nc            *nats.Conn
 	admin         *nats.Conn
+	logins        Logins
 	instanceCount func(service string) int // nil means one instance of each service
+}
+
+// Logins holds the key files and CA file with which the harness uses a secured cluster.
+type Logins struct {
+	Service natsauth.Options // for the harness's own requests
+	Admin   natsauth.Options // for Mesh.Run
+	Worker  natsauth.Options // for the clients of StartMixedWorkload
+}
+
+// LoginFlags returns the CLI flags that select the key file and CA file of auth, if it has a key file.
+func LoginFlags(auth natsauth.Options) []string {
+	if auth.NKey == "" {
+		return nil
+	}
+	return []string{"--nkey", auth.NKey, "--tlsca", auth.CA}
 }
 
 var (
@@ -188,7 +205,7 @@ func (m *Mesh) connect() {
 	m.t.Helper()
 	var err error
 	if strings.Contains(m.URL, ",") { // on a cluster, the connection must leave a hung or isolated node
-		m.nc, err = mesh.Connect(m.t.Context(), mesh.ConnectOptions{URL: m.URL, Name: "operator", NoBuffer: true, Timeout: Timeout})
+		m.nc, err = mesh.Connect(m.t.Context(), mesh.ConnectOptions{URL: m.URL, Auth: m.logins.Service, Name: "operator", NoBuffer: true, Timeout: Timeout})
 	} else {
 		m.nc, err = nats.Connect(m.URL, nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
 			nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1))
@@ -232,7 +249,7 @@ type CommandResult struct {
 // Run runs a CLI command against the mesh.
 func (m *Mesh) Run(args ...string) CommandResult {
 	m.t.Helper()
-	return Current.Run(m.t, m.URL, args...)
+	return Current.Run(m.t, m.URL, append(LoginFlags(m.logins.Admin), args...)...)
 }
 
 // Run runs a command of b's CLI against the mesh at url.

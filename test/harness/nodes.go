@@ -29,7 +29,7 @@ type NodeOptions struct {
 	// NATSOnly runs `waybill nats`, without services. Pass Nodes.URL to StartExternal to add them.
 	NATSOnly bool
 	// Secured states that Args enable authentication. The test then connects with its own
-	// credentials, and the methods of the embedded Mesh are not usable.
+	// credentials, and the methods of the embedded Mesh are not usable before Nodes.LogIn.
 	Secured bool
 }
 
@@ -157,6 +157,13 @@ func (c *Nodes) AwaitReady() {
 	if c.nc == nil && !c.options.Secured {
 		c.connect()
 	}
+}
+
+// LogIn makes Run, Roll and StartMixedWorkload usable on a running cluster with NodeOptions.Secured.
+func (c *Nodes) LogIn(logins Logins) {
+	c.t.Helper()
+	c.logins = logins
+	c.connect()
 }
 
 // Others returns all nodes except n.

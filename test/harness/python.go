@@ -16,15 +16,11 @@ var PythonSDKDependencies = []string{"nats-py==2.16.0", "nkeys==0.2.1", "opentel
 // working tree.
 func PythonSDK(t testing.TB, args ...string) *exec.Cmd {
 	t.Helper()
-	root, err := repositoryRoot()
-	if err != nil {
-		t.Fatal(err)
-	}
 	tools := []string{"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1", "mypy==2.5.0"}
 	python := Python(t, slices.Concat(PythonSDKDependencies, tools)...)
 	cache := filepath.Join(filepath.Dir(python), "..", "cache")
 	cmd := exec.Command(python, args...)
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(root, "sdk", "python", "src"),
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(sdkDir(t, "python"), "src"),
 		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "MYPY_CACHE_DIR="+filepath.Join(cache, "mypy"))
 	return cmd
 }

@@ -22,11 +22,7 @@ var typeScriptMu sync.Mutex
 // TypeScriptSources returns the source files of sdk/typescript by their paths within that directory.
 func TypeScriptSources(t testing.TB) map[string][]byte {
 	t.Helper()
-	root, err := repositoryRoot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	sdk := os.DirFS(filepath.Join(root, "sdk", "typescript"))
+	sdk := os.DirFS(sdkDir(t, "typescript"))
 	sources := map[string][]byte{}
 	for _, pattern := range []string{".npmrc", "LICENSE", "README.md", "package.json", "tsconfig.json", "src/*", "test/*"} {
 		names, err := fs.Glob(sdk, pattern)
@@ -77,6 +73,12 @@ func TypeScript(t testing.TB, program string, packages ...string) string {
 		compileTypeScript(t, modules, dir, sources)
 	}
 	return filepath.Join(dir, "build", "test", "program.js")
+}
+
+// TypeScriptModules returns a directory whose node_modules contains the compiler and the SDK's dependencies.
+func TypeScriptModules(t testing.TB) string {
+	t.Helper()
+	return NodeModules(t, npmDependencies(t, TypeScriptSources(t)["package.json"])...)
 }
 
 // compileTypeScript compiles sources in a temporary directory and renames it to dir on success.

@@ -108,10 +108,11 @@ func (b *Build) sdkProgram(t testing.TB) (path, sdk string) {
 }
 
 // connectSDK returns a client that runs the SDK of b in a child process until the test ends.
-func (b *Build) connectSDK(t testing.TB, url string) sdkclient.Client {
+func (b *Build) connectSDK(t testing.TB, m *Mesh) sdkclient.Client {
 	t.Helper()
 	path, sdk := b.sdkProgram(t)
-	cmd := exec.Command(path, url)
+	cmd := exec.Command(path, m.URL)
+	cmd.Env = environment("NATS_NKEY="+m.logins.Worker.NKey, "NATS_CA="+m.logins.Worker.CA)
 	requests, err := cmd.StdinPipe()
 	must(t, err)
 	replies, stdout, err := os.Pipe()

@@ -108,9 +108,12 @@ func startWorkload(t testing.TB, m *Mesh, rate, clients int, redriveTimeout time
 func StartMixedWorkload(t testing.TB, m *Mesh, rate int, builds ...*Build) *Workload {
 	t.Helper()
 	w := &Workload{t: t, mesh: m, redriveTimeout: time.Second, histories: make(map[sdkclient.Target]*history)}
+	if len(m.Brokers()) > 1 { // a remote broker besides builtin; see StartBrokerWorkload
+		w.redriveTimeout = time.Minute
+	}
 	prefix := func(b *Build) string { return "sdk-" + strings.ReplaceAll(b.Version, ".", "-") + "-" }
 	for _, producer := range builds {
-		c := producer.connectSDK(t, m.URL)
+		c := producer.connectSDK(t, m)
 		w.clients = append(w.clients, c)
 		for _, worker := range builds {
 			w.addStreams(c, producer.Version, prefix(worker))

@@ -14,7 +14,7 @@ import (
 func TestServices_WorkInEveryMix(t *testing.T) {
 	t.Parallel()
 	old, next := harness.Baseline(t), buildUnderTest(t)
-	d := startDeployment(t, old, next)
+	d := startDeployment(t, old, next, "")
 	checkCLI(t, next, d.mesh.URL)
 	for _, service := range harness.Services {
 		d.deploy("only "+service+" is new", all(old).with(service, next))
@@ -53,14 +53,18 @@ type deployment struct {
 	serving  map[string]*harness.Instance // by service
 }
 
-// startDeployment starts a deployment in which the build old creates the mesh and runs all services.
-func startDeployment(t *testing.T, old, next *harness.Build) *deployment {
+// startDeployment starts a deployment in which the build old creates the mesh and runs all services. It
+// applies config, unless that is empty, before the load starts.
+func startDeployment(t *testing.T, old, next *harness.Build, config string) *deployment {
 	t.Helper()
 	next.Binary(t) // compile before the load starts
 	next.ServiceBinary(t, "router")
 	d := &deployment{t: t, mesh: old.StartSeparate(t, t.TempDir(), nil), serving: make(map[string]*harness.Instance)}
 	for _, i := range d.mesh.Instances() {
 		d.serving[i.Service] = i
+	}
+	if config != "" {
+		d.mesh.Apply(config)
 	}
 	d.workload = harness.StartMixedWorkload(t, d.mesh.Mesh, rate, old, next)
 	d.gateway = newGatewayProbe(t, old, d.mesh.URL)

@@ -10,12 +10,18 @@ import (
 	"sync"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Serve connects to the mesh at url and runs the calls of a Remote until conn is closed.
+// Serve connects to the mesh at url and runs the calls of a Remote until conn is closed. It reads its
+// credentials from the environment.
 func Serve(ctx context.Context, url string, conn io.ReadWriteCloser) error {
-	sdk, err := client.Connect(ctx, url, client.DrainTimeout(0))
+	auth, err := natsauth.FromEnv()
+	if err != nil {
+		return err
+	}
+	sdk, err := client.Connect(ctx, url, client.Auth(auth), client.DrainTimeout(0))
 	if err != nil {
 		return err
 	}
