@@ -21,6 +21,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
