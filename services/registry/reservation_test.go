@@ -66,7 +66,7 @@ func TestObserverID_ReservedForPreviousOwner(t *testing.T) {
 	if ok, reason := tryObserve(t, nc, namedObserver("w4", "billing", "shop")); !ok {
 		t.Errorf("previous owner was refused: %s", reason)
 	}
-	if ok, reason := tryObserve(t, nc, namedObserver("w5", "mail", "shop")); ok || !strings.Contains(reason, "while connected") {
+	if ok, reason := tryObserve(t, nc, namedObserver("w5", "mail", "shop")); ok || !strings.Contains(reason, "while registered") {
 		t.Errorf("after the owner returned: accepted = %v, error = %s", ok, reason)
 	}
 }
