@@ -55,7 +55,7 @@ install: ## Install every binary into GOBIN (by default ~/go/bin)
 	$(GO) install -ldflags '$(LDFLAGS)' $(MAINS)
 
 # VERSION must be given: its default, which describes the commit, is not passed on.
-release: ## Build modules and archives into dist/ (VERSION=0.1.0, optionally SERVICE=router)
+release: ## Build modules and archives into dist/ (VERSION=0.2.0, optionally SERVICE=router)
 	@$(GO) run ./test/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
 
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
@@ -76,8 +76,8 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
 
-baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.1.0, COMMIT=HEAD)
-	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.1.0'; exit 2; }
+baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.2.0, COMMIT=HEAD)
+	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.2.0'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && echo "$(VERSION) $$commit" | tee BASELINE
 	$(GOTEST) -tags integration ./test/skew -run TestSavedData -update
 
