@@ -1,6 +1,5 @@
 // Package baseline provides the source code of the release that the working tree must stay compatible
-// with. The file BASELINE in the repository root names that release in one line: VERSION COMMIT. Between a
-// compatibility break and the next release, it has the word none instead.
+// with. The file BASELINE in the repository root names that release in one line: VERSION COMMIT.
 package baseline
 
 import (
@@ -18,12 +17,12 @@ import (
 
 const fileName = "BASELINE"
 
-var fileFormat = regexp.MustCompile(`^(?:none|(\d+\.\d+\.\d+) ([0-9a-f]{40}))\r?\n?$`)
+var fileFormat = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40})\r?\n?$`)
 
 // Release is the baseline of a checkout.
 type Release struct {
-	Version string // such as 0.1.0
-	Commit  string // the full hash, or "" if there is no baseline
+	Version string // such as 0.2.0
+	Commit  string // the full hash
 	Root    string // the absolute path of the checkout, which contains the file BASELINE
 }
 
@@ -43,7 +42,7 @@ func Read() (Release, error) {
 		}
 		match := fileFormat.FindSubmatch(text)
 		if match == nil {
-			return Release{}, fmt.Errorf("invalid %s %q: want one line with a version and a full commit hash", filepath.Join(dir, fileName), text)
+			return Release{}, fmt.Errorf("invalid %s %q: want one line with a version and a full commit hash, as `make baseline` writes it", filepath.Join(dir, fileName), text)
 		}
 		return Release{Version: string(match[1]), Commit: string(match[2]), Root: dir}, nil
 	}
@@ -53,11 +52,11 @@ func Read() (Release, error) {
 // Export returns a directory that holds the files of the baseline's commit. The directory is in the
 // user's cache, so that Go's build cache serves every checkout. The first call creates it, and fails
 // if the checkout lacks the commit. Several processes may call Export at the same time. Callers must
-// not change the files. Without a baseline, Export returns the checkout itself.
+// not change the files.
 func Export(ctx context.Context) (dir string, err error) {
 	r, err := Read()
-	if err != nil || r.Commit == "" {
-		return r.Root, err
+	if err != nil {
+		return "", err
 	}
 	return toolcache.Install("baseline", []string{r.Commit}, func(dir string) error {
 		files, err := r.archive(ctx)

@@ -21,7 +21,7 @@ import (
 )
 
 // Baseline returns the build of the release that the file BASELINE names. It fails the test if the
-// checkout lacks that commit. Without a baseline, it returns Current.
+// checkout lacks that commit.
 func Baseline(t testing.TB) *Build {
 	t.Helper()
 	b, err := baselineBuild()
@@ -33,8 +33,8 @@ func Baseline(t testing.TB) *Build {
 
 var baselineBuild = sync.OnceValues(func() (*Build, error) {
 	release, err := baseline.Read()
-	if err != nil || release.Commit == "" {
-		return Current, err
+	if err != nil {
+		return nil, err
 	}
 	source, err := baseline.Export(context.Background())
 	return &Build{Version: release.Version, source: source}, err

@@ -15,8 +15,7 @@ import (
 )
 
 // publicPackages are the packages whose API is stable, except those in a directory named internal or x.
-// waybilltest is a pattern, because a pattern may match nothing in a baseline that lacks the package.
-var publicPackages = []string{"./pkg/...", "./cmd/waybill/up", "./cmd/waybill/waybilltest..."}
+var publicPackages = []string{"./pkg/...", "./cmd/waybill/up", "./cmd/waybill/waybilltest"}
 
 func TestAPI_IsCompatibleWithBaseline(t *testing.T) {
 	t.Parallel()

@@ -38,12 +38,7 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	if *update {
 		pack(t, createSavedData(t, harness.Baseline(t)), release.Commit)
 	}
-	var dir, commit string
-	if release.Commit == "" {
-		dir = createSavedData(t, harness.Current)
-	} else {
-		dir, commit = unpack(t, savedData)
-	}
+	dir, commit := unpack(t, savedData)
 	if commit != release.Commit {
 		t.Fatalf("got saved data of commit %s, want that of the baseline, %s: move the baseline with `make baseline`", commit, release.Commit)
 	}

@@ -51,9 +51,6 @@ var mutants = map[string]mutant{
 func buildUnderTest(t *testing.T) *harness.Build {
 	t.Helper()
 	name := os.Getenv(mutantVariable)
-	if name == "" && harness.Baseline(t) == harness.Current { // there is no baseline
-		return harness.Patched(t, "next-level", nextLevel...)
-	}
 	if name == "" {
 		return harness.Current
 	}
