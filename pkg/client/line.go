@@ -122,7 +122,8 @@ func (l *line) releaseHolds(atLeast int, now time.Time) {
 	}
 	for range min(l.holds.size(), max(atLeast, l.freeSlots()-l.expected)) {
 		l.out.signal(l.holds.pop().record, protocol.SignalReady)
-		if l.expected++; l.expected == 1 {
+		l.expected++
+		if l.expected == 1 {
 			l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
 		}
 	}

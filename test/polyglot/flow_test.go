@@ -34,6 +34,7 @@ func (d *driver) checkBacklogRunsOnce(route, action string, executions, perExecu
 
 // Each of the three routers sends the subscription's full concurrency.
 func TestFlowControl_SurplusOfSeveralRoutersDoesNotTimeOut(t *testing.T) {
+	t.Parallel()
 	cluster := harness.StartNodes(t, harness.NodeOptions{})
 	cluster.AwaitReplicated()
 	forEachLanguage(t, func(t *testing.T, l *language) {

@@ -77,7 +77,8 @@ func TestPublishSlot_StateDoesNotGrowAndExpires(t *testing.T) {
 	if want := slices.Repeat([]int{slots}, len(got)); !slices.Equal(got, want) {
 		t.Errorf("got sizes %v, want %v", got, want)
 	}
-	if index.expire(end + dedupWindow); len(index.seen)+len(index.buckets)+at.pins != 0 {
+	index.expire(end + dedupWindow)
+	if len(index.seen)+len(index.buckets)+at.pins != 0 {
 		t.Errorf("got %d keys, %d buckets and %d pins after the window, want 0", len(index.seen), len(index.buckets), at.pins)
 	}
 }

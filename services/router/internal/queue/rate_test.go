@@ -161,7 +161,7 @@ func TestRateLimit_CleanRestartDelaysOnlyUsedGroups(t *testing.T) {
 		for group := range uint64(5) {
 			f.Enqueue("q", groups+1+5*restart+group, "new")
 		}
-		shardtest.Equal(t, "after a clean restart", f.deliveriesAfter(0), "new new new new new")
+		shardtest.Equal(t, "after a clean restart", f.deliveriesAfter(0), "new new new new new") //nolint:dupword // five deliveries
 	}
 	shardtest.Equal(t, "within the old group's interval", f.deliveriesAfter(4*time.Hour), "")
 	shardtest.Equal(t, "after that interval", f.deliveriesAfter(15*time.Minute), "m")
