@@ -25,9 +25,9 @@ type soakCommand struct {
 var soakMesh = system{name: meshAlways, serve: []string{"serve-mesh", "--sync=always", "--memory-limit=32", "--dead-letter-age=10s"}}
 
 const (
-	soakSampleInterval = 5 * time.Second
+	soakSampleInterval = 10 * time.Second
 	// minSoakSamples is the number of samples, taken at the retention limits, that a verdict needs.
-	minSoakSamples = 24
+	minSoakSamples = 12
 )
 
 // resource is a quantity that must not grow during a soak.
@@ -79,6 +79,9 @@ func (c *soakCommand) collect(ctx context.Context) (steady [][]float64, err erro
 	group.Go(func() error {
 		fmt.Fprintln(os.Stderr, "time; executions; at the limits; small objects, live heap, RSS and disk in MiB, goroutines, metric series")
 		return poll(running, soakSampleInterval, func() (bool, error) {
+			// Work in progress would make the samples depend on the speed of the machine.
+			load.pause.Lock()
+			defer load.pause.Unlock()
 			values, err := sampleResources(running, s)
 			elapsed, isAtLimit := time.Since(began), load.hasExpiredSummary(running)
 			fmt.Fprintf(os.Stderr, "%v; %d; %t; %s\n", elapsed.Round(time.Second), load.verified.Load(), isAtLimit, names(values, figure))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -65,6 +66,8 @@ type soakLoad struct {
 	mesh          *meshBroker
 	verified      atomic.Int64 // executions
 	hasFirstEnded atomic.Bool
+	// pause is read-locked by each running execution. Locking it waits for those and holds back new ones.
+	pause sync.RWMutex
 }
 
 // soakID returns the id of an execution. It is long, so that the summaries reach their limit sooner.
@@ -98,6 +101,8 @@ func (l *soakLoad) run(ctx context.Context, rate int, end time.Time) error {
 
 // verify runs the execution with the given number and checks its result.
 func (l *soakLoad) verify(ctx context.Context, n int) error {
+	l.pause.RLock()
+	defer l.pause.RUnlock()
 	ctx, cancel := context.WithTimeout(ctx, soakTimeout)
 	defer cancel()
 	shape := &soakShapes[n%len(soakShapes)]

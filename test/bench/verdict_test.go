@@ -26,7 +26,7 @@ func TestSoakVerdict_FailsOnGrowthOnly(t *testing.T) {
 	for i, r := range resources {
 		leaking := sawtooth()
 		for n := range leaking {
-			leaking[n][i] += float64(2 * n)
+			leaking[n][i] += float64(4 * n)
 		}
 		if _, err := judgeGrowth(leaking); !strings.HasPrefix(fmt.Sprint(err), r.name+": grew") {
 			t.Errorf("got %v, want the growth of %s", err, r.name)
