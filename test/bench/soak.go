@@ -16,7 +16,7 @@ import (
 )
 
 type soakCommand struct {
-	For  time.Duration `default:"25m"    help:"Duration of the load. Reaching the retention limits takes about five minutes of it."`
+	For  time.Duration `default:"25m"    help:"Duration of the load. A verdict needs about ten minutes."`
 	Rate uint16        `default:"30"     help:"Executions per second. A busy machine starts fewer."`
 	Data string        `default:"${tmp}" help:"Directory for server data." type:"existingdir"`
 }
@@ -26,6 +26,8 @@ var soakMesh = system{name: meshAlways, serve: []string{"serve-mesh", "--sync=al
 
 const (
 	soakSampleInterval = 10 * time.Second
+	// minSoakWarmup outlasts the first periodic reconciliation, which adds metric series.
+	minSoakWarmup = 330 * time.Second
 	// minSoakSamples is the number of samples, taken at the retention limits, that a verdict needs.
 	minSoakSamples = 12
 )
@@ -60,7 +62,7 @@ func (c *soakCommand) Run(ctx context.Context) error {
 	return errors.Join(err, writeErr)
 }
 
-// collect runs the load. It returns the samples that follow both the first third of the run and the expiry of the
+// collect runs the load. It returns the samples that follow both the warm-up and the expiry of the
 // first execution's summary, which is the last retention limit to be reached.
 func (c *soakCommand) collect(ctx context.Context) (steady [][]float64, err error) {
 	s, err := startServer(ctx, soakMesh, c.Data)
@@ -85,7 +87,7 @@ func (c *soakCommand) collect(ctx context.Context) (steady [][]float64, err erro
 			values, err := sampleResources(running, s)
 			elapsed, isAtLimit := time.Since(began), load.hasExpiredSummary(running)
 			fmt.Fprintf(os.Stderr, "%v; %d; %t; %s\n", elapsed.Round(time.Second), load.verified.Load(), isAtLimit, names(values, figure))
-			if isAtLimit && elapsed > c.For/3 {
+			if isAtLimit && elapsed > max(c.For/3, minSoakWarmup) {
 				steady = append(steady, values)
 			}
 			return elapsed+soakSampleInterval >= c.For, err
