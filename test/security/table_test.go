@@ -87,7 +87,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply",
 		"wb.v1.router.shard.*.delayed-list", "wb.v1.router.shard.*.delayed-op",
 		"wb.v1.router.shard.*.paused-list", "wb.v1.router.shard.*.paused-op",
-		"wb.v1.retry.shard.*.list", "wb.v1.retry.shard.*.op",
+		"wb.v1.retry.shard.*.list", "wb.v1.retry.shard.*.op", "wb.v1.retry.shard.*.count-delayed",
 		"wb.v1.dlq.shard.*.search", "wb.v1.dlq.shard.*.causes", "wb.v1.dlq.shard.*.apply",
 		"wb.v1.dlq.shard.*.bounds", "wb.v1.dlq.shard.*.exists",
 		"wb.v1.registry.options.forget",
