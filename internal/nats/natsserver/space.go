@@ -73,6 +73,11 @@ func (s *Server) ProbeStore(ctx context.Context) bool {
 	}
 }
 
+// HoldBlocks calls filestore.HoldBlocks for a stream that is about to be purged.
+func (s *Server) HoldBlocks(stream string) (release func()) {
+	return filestore.HoldBlocks(s.dir, stream)
+}
+
 // unlimitedSpace exceeds the size of any disk.
 const unlimitedSpace = 1 << 60
 

@@ -110,3 +110,5 @@ func TestManager_RecordsTailsWhileAlone(t *testing.T) {
 	}
 	n.until("the stream's new tail is written", func() bool { return n.writes() > before })
 }
+
+func (*localNode) HoldBlocks(string) func() { return func() {} }

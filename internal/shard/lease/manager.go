@@ -49,6 +49,8 @@ type LocalServer interface {
 	// ProbeStore reports whether the server could store a message now. It writes nothing, and returns
 	// false when ctx ends.
 	ProbeStore(ctx context.Context) bool
+	// HoldBlocks is ledger.Compactor.HoldBlocks.
+	HoldBlocks(stream string) (release func())
 }
 
 // Options configures a Manager.

@@ -79,6 +79,9 @@ func (set *streamSet) run(ctx context.Context, openLedgers func(stream string) [
 				return int64(state.Msgs), int64(state.Bytes), err
 			},
 		}
+		if set.o.Local != nil {
+			compactor.HoldBlocks = set.o.Local.HoldBlocks
+		}
 		tasks.Go(func() { compactor.Run(ctx) })
 	}
 }

@@ -67,6 +67,8 @@ type Compactor struct {
 	Throttle *Throttle
 	// Trigger, if set, starts sweeps between the intervals.
 	Trigger *SweepTrigger
+	// HoldBlocks, if set, keeps the stream's files open during a purge, which then blocks writes only briefly.
+	HoldBlocks func(stream string) (release func())
 
 	headroom int64  // the bytes by which the last sweep found the stream below its limit, or a lower bound
 	bytes    int64  // the result of Size at the last sweep
@@ -165,7 +167,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
 	oversized := func() bool { return j.exceedsSlack(s.Messages, s.Bytes, live) }
 	if watermark > s.First && (oversized() || s.First < j.target) {
-		if err := jslog.Purge(ctx, j.Conn, j.Stream, watermark); err != nil {
+		if err := j.purge(ctx, watermark); err != nil {
 			return err
 		}
 		if s, err = jslog.StreamInfo(ctx, j.Conn, j.Stream, ">"); err != nil {
@@ -185,6 +187,13 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 		l.Compact(j.target)
 	}
 	return nil
+}
+
+func (j *Compactor) purge(ctx context.Context, before uint64) error {
+	if j.HoldBlocks != nil {
+		defer j.HoldBlocks(j.Stream)()
+	}
+	return jslog.Purge(ctx, j.Conn, j.Stream, before)
 }
 
 // SlackForCapacity returns the slack of one service when all logs together may occupy
