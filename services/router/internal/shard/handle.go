@@ -3,6 +3,7 @@ package shard
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -28,6 +30,11 @@ const (
 	maxBacklogBytes = 64 << 20
 	// backlogReserveBytes is the additional backlog that only other destinations may use.
 	backlogReserveBytes = 8 << 20
+)
+
+const (
+	confirmationTimeout = 3 * time.Second // limits the wait of a stopping shard for remote brokers
+	confirmationPoll    = 5 * time.Millisecond
 )
 
 // publishersTimeout limits how long a load report waits for one shard.
@@ -83,6 +90,9 @@ func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
 func (o *Handle) Stop(ctx context.Context, clean bool) error {
 	if clean {
 		hasBrokers := o.env.Brokers.HasBrokers()
+		if hasBrokers {
+			o.awaitConfirmations(ctx)
+		}
 		o.send(funcEvent(func(sh *shard) {
 			sh.queues.Rates.Save()
 			if hasBrokers {
@@ -91,6 +101,26 @@ func (o *Handle) Stop(ctx context.Context, clean bool) error {
 		}))
 	}
 	return o.running.Stop(ctx)
+}
+
+// awaitConfirmations waits until the remote brokers have confirmed the shard's publishes. A publisher resends a message
+// that has no reply, and the next owner would store it again.
+func (o *Handle) awaitConfirmations(ctx context.Context) {
+	limit := confirmationTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2) // the final commit needs the rest
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for {
+		isPending, err := queryShard(ctx, o, func(sh *shard) bool {
+			sh.queues.Draining = true
+			return slices.ContainsFunc(sh.stores.Remotes, func(r *stores.Remote) bool { return r.PendingPublishes > 0 })
+		})
+		if err != nil || !isPending || !mesh.Sleep(ctx, confirmationPoll) {
+			return
+		}
+	}
 }
 
 // Name returns the name of the shard's ledger.
