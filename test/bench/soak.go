@@ -16,7 +16,7 @@ import (
 )
 
 type soakCommand struct {
-	For  time.Duration `default:"25m"    help:"Duration of the load. A verdict needs about ten minutes."`
+	For  time.Duration `default:"25m"    help:"Duration of the load. A result needs about ten minutes."`
 	Rate uint16        `default:"30"     help:"Executions per second. A busy machine starts fewer."`
 	Data string        `default:"${tmp}" help:"Directory for server data." type:"existingdir"`
 }
@@ -28,7 +28,7 @@ const (
 	soakSampleInterval = 10 * time.Second
 	// minSoakWarmup outlasts the first periodic reconciliation, which adds metric series.
 	minSoakWarmup = 330 * time.Second
-	// minSoakSamples is the number of samples, taken at the retention limits, that a verdict needs.
+	// minSoakSamples is the number of samples, taken at the retention limits, that checkGrowth needs.
 	minSoakSamples = 12
 )
 
@@ -55,7 +55,7 @@ func (c *soakCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t, err := judgeGrowth(steady)
+	t, err := checkGrowth(steady)
 	var out strings.Builder
 	t.writeTo(&out)
 	_, writeErr := os.Stdout.WriteString(out.String())
@@ -97,8 +97,8 @@ func (c *soakCommand) collect(ctx context.Context) (steady [][]float64, err erro
 	return steady, err
 }
 
-// judgeGrowth compares the first third of the samples with the last third.
-func judgeGrowth(steady [][]float64) (t table, err error) {
+// checkGrowth compares the first third of the samples with the last third.
+func checkGrowth(steady [][]float64) (t table, err error) {
 	t = table{{"resource", "earlier", "later", "limit"}}
 	if len(steady) < minSoakSamples {
 		return t, fmt.Errorf("every execution was verified, but only %d of the required %d samples were taken at the retention limits: run for longer", len(steady), minSoakSamples)

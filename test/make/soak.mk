@@ -3,7 +3,7 @@
 
 # The minimum time for which each soak test repeats its faults.
 SOAK ?= 1m
-# The duration of soak-pipelines. It needs about ten minutes for a verdict.
+# The duration of soak-pipelines. It needs about ten minutes for a result.
 SOAK_PIPELINES ?= 25m
 
 # Each of these parts applies at least 50 random faults to a new cluster.

@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 )
 
-func TestSoakVerdict_FailsOnGrowthOnly(t *testing.T) {
+func TestCheckGrowth_FailsOnGrowthOnly(t *testing.T) {
 	sawtooth := func() [][]float64 {
 		all := make([][]float64, minSoakSamples)
 		for n := range all {
@@ -17,10 +17,10 @@ func TestSoakVerdict_FailsOnGrowthOnly(t *testing.T) {
 		}
 		return all
 	}
-	if _, err := judgeGrowth(sawtooth()); err != nil {
+	if _, err := checkGrowth(sawtooth()); err != nil {
 		t.Errorf("without growth: got %v, want no error", err)
 	}
-	if _, err := judgeGrowth(sawtooth()[1:]); err == nil {
+	if _, err := checkGrowth(sawtooth()[1:]); err == nil {
 		t.Error("too few samples were accepted")
 	}
 	for i, r := range resources {
@@ -28,7 +28,7 @@ func TestSoakVerdict_FailsOnGrowthOnly(t *testing.T) {
 		for n := range leaking {
 			leaking[n][i] += float64(4 * n)
 		}
-		if _, err := judgeGrowth(leaking); !strings.HasPrefix(fmt.Sprint(err), r.name+": grew") {
+		if _, err := checkGrowth(leaking); !strings.HasPrefix(fmt.Sprint(err), r.name+": grew") {
 			t.Errorf("got %v, want the growth of %s", err, r.name)
 		}
 	}
