@@ -36,6 +36,9 @@ func NewSlotKey(publisher string, slot clientwire.PublishSlot) DedupKey {
 // IsSlot reports whether k identifies a message in a publish slot. It returns false for the zero DedupKey.
 func (k DedupKey) IsSlot() bool { return k.number != 0 }
 
+// Slot returns the name of k's publish slot, and the number of the message in it.
+func (k DedupKey) Slot() (name [16]byte, number uint64) { return k.name, k.number }
+
 // NewDedupKey hashes a queue or topic name and a deduplication ID. The hash is collision resistant,
 // because a collision would drop a publish.
 func NewDedupKey(queue, id string) DedupKey {

@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -94,19 +93,21 @@ func keyOf(i driver.CopyID) copyKey {
 	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Generation, i.Copy}
 }
 
-// dedupCache holds the deduplication IDs of recent publishes.
+// dedupCache holds the results of recent publishes by deduplication ID or publish slot. A slot keeps only its latest
+// message, so a high publish rate evicts neither slots nor IDs.
 type dedupCache struct {
-	all expiringMap[dedupKey, *dedupEntry]
+	ids, slots expiringMap[dedupKey, *dedupEntry]
 }
 
+// dedupKey holds either a destination and a deduplication ID, or the name of a slot.
 type dedupKey struct {
 	queue, topic, id string
-	slot             ledger.DedupKey
+	slot             [16]byte
 }
 
-// dedupEntry holds the result of a publish with a deduplication ID, and the duplicates waiting for
-// that result.
+// dedupEntry holds the result of a deduplicated publish, and the duplicates waiting for that result.
 type dedupEntry struct {
+	number      uint64 // of the message in its slot; 0 for a deduplication ID
 	at          time.Time
 	receipt     broker.Receipt
 	stored      bool
@@ -121,27 +122,62 @@ type unconfirmedPublish struct {
 	published int64
 }
 
-func newDedupKey(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic, p.Dedup, p.Slot} }
+var errAbandoned = protocol.Errorf(protocol.CodeTimeout, "the message may or may not have been stored; its publish slot now holds a later message")
 
-// Deduplicate reports whether p is a duplicate, and if so arranges for it to receive the original's
-// result. Otherwise it records p as the original.
+// locate returns the map and the key of p's entry, and the entry's number.
+func (d *dedupCache) locate(p *broker.Publish) (in *expiringMap[dedupKey, *dedupEntry], key dedupKey, number uint64) {
+	if name, number := p.Slot.Slot(); p.Slot.IsSlot() {
+		return &d.slots, dedupKey{slot: name}, number
+	}
+	return &d.ids, dedupKey{queue: p.Queue, topic: p.Topic, id: p.Dedup}, 0
+}
+
+// find returns the entry of p or of the publish that p repeats, or nil.
+func (d *dedupCache) find(p *broker.Publish) *dedupEntry {
+	if !p.IsDeduplicated() {
+		return nil
+	}
+	in, key, number := d.locate(p)
+	if first, known := in.get(key); known && first.number == number {
+		return first
+	}
+	return nil
+}
+
+func (e *dedupEntry) isRecent() bool { return e != nil && time.Since(e.at) <= protocol.DedupWindow }
+
+func (e *dedupEntry) rejectWaiters(err error, shard broker.Shard) {
+	for _, tag := range e.waiters {
+		shard.Rejected(tag, err)
+	}
+	e.waiters = nil
+}
+
+// Deduplicate reports whether p must not be written, and if so arranges for it to receive a result. That is the original's
+// result if p is a duplicate, and an error if a later message has taken p's slot. Otherwise it records p as the original.
 func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 	if !p.IsDeduplicated() {
 		return false
 	}
-	first, known := d.all.get(newDedupKey(p))
+	in, key, number := d.locate(p)
+	first, _ := in.get(key)
+	tag := p.Tag
 	switch {
-	case !known || time.Since(first.at) > protocol.DedupWindow:
-		d.all.put(newDedupKey(p), &dedupEntry{at: time.Now()}, protocol.DedupWindow)
+	case !first.isRecent() || first.number < number:
+		in.put(key, &dedupEntry{number: number, at: time.Now()}, protocol.DedupWindow)
+		if first != nil && len(first.waiters) > 0 {
+			shard.Post(func() { first.rejectWaiters(errAbandoned, shard) })
+		}
 		return false
+	case first.number > number:
+		shard.Post(func() { shard.Rejected(tag, errAbandoned) })
 	case first.retryable:
 		first.retryable = false
 		return false
 	case first.stored:
-		tag := p.Tag
 		shard.Post(func() { shard.Stored(tag, first.receipt) })
 	default:
-		first.waiters = append(first.waiters, p.Tag)
+		first.waiters = append(first.waiters, tag)
 	}
 	return true
 }
@@ -149,7 +185,7 @@ func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 // MarkUnconfirmed records that the result of p is unknown. The next publish with the same
 // deduplication ID reuses p's message ID, so that a second copy is detected on delivery.
 func (d *dedupCache) MarkUnconfirmed(p *broker.Publish) {
-	if first, known := d.all.get(newDedupKey(p)); known && p.IsDeduplicated() {
+	if first := d.find(p); first != nil {
 		first.unconfirmed = unconfirmedPublish{p.Message.ID, p.Message.PublishedAt}
 	}
 }
@@ -157,25 +193,18 @@ func (d *dedupCache) MarkUnconfirmed(p *broker.Publish) {
 // ReuseID gives p the message ID and publish time of an unconfirmed publish with the same
 // deduplication ID.
 func (d *dedupCache) ReuseID(p *broker.Publish) {
-	first, known := d.all.get(newDedupKey(p))
-	if known && p.IsDeduplicated() && first.retryable && time.Since(first.at) <= protocol.DedupWindow {
+	if first := d.find(p); first.isRecent() && first.retryable {
 		p.Message.ID, p.Message.PublishedAt = first.unconfirmed.id, first.unconfirmed.published
 	}
 }
 
 // IsDuplicate reports whether p repeats an earlier publish.
-func (d *dedupCache) IsDuplicate(p *broker.Publish) bool {
-	first, known := d.all.get(newDedupKey(p))
-	return known && time.Since(first.at) <= protocol.DedupWindow
-}
+func (d *dedupCache) IsDuplicate(p *broker.Publish) bool { return d.find(p).isRecent() }
 
 // Stored records the receipt of p and passes it to the waiting duplicates.
 func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
-	if !p.IsDeduplicated() {
-		return
-	}
-	first, known := d.all.get(newDedupKey(p))
-	if !known {
+	first := d.find(p)
+	if first == nil {
 		return
 	}
 	r.Duplicate = true
@@ -188,25 +217,20 @@ func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Sh
 
 // Rejected fails the duplicates waiting for p and lets the next publish with its ID proceed.
 func (d *dedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) {
-	if !p.IsDeduplicated() {
-		return
-	}
-	first, known := d.all.get(newDedupKey(p))
-	if !known {
+	first := d.find(p)
+	if first == nil {
 		return
 	}
 	if first.retryable = first.unconfirmed != (unconfirmedPublish{}); !first.retryable {
-		d.all.remove(newDedupKey(p))
+		in, key, _ := d.locate(p)
+		in.remove(key)
 	}
-	for _, tag := range first.waiters {
-		shard.Rejected(tag, err)
-	}
-	first.waiters = nil
+	first.rejectWaiters(err, shard)
 }
 
 // Repeat arranges for p to receive the result of the publish that it repeats, and never lets it be written.
 func (d *dedupCache) Repeat(p *broker.Publish, shard broker.Shard) error {
-	if first, known := d.all.get(newDedupKey(p)); known && first.retryable {
+	if first := d.find(p); first != nil && first.retryable {
 		return protocol.Errorf(protocol.CodeTimeout, "an earlier attempt may or may not have stored the message, and it cannot be repeated: %s", protocol.AsError(p.Refusal).Message)
 	}
 	if !d.IsDuplicate(p) || !d.Deduplicate(p, shard) {

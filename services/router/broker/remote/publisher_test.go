@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -101,4 +102,48 @@ func TestPublish_DeclaresAgainOnceIfUnroutable(t *testing.T) {
 		f.wantEvents(unavailable)
 		f.wantWritten("11")
 	})
+}
+
+func slotKey(index uint32, number uint64) ledger.DedupKey {
+	return ledger.NewSlotKey("", clientwire.PublishSlot{Session: 1, Index: index, Number: number})
+}
+
+func TestPublish_SlotHoldsOnlyItsLatestMessage(t *testing.T) {
+	run(t, func(f *fixture) {
+		publish := func(number byte) {
+			m := &message.Message{ID: protocol.MessageID{number}, Body: []byte{'0' + number}}
+			if err := f.Publish(broker.Publish{Queue: "q", Slot: slotKey(0, uint64(number)), Message: m}); err != nil {
+				t.Fatal(err)
+			}
+			f.advance(0)
+		}
+		publish(1)
+		publish(1)
+		publish(2)
+		f.wantEvents(timedOut) // the waiting duplicate
+		publish(1)
+		f.wantEvents(timedOut)
+		f.finish(0, nil)
+		f.finish(1, nil)
+		publish(2)
+		f.wantEvents("stored", "stored", "stored")
+		want(f, "message of the receipt", protocol.MessageID(f.shard.receipt.ID), protocol.MessageID{2})
+		f.wantWritten("12")
+	})
+}
+
+func TestDedupCache_BusySlotEvictsNothing(t *testing.T) {
+	var cache dedupCache
+	earlier := []*broker.Publish{{Queue: "q", Dedup: "id"}, {Queue: "q", Slot: slotKey(0, 1)}}
+	for _, p := range earlier {
+		cache.Deduplicate(p, nil)
+	}
+	for n := range uint64(2*maxMapEntries + 1) {
+		cache.Deduplicate(&broker.Publish{Queue: "q", Slot: slotKey(1, n+1)}, nil)
+	}
+	for _, p := range earlier {
+		if !cache.IsDuplicate(p) {
+			t.Errorf("the cache forgot %+v", *p)
+		}
+	}
 }
