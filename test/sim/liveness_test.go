@@ -106,3 +106,37 @@ func TestLivenessTimeout_LowerLimitRefusesOnlyNewWorkers(t *testing.T) {
 		f.wantObserve(f.connect(f.newHost("new"), client.LivenessTimeout(livenessTimeout)), "c", protocol.CodeInvalidArgs)
 	})
 }
+
+func TestLivenessTimeout_SilentJobWorkerStallsOnlyItsQueues(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		started, finish := make(chan string, 3), make(chan struct{})
+		serve := func(c *client.Client, function string) {
+			_, err := c.Handle(f.Context(), protocol.DefaultNamespace, function, func(context.Context, []byte) ([]byte, error) {
+				started <- function
+				<-finish
+				return nil, nil
+			})
+			f.must(err)
+		}
+		for _, name := range []string{"render", "email"} {
+			_, err := f.producer.Define(f.Context(), name, client.Timeout(time.Hour))
+			f.must(err)
+			_, err = f.producer.Enqueue(f.Context(), name, name, []byte("{}"))
+			f.must(err)
+		}
+		blocked := f.newHost("blocked")
+		serve(f.connect(blocked, client.LivenessTimeout(livenessTimeout)), "render")
+		<-started
+		blocked.stall(both, forever)
+		f.crashAndRestart()
+		idle := f.connect(f.newHost("idle"))
+		serve(idle, "render")
+		serve(idle, "email")
+		time.Sleep(30 * time.Second)
+		if len(started) != 1 || <-started != "email" {
+			f.Error("the job of the other function was not the only one that started")
+		}
+		close(finish)
+		blocked.heal()
+	})
+}

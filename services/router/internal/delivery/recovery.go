@@ -1,10 +1,13 @@
 package delivery
 
 import (
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -24,18 +27,22 @@ type Recovery struct {
 	Auditor *Auditor
 	// IsConnected reports whether the router is connected to NATS. If it is nil, the router always is.
 	IsConnected func() bool
+	// Load reads the messages of entries. It passes each to got, and then calls done.
+	Load func(entries []*broker.Entry, got func(m *broker.Message, err error), done func())
 
 	began        int64
 	waitingSince int64 // start of the period in which workers could report
 	pending      []*queue.Queue
 	reported     map[*workers.Worker]bool
 	retryAt      map[*workers.Worker]int64 // when to repeat the request
+	scans        map[*queue.Queue]*jobScan
 }
 
 // Begin starts the recovery of the queues that hold replayed entries.
 func (rec *Recovery) Begin() {
 	rec.began, rec.waitingSince = rec.Clock.Now, rec.Clock.Now
 	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
+	rec.scans = make(map[*queue.Queue]*jobScan)
 	for _, q := range rec.Queues.All() {
 		if q.IsRecovering() {
 			rec.pending = append(rec.pending, q)
@@ -61,7 +68,7 @@ func (rec *Recovery) Tick() {
 	}
 	rec.pending = kept
 	if len(kept) == 0 {
-		rec.pending, rec.reported, rec.retryAt = nil, nil, nil
+		rec.pending, rec.reported, rec.retryAt, rec.scans = nil, nil, nil, nil
 	}
 }
 
@@ -76,7 +83,7 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 	waited := rec.Clock.Now - rec.waitingSince
 	all := len(polled) > 0 && rec.Queues.WorkersLoaded || waited >= workers.Timeout
 	for _, w := range polled {
-		if rec.reported[w] || waited >= w.LivenessTimeout() {
+		if rec.reported[w] || waited >= w.LivenessTimeout() || waited >= workers.Timeout && !rec.mayRunJobOf(q, w) {
 			continue
 		}
 		all = false
@@ -86,6 +93,59 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 		}
 	}
 	return all
+}
+
+// mayRunJobOf reports whether w, one of the workers of q, may be running a recovered message. Every job worker is a worker
+// of every named queue, so one with a long liveness timeout would otherwise stall the queues of unrelated functions.
+func (rec *Recovery) mayRunJobOf(q *queue.Queue, w *workers.Worker) bool {
+	if q.Jobs == nil {
+		return true
+	}
+	scan := rec.scans[q]
+	if scan == nil {
+		scan = &jobScan{unread: slices.Collect(q.RecoveringEntries()), functions: make(map[clientwire.FunctionSpec]bool)}
+		rec.scans[q] = scan
+		rec.readNextBatch(scan)
+	}
+	if !scan.isComplete {
+		return true
+	}
+	for f := range scan.functions {
+		if rec.Jobs.Serves(w, f) {
+			return true
+		}
+	}
+	return false
+}
+
+// jobScan collects the functions that the recovered jobs of a named queue call.
+type jobScan struct {
+	unread     []*broker.Entry
+	functions  map[clientwire.FunctionSpec]bool
+	hasFailed  bool // a job could not be read, so it may call any function
+	isComplete bool
+}
+
+// scanBatchBytes is the size of the jobs that a jobScan reads at once.
+const scanBatchBytes = 1 << 20
+
+func (rec *Recovery) readNextBatch(scan *jobScan) {
+	var batch []*broker.Entry
+	for size := 0; len(scan.unread) > 0 && size < scanBatchBytes; scan.unread = scan.unread[1:] {
+		if e := scan.unread[0]; queue.StateOf(e) == queue.StateRecovering {
+			batch, size = append(batch, e), size+int(e.Size)
+		}
+	}
+	if len(batch) == 0 {
+		scan.isComplete = !scan.hasFailed
+		return
+	}
+	rec.Load(batch, func(m *broker.Message, err error) {
+		if m != nil {
+			scan.functions[queue.FunctionOf(m)] = true
+		}
+		scan.hasFailed = scan.hasFailed || err != nil
+	}, func() { rec.readNextBatch(scan) })
 }
 
 // HandleReport applies the in-flight report m from the worker with the given id. requested is the

@@ -208,6 +208,11 @@ func (jr *JobRouter) functionQueueFor(q *Queue, f clientwire.FunctionSpec) *func
 	return fq
 }
 
+// Serves reports whether w receives the jobs that call f.
+func (jr *JobRouter) Serves(w *workers.Worker, f clientwire.FunctionSpec) bool {
+	return jr.workersByFunction[jr.Namespace.Key(f)][w] != nil
+}
+
 // WorkersOf returns the workers that may be running a message of q. For a named queue these are all
 // job workers that are permitted to use it, because a job's function is unknown until its body is
 // loaded.

@@ -86,7 +86,7 @@ type shard struct {
 	stalls    stall.Detector
 	inspector inspect.Inspector
 	controls  Controls
-	reader    shardhost.Reader // loads messages for peeks and moves
+	reader    shardhost.Reader // loads messages for peeks, moves and recovery
 }
 
 // event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an

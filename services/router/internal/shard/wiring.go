@@ -90,7 +90,12 @@ func (sh *shard) wireDelivery() {
 		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
 		Request: sh.requestReport, Send: sh.env.PublishJSON, WorkerByID: sh.env.Workers.Worker,
 	}
-	sh.recovery = delivery.Recovery{Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, IsConnected: sh.env.Conn.IsConnected}
+	sh.recovery = delivery.Recovery{
+		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, IsConnected: sh.env.Conn.IsConnected,
+		Load: func(entries []*broker.Entry, got func(*broker.Message, error), done func()) {
+			sh.reader.Load(sh.ledger, entries, func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) { got(m, err) }, done)
+		},
+	}
 	sh.quarantine = delivery.Quarantine{
 		Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Send: sh.env.Conn.Publish,
 	}
