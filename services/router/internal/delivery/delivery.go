@@ -34,9 +34,11 @@ type Delivery struct {
 	held      bool   // the worker has sent protocol.SignalHold
 	omittedAt int64  // when an in-flight report first omitted it, or 0
 	frame     uint64 // number of the batch it was sent in; 0 if it was sent alone
-	deadlines *deadlineList
-	prev      *Delivery // links in deadlines
-	next      *Delivery
+	// graceUntil is the time of the latest revalidation plus the worker's TimeoutGrace, or 0.
+	graceUntil int64
+	deadlines  *deadlineList
+	prev       *Delivery // links in deadlines
+	next       *Delivery
 
 	// The following fields are set when a delivery ends without an acknowledgement.
 	Outcome      protocol.Outcome

@@ -404,7 +404,7 @@ func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
 	running, waiting := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "waiting")
 	f.dispatch()
-	rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker}
+	rv := Revalidator{Clock: &f.Clock, Stores: &f.Stores, Tracker: &f.tracker}
 	shardtest.Equal(t, "own delivery", rv.assignmentOf(f.worker, f.tokenOf(running)), assignmentValid)
 	shardtest.Equal(t, "another worker's delivery", rv.assignmentOf(new(workers.Worker), f.tokenOf(running)), assignmentRevoked)
 	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting)), assignmentUndecided)

@@ -76,6 +76,27 @@ func TestTimeout_RouterIsBackstopForWorkerThatEnforcesIt(t *testing.T) {
 	}
 }
 
+func TestTimeout_RevalidationPostponesBackstop(t *testing.T) {
+	for grace, want := range map[time.Duration]string{0: "[1 1 1 1]", 20 * time.Second: "[0 0 0 1]"} {
+		f := newFixture(t, wire.Subscription{})
+		f.worker.TimeoutGrace.Store(int64(grace))
+		e := f.Enqueue("q", 0, "m")
+		f.dispatch()
+		rv, token := Revalidator{Clock: &f.Clock, Stores: &f.Stores, Tracker: &f.tracker}, f.tokenOf(e)
+		var timeouts []int
+		f.Advance(65 * time.Second)
+		for i := range 4 {
+			if i < 3 {
+				rv.assignmentOf(f.worker, token)
+			}
+			f.Advance(16 * time.Second)
+			f.tracker.Expire()
+			timeouts = append(timeouts, len(f.failed))
+		}
+		shardtest.Equal(t, "timeouts", fmt.Sprint(timeouts), want)
+	}
+}
+
 func TestOverdue_FailsAtOnceUnlessFIFO(t *testing.T) {
 	for want, sub := range []wire.Subscription{shardtest.FIFO("q", ""), {}} {
 		f := newFixture(t, sub)

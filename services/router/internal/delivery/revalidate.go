@@ -80,6 +80,7 @@ func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
 		// After a failover the same token may still be assigned to w.
 		return assignmentUndecided
 	case d.stage == stageRunning && d.Consumer.Worker == w:
+		d.graceUntil = rv.Clock.Now + w.TimeoutGrace.Load()
 		return assignmentValid
 	default:
 		return assignmentRevoked

@@ -19,7 +19,14 @@ func (tr *Tracker) Expire() {
 	}
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
-			tr.timeOut(d)
+			if tr.Clock.Now >= d.graceUntil {
+				tr.timeOut(d)
+				continue
+			}
+			// The worker measures the timeout and still revalidates d, so d may have waited behind blocking handlers.
+			// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
+			tr.cancelDeadline(d)
+			tr.setDeadline(d, list.timeout+d.Consumer.Worker.TimeoutGrace.Load()+1)
 		}
 	}
 }

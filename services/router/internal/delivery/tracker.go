@@ -73,17 +73,21 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	q.BeginDelivery()
 	tr.inFlight.Add(1)
 	d.timeout = c.Timeout
-	timeout := min(c.Timeout, math.MaxInt64/2) + c.Worker.TimeoutGrace.Load()
+	tr.setDeadline(d, min(c.Timeout, math.MaxInt64/2)+c.Worker.TimeoutGrace.Load())
+	if queue.IsSuspect(e) {
+		tr.Quarantine.track(e, c.Worker)
+	}
+	return d
+}
+
+// setDeadline makes d time out when it is timeout nanoseconds old.
+func (tr *Tracker) setDeadline(d *Delivery, timeout int64) {
 	limit := tr.deadlines[timeout]
 	if limit == nil {
 		limit = &deadlineList{timeout: timeout}
 		tr.deadlines[timeout] = limit
 	}
 	limit.add(d)
-	if queue.IsSuspect(e) {
-		tr.Quarantine.track(e, c.Worker)
-	}
-	return d
 }
 
 func (tr *Tracker) newDelivery(e *broker.Entry, q *queue.Queue) *Delivery {
