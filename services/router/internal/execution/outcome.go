@@ -241,7 +241,7 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 	case r.Ready == 0:
 		return ""
 	case q != nil && q.IsPaused():
-		return "is paused: resume it with `waybill queue resume`"
+		return "is paused: run `waybill queue resume`, with --execution if the whole execution is paused"
 	case r.Consumers == 0 || q == nil:
 		return "has no consumer: start a worker for its route"
 	default:
