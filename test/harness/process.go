@@ -53,8 +53,10 @@ func (p *Process) cleanUp() {
 	if fault := faults.FindString(text); fault != "" {
 		p.t.Errorf("%s: %s", p.name, fault)
 	}
-	if damage := damageReport.FindString(text); damage != "" && !InjectsDamage {
-		p.t.Errorf("%s: %s", p.name, damage)
+	for _, report := range damageReport.FindAllString(text, -1) {
+		if !InjectsDamage && !strings.Contains(report, syscall.ENOSPC.Error()) { // a check cannot save its result on a full disk
+			p.t.Errorf("%s: %s", p.name, report)
+		}
 	}
 	if p.t.Failed() {
 		p.t.Logf("output of %s (%v):\n%s", p.name, p.cmd.ProcessState, text)
