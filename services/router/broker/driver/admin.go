@@ -14,6 +14,9 @@ import (
 type Admin interface {
 	// Depth returns the message counts of a queue. They are zero if the queue does not exist.
 	Depth(ctx context.Context, queue string, delays []int64) (Depth, error)
+	// CheckAccess returns FORBIDDEN if the broker denies the consumption of the queue. It returns nil if it cannot
+	// tell before ctx ends.
+	CheckAccess(ctx context.Context, queue string) error
 	// OtherConsumers returns the number of consumers outside this driver that could block a FIFO
 	// queue by holding its first message, which they can do until the broker detects that their
 	// connections are dead. It is 0 on most brokers.

@@ -104,6 +104,9 @@ func (*Base) ValidateName(string) error { return nil }
 // addresses.
 func (*Base) SameBroker(context.Context, driver.Driver) (bool, error) { return false, nil }
 
+// CheckAccess returns nil, so a denial appears only as the consumer's error.
+func (*Base) CheckAccess(context.Context, string) error { return nil }
+
 // OtherConsumers returns 0, meaning that no consumer outside the driver can block a FIFO queue.
 func (*Base) OtherConsumers(context.Context, string) (int64, error) { return 0, nil }
 

@@ -34,14 +34,16 @@ func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 // Write publishes to the topic's channel, whether or not it has subscribers.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	body, _ := w.Encoded.([]byte)
-	s.b.writer.write(outgoing{channel: channelOf(w.Topic), body: body, done: w.Done})
+	s.b.writer.write(outgoing{channel: s.b.channelOf(w.Topic), body: body, done: w.Done})
 }
 
 // writeError converts the result of a PUBLISH command to the result of a write.
-func writeError(err error) error {
+func (b *Broker) writeError(channel string, err error) error {
 	switch {
 	case err == nil:
 		return nil
+	case isDenied(err):
+		return b.channelError(channel, err)
 	case isServerError(err):
 		return fmt.Errorf("%w: %w", driver.ErrRejected, err)
 	}
@@ -52,11 +54,11 @@ func writeError(err error) error {
 // Redis.
 func (s *shardConn) Backlog() int64 { return s.b.writer.size.Load() }
 
-// Subscribe passes the topic's messages to receive, and calls confirmed once Redis confirms the
-// subscription.
+// Subscribe passes the topic's messages to receive, and calls confirmed once Redis confirms or
+// denies the subscription.
 func (s *shardConn) Subscribe(topic string, receive func(driver.Delivery), confirmed func()) {
-	s.b.hub.subscribe(s, topic, receive, confirmed)
+	s.b.hub.subscribe(s, s.b.channelOf(topic), receive, confirmed)
 }
 
 // Unsubscribe ends this shard's subscription to the topic.
-func (s *shardConn) Unsubscribe(topic string) { s.b.hub.unsubscribe(s, topic) }
+func (s *shardConn) Unsubscribe(topic string) { s.b.hub.unsubscribe(s, s.b.channelOf(topic)) }

@@ -16,9 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// channelOf returns the Redis channel of a topic.
-func channelOf(topic string) string { return "topic:" + topic }
-
 // envelope is the format of a message on a channel. It is JSON so that any program can read it. The
 // trace context is in Headers.
 type envelope struct {

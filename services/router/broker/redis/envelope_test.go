@@ -44,7 +44,7 @@ func TestDecode_InvalidEnvelopeBecomesPayload(t *testing.T) {
 func TestWriteError_DistinguishesRejectionFromUnknownResult(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ err, want error }{{nil, nil}, {client.Nil, driver.ErrRejected}, {io.EOF, driver.ErrUnconfirmed}} {
-		if got := writeError(c.err); !errors.Is(got, c.want) {
+		if got := new(Broker).writeError("topic:t", c.err); !errors.Is(got, c.want) {
 			t.Errorf("%v: got %v, want %v", c.err, got, c.want)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	client "github.com/redis/go-redis/v9"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -20,6 +21,8 @@ import (
 const (
 	pingAfter      = 2 * time.Second // idle time before the connection is pinged
 	reconnectDelay = 200 * time.Millisecond
+	// deniedRetryInterval is how often the subscriptions that Redis has denied are requested again.
+	deniedRetryInterval = 2 * time.Second
 )
 
 var errAddressChanged = errors.New("the driver switched to another address")
@@ -33,6 +36,8 @@ type hub struct {
 
 	mu     sync.Mutex
 	wanted map[string]*subscription // by channel
+	// requested lists the channels of the unanswered SUBSCRIBE commands in order, because a denial names no channel.
+	requested []string
 }
 
 // subscription is a shard's subscription to a channel.
@@ -41,20 +46,21 @@ type subscription struct {
 	receive func(driver.Delivery)
 
 	confirmed bool     // on the current connection
-	waiters   []func() // called on confirmation
+	denied    bool     // and not requested again yet
+	waiters   []func() // called on confirmation or denial
 }
 
 func newHub(b *Broker) *hub {
 	return &hub{b: b, wake: make(chan struct{}, 1), wanted: make(map[string]*subscription)}
 }
 
-// subscribe subscribes a shard to a topic and calls done once Redis confirms.
-func (h *hub) subscribe(s *shardConn, topic string, receive func(driver.Delivery), done func()) {
+// subscribe subscribes a shard to a channel and calls done once Redis confirms or denies it.
+func (h *hub) subscribe(s *shardConn, channel string, receive func(driver.Delivery), done func()) {
 	h.mu.Lock()
-	sub := h.wanted[channelOf(topic)]
+	sub := h.wanted[channel]
 	if sub == nil {
 		sub = &subscription{}
-		h.wanted[channelOf(topic)] = sub
+		h.wanted[channel] = sub
 	}
 	sub.conn, sub.receive = s, receive
 	if sub.confirmed {
@@ -69,16 +75,17 @@ func (h *hub) subscribe(s *shardConn, topic string, receive func(driver.Delivery
 
 // unsubscribe ends a shard's subscription and releases its waiters. It does nothing if another
 // shard has taken over the topic.
-func (h *hub) unsubscribe(s *shardConn, topic string) {
+func (h *hub) unsubscribe(s *shardConn, channel string) {
 	h.mu.Lock()
-	sub := h.wanted[channelOf(topic)]
+	sub := h.wanted[channel]
 	if sub == nil || sub.conn != s {
 		h.mu.Unlock()
 		return
 	}
-	delete(h.wanted, channelOf(topic))
+	delete(h.wanted, channel)
 	waiting := sub.waiters
 	sub.waiters = nil
+	h.b.SetWarnings(h.b.Log, channel)
 	h.mu.Unlock()
 	h.notify()
 	for _, f := range waiting {
@@ -126,6 +133,7 @@ func (h *hub) session() error {
 	for _, sub := range h.wanted {
 		sub.confirmed = false
 	}
+	h.requested = nil
 	h.mu.Unlock()
 	ctx, cancel := context.WithCancel(h.b.Ctx)
 	defer cancel()
@@ -141,8 +149,12 @@ func (h *hub) session() error {
 	}()
 	subscribed, err := h.adjust(ctx, conn, nil)
 	receiving.Go(func() { ended <- h.receive(ctx, conn) })
+	retry := time.NewTicker(deniedRetryInterval)
+	defer retry.Stop()
 	for err == nil {
 		select {
+		case <-retry.C:
+			subscribed, err = h.adjust(ctx, conn, subscribed)
 		case <-h.wake:
 			if h.b.client() != server {
 				return errAddressChanged
@@ -156,24 +168,25 @@ func (h *hub) session() error {
 	return err
 }
 
-// adjust subscribes to the channels added since before and unsubscribes from those removed.
+// adjust subscribes to the channels that were denied or added since before, and unsubscribes from those removed.
 func (h *hub) adjust(ctx context.Context, conn *client.PubSub, before map[string]*subscription) (map[string]*subscription, error) {
 	h.mu.Lock()
 	now := maps.Clone(h.wanted)
-	h.mu.Unlock()
 	var added, removed []string
 	for channel, sub := range now {
-		if before[channel] != sub { // a replaced subscription needs a new confirmation
-			added = append(added, channel)
+		if before[channel] != sub || sub.denied { // a replaced subscription needs a new confirmation
+			added, sub.denied = append(added, channel), false
 		}
 	}
+	h.requested = append(h.requested, added...)
+	h.mu.Unlock()
 	for channel := range before {
 		if now[channel] == nil {
 			removed = append(removed, channel)
 		}
 	}
-	if len(added) > 0 {
-		if err := conn.Subscribe(ctx, added...); err != nil {
+	for _, channel := range added { // Redis denies a whole command if it denies one of its channels
+		if err := conn.Subscribe(ctx, channel); err != nil {
 			return before, err
 		}
 	}
@@ -196,6 +209,8 @@ func (h *hub) receive(ctx context.Context, conn *client.PubSub) error {
 			h.received.Store(true)
 			h.dispatch(got)
 			continue
+		case isDenied(err) && h.answer(err):
+			continue
 		case !isNet || !netErr.Timeout() || pinged:
 			return err
 		}
@@ -214,7 +229,7 @@ func (h *hub) dispatch(got any) {
 		}
 	case *client.Subscription:
 		if m.Kind == "subscribe" {
-			h.confirm(m.Channel)
+			h.answer(nil)
 		}
 	}
 }
@@ -230,16 +245,29 @@ func (h *hub) receiver(channel string) func(driver.Delivery) {
 	return sub.receive
 }
 
-// confirm marks a subscription as confirmed and notifies its waiters.
-func (h *hub) confirm(channel string) {
+// answer records the reply to the oldest unanswered SUBSCRIBE command, which is nil or a denial, and notifies the
+// subscription's waiters. It returns false if there is no such command.
+func (h *hub) answer(denial error) bool {
 	h.mu.Lock()
+	if len(h.requested) == 0 {
+		h.mu.Unlock()
+		return false
+	}
+	channel := h.requested[0]
+	h.requested = h.requested[1:]
 	var waiting []func()
 	if sub := h.wanted[channel]; sub != nil {
-		sub.confirmed = true
+		sub.confirmed, sub.denied = denial == nil, denial != nil
 		waiting, sub.waiters = sub.waiters, nil
+		var warnings []string
+		if sub.denied {
+			warnings = []string{protocol.AsError(h.b.channelError(channel, denial)).Message + ", because its subscribers receive nothing"}
+		}
+		h.b.SetWarnings(h.b.Log, channel, warnings...)
 	}
 	h.mu.Unlock()
 	for _, f := range waiting {
 		f()
 	}
+	return true
 }

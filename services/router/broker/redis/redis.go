@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"slices"
@@ -30,11 +31,11 @@ const (
 // Broker is the driver for a Redis server.
 type Broker struct {
 	driverutil.Base
+	channelPrefix     string
 	clients           map[string]*client.Client // by address
 	writer            *writer
 	hub               *hub
 	unavailableReason atomic.Pointer[string] // nil while Redis is available
-
 }
 
 var _ driver.Driver = (*Broker)(nil)
@@ -53,7 +54,13 @@ var urlSpec = driverutil.URLSpec{
 
 // New validates the options and returns a broker. It does not connect until Open.
 func New(c driver.Config) (driver.Driver, error) {
-	b := &Broker{clients: map[string]*client.Client{}}
+	var own struct {
+		ChannelPrefix string `json:"channel_prefix"`
+	}
+	if err := c.Decode(&own); err != nil {
+		return nil, err
+	}
+	b := &Broker{channelPrefix: own.ChannelPrefix, clients: map[string]*client.Client{}}
 	if err := b.InitEndpoints(c, urlSpec); err != nil {
 		return nil, err
 	}
@@ -81,6 +88,9 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.writer, b.hub = newWriter(b), newHub(b)
 	return b, nil
 }
+
+// channelOf returns the Redis channel of a topic.
+func (b *Broker) channelOf(topic string) string { return b.channelPrefix + "topic:" + topic }
 
 func (b *Broker) credentials() (username, password string) {
 	user := b.Endpoints.User()
@@ -139,6 +149,12 @@ func (b *Broker) Open(ctx context.Context) error {
 		return b.AuthError(err)
 	} else if err != nil {
 		return b.ConnectError(err)
+	}
+	if err := b.checkCommands(ctx); err != nil {
+		return b.AuthError(err)
+	}
+	if db := b.client().Options().DB; db != 0 && b.channelPrefix == "" {
+		b.SetWarnings(b.Log, "", fmt.Sprintf("redis_url selects database %d, but all databases share their channels, so other meshes on this server receive the same events; set channel_prefix", db))
 	}
 	b.Running.Go(b.monitorHealth)
 	b.Running.Go(b.writer.run)

@@ -85,7 +85,7 @@ func (w *writer) publish(batch []outgoing) {
 
 func (w *writer) finish(o *outgoing, err error) {
 	w.size.Add(-int64(len(o.body)))
-	o.done(writeError(err))
+	o.done(w.b.writeError(o.channel, err))
 }
 
 // failPending fails all queued messages.

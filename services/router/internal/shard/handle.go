@@ -37,6 +37,9 @@ const (
 	confirmationPoll    = 5 * time.Millisecond
 )
 
+// accessTimeout limits the access checks of one validation, for which the registry waits one second.
+const accessTimeout = 500 * time.Millisecond
+
 // publishersTimeout limits how long a load report waits for one shard.
 const publishersTimeout = 20 * time.Millisecond
 
@@ -407,9 +410,28 @@ func (o *Handle) Configure(ctx context.Context, settings wire.Settings) (protoco
 }
 
 // Validate checks that the broker of each subscription's queue supports the requested
-// options. If q.Effective is set, it returns the effective policies instead.
+// options and permits its consumption. If q.Effective is set, it returns the effective policies instead.
 func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.ValidateReply, error) {
-	return callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) { done(sh.inspector.Validate(q)) })
+	brokers := make(map[string]*brokerpool.Broker) // by queue
+	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) {
+		for i := 0; i < len(q.Subscriptions) && !q.Effective; i++ {
+			if r := sh.queues.GetOrTemporary(q.Subscriptions[i].Queue).Remote(); r != nil {
+				brokers[q.Subscriptions[i].Queue] = r.Broker
+			}
+		}
+		done(sh.inspector.Validate(q))
+	})
+	if err != nil {
+		return reply, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, accessTimeout)
+	defer cancel()
+	for name, b := range brokers {
+		if err := b.CheckAccess(ctx, name); err != nil {
+			return reply, err
+		}
+	}
+	return reply, nil
 }
 
 // result is the value and error of an operation on the shard's goroutine.
