@@ -251,6 +251,9 @@ func (p *fixture) externalHeaders() {
 	for _, kind := range []int{live.ObjectMessage, live.BytesMessage, live.MapMessage, live.StreamMessage} {
 		put(kind, "", all)
 	}
+	for _, text := range []string{"\x00\n", "\x00\n\n", "\x00\nRECEIPT\nreceipt-id:1\n\n\x00\n"} { // these begin like the end of a frame
+		put(live.TextMessage, text, nil)
+	}
 	ours.End <- nil
 	got, n := map[string]int{}, 0
 	for ; n < total(want); n++ {

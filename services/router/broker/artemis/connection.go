@@ -9,6 +9,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
 	"strconv"
@@ -48,6 +49,7 @@ var (
 type connection struct {
 	nc      net.Conn
 	in      *reader
+	secret  string // begins every subscription and receipt ID; see reader.frameStarts
 	server  string // the server header of the CONNECTED frame
 	running sync.WaitGroup
 	done    chan struct{} // closed when the connection ends
@@ -89,9 +91,10 @@ func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*co
 		return nil, err
 	}
 	c := &connection{
-		nc: nc, in: newReader(deadlineReader{nc}), done: make(chan struct{}), wake: make(chan struct{}, 1),
+		nc: nc, secret: rand.Text()[:10], done: make(chan struct{}), wake: make(chan struct{}, 1),
 		pending: make(map[string]*outgoing), handlers: make(map[string]func(f *frame.Frame)),
 	}
+	c.in = newReader(deadlineReader{nc}, c.secret, c.requestReceipt)
 	if err := c.handshake(ctx, connectFrame(at, role)); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
@@ -112,26 +115,23 @@ func (b *Broker) connect(ctx context.Context, address string) (net.Conn, error) 
 // strand a delivery until the broker restarts, or stall other connections for 10 s. See decision 10.
 const stompVersion = "1.1"
 
-// connectFrame returns the CONNECT frame for a URL. Without credentials, the broker can take the
-// login from the client certificate.
-func connectFrame(at *url.URL, role string) *frame.Frame {
-	f := frame.New(frame.CONNECT,
-		frame.AcceptVersion, stompVersion, frame.Host, at.Hostname(), "client", "waybill "+role,
-		frame.HeartBeat, fmt.Sprintf("%d,%d", promisedHeartbeat.Milliseconds(), requestedHeartbeat.Milliseconds()),
-	)
+// connectFrame returns the encoded CONNECT frame for a URL. Without credentials, the broker can take the
+// login from the client certificate. The library would escape the headers, which STOMP does not do in this frame.
+func connectFrame(at *url.URL, role string) []byte {
+	f := fmt.Appendf(nil, "CONNECT\naccept-version:%s\nhost:%s\nclient:waybill %s\nheart-beat:%d,%d\n",
+		stompVersion, at.Hostname(), role, promisedHeartbeat.Milliseconds(), requestedHeartbeat.Milliseconds())
 	if password, has := at.User.Password(); has || at.User.Username() != "" {
-		f.Header.Add(frame.Login, at.User.Username())
-		f.Header.Add(frame.Passcode, password)
+		oneLine := strings.NewReplacer("\n", `\n`) // a login with a line feed fails instead of adding a header
+		f = fmt.Appendf(f, "login:%s\npasscode:%s\n", oneLine.Replace(at.User.Username()), oneLine.Replace(password))
 	}
-	return f
+	return append(f, "\n\x00"...)
 }
 
 // handshake sends CONNECT and reads the reply.
-func (c *connection) handshake(ctx context.Context, connect *frame.Frame) error {
+func (c *connection) handshake(ctx context.Context, connect []byte) error {
 	stop := context.AfterFunc(ctx, func() { c.nc.SetDeadline(time.Now()) }) //nolint:errcheck // best effort: it only interrupts the handshake
 	defer stop()
-	out := bufio.NewWriter(c.nc)
-	if err := cmp.Or(writeFrame(out, connect), out.Flush()); err != nil {
+	if _, err := c.nc.Write(connect); err != nil {
 		return err
 	}
 	reply, err := c.in.Read()
@@ -166,13 +166,23 @@ func frameError(f *frame.Frame) error {
 	return errors.New(strings.ToValidUTF8(result, "?"))
 }
 
-// nextID returns a subscription ID that is unique on this connection. The ID is unpredictable, so
-// that the text of a misread message (see bodyLength) cannot pose as a delivery from another queue.
+// nextID returns a subscription ID that is unique on this connection.
 func (c *connection) nextID() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.nextIDLocked()
+}
+
+func (c *connection) nextIDLocked() string {
 	c.last++
-	return strconv.FormatUint(c.last, 10) + rand.Text()[:10]
+	return c.secret + strconv.FormatUint(c.last, 10)
+}
+
+// requestReceipt makes the broker send a frame. STOMP has no ping, so it begins and aborts an empty transaction.
+func (c *connection) requestReceipt() {
+	id := c.nextID()
+	c.send(frame.New(frame.BEGIN, frame.Transaction, id), nil)
+	c.send(frame.New(frame.ABORT, frame.Transaction, id), func(error) {})
 }
 
 // send queues a frame. If done is nil, no receipt is requested; otherwise done is called as
@@ -218,13 +228,15 @@ func (c *connection) setHandler(subscription string, f func(f *frame.Frame)) {
 
 func (c *connection) write() {
 	out := bufio.NewWriterSize(c.nc, 64<<10)
+	// The library flushes after each frame. Hiding the type of out keeps that from reaching the socket.
+	frames := frame.NewWriter(struct{ io.Writer }{out})
 	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
 		var err error
 		select {
 		case <-c.wake:
-			err = c.writeAll(out)
+			err = c.writeAll(frames)
 		case <-beat.C:
 			c.checkReceipts(time.Now())
 			err = out.WriteByte('\n')
@@ -238,10 +250,10 @@ func (c *connection) write() {
 	}
 }
 
-func (c *connection) writeAll(out *bufio.Writer) error {
+func (c *connection) writeAll(out *frame.Writer) error {
 	for all := c.next(); len(all) > 0; all = c.next() {
 		for _, o := range all {
-			if err := writeFrame(out, o.frame); err != nil {
+			if err := out.Write(o.frame); err != nil {
 				return err
 			}
 		}
@@ -261,8 +273,7 @@ func (c *connection) next() []*outgoing {
 	now := time.Now()
 	for _, o := range all {
 		if o.done != nil {
-			c.last++
-			receipt := strconv.FormatUint(c.last, 10)
+			receipt := c.nextIDLocked()
 			o.frame.Header.Set(frame.Receipt, receipt)
 			o.at, c.pending[receipt] = now, o
 		}

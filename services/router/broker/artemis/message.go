@@ -110,7 +110,7 @@ func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 	}
 	h := driverutil.StringHeaders{Put: put, IsSafe: isSafeHeader}
 	for name, values := range w.Message.Headers {
-		if strings.EqualFold(name, frame.ContentType) {
+		if strings.EqualFold(name, frame.ContentType) && !strings.ContainsRune(values[0], '\r') {
 			f.Header.Add(frame.ContentType, strings.ToValidUTF8(values[0], "?")) // for programs that consume the queue directly
 		}
 		h.Add(name, values[0])
@@ -129,9 +129,11 @@ func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 	return nil
 }
 
-// isSafeHeader reports whether the broker transmits a header unchanged.
+// isSafeHeader reports whether the broker transmits a header unchanged. The library escapes a carriage return, which
+// STOMP 1.1 does not define and which would make the broker close the connection.
 func isSafeHeader(name, value string) bool {
-	return !frameHeaders[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value && !strings.ContainsRune(value, 0)
+	return !frameHeaders[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value &&
+		!strings.ContainsAny(value, "\x00\r") && !strings.ContainsRune(name, '\r')
 }
 
 // decode converts a MESSAGE frame to a delivery. If a program other than Waybill wrote the message

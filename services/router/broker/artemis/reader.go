@@ -19,9 +19,20 @@ import (
 type reader struct {
 	in      *bufio.Reader
 	headers []string // names and values of the current frame
+	// frameStarts holds the beginnings of the frames that the broker sends on this connection. They include a secret
+	// that producers do not know.
+	frameStarts []string
+	// requestFrame makes the broker send a frame. It does not block.
+	requestFrame func()
 }
 
-func newReader(in io.Reader) *reader { return &reader{in: bufio.NewReaderSize(in, 64<<10)} }
+// newReader returns a reader for a connection whose subscription and receipt IDs begin with secret.
+func newReader(in io.Reader, secret string, requestFrame func()) *reader {
+	return &reader{
+		in: bufio.NewReaderSize(in, 64<<10), requestFrame: requestFrame,
+		frameStarts: []string{"MESSAGE\nsubscription:" + secret, "RECEIPT\nreceipt-id:" + secret},
+	}
+}
 
 var errNoFrame = errors.New("the broker sent an invalid STOMP frame")
 
@@ -73,27 +84,29 @@ const endOfFrame = "\x00\n"
 
 // body reads a frame's body and its terminating NUL.
 func (r *reader) body(length *bodyLength) ([]byte, error) {
-	known := length.beforeID
-	if !known && length.last {
-		next, err := r.in.Peek(len(endOfFrame))
-		if err != nil {
-			return nil, err
-		}
-		known = string(next) != endOfFrame
-	}
-	if !known {
-		body, err := r.in.ReadBytes(0)
-		if err != nil {
-			return nil, err
-		}
-		return body[:len(body)-1], nil
-	}
-	n, err := strconv.Atoi(length.text)
-	if err != nil || n < 0 {
+	n, err := strconv.ParseUint(length.text, 10, 31)
+	switch {
+	case length.beforeID && err != nil:
 		return nil, fmt.Errorf("%w: invalid content-length %q", errNoFrame, length.text)
+	case length.beforeID:
+		return r.readRest(nil, int(n))
+	case length.last && err == nil && n > 0:
+		return r.readTextOrEmpty(int(n))
+	}
+	body, err := r.in.ReadBytes(0)
+	if err != nil {
+		return nil, err
+	}
+	return body[:len(body)-1], nil
+}
+
+// readRest completes a body of n bytes that begins with start, and reads its terminating NUL.
+func (r *reader) readRest(start []byte, n int) ([]byte, error) {
+	if len(start) > n {
+		return nil, errNoFrame
 	}
 	body := make([]byte, n+1)
-	if _, err := io.ReadFull(r.in, body); err != nil {
+	if _, err := io.ReadFull(r.in, body[copy(body, start):]); err != nil {
 		return nil, err
 	}
 	if body[n] != 0 {
@@ -102,11 +115,47 @@ func (r *reader) body(length *bodyLength) ([]byte, error) {
 	return body[:n:n], nil
 }
 
+// readTextOrEmpty reads the body of a frame whose last header is a content-length of n. That is the broker's header for a
+// text of n bytes, or the producer's header on a message without a body. Both can continue with endOfFrame and further
+// line feeds, but only the empty message is then followed by the start of a frame.
+func (r *reader) readTextOrEmpty(n int) ([]byte, error) {
+	isAmbiguous, err := r.continuesWith(endOfFrame)
+	if err != nil || !isAmbiguous {
+		return r.readRest(nil, n)
+	}
+	r.requestFrame() // heartbeats alone would never end the search
+	start, err := r.in.ReadBytes(0)
+	for isLineFeed := true; isLineFeed && err == nil; {
+		if isLineFeed, err = r.continuesWith("\n"); isLineFeed {
+			start = append(start, '\n')
+			_, err = r.in.Discard(1)
+		}
+	}
+	for i := 0; i < len(r.frameStarts) && err == nil; i++ {
+		var isEmpty bool
+		if isEmpty, err = r.continuesWith(r.frameStarts[i]); isEmpty {
+			return nil, nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.readRest(start, n)
+}
+
+// continuesWith reports whether the unread input begins with text. It waits for no byte after the first mismatch.
+func (r *reader) continuesWith(text string) (bool, error) {
+	for i := range len(text) {
+		if next, err := r.in.Peek(i + 1); err != nil || next[i] != text[i] {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
 // bodyLength determines a frame's real content-length. The broker adds none to a message without a
 // body, so a content-length header may be one that the message's producer set. The broker writes
-// its own either before message-id or, for a text message, as the last header. A last header is
-// taken to be the producer's if the frame appears to end right after it. That misreads only a text
-// message that starts with endOfFrame.
+// its own either before message-id or, for a text message, as the last header.
 type bodyLength struct {
 	text     string
 	last     bool // content-length was the last header so far
