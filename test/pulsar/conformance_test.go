@@ -5,6 +5,7 @@ package pulsar_test
 import (
 	"fmt"
 	"log/slog"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -37,21 +38,25 @@ func TestConformance_MeshDelay(t *testing.T) {
 func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedPulsar(t)
+	return conformanceTargetOn(t, server, map[string]any{"url": server.URL(), "admin_url": server.AdminURL(), "delay": delay}, capabilities)
+}
+
+// conformanceTargetOn is like conformanceTarget for the given server and driver options.
+func conformanceTargetOn(t *testing.T, server *live.Pulsar, options map[string]any, capabilities driver.Capabilities) brokertest.Target {
+	t.Helper()
 	namespace := server.Namespace(t)
-	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(adapter.Name, map[string]any{
-		"url": server.URL(), "admin_url": server.AdminURL(), "tenant": live.Tenant, "namespace": namespace,
-		"negative_ack_redelivery_delay_ms": int64(1), "delay": delay,
-	})})
+	options["tenant"], options["namespace"], options["negative_ack_redelivery_delay_ms"] = live.Tenant, namespace, int64(1)
+	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(adapter.Name, options)})
 	target := m.Target(adapter.Name, capabilities)
 	target.Disconnect = func(t *testing.T) { server.Unload(t, namespace) }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
-		putPulsar(t, server.URL(), namespace, queue, headers, body)
+		putPulsar(t, server, namespace, queue, headers, body)
 	}
 	return target
 }
 
 // putPulsar publishes directly to Pulsar, as an external producer does.
-func putPulsar(t *testing.T, address, namespace, queue string, headers map[string]any, body []byte) {
+func putPulsar(t *testing.T, server *live.Pulsar, namespace, queue string, headers map[string]any, body []byte) {
 	t.Helper()
 	names, err := scope.NewPulsar(live.Tenant, namespace)
 	if err != nil {
@@ -65,8 +70,9 @@ func putPulsar(t *testing.T, address, namespace, queue string, headers map[strin
 	if err != nil {
 		t.Fatal(err)
 	}
+	_ = server.TryAdmin(http.MethodPut, strings.Replace(topic, "://", "/", 1), nil, nil) // it may exist already
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL: address, Logger: plog.NewLoggerWithSlog(slog.New(slog.DiscardHandler)), MetricsRegisterer: prometheus.NewRegistry(),
+		URL: server.URL(), Logger: plog.NewLoggerWithSlog(slog.New(slog.DiscardHandler)), MetricsRegisterer: prometheus.NewRegistry(),
 	})
 	if err != nil {
 		t.Fatal(err)

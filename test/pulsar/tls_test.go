@@ -28,9 +28,11 @@ import (
 const secret = "a secret of tests that is long enough for what signs with it"
 
 // token returns an admin JWT that expires at until.
-func token(until time.Time) string {
+func token(until time.Time) string { return tokenOf("admin", until) }
+
+func tokenOf(role string, until time.Time) string {
 	encode := base64.RawURLEncoding.EncodeToString
-	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":"admin","exp":%d}`, until.Unix()))
+	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, role, until.Unix()))
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte(text))
 	return text + "." + encode(mac.Sum(nil))

@@ -262,6 +262,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// CopyID identifies the broker's copy of the entry's message across redeliveries. own is false if a
 	// program other than Waybill wrote the message.
 	CopyID(e *Entry) (id driver.CopyID, own bool)
+	// IsBatched reports whether the broker counts the entry's message as one with the message that follows it.
+	IsBatched(e *Entry) bool
 	// Segment returns the Publish.Segment value with which the entry's message was published, or 0.
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.

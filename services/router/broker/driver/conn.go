@@ -32,7 +32,7 @@ type Conn interface {
 	Consume(ctx context.Context, handle Queue, sink Sink) Consumer
 
 	// Subscribe passes a topic's messages to receive, and calls confirmed once the subscription is
-	// active. A second call for the topic replaces receive. Unsubscribe ends the subscription and
+	// active or the broker has denied it. A second call for the topic replaces receive. Unsubscribe ends the subscription and
 	// calls any pending confirmed. These two methods replace Queue and Consume on brokers with
 	// Capabilities.TopicsOnly, and are never called on others.
 	Subscribe(topic string, receive func(Delivery), confirmed func())
@@ -172,6 +172,7 @@ type Delivery struct {
 	Segment     uint64       // the Outgoing.Segment value with which the message was written
 	Redelivered bool         // the message may have been delivered before
 	Undated     bool         // the message has no timestamp, so Message.PublishedAt is the time of this delivery
+	Batched     bool         // Admin.Depth counts the message as one with the message that follows it
 	Tag         string       // identifies the delivery to its Session
 	// BrokerID identifies the message within its queue across redeliveries. It is empty if the
 	// broker provides no such ID.

@@ -99,7 +99,7 @@ func (a *adminClient) do(ctx context.Context, method, path string, body, into an
 	}); err != nil {
 		return err
 	}
-	if err := statusError(status, data); err != nil || into == nil {
+	if err := statusError(status, data); err != nil || into == nil || len(data) == 0 { // an unset policy has no body
 		return err
 	}
 	return json.Unmarshal(data, into)

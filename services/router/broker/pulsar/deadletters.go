@@ -38,6 +38,9 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Dep
 	if err != nil {
 		return driver.Depth{}, b.Wrap("failed to inspect topic "+s.topic, err)
 	}
+	if own.Backlog+received.Backlog == 0 {
+		b.clearUnreadable(s.topic)
+	}
 	held := int64(0)
 	if x != nil {
 		held = x.inFlightUpTo(seq)
@@ -120,7 +123,7 @@ func (r *backlogReader) Close(context.Context) error {
 func (r *backlogReader) subscribe() error {
 	consumer, err := r.b.client().Subscribe(pulsar.ConsumerOptions{
 		Topic: r.from.topic, SubscriptionName: r.from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
-		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
+		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)), Decryption: passEncrypted(),
 		BackOffPolicyFunc: func() backoff.Policy {
 			r.lost.Store(true)
 			return newReconnectBackoff()
@@ -180,7 +183,10 @@ func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	if m == nil {
 		return nil, err
 	}
-	d := decode(m)
+	d, err := decode(m)
+	if err != nil {
+		return nil, r.b.Wrap("failed to read a dead letter", err)
+	}
 	r.ids[d.Tag] = m.ID()
 	if d.Message.ID == r.last {
 		r.remaining = 0
@@ -250,6 +256,9 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 			}
 			if m == nil {
 				break
+			}
+			if err := checkReadable(m); err != nil {
+				return err
 			}
 			all, ids = append(all, copyMessage(m)), append(ids, m.ID())
 		}

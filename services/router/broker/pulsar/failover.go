@@ -5,6 +5,7 @@ package pulsar
 import (
 	"context"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -63,15 +64,21 @@ func probeOptions(o pulsar.ClientOptions, serviceURL string, timeout time.Durati
 	return o
 }
 
-// probeTopic returns the name of a topic to look up. The topic need not exist.
-func (b *Broker) probeTopic() string { return "persistent://" + b.admin.namespace + "/waybill" }
+// probe checks that a broker answers a lookup. The topic does not exist, which is an error on a broker that does not
+// create topics automatically.
+func (b *Broker) probe(client pulsar.Client) error {
+	_, err := client.TopicPartitions("persistent://" + b.admin.namespace + "/waybill")
+	if err != nil && strings.Contains(err.Error(), "TopicNotFound") {
+		return nil
+	}
+	return err
+}
 
 // monitorAddress switches to another address whenever the one in use fails a lookup.
 func (b *Broker) monitorAddress(ctx context.Context) {
 	for driverutil.Sleep(ctx, healthCheckInterval) {
 		if err := b.Endpoints.Try(ctx, func(_ context.Context, at *url.URL) error {
-			_, err := b.clients[at.Host].probe.TopicPartitions(b.probeTopic())
-			return err
+			return b.probe(b.clients[at.Host].probe)
 		}); err != nil {
 			b.Log.Debug("no broker address responds to lookups", "error", err)
 		}

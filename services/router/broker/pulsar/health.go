@@ -5,6 +5,7 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -53,6 +54,7 @@ func (b *Broker) Unavailable() error {
 
 func (b *Broker) monitorHealth(ctx context.Context) {
 	checked := time.Now()
+	var unchecked []string // the topics that remain in the current round of policy checks
 	for driverutil.Sleep(ctx, healthCheckInterval) {
 		err := b.ping(ctx)
 		if ctx.Err() != nil {
@@ -61,6 +63,7 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 		if err == nil && time.Since(checked) >= policyCheckInterval {
 			checked = time.Now()
 			b.checkPolicies(ctx)
+			unchecked = b.checkTopics(ctx, unchecked)
 		}
 		switch isNew := b.health.set(err); {
 		case isNew && err != nil:
@@ -92,7 +95,47 @@ func (b *Broker) checkPolicies(ctx context.Context) {
 	b.SetWarnings(b.Log, "", problems...)
 }
 
-// policies holds the namespace policies that affect the delivery guarantees.
+// topicsPerCheck limits the topics whose own policies are read in one policyCheckInterval.
+const topicsPerCheck = 50
+
+// checkTopics updates the warnings about the policies of the first topics, and returns the others. If topics is empty,
+// it begins with all topics that the driver has declared.
+func (b *Broker) checkTopics(ctx context.Context, topics []string) []string {
+	ctx, cancel := context.WithTimeout(ctx, healthCheckInterval) // the next ping must not wait
+	defer cancel()
+	if b.admin.runtimeConfig(ctx)["topicLevelPoliciesEnabled"] == "false" {
+		return nil
+	}
+	if len(topics) == 0 {
+		for topic := range b.knownTopics.Range {
+			topics = append(topics, fmt.Sprint(topic))
+		}
+	}
+	for n := 0; n < topicsPerCheck && len(topics) > 0 && ctx.Err() == nil; n, topics = n+1, topics[1:] {
+		if warnings, err := b.topicWarnings(ctx, topics[0]); err == nil { // otherwise retried in the next round
+			b.SetWarnings(b.Log, policySource(topics[0]), warnings...)
+		}
+	}
+	return topics
+}
+
+func policySource(topic string) string { return "policies of " + topic }
+
+// topicWarnings describes the topic's own policies that drop messages.
+func (b *Broker) topicWarnings(ctx context.Context, topic string) (warnings []string, err error) {
+	var p policies
+	for name, into := range map[string]any{"messageTTL": &p.TTL, "backlogQuotaMap": &p.BacklogQuota} {
+		if err := b.admin.do(ctx, http.MethodGet, topicPath(topic)+"/"+name, nil, into); err != nil {
+			return nil, ignore(errNotFound, err)
+		}
+	}
+	for _, problem := range p.problems(nil) {
+		warnings = append(warnings, "topic "+topic+" has "+problem+"; remove this policy from the topic")
+	}
+	return warnings, nil
+}
+
+// policies holds the policies of a namespace or topic that affect the delivery guarantees.
 type policies struct {
 	TTL          *int `json:"message_ttl_in_seconds"`
 	Expiration   *int `json:"subscription_expiration_time_minutes"`
@@ -129,13 +172,18 @@ const caughtUp = "delete_when_subscriptions_caught_up"
 
 // policyProblems describes the namespace policies that would break the delivery guarantees. The
 // broker's configuration applies where the namespace has no policy.
-func (b *Broker) policyProblems(ctx context.Context) (all []string, err error) {
+func (b *Broker) policyProblems(ctx context.Context) ([]string, error) {
 	var p policies
 	if err := b.admin.do(ctx, http.MethodGet, "namespaces/"+b.admin.namespace, nil, &p); err != nil {
 		return nil, err
 	}
 	set := b.admin.runtimeConfig(ctx)
 	b.replicated.Store(p.isReplicated(set))
+	return p.problems(set), nil
+}
+
+// problems describes the policies that would break the delivery guarantees. set holds the broker's configuration.
+func (p *policies) problems(set map[string]string) (all []string) {
 	isSet := func(value *int, name string) bool {
 		if value != nil {
 			return *value > 0
@@ -159,7 +207,7 @@ func (b *Broker) policyProblems(ctx context.Context) (all []string, err error) {
 	if p.evictsBacklog(set) {
 		all = append(all, "the backlog quota policy "+eviction+", which drops queued messages")
 	}
-	return all, nil
+	return all
 }
 
 // eviction is the backlog quota policy that deletes the oldest unacknowledged messages.

@@ -72,14 +72,17 @@ func setKeys(m *pulsar.ProducerMessage, msg *message.Message) {
 func isSafeHeader(name, value string) bool { return utf8.ValidString(name) && utf8.ValidString(value) }
 
 // decode converts a Pulsar message to a delivery. If a program other than Waybill wrote the message
-// (an external message), its invalid headers are dropped.
-func decode(from pulsar.Message) driver.Delivery {
+// (an external message), its invalid headers are dropped. The error is that of checkReadable.
+func decode(from pulsar.Message) (driver.Delivery, error) {
 	place := brokerID(from.ID())
 	d := driver.Delivery{Message: &message.Message{Body: from.Payload()}, Tag: place, BrokerID: place}
-	if all := from.Properties(); !driverutil.DecodeHeaders(&d, all) {
-		decodeExternal(from, all, d.Message)
+	all := from.Properties()
+	if driverutil.DecodeHeaders(&d, all) { // its checksum proves that the payload is complete
+		return d, nil
 	}
-	return d
+	decodeExternal(from, all, d.Message)
+	d.Batched = from.ID().BatchIdx() < from.ID().BatchSize()-1
+	return d, checkReadable(from)
 }
 
 // brokerID formats a Pulsar message ID, which is unique on the broker.

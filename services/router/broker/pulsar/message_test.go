@@ -30,6 +30,17 @@ func (m received) OrderingKey() string           { return m.sent.OrderingKey }
 func (received) PublishTime() time.Time          { return time.Unix(1, 0) }
 func (received) ProducerName() string            { return "producer" }
 
+func (received) GetEncryptionContext() *pulsar.EncryptionContext { return nil }
+
+func mustDecode(t *testing.T, m received) driver.Delivery {
+	t.Helper()
+	d, err := decode(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
 func mustEncode(t *testing.T, w *driver.Outgoing) *pulsar.ProducerMessage {
 	t.Helper()
 	m, err := encode(w)
@@ -48,7 +59,7 @@ func TestCodec_RoundTripUsesValidUTF8(t *testing.T) {
 			t.Errorf("got property %s = %q, want valid UTF-8", name, value)
 		}
 	}
-	d := decode(received{sent: m, entry: 4})
+	d := mustDecode(t, received{sent: m, entry: 4})
 	if diff := drivertest.Diff(&d, w); diff != "" || d.BrokerID != "3:4" {
 		t.Errorf("got broker ID %q, want 3:4\n%s", d.BrokerID, diff)
 	}
@@ -71,7 +82,7 @@ func TestEncode_DelaysOnlyRetriesAndNeverEarly(t *testing.T) {
 func TestCodec_RetryKeepsKeysOfExternalMessage(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ key, order, group string }{{"", "", ""}, {"key", "", "key"}, {"key", "order", "order"}} {
-		d := decode(received{sent: &pulsar.ProducerMessage{Key: c.key, OrderingKey: c.order}})
+		d := mustDecode(t, received{sent: &pulsar.ProducerMessage{Key: c.key, OrderingKey: c.order}})
 		m := mustEncode(t, &driver.Outgoing{Kind: driver.KindRetry, Message: d.Message, Meta: &d.Meta})
 		if d.Own || d.Message.Group != c.group || m.Key != c.key || m.OrderingKey != c.order {
 			t.Errorf("%+v: got Own = %v, group %q, key %q and ordering key %q", c, d.Own, d.Message.Group, m.Key, m.OrderingKey)
@@ -82,7 +93,7 @@ func TestCodec_RetryKeepsKeysOfExternalMessage(t *testing.T) {
 func TestDecode_ExternalIDDependsOnPosition(t *testing.T) {
 	t.Parallel()
 	idAt := func(entry int64) protocol.MessageID {
-		return decode(received{sent: &pulsar.ProducerMessage{Payload: []byte("same")}, entry: entry}).Message.ID
+		return mustDecode(t, received{sent: &pulsar.ProducerMessage{Payload: []byte("same")}, entry: entry}).Message.ID
 	}
 	if first, again, other := idAt(1), idAt(1), idAt(2); again != first || other == first {
 		t.Errorf("got ID %s on redelivery and %s for another message, want only the first to be %s", again, other, first)

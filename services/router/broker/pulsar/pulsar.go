@@ -50,7 +50,6 @@ type Broker struct {
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
 	discarded  atomic.Int64  // messages that the client discarded as corrupt
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
-
 }
 
 var _ driver.Driver = (*Broker)(nil)
@@ -140,7 +139,7 @@ func (b *Broker) Open(ctx context.Context) error {
 
 // authError returns the error for a broker that is reachable but denies access.
 func (b *Broker) authError(reason string) error {
-	return b.Errorf(protocol.CodeForbidden, "denied access (%s); set a valid, unexpired token in url (pulsar://token:TOKEN@…), or a cert_file that the broker accepts as a login, and grant the permissions listed in the Pulsar guide", reason)
+	return b.Errorf(protocol.CodeForbidden, "denied access (%s); set a valid, unexpired token in url (pulsar://token:TOKEN@…), or a cert_file that the broker accepts as a login, and make its role an admin role of the tenant %s", reason, b.o.Tenant)
 }
 
 // checkHandshake verifies that the server at one address speaks the Pulsar protocol. It uses a short
@@ -158,7 +157,7 @@ func (b *Broker) checkHandshake(ctx context.Context, o pulsar.ClientOptions, at 
 		return b.ConnectError(err)
 	}
 	defer client.Close()
-	if _, err := client.TopicPartitions(b.probeTopic()); err != nil {
+	if err := b.probe(client); err != nil {
 		if reason := cmp.Or(handshake.text(), authErrorText(err)); reason != "" {
 			return b.authError(reason)
 		}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -46,6 +47,8 @@ type session struct {
 	urgent    chan struct{}  // signaled when a caller waits for an acknowledgment
 	done      chan struct{}  // closed when the session must end
 	closing   chan struct{}  // closed when no more deliveries will be settled
+	// unreadable describes the first message that the session has left on the broker.
+	unreadable atomic.Pointer[error]
 
 	mu               sync.Mutex
 	err              error // the reason the session ended; nil if it was idle with a zero window
@@ -158,7 +161,7 @@ func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 	o := pulsar.ConsumerOptions{
 		Topic: at.topic, SubscriptionName: at.subscription, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 		MessageChannel: x.arriving, ReceiverQueueSize: min(max(2*x.c.Window(), 16), maxPrefetch),
-		AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
+		AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)), Decryption: passEncrypted(),
 		BackOffPolicyFunc: func() backoff.Policy {
 			x.finish(errLost)
 			return newReconnectBackoff()
@@ -213,12 +216,15 @@ func (x *session) capacity() int {
 // receiveBatch tracks m and any other messages that have arrived, up to the session's capacity.
 func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []driver.Delivery) {
 	for n := x.capacity(); ; n-- {
-		d, ok := x.track(m)
-		if !ok {
+		switch d, err := decode(m.Message); {
+		case err != nil:
+			x.keep(err)
+		case x.track(m, d):
+			all = append(all, d)
+		default:
 			x.finish(errRedelivered)
 			return all
 		}
-		all = append(all, d)
 		if n <= 1 {
 			return all
 		}
@@ -231,17 +237,17 @@ func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []driver.Delivery)
 }
 
 // track records a delivery. It returns false if the message is already held.
-func (x *session) track(m pulsar.ConsumerMessage) (driver.Delivery, bool) {
-	h := &heldDelivery{delivery: decode(m.Message), consumer: m.Consumer, id: m.ID()}
+func (x *session) track(m pulsar.ConsumerMessage, d driver.Delivery) bool {
+	h := &heldDelivery{delivery: d, consumer: m.Consumer, id: m.ID()}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.deliveries[h.delivery.Tag] != nil {
-		return h.delivery, false
+		return false
 	}
 	x.last++
 	h.seq = x.last
 	x.deliveries[h.delivery.Tag] = h
-	return h.delivery, true
+	return true
 }
 
 // SetTopic ends the session if the queue has gained or lost its topic binding, so that the next

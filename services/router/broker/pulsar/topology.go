@@ -147,6 +147,8 @@ func (s *queueHandle) remove(ctx context.Context) error {
 		s.b.writers.stop(topic) // the producer would recreate the topic
 		s.b.delayed.deleteTopic(topic)
 		s.b.knownTopics.Delete(topic)
+		s.b.clearUnreadable(topic)
+		s.b.SetWarnings(s.b.Log, policySource(topic))
 		if err := s.b.admin.removeTopic(ctx, topic); err != nil {
 			return s.b.Wrap("failed to delete topic "+topic, err)
 		}

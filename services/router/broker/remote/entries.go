@@ -30,6 +30,7 @@ type liveMessage struct {
 	queue         *queueState
 	copyID        driver.CopyID
 	own           bool
+	batched       bool               // see driver.Delivery.Batched
 	hasRetryState bool               // the shard's ledger holds its attempt count and last failure
 	retryStateID  protocol.MessageID // the ID under which its retry state is stored
 
@@ -75,6 +76,12 @@ func (s *entryTable) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
 		return v.copyID, v.own
 	}
 	return id, false
+}
+
+// IsBatched reports whether the broker counts the entry's message as one with the message that follows it.
+func (s *entryTable) IsBatched(e *broker.Entry) bool {
+	v := s.byKey[e.Key]
+	return v != nil && v.batched
 }
 
 // Entries iterates over the live entries.

@@ -113,7 +113,7 @@ func (k sink) Lost(session driver.Session) { k.s.post(func() { k.s.live.onSessio
 func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Delivery) {
 	m, meta := d.Message, d.Meta
 	meta.Queue = p.queue
-	v := &liveMessage{message: m, meta: meta, queue: p, own: d.Own, session: session, tag: d.Tag, brokerID: d.BrokerID, segment: ledger.Key(d.Segment), redelivered: d.Redelivered}
+	v := &liveMessage{message: m, meta: meta, queue: p, own: d.Own, batched: d.Batched, session: session, tag: d.Tag, brokerID: d.BrokerID, segment: ledger.Key(d.Segment), redelivered: d.Redelivered}
 	v.copyID = driver.CopyID{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: d.Copy}
 	if v.own && s.live.handleDuplicate(v) {
 		return

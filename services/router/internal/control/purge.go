@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -144,7 +145,8 @@ func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err
 	return purgeable, other, nil
 }
 
-// consume discards the next n messages from the remote brokers, or fewer if they become empty.
+// consume discards the next n messages from the remote brokers, or fewer if they become empty. It counts as the
+// brokers do, so a batch can be one message.
 func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
 	if n <= 0 {
 		return nil
@@ -153,12 +155,12 @@ func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
 		return err
 	}
 	for lastProgress, empty := time.Now(), false; n > 0; {
-		discarded, err := p.discardReceived(ctx, q, n)
+		discarded, counted, err := p.discardReceived(ctx, q, n)
 		if err != nil {
 			return err
 		}
 		if discarded > 0 {
-			n, p.deleted, lastProgress, empty = n-discarded, p.deleted+discarded, time.Now(), false
+			n, p.deleted, lastProgress, empty = n-counted, p.deleted+discarded, time.Now(), false
 			continue
 		}
 		wait := pollInterval
@@ -180,28 +182,31 @@ func (p *purge) consume(ctx context.Context, q *queue.Queue, n int64) error {
 	return p.Commit(ctx, func() error { return nil }) // commits the counters
 }
 
-// discardReceived discards the oldest ready entries of q that came from remote brokers, at most limit.
-func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64) (n int64, err error) {
+// discardReceived discards the oldest ready entries of q that came from remote brokers. It returns their number, and the
+// number of messages as which the brokers count them, which is at most limit.
+func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64) (n, counted int64, err error) {
 	draining := false
 	err = p.Exec(ctx, func() {
 		draining = p.Queues.Draining
-		var keys []ledger.Key
+		isBatched := make(map[ledger.Key]bool)
 		for _, r := range p.Stores.Remotes {
 			for e := range r.Store.Entries() {
 				if e.Queue.Name == q.Name && p.isReady(e) {
-					keys = append(keys, e.Key)
+					isBatched[e.Key] = r.Store.IsBatched(e)
 				}
 			}
 		}
-		slices.Sort(keys)
-		for _, key := range keys {
-			if n < limit && p.Discard(p.Stores.Entry(key)) {
-				n++
+		for _, key := range slices.Sorted(maps.Keys(isBatched)) {
+			if counted == limit || !p.Discard(p.Stores.Entry(key)) {
+				continue
+			}
+			if n++; !isBatched[key] {
+				counted++
 			}
 		}
 	})
 	if err == nil && draining && n == 0 {
-		return 0, publish.ErrShardMoving
+		return 0, 0, publish.ErrShardMoving
 	}
-	return n, err
+	return n, counted, err
 }

@@ -182,6 +182,9 @@ func (s *Store) Close() { s.ops = append(s.ops, "close") }
 // Segment returns s.Tags[e], which is 0 if the message has no migration tag.
 func (s *Store) Segment(e *broker.Entry) ledger.Key { return s.Tags[e] }
 
+// IsBatched returns false.
+func (*Store) IsBatched(*broker.Entry) bool { return false }
+
 // CopyID identifies e as the first copy of a message that Waybill wrote.
 func (*Store) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
 	return driver.CopyID{Queue: e.Queue.Name, ID: e.ID, Generation: e.Generation}, true

@@ -1,0 +1,118 @@
+//go:build integration
+
+package pulsar_test
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// putFromPython sends messages to the route "tasks" with Pulsar's Python client, and returns the hashes of their
+// payloads. testdata/producer.py lists the kinds.
+func (p *fixture) putFromPython(execution, kind string, count, size int, args ...string) []string {
+	p.Helper()
+	args = append([]string{"testdata/producer.py", p.server.URL(), p.topic("queue:" + execution + ":tasks"), kind, strconv.Itoa(count), strconv.Itoa(size)}, args...)
+	cmd := exec.CommandContext(p.Context(), harness.Python(p, "pulsar-client==3.13.0"), args...)
+	cmd.Stderr = p.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		p.Fatalf("the Python producer failed: %v\n%s", err, out)
+	}
+	return strings.Fields(string(out))
+}
+
+// wantPayloads acknowledges one delivery for each of the hashes, and checks that the payloads have them.
+func (p *fixture) wantPayloads(deliveries <-chan harness.ManualDelivery, hashes []string) {
+	p.Helper()
+	for len(hashes) > 0 {
+		d := harness.Receive(p, "a foreign message", deliveries)
+		d.End <- nil
+		i := slices.Index(hashes, fmt.Sprintf("%x", sha256.Sum256(d.Data)))
+		if i < 0 || d.Attempt != 1 {
+			p.Fatalf("got attempt %d of an altered or repeated payload of %d bytes", d.Attempt, len(d.Data))
+		}
+		hashes = slices.Delete(hashes, i, i+1)
+	}
+}
+
+func TestForeign_PayloadsArriveUnchanged(t *testing.T) {
+	t.Parallel()
+	p := newFixture(t, live.SharedPulsar(t), delayMs)
+	for i, c := range []struct {
+		kind        string
+		count, size int
+	}{
+		{"plain", 1, 1 << 20}, {"headers", 1, 10}, {"headers", 1, 0}, {"batched", 150, 10}, {"batched", 3, 0},
+		{"lz4", 2, 1000}, {"zlib", 2, 1000}, {"snappy", 2, 1000}, {"zstd", 20, 1000}, {"schema", 2, 10},
+	} {
+		execution := c.kind + strconv.Itoa(i)
+		deliveries, _ := p.work(execution, "tasks")
+		p.wantPayloads(deliveries, p.putFromPython(execution, c.kind, c.count, c.size))
+		harness.Await(t, execution+" to be drained", func() bool { return p.backlog("queue:"+execution+":tasks", "waybill") == 0 })
+	}
+}
+
+func TestForeign_UnreadableMessagesAreKeptAndNamed(t *testing.T) {
+	t.Parallel()
+	p, key := newFixture(t, live.SharedPulsar(t), delayMs), writePublicKey(t)
+	for _, c := range []struct {
+		kind                 string
+		count, size, entries int
+	}{{"chunked", 1, 6 << 20, 2}, {"encrypted", 30, 10, 30}} {
+		topic := "queue:" + c.kind + ":tasks"
+		p.putFromPython(c.kind, c.kind, c.count, c.size, key)
+		ordinary := p.putFromPython(c.kind, "plain", 20, 10)
+		deliveries, _ := p.work(c.kind, "tasks")
+		p.wantPayloads(deliveries, ordinary)
+		warning := p.topic(topic) + " is " + c.kind
+		awaitWarning(t, p.mesh, "pulsar", warning, true)
+		harness.Await(t, "only the unreadable messages to remain", func() bool { return p.backlog(topic, "waybill") == int64(c.entries) })
+
+		p.server.Admin(t, http.MethodPost, "persistent/"+live.Tenant+"/"+p.namespace+"/"+topic+"/subscription/waybill/skip_all", nil, nil)
+		awaitWarning(t, p.mesh, "pulsar", warning, false)
+	}
+}
+
+func writePublicKey(t *testing.T) string {
+	t.Helper()
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	der, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(t.TempDir(), "public.pem")
+	if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestForeign_PurgeDeletesWholeBatches(t *testing.T) {
+	t.Parallel()
+	p := newFixture(t, live.SharedPulsar(t), delayMs)
+	p.publish(client.Queue("purged", "tasks"), "own")
+	p.putFromPython("purged", "batched", 500, 10)
+	if out := p.mesh.Run("queue", "purge", "purged/tasks", "--yes"); out.Code != 0 || !strings.Contains(out.Stdout, "501") {
+		t.Errorf("got %+v, want 501 deleted messages", out)
+	}
+	harness.Await(t, "the topic to be empty", func() bool { return p.backlog("queue:purged:tasks", "waybill") == 0 })
+}
