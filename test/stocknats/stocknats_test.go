@@ -85,7 +85,7 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 	startServices(t, []string{"--nats", source})
 	run(source, [][2]string{
 		{"pub queue run/ready hello"}, {"pub queue run/later hello --delay 1h"}, {"pub queue run/dead hello"},
-		{"work run/dead --exec false --max-retries 1 --count 1"}, {"execution close finished"},
+		{"work run/dead --exec false --max-retries 1 --count 1"}, {"execution close finished --force"},
 		{"queue define mails --queue-concurrency 4"}, {"webhook add hook http://127.0.0.1:9/ --topic unused"},
 	}...)
 	awaitTransferred(source) // a worker exits before its outcome is committed
