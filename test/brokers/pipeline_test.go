@@ -3,6 +3,7 @@
 package brokers_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -30,6 +31,22 @@ func TestPipeline_SurvivesRouterAndBrokerKills(t *testing.T) {
 	})
 }
 
+func TestPipeline_SpansThreeBrokers(t *testing.T) {
+	rabbit, artemis, pulsar := live.StartRabbitMQ(t), live.StartArtemis(t), live.StartPulsar(t)
+	m := harness.Start(t, "--config", harness.WriteConfig(t, fmt.Sprintf(`
+brokers:
+  first: {name: rabbitmq, config: {amqp_url: %q}}
+  second: {name: artemis, config: {url: %q}}
+  third: %s
+routes:
+  - {pattern: /queue/*/split, broker: first}
+  - {pattern: /queue/*/parse, broker: second}
+  - {pattern: /queue/*/index, broker: third}
+`, rabbit.VirtualHost(t), artemis.URL(), pulsarConfig(t, pulsar))))
+	harness.RunPipeline(t, m, brokerKill(t, m, artemis), brokerKill(t, m, pulsar), brokerKill(t, m, rabbit))
+	m.NothingMissing()
+}
+
 // killableBroker is a broker that only one test uses.
 type killableBroker interface {
 	Kill(t testing.TB)
@@ -46,10 +63,15 @@ func meshKill(m *harness.Mesh) func() {
 func checkRemotePipeline(t *testing.T, server killableBroker, args []string) {
 	t.Helper()
 	m := harness.Start(t, args...)
-	harness.RunPipeline(t, m, meshKill(m), func() {
+	harness.RunPipeline(t, m, meshKill(m), brokerKill(t, m, server))
+	m.NothingMissing()
+}
+
+func brokerKill(t *testing.T, m *harness.Mesh, server killableBroker) func() {
+	t.Helper()
+	return func() {
 		server.Kill(t)
 		server.Start(t)
 		harness.Await(t, "the mesh to reconnect", m.Ready)
-	})
-	m.NothingMissing()
+	}
 }
