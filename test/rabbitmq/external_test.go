@@ -4,6 +4,9 @@ package rabbitmq_test
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +19,36 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
+
+// pikaMessages checks that the messages of Python's client arrive byte for byte, also after a retry.
+func (p *fixture) pikaMessages() {
+	deliveries := p.work("pika", "r", client.Backoff(10*time.Millisecond))
+	p.awaitDepth("queue:pika:r", 0)
+	cmd := exec.CommandContext(p.Context(), harness.Python(p, "pika==1.3.2"), "testdata/producer.py", p.amqp, "queue:pika:r")
+	cmd.Stderr = p.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		p.Fatalf("the Python producer failed: %v", err)
+	}
+	want := make(map[string]bool)
+	for hash := range strings.FieldsSeq(string(out)) {
+		want[hash+" attempt 1"], want[hash+" attempt 2"] = true, true
+	}
+	for len(want) > 0 {
+		d := harness.Receive(p, "a foreign message", deliveries)
+		got := fmt.Sprintf("%x attempt %d", sha256.Sum256(d.Data), d.Attempt)
+		if !want[got] {
+			p.Fatalf("got attempt %d of the altered or repeated payload %.40q", d.Attempt, d.Data)
+		}
+		delete(want, got)
+		if d.Attempt == 1 {
+			d.End <- errFails
+		} else {
+			d.End <- nil
+		}
+	}
+	p.mesh.AwaitDead("pika", "r", 0)
+}
 
 // copiedHeaders checks that external messages (published by a program other than Waybill) that
 // reuse another message's id and headers are treated as distinct messages.

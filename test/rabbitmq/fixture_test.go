@@ -37,7 +37,7 @@ func TestRabbit_Scenarios(t *testing.T) {
 		"HoldingQueueDeleted": (*fixture).holdingQueueDeleted, "ExternalHoldingQueue": (*fixture).externalHoldingQueue, "Delays": (*fixture).delays, "DelaysWithPriorities": (*fixture).delaysWithPriorities, "LongestDelay": (*fixture).longestDelay,
 		"CopiedHeaders": (*fixture).copiedHeaders, "IdenticalDeadLetters": (*fixture).identicalDeadLetters, "ExternalMessageKeepsAttempts": (*fixture).externalMessageKeepsAttempts,
 		"DuplicateDeadLetters": (*fixture).duplicateDeadLetters, "DeadLetterOrder": (*fixture).deadLetterOrder, "DeadLetterPagination": (*fixture).deadLetterPagination,
-		"Orphans": (*fixture).orphans, "History": (*fixture).history, "TopicStats": (*fixture).topicStats, "ExternalJobs": (*fixture).externalJobs, "PrefetchResize": (*fixture).prefetchResize,
+		"PikaMessages": (*fixture).pikaMessages, "Orphans": (*fixture).orphans, "History": (*fixture).history, "TopicStats": (*fixture).topicStats, "ExternalJobs": (*fixture).externalJobs, "PrefetchResize": (*fixture).prefetchResize,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
