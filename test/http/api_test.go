@@ -1,11 +1,13 @@
 package http_test
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
 	"slices"
 	"strconv"
@@ -316,6 +318,27 @@ func TestFunction_Call(t *testing.T) {
 	}
 	wantProblem(t, call(t, m.HTTP, "POST", api+"/functions/default/shout", ""), http.StatusBadGateway, protocol.CodeFunctionFailed)
 	wantProblem(t, call(t, m.HTTP, "POST", api+"/functions/default/nobody", ""), http.StatusNotFound, protocol.CodeFunctionNotFound)
+}
+
+// Many clients send the whole request before they read the response.
+func TestOversizedBody_GetsResponseAfterUpload(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, m.HTTP+api+"/queues/e/r/messages", strings.NewReader(strings.Repeat("x", 48<<20)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := net.Dial("tcp", request.Host)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if err := request.Write(conn); err != nil {
+		t.Fatal(err)
+	}
+	if status, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(status, " 413 ") {
+		t.Errorf("got the status line %q (%v), want 413", status, err)
+	}
 }
 
 func TestErrors_AreProblemDetailsWithCode(t *testing.T) {

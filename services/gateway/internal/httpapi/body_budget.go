@@ -20,6 +20,8 @@ import (
 const (
 	// freeBodyBytes of each body are read without a reservation. The connection itself uses about as much memory.
 	freeBodyBytes = 16 << 10
+	// maxDiscardedBytes limits what is read of a body beyond its size limit.
+	maxDiscardedBytes = 64 << 20
 	// maxBudgetWait limits the wait for a reservation.
 	maxBudgetWait = 20 * time.Second
 	// slowUploadTime is how long after its reservation an incomplete body counts as slow.
@@ -52,7 +54,13 @@ func limitBodies(size int64) func(huma.Context, func(huma.Context)) {
 		if callerOf(r.Context()) != nil {
 			body.user = mesh.UserOf(r.Context())
 		}
-		defer body.release()
+		defer func() {
+			body.release()
+			if body.read >= ctx.Operation().MaxBodyBytes {
+				// A client that is still sending would get a connection reset instead of the 413 response.
+				_, _ = io.CopyN(io.Discard, r.Body, maxDiscardedBytes)
+			}
+		}()
 		next(bodyContext{ctx, body})
 	}
 }
