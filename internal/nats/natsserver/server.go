@@ -365,6 +365,8 @@ func (o Options) server(name string) *server.Options {
 		// Half of Waybill's messages go to single-use subjects (per-delivery acknowledgment
 		// subjects and inboxes), so the subject cache would only churn.
 		NoSublistCache: true,
+		// By default, the server keeps 10,000 closed connections for its monitoring API, which takes about 20 MB.
+		MaxClosedClients: 64,
 		// Pings detect a frozen service, which keeps receiving its share of queue-group requests
 		// until it is disconnected.
 		PingInterval: wire.PingInterval,
