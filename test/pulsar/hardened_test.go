@@ -20,7 +20,8 @@ import (
 
 // The broker has TLS and topic policies, and creates nothing automatically. The mesh's role administers one tenant. The
 // test's own requests are anonymous, which makes them those of a superuser.
-func TestHardened(t *testing.T) {
+func TestHardened(t *testing.T) { //nolint:tparallel // the subtests share one broker
+	t.Parallel()
 	cert, port, adminPort, until := harness.NewCertificate(t), porttest.Port(t), porttest.Port(t), time.Now().Add(time.Hour)
 	server := live.StartPulsar(t,
 		fmt.Sprintf("brokerServicePortTls=%d", port), fmt.Sprintf("webServicePortTls=%d", adminPort),
@@ -59,6 +60,10 @@ func TestHardened(t *testing.T) {
 		awaitWarning(t, m, "far", "a message TTL", false)
 	})
 	t.Run("Conformance", func(t *testing.T) {
-		brokertest.Run(t, conformanceTargetOn(t, server, login("waybill"), adapter.Capabilities))
+		run := brokertest.RunCore // a second full run would exceed the time limit of make test-pulsar
+		if harness.Soak(t) > 0 {
+			run = brokertest.Run
+		}
+		run(t, conformanceTargetOn(t, server, login("waybill"), adapter.Capabilities))
 	})
 }

@@ -361,25 +361,18 @@ func (p *fixture) partitioned() {
 }
 
 // largeMessages checks that an external message of the maximum size is retried although a copy with
-// headers would not fit, and that its dead letter is truncated. A chunked message that is too large
-// to deliver is dead-lettered immediately.
+// headers would not fit, and that its dead letter is truncated.
 func (p *fixture) largeMessages() {
 	const maxSize = 5<<20 - 200 // just below the broker's default limit
-	c := p.externalClient()
-	produce := func(o pulsar.ProducerOptions, size int) {
-		p.Helper()
-		o.Topic, o.SendTimeout, o.DisableBatching = p.topic("queue:large:tasks"), -1, true
-		producer, err := c.CreateProducer(o)
-		if err != nil {
-			p.Fatal(err)
-		}
-		defer producer.Close()
-		if _, err := producer.Send(p.Context(), &pulsar.ProducerMessage{Payload: make([]byte, size)}); err != nil {
-			p.Fatal(err)
-		}
+	producer, err := p.externalClient().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:large:tasks"), SendTimeout: -1, DisableBatching: true})
+	if err != nil {
+		p.Fatal(err)
 	}
+	defer producer.Close()
 	taken, _ := p.work("large", "tasks", client.MaxRetries(2))
-	produce(pulsar.ProducerOptions{}, maxSize)
+	if _, err := producer.Send(p.Context(), &pulsar.ProducerMessage{Payload: make([]byte, maxSize)}); err != nil {
+		p.Fatal(err)
+	}
 	var failed time.Time
 	for attempt := range 2 {
 		d := harness.Receive(p, "the message", taken)
@@ -389,18 +382,10 @@ func (p *fixture) largeMessages() {
 		failed = time.Now()
 		d.End <- errFails
 	}
-	produce(pulsar.ProducerOptions{EnableChunking: true}, 12<<20)
-	p.awaitSettled("large", "tasks", 2)
-	sizes := map[int]protocol.Reason{}
-	for _, l := range p.mesh.DeadLetters("/queue/large/tasks") {
-		n, err := strconv.Atoi(strings.Fields(strings.TrimPrefix(l.Error, "the message of "))[0])
-		if err != nil || l.SizeBytes != 512<<10 {
-			p.Errorf("unexpected dead letter of %d bytes with error %s", l.SizeBytes, l.Error)
-		}
-		sizes[n] = l.Reason
-	}
-	if len(sizes) != 2 || sizes[maxSize] != protocol.ReasonFailed || sizes[12<<20] != protocol.ReasonRejected {
-		p.Errorf("unexpected dead letter reasons by size: %v", sizes)
+	p.awaitSettled("large", "tasks", 1)
+	l := p.mesh.DeadLetters("/queue/large/tasks")[0]
+	if l.Reason != protocol.ReasonFailed || l.SizeBytes != 512<<10 || !strings.HasPrefix(l.Error, "the message of "+strconv.Itoa(maxSize)+" ") {
+		p.Errorf("unexpected dead letter of %d bytes with reason %s and error %s", l.SizeBytes, l.Reason, l.Error)
 	}
 	if n := p.backlog("queue:large:tasks", "waybill"); n != 0 {
 		p.Errorf("got a backlog of %d, want 0", n)

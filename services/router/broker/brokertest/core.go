@@ -29,8 +29,8 @@ var coreCases = []string{
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",
 }
 
-// runCore runs the core cases. It fails if coreCases names a case that does not exist.
-func runCore(t *testing.T, target Target) {
+// RunCore runs the core cases. It fails if coreCases names a case that does not exist.
+func RunCore(t *testing.T, target Target) {
 	all := slices.Concat(parallelCases, serialCases)
 	for _, name := range coreCases {
 		if !slices.ContainsFunc(all, func(c testCase) bool { return c.name == name }) {

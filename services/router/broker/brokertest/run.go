@@ -273,7 +273,7 @@ func Run(t *testing.T, target Target) {
 		t.Fatal("the target must set Restart, Disconnect and SuspendRetry, and must set Put exactly if the broker supports external producers")
 	}
 	if testing.Short() {
-		runCore(t, target)
+		RunCore(t, target)
 		return
 	}
 	run(t, target, parallelCases, serialCases)
