@@ -34,6 +34,8 @@ func (minimalBroker) Info() driver.Info {
 func (minimalBroker) Health() driver.Health       { return driver.Health{} }
 func (minimalBroker) ValidateName(string) error   { return nil }
 func (minimalBroker) Durability(string) string    { return protocol.DurabilityFsync }
+
+func (minimalBroker) CheckAccess(context.Context, string) error { return nil }
 func (minimalBroker) Open(context.Context) error  { return nil }
 func (minimalBroker) Close(context.Context) error { return nil }
 func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.RemoteStore {

@@ -242,6 +242,9 @@ func (b *Broker) Health() driver.Health { return b.State }
 // Durability returns protocol.DurabilityInterval.
 func (*Broker) Durability(string) string { return protocol.DurabilityInterval }
 
+// CheckAccess permits every queue.
+func (*Broker) CheckAccess(context.Context, string) error { return nil }
+
 // ValidateName accepts every name.
 func (*Broker) ValidateName(string) error { return nil }
 
