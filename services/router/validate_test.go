@@ -31,13 +31,13 @@ type minimalBroker struct{ broker.Remote }
 func (minimalBroker) Info() driver.Info {
 	return driver.Info{ID: "minimal", Capabilities: driver.Capabilities{Delay: driver.DelayNone}, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}}
 }
-func (minimalBroker) Health() driver.Health       { return driver.Health{} }
-func (minimalBroker) ValidateName(string) error   { return nil }
-func (minimalBroker) Durability(string) string    { return protocol.DurabilityFsync }
+func (minimalBroker) Health() driver.Health     { return driver.Health{} }
+func (minimalBroker) ValidateName(string) error { return nil }
+func (minimalBroker) Durability(string) string  { return protocol.DurabilityFsync }
 
 func (minimalBroker) CheckAccess(context.Context, string) error { return nil }
-func (minimalBroker) Open(context.Context) error  { return nil }
-func (minimalBroker) Close(context.Context) error { return nil }
+func (minimalBroker) Open(context.Context) error                { return nil }
+func (minimalBroker) Close(context.Context) error               { return nil }
 func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	return &minimalStore{shard: shard, queues: make(map[string][]int64)}
 }

@@ -115,4 +115,13 @@ func TestForeign_PurgeDeletesWholeBatches(t *testing.T) {
 		t.Errorf("got %+v, want 501 deleted messages", out)
 	}
 	harness.Await(t, "the topic to be empty", func() bool { return p.backlog("queue:purged:tasks", "waybill") == 0 })
+
+	deliveries, _ := p.work("busy", "tasks", client.Concurrency(50))
+	p.putFromPython("busy", "batched", 1000, 10)
+	for range 50 {
+		harness.Receive(t, "a running handler", deliveries)
+	}
+	if out := p.mesh.Run("queue", "purge", "busy/tasks", "--yes"); out.Code != 0 || !strings.Contains(out.Stdout, "950") {
+		t.Errorf("with running handlers: got %+v, want 950 deleted messages", out)
+	}
 }

@@ -2,7 +2,7 @@ package clientwire
 
 // RevalidateRequest checks whether deliveries of one shard are still assigned to a worker. Each
 // delivery is identified by the last token of its reply subject. The request is sent to
-// SubjectRevalidate and has no side effects.
+// SubjectRevalidate. It postpones the backstop timeout of each valid delivery, so it must not list an overdue one.
 type RevalidateRequest struct {
 	WorkerID string   `json:"worker_id"`
 	Tokens   []string `json:"tokens"`

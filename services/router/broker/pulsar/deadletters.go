@@ -3,6 +3,7 @@
 package pulsar
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
@@ -243,27 +244,28 @@ func (b *Broker) move(ctx context.Context, from source, to string) error {
 	}
 }
 
+// moveBatch transfers n messages. It leaves unreadable ones in place, and returns an error after it has moved the others.
 func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64) error {
 	r := &backlogReader{b: b, from: from, remaining: n}
 	defer r.Close(ctx) //nolint:errcheck // always nil
-	for {
+	var failure error
+	for isLast := false; !isLast; {
 		var all []*pulsar.ProducerMessage
 		var ids []pulsar.MessageID
 		for len(all) < driverutil.AdminBatchSize {
 			m, err := r.receive(ctx)
-			if err != nil {
-				return err
+			if isLast = m == nil; !isLast {
+				err = checkReadable(m)
 			}
-			if m == nil {
+			if failure = cmp.Or(failure, err); isLast {
 				break
 			}
-			if err := checkReadable(m); err != nil {
-				return err
+			if err == nil {
+				all, ids = append(all, copyMessage(m)), append(ids, m.ID())
 			}
-			all, ids = append(all, copyMessage(m)), append(ids, m.ID())
 		}
 		if len(all) == 0 {
-			return nil
+			break
 		}
 		if err := b.writeAll(ctx, to, all); err != nil {
 			return err
@@ -272,6 +274,7 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 			return err
 		}
 	}
+	return failure
 }
 
 func copyMessage(m pulsar.Message) *pulsar.ProducerMessage {

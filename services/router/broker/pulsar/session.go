@@ -455,13 +455,13 @@ func (x *session) lastSeq() uint64 {
 }
 
 // inFlightUpTo returns the number of deliveries up to seq that the shard still holds. It excludes
-// those being acknowledged, which the broker may no longer count.
+// those being acknowledged, which the broker may no longer count. Like the broker, it counts a batch as one.
 func (x *session) inFlightUpTo(seq uint64) int64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	n := int64(-len(x.requeueBuffer))
 	for _, h := range x.deliveries {
-		if h.seq <= seq && !h.settled {
+		if h.seq <= seq && !h.settled && !h.delivery.Batched {
 			n++
 		}
 	}

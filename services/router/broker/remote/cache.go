@@ -111,6 +111,7 @@ type dedupEntry struct {
 	at          time.Time
 	receipt     broker.Receipt
 	stored      bool
+	rejected    bool // the message was not stored, so only number still applies
 	waiters     []any
 	retryable   bool // the result is unknown, so the next duplicate is written, with the message ID in the field unconfirmed
 	unconfirmed unconfirmedPublish
@@ -138,7 +139,7 @@ func (d *dedupCache) find(p *broker.Publish) *dedupEntry {
 		return nil
 	}
 	in, key, number := d.locate(p)
-	if first, known := in.get(key); known && first.number == number {
+	if first, known := in.get(key); known && first.number == number && !first.rejected {
 		return first
 	}
 	return nil
@@ -163,7 +164,7 @@ func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 	first, _ := in.get(key)
 	tag := p.Tag
 	switch {
-	case !first.isRecent() || first.number < number:
+	case !first.isRecent() || first.number < number || first.number == number && first.rejected:
 		in.put(key, &dedupEntry{number: number, at: time.Now()}, protocol.DedupWindow)
 		if first != nil && len(first.waiters) > 0 {
 			shard.Post(func() { first.rejectWaiters(errAbandoned, shard) })
@@ -221,10 +222,8 @@ func (d *dedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) 
 	if first == nil {
 		return
 	}
-	if first.retryable = first.unconfirmed != (unconfirmedPublish{}); !first.retryable {
-		in, key, _ := d.locate(p)
-		in.remove(key)
-	}
+	first.retryable = first.unconfirmed != (unconfirmedPublish{})
+	first.rejected = !first.retryable
 	first.rejectWaiters(err, shard)
 }
 

@@ -128,7 +128,12 @@ func TestPublish_SlotHoldsOnlyItsLatestMessage(t *testing.T) {
 		publish(2)
 		f.wantEvents("stored", "stored", "stored")
 		want(f, "message of the receipt", protocol.MessageID(f.shard.receipt.ID), protocol.MessageID{2})
-		f.wantWritten("12")
+		publish(3)
+		f.finish(2, driver.ErrNotWritten)
+		publish(2)
+		f.wantEvents(unavailable, timedOut)
+		publish(3)
+		f.wantWritten("1233")
 	})
 }
 

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -83,6 +82,8 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Outstanding(q.Name)
 		for e := range p.Stores.EntriesOf(q.Name) {
 			switch ready, remote := p.isReady(e), stores.IsRemote(e); {
+			case p.isBatched(e) && len(p.remote) > 0:
+				received--
 			case ready && (!remote || len(p.remote) == 0):
 				keys = append(keys, e.Key)
 			case !ready && remote:
@@ -188,20 +189,21 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 	draining := false
 	err = p.Exec(ctx, func() {
 		draining = p.Queues.Draining
-		isBatched := make(map[ledger.Key]bool)
+		var keys []ledger.Key
 		for _, r := range p.Stores.Remotes {
 			for e := range r.Store.Entries() {
 				if e.Queue.Name == q.Name && p.isReady(e) {
-					isBatched[e.Key] = r.Store.IsBatched(e)
+					keys = append(keys, e.Key)
 				}
 			}
 		}
-		for _, key := range slices.Sorted(maps.Keys(isBatched)) {
-			if counted == limit || !p.Discard(p.Stores.Entry(key)) {
-				continue
-			}
-			if n++; !isBatched[key] {
-				counted++
+		slices.Sort(keys)
+		for _, key := range keys {
+			e := p.Stores.Entry(key)
+			if isBatched := p.isBatched(e); counted < limit && p.Discard(e) {
+				if n++; !isBatched {
+					counted++
+				}
 			}
 		}
 	})
@@ -209,4 +211,10 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 		return 0, 0, publish.ErrShardMoving
 	}
 	return n, counted, err
+}
+
+// isBatched reports whether a remote broker counts e as one with the message that follows it.
+func (p *purge) isBatched(e *broker.Entry) bool {
+	r := p.Stores.RemoteOf(e)
+	return r != nil && r.Store.IsBatched(e)
 }
