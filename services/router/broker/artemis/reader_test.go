@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"reflect"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -61,7 +62,7 @@ func FuzzReader_DecodesLibraryFrames(f *testing.F) {
 		if name == "" {
 			return
 		}
-		want := frame.New(frame.MESSAGE, frame.ContentLength, fmt.Sprint(len(body)), frame.MessageId, "1", name, value)
+		want := frame.New(frame.MESSAGE, frame.ContentLength, strconv.Itoa(len(body)), frame.MessageId, "1", name, value)
 		want.Body = body
 		var encoded bytes.Buffer
 		if err := frame.NewWriter(&encoded).Write(want); err != nil {

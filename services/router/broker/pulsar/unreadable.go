@@ -22,7 +22,7 @@ func passEncrypted() *pulsar.MessageDecryptionInfo {
 // The client returns only the last chunk of an uncompressed message from a C++ or Python producer, and that cannot be
 // told apart from a complete payload. A complete one would exceed the size of a retry or dead letter.
 func checkReadable(m pulsar.Message) error {
-	reason := ""
+	var reason string
 	switch {
 	case m.GetEncryptionContext() != nil:
 		reason = "encrypted"

@@ -24,7 +24,7 @@ func (b *Broker) channelError(channel string, err error) error {
 func (b *Broker) CheckAccess(ctx context.Context, queue string) error {
 	topic := scope.SubscribedTopic(queue)
 	if topic == "" || b.Unavailable() != nil {
-		return nil
+		return nil //nolint:nilerr // an outage does not deny access
 	}
 	if err := b.trySubscriber(ctx, (*client.PubSub).Subscribe, b.channelOf(topic)); isDenied(err) {
 		return b.channelError(b.channelOf(topic), err)

@@ -200,10 +200,13 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 		slices.Sort(keys)
 		for _, key := range keys {
 			e := p.Stores.Entry(key)
-			if isBatched := p.isBatched(e); counted < limit && p.Discard(e) {
-				if n++; !isBatched {
-					counted++
-				}
+			isBatched := p.isBatched(e)
+			if counted == limit || !p.Discard(e) {
+				continue
+			}
+			n++
+			if !isBatched {
+				counted++
 			}
 		}
 	})
