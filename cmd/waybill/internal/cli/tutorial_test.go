@@ -21,7 +21,7 @@ var (
 	// variableText matches output that differs between runs: ids, ports and durations.
 	variableText = regexp.MustCompile(messageID.String() + `|(127\.0\.0\.1|mq\.example\.com):\d+|\b[\d.m]+(µs|ms|s)\b`)
 	// readOnlyCommand matches commands that are safe to repeat until the mesh has caught up.
-	readOnlyCommand = regexp.MustCompile(`^waybill (\w+ ls|dlq show|history)\b`)
+	readOnlyCommand = regexp.MustCompile(`^waybill (\w+ ls|dlq show|message history)\b`)
 )
 
 // TestGettingStarted_CommandsPrintDocumentedOutput runs the console blocks of the tutorial in order.
