@@ -3,7 +3,7 @@ package format
 // The format levels of this build. docs/reference/compatibility.md describes how to add a level.
 const (
 	// Newest is the highest level that this build reads and writes. A new mesh starts at this level.
-	Newest Level = 4
+	Newest Level = 5
 	// Oldest is the lowest level of a mesh that this build can join.
 	Oldest Level = 4
 	// OldestBackup is the lowest level of a backup that this build can restore. A restore converts a backup
