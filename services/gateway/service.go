@@ -207,7 +207,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Gate: gate, Logger: s.log})
 	if err != nil {
 		return err
 	}

@@ -49,6 +49,9 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
+	if err := wire.RequireOptions(d.gate, route.Options.Merge(next)); err != nil {
+		return reply, err
+	}
 	overrides, err := checkSubscribers(cache, queue, next, doc.Reservations)
 	if err != nil {
 		return reply, err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -37,6 +38,8 @@ type Options struct {
 	Config *meshconfig.Manager
 	Users  *users.Store
 	Logger *slog.Logger
+	// Gate decides which queue options the mesh's format level allows. If it is nil, the level is format.Oldest.
+	Gate *format.Gate
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
 	KeepaliveTimeout time.Duration
 }
@@ -48,6 +51,7 @@ type Directory struct {
 	shards *fanout.Client
 	config *meshconfig.Manager
 	users  *users.Store
+	gate   *format.Gate
 	log    *slog.Logger
 
 	cache     *workerCache
@@ -68,7 +72,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
+		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, gate: o.Gate, log: o.Logger,
 		cache: newWorkerCache(), cursor: o.Bucket.NewCursor(workerKey + ">"), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
