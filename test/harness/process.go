@@ -35,7 +35,11 @@ func spawn(t testing.TB, name string, cmd *exec.Cmd, stdout io.Writer) *Process 
 	if stdout != nil {
 		cmd.Stdout = stdout
 	}
-	cmd.SysProcAttr = ownGroup()
+	attributes := ownGroup()
+	if cmd.SysProcAttr != nil {
+		attributes.Credential = cmd.SysProcAttr.Credential
+	}
+	cmd.SysProcAttr = attributes
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("failed to start %s: %v", name, err)
 	}

@@ -16,8 +16,13 @@ var PythonSDKDependencies = []string{"nats-py==2.16.0", "nkeys==0.2.1", "opentel
 // working tree.
 func PythonSDK(t testing.TB, args ...string) *exec.Cmd {
 	t.Helper()
-	tools := []string{"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1", "mypy==2.5.0"}
-	python := Python(t, slices.Concat(PythonSDKDependencies, tools)...)
+	return PythonSDKWith(t, []string{"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1", "mypy==2.5.0"}, args...)
+}
+
+// PythonSDKWith is like PythonSDK, but the interpreter can import the SDK and the given packages (NAME==VERSION).
+func PythonSDKWith(t testing.TB, packages []string, args ...string) *exec.Cmd {
+	t.Helper()
+	python := Python(t, slices.Concat(PythonSDKDependencies, packages)...)
 	cache := filepath.Join(filepath.Dir(python), "..", "cache")
 	cmd := exec.Command(python, args...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(sdkDir(t, "python"), "src"),

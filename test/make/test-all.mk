@@ -11,12 +11,12 @@ SEARCH ?= 2m
 
 TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluster test-storage test-skew test-scale \
 	test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
-	test-languages test-console test-contracts test-deploy test-release
+	test-languages test-relay test-console test-contracts test-deploy test-release
 
 # Parts of test-all or soak name these packages and run all of their tests. test-other runs every other package.
 NAMED_PACKAGES := ./services/router/broker/brokertest/live $(addprefix ./test/,alerts artemis brokers chaos cluster \
-	conformance console deploy http polyglot protocol pulsar rabbitmq rabbitmq/cluster redis release scale security \
-	skew stocknats storage)
+	conformance console deploy http polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay release scale \
+	security skew stocknats storage)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
 # The tests of these packages start hundreds of programs, so test-race leaves them to soak-race-programs.
@@ -93,6 +93,9 @@ test-security:
 
 test-languages:
 	$(SUITETEST) ./test/polyglot
+
+test-relay:
+	$(SUITETEST) ./test/relay
 
 test-console:
 	$(SUITETEST) ./test/console

@@ -75,6 +75,12 @@ func ForBrokers(dir string) Resolver {
 	return Resolver{dir: dir, envPrefix: "WAYBILL_BROKER_SECRET_", flag: "--broker-secrets", service: "router"}
 }
 
+// ForRelay returns the resolver for the database password of a relay. It reads the files in dir, unless
+// dir is empty, and the variables that start with WAYBILL_RELAY_SECRET_.
+func ForRelay(dir string) Resolver {
+	return Resolver{dir: dir, envPrefix: "WAYBILL_RELAY_SECRET_", flag: "--database-secrets", service: "relay"}
+}
+
 // Resolve returns the current value of a reference without trailing line breaks. It returns
 // INVALID_ARGS if the reference is invalid or its value is missing, empty or larger than MaxBytes.
 // Errors include neither the value nor the directory.

@@ -27,4 +27,5 @@ export type {
 } from "./options.js";
 export type { ScopedClient } from "./scoped.js";
 export { activeContext, withContext } from "./tracing.js";
+export { publishTx, type Transaction } from "./transaction.js";
 export type { Worker } from "./worker.js";

@@ -21,9 +21,9 @@ var commandGroups = []kong.Group{
 
 // helpFooter ends the top-level help.
 const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo,
-observer match, broker capabilities, config check and config schema work
-without a running mesh. For a stopped mesh, use config --data DIR and
-restore --data DIR.
+observer match, broker capabilities, config check, config schema and
+relay --print-schema work without a running mesh. For a stopped mesh, use
+config --data DIR and restore --data DIR.
 
 Terms:
   mesh          one deployment of Waybill's services, connected through NATS
@@ -94,6 +94,7 @@ var examples = map[string]string{
 	"webhook rotate": "waybill webhook rotate parser",
 	"webhook rm":     "waybill webhook rm parser",
 
+	"relay":        "waybill relay --database postgres://relay@db.example.com/shop\nwaybill relay --database 'postgres://relay:{file:password}@db.example.com/shop' --database-secrets /run/secrets\nwaybill relay --print-schema > outbox.sql",
 	"schedule add": "waybill schedule add nightly '30 2 * * *' --queue reports/build --time-zone Europe/Berlin\nwaybill schedule add heartbeat '*/10 * * * * *' ping --topic heartbeats\nwaybill schedule add cleanup @hourly '{\"days\": 30}' --queue default --function files::clean --replace",
 	"schedule ls":  "waybill schedule ls\nwaybill schedule ls --json",
 	"schedule rm":  "waybill schedule rm nightly",
@@ -215,6 +216,7 @@ var details = map[string]string{
 	"queue define":            "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
 	"queue show":              "Shows the options in effect, including the broker's defaults.",
 	"mesh reconcile":          "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
+	"relay":                   "Publishes each committed row of the table waybill_outbox and then deletes it. Runs until Ctrl-C, and waits while the database or the mesh is unavailable. Several relays can share a table. A row that the mesh refuses stays in the table with its error, and blocks the later rows of its message group.",
 	"schedule add":            "Repeating the command changes nothing. After an outage, the ticks of the last two minutes are published, or else the latest missed tick. A time of day that daylight saving skips runs at the change, and one that it repeats runs once. Messages have the headers x-schedule-name and x-schedule-tick.",
 	"schedule ls":             "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed. With --json, the output also has the payloads, headers and full errors.",
 	"task cancel":             "Messages that the task has already redriven or discarded are not restored.",

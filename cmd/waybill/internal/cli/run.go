@@ -59,6 +59,7 @@ type commands struct {
 	Work    workCmd    `cmd:"" group:"messages" help:"Consume a queue of an execution, or serve a function."`
 	Observe observeCmd `cmd:"" group:"messages" help:"Consume a topic, by default from a durable queue."`
 	Call    callCmd    `cmd:"" group:"messages" help:"Call a function that a worker serves and print its result."`
+	Relay   relayCmd   `cmd:"" group:"messages" help:"Publish the rows of a PostgreSQL outbox table."`
 
 	Queue     queueCmd     `cmd:"" group:"manage" help:"Inspect, configure, pause and purge queues."`
 	Message   messageCmd   `cmd:"" group:"manage" help:"Trace, cancel and release messages."`

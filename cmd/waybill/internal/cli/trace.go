@@ -29,6 +29,8 @@ func serviceName(command string) string {
 		return "waybill"
 	case "work", "observe":
 		return "waybill-worker"
+	case "relay":
+		return "waybill-relay"
 	default:
 		return "waybill-cli"
 	}

@@ -12,6 +12,7 @@ from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteS
 from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
 from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
+from ._transaction import publish_tx, publish_tx_async
 
 __all__ = [
     "Auth",
@@ -50,4 +51,6 @@ __all__ = [
     "Worker",
     "connect",
     "connect_sync",
+    "publish_tx",
+    "publish_tx_async",
 ]

@@ -1,0 +1,242 @@
+// Package relay publishes the rows of a PostgreSQL outbox table to a mesh.
+//
+// A relay locks one destination per transaction, publishes its oldest rows in order, and deletes them. Any number of
+// relays may share a table. See docs/decisions/0055-transactional-outbox.md.
+package relay
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
+)
+
+const (
+	// maxClaims limits the concurrent transactions. Failing destinations may use only half of them.
+	maxClaims = 8
+	// maxBatchRows limits the rows of one transaction, and thereby the rows that a crash leaves unrecorded.
+	maxBatchRows = 512
+	// batchDuration is the time after which a batch starts no further publish.
+	batchDuration = time.Second
+	// publishTimeout and claimTimeout count from the start of a transaction, so a relay that was frozen
+	// sends nothing after it has lost its lock.
+	publishTimeout = 10 * time.Second
+	claimTimeout   = 20 * time.Second
+	// stopGrace is how long a publish may continue during a shutdown.
+	stopGrace = 3 * time.Second
+	// minBackoff and maxBackoff bound the delay before a failed operation is repeated.
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = 2 * time.Second
+)
+
+// store is the part of Table that a Relay uses.
+type store interface {
+	destinations(ctx context.Context) ([]string, error)
+	listen(ctx context.Context, wake func(destination string)) error
+	claim(ctx context.Context, destination string, limit int, publish func([]row) outcome) error
+}
+
+// publisher is the part of Mesh that a Relay uses.
+type publisher interface {
+	PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error)
+	Err() error
+	isConnected() bool
+}
+
+// outcome is the result of publishing a batch. Rows that it does not list stay unchanged.
+type outcome struct {
+	published []int64
+	refused   map[int64]error
+	failure   error // the temporary or unknown result that ended the batch
+}
+
+// Relay publishes the rows of one table, with one goroutine for each destination that has rows.
+type Relay struct {
+	table        store
+	mesh         publisher
+	pollInterval time.Duration
+	log          *slog.Logger
+
+	claims, retries *semaphore.Weighted
+	goroutines      sync.WaitGroup
+
+	mu sync.Mutex
+	// draining has an entry for each destination with a goroutine. It is true if a row may have been
+	// committed since that goroutine last read the table.
+	draining map[string]bool
+}
+
+// New returns a relay for a *Table and a *Mesh that is ready to Run. It searches the table every pollInterval, which
+// must be positive, for rows that no notification has announced.
+func New(table store, mesh publisher, pollInterval time.Duration, log *slog.Logger) *Relay {
+	return &Relay{
+		table: table, mesh: mesh, pollInterval: pollInterval, log: logthrottle.New(log), draining: map[string]bool{},
+		claims: semaphore.NewWeighted(maxClaims), retries: semaphore.NewWeighted(maxClaims / 2),
+	}
+}
+
+// Run publishes rows until ctx ends, and outlasts any outage of the database or the mesh. It returns once the
+// running transactions have ended.
+func (r *Relay) Run(ctx context.Context) {
+	publishing, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	wake := func(destination string) {
+		if r.markChanged(destination) {
+			r.goroutines.Go(func() { r.drain(ctx, publishing, destination) })
+		}
+	}
+	r.goroutines.Go(func() {
+		for {
+			err := r.table.listen(ctx, wake)
+			if ctx.Err() == nil {
+				r.log.Warn("failed to listen for new rows; retrying", "error", err)
+			}
+			if !sleep(ctx, maxBackoff) {
+				return
+			}
+		}
+	})
+	for isRunning := true; isRunning; isRunning = sleep(ctx, r.pollInterval) {
+		r.poll(ctx, wake)
+	}
+	defer time.AfterFunc(stopGrace, abort).Stop()
+	r.goroutines.Wait()
+}
+
+func (r *Relay) poll(ctx context.Context, wake func(destination string)) {
+	polling, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	destinations, err := r.table.destinations(polling)
+	if err != nil && ctx.Err() == nil {
+		r.log.Warn("failed to search for new rows; retrying", "error", err)
+	}
+	for _, destination := range destinations {
+		wake(destination)
+	}
+}
+
+// markChanged records that a destination may have new rows. It reports whether the caller must start its goroutine.
+func (r *Relay) markChanged(destination string) (isNew bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, isDraining := r.draining[destination]
+	r.draining[destination] = isDraining
+	return !isDraining
+}
+
+// retire unregisters the goroutine of a destination. It returns false if the destination may have new rows.
+func (r *Relay) retire(destination string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.draining[destination] {
+		r.draining[destination] = false
+		return false
+	}
+	delete(r.draining, destination)
+	return true
+}
+
+// drain publishes the rows of a destination until none is left or ctx ends. publishing aborts a running publish.
+func (r *Relay) drain(ctx, publishing context.Context, destination string) {
+	var backoff time.Duration // 0 unless the last batch failed
+	for sleep(ctx, backoff) {
+		result, err := r.forward(ctx, publishing, destination, backoff > 0)
+		switch {
+		case err != nil:
+			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil {
+				r.log.Warn("failed to publish rows; retrying", "destination", destination, "error", err)
+			}
+		case len(result.published)+len(result.refused) == 0 && r.retire(destination):
+			return
+		default:
+			backoff = 0
+		}
+	}
+}
+
+// forward publishes one batch in one transaction. A retry reads only one row, because it is likely to fail again.
+func (r *Relay) forward(ctx, publishing context.Context, destination string, isRetry bool) (result outcome, err error) {
+	limit := maxBatchRows
+	if isRetry {
+		if err := r.retries.Acquire(ctx, 1); err != nil {
+			return result, err
+		}
+		defer r.retries.Release(1)
+		limit = 1
+	}
+	if err := r.claims.Acquire(ctx, 1); err != nil {
+		return result, err
+	}
+	defer r.claims.Release(1)
+	if !r.mesh.isConnected() { // holding the lock would delay a relay that is connected
+		return result, protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh")
+	}
+	publishing, cancel := context.WithTimeout(publishing, publishTimeout)
+	defer cancel()
+	claiming, cancel := context.WithTimeout(context.WithoutCancel(ctx), claimTimeout) // a shutdown still records the results
+	defer cancel()
+	err = r.table.claim(claiming, destination, limit, func(rows []row) outcome {
+		starting, cancel := context.WithTimeout(ctx, batchDuration)
+		defer cancel()
+		result = r.publish(starting, publishing, destination, rows)
+		return result
+	})
+	if err == nil {
+		for id, refusal := range result.refused {
+			r.log.Error("a row was refused and stays in the table", "destination", destination, "id", id, "error", refusal)
+		}
+	}
+	return result, cmp.Or(err, result.failure)
+}
+
+// publish publishes rows in order, until one has a temporary failure or starting ends. It skips the rows that
+// follow a refused row of their group.
+func (r *Relay) publish(starting, publishing context.Context, destination string, rows []row) outcome {
+	result, blocked := outcome{refused: map[int64]error{}}, map[string]bool{}
+	refuse := func(refused *row, err error) {
+		result.refused[refused.id], blocked[refused.group] = err, refused.group != ""
+	}
+	for len(rows) > 0 && result.failure == nil && starting.Err() == nil {
+		// A refusal does not stop the later messages of a pipeline, so a pipeline has at most one row per group.
+		var sent []*row
+		var messages []client.Message
+		for inPipeline := map[string]bool{}; len(rows) > 0 && !inPipeline[rows[0].group]; rows = rows[1:] {
+			next := &rows[0]
+			switch m, err := next.message(destination); {
+			case blocked[next.group]:
+			case err != nil:
+				refuse(next, err)
+			default:
+				sent, messages, inPipeline[next.group] = append(sent, next), append(messages, m), next.group != ""
+			}
+		}
+		replies, _ := r.mesh.PublishMany(publishing, messages) // each result has its own error
+		for i, reply := range replies {
+			switch {
+			case reply.Err == nil:
+				result.published = append(result.published, sent[i].id)
+			case isRefusal(reply.Err) && r.mesh.Err() == nil: // revoked credentials also return FORBIDDEN
+				refuse(sent[i], reply.Err)
+			default:
+				result.failure = cmp.Or(result.failure, reply.Err)
+			}
+		}
+	}
+	return result
+}
+
+// sleep waits for d, and reports whether ctx is still active afterward.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

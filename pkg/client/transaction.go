@@ -1,0 +1,73 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// insertOutboxRow passes the headers as text, which drivers do not encode as JSON a second time.
+const insertOutboxRow = `INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers)
+VALUES ($1, NULLIF($2, ''), NULLIF($3, ''), $4, NULLIF($5, ''), $6, $7::text::jsonb)`
+
+// PublishTx inserts a message into the PostgreSQL table waybill_outbox, in the caller's transaction.
+// `waybill relay` publishes it if the transaction commits. PublishTx needs no connection to the mesh.
+//
+// exec is the transaction's method: tx.ExecContext for database/sql, or tx.Exec for pgx. The message
+// continues the trace of ctx, and its Delay and TTL count from the insert. PublishTx returns the message's
+// deduplication id, which is a random UUID unless the option DedupID sets it.
+//
+// An invalid name, option or job input returns the same error as Publish and leaves the transaction unchanged.
+// Headers, the group and the deduplication id must also be valid UTF-8. An error of exec is wrapped. Errors
+// that only the mesh can detect, such as an undefined queue, are later stored in the row.
+func PublishTx[R any](
+	ctx context.Context, exec func(context.Context, string, ...any) (R, error), to Destination, data []byte, opts ...PublishOption,
+) (dedupID string, err error) {
+	m := newMessage(to, data, opts)
+	msg, err := m.encode(ctx)
+	if err != nil {
+		return "", err
+	}
+	if to.function != "" && len(data) > 0 && (!json.Valid(data) || !utf8.Valid(data)) {
+		return "", protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", to.shardKey)
+	}
+	headers, group := make(map[string]string, len(msg.Header)), ""
+	for name, values := range msg.Header {
+		switch value := values[0]; {
+		case !utf8.ValidString(value):
+			return "", protocol.Errorf(protocol.CodeInvalidArgs, "the value of header %q is not valid UTF-8, which PostgreSQL requires: encode it", name)
+		case strings.EqualFold(name, protocol.HeaderDedup):
+			dedupID = value
+		case strings.EqualFold(name, protocol.HeaderGroup):
+			group = value
+		case name != protocol.HeaderFunction:
+			headers[name] = value
+		}
+	}
+	if dedupID == "" {
+		dedupID = uuid.NewString()
+	}
+	encoded, err := json.Marshal(headers)
+	if err != nil {
+		return "", protocol.AsError(err)
+	}
+	destination := to.shardKey
+	if topic, isTopic := strings.CutPrefix(to.subject, clientwire.SubjectPublishTopic); isTopic {
+		destination = scope.TopicPrefix + topic
+	}
+	if data == nil {
+		data = []byte{} // drivers send nil as NULL
+	}
+	if _, err := exec(ctx, insertOutboxRow, destination, to.namespace, to.function, data, group, dedupID, string(encoded)); err != nil {
+		return "", fmt.Errorf("failed to insert the message into waybill_outbox: %w", err)
+	}
+	return dedupID, nil
+}

@@ -1,0 +1,76 @@
+"""Publishing in a PostgreSQL transaction. See docs/how-to/transactions.md."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import uuid
+from typing import Any, Protocol
+
+from typing_extensions import Unpack
+
+from . import _tracing
+from ._errors import invalid
+from ._message import Destination, Message, PublishOptions
+
+# The headers are passed as text, which drivers do not encode as JSON a second time.
+_INSERT = (
+    "INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers) "
+    "VALUES (%s, %s, %s, %s, %s, %s, %s::text::jsonb)"
+)
+_INSERT_NUMBERED = _INSERT % tuple(f"${number}" for number in range(1, 8))
+
+
+class Executor(Protocol):
+    """A cursor or connection of a database driver."""
+
+    def execute(self, query: Any, values: Any, /) -> object: ...
+
+
+def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]) -> str:
+    """Insert a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits.
+
+    `cursor` is a DB-API cursor with `%s` placeholders, such as that of psycopg or Django. No connection to the mesh is
+    needed. The message continues the current trace, and its `delay` and `ttl` count from the insert. Returns the
+    deduplication id, which is a random UUID unless `dedup_id` is set.
+
+    An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
+    unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
+    """
+    dedup_id, values = _row(Message(to, data, **options))
+    result = cursor.execute(_INSERT, values)
+    if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise invalid("the cursor is asynchronous, so the message was not inserted: await publish_tx_async instead")
+    return dedup_id
+
+
+async def publish_tx_async(
+    cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]
+) -> str:
+    """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
+    dedup_id, values = _row(Message(to, data, **options))
+    is_asyncpg = hasattr(cursor, "fetchval")
+    result = cursor.execute(*((_INSERT_NUMBERED, *values) if is_asyncpg else (_INSERT, values)))
+    if inspect.isawaitable(result):
+        await result
+    return dedup_id
+
+
+def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
+    """Return the deduplication id of a message, and the values for `_INSERT`."""
+    headers = dict(_tracing.propagate(message._headers))
+    function, group = headers.pop("Waybill-Function", None), headers.pop("Waybill-Group", None)
+    dedup_id = headers.pop("Nats-Msg-Id", None) or str(uuid.uuid4())
+    if function and message.data:
+        _check_json(message.data)
+    namespace = message.to._subject.split(".")[1] if function else None
+    return dedup_id, (message.to.name, namespace, function, message.data, group, dedup_id, json.dumps(headers))
+
+
+def _check_json(data: bytes) -> None:
+    try:
+        json.loads(data.decode(), parse_int=str, parse_constant=int)  # int refuses NaN and Infinity
+    except ValueError:
+        raise invalid("the job data is not valid JSON: send one UTF-8 JSON value, such as null") from None
