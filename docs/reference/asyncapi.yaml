@@ -585,9 +585,10 @@ components:
         on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
         retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
         max_priority: {type: integer, minimum: 0, maximum: 255}
-        rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m, or none. Omitted keeps the queue's value."}
-        group_rate_limit: {type: string, description: "Like rate_limit, for each message group. Requires type fifo."}
-        group_field: {type: string, description: "FIFO queues only. The payload field that holds the message group."}
+        rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m or 100/1m,burst=20, or none. Omitted keeps the queue's value."}
+        group_rate_limit: {type: string, description: "Like rate_limit, for each message group."}
+        group_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight of each message group."}
+        group_field: {type: string, description: "The payload field that holds the message group."}
         serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group. The default is true for observers."}
         queue_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight across all workers."}
         delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
@@ -623,7 +624,7 @@ components:
       type: object
       properties:
         type: {type: string, description: "standard or fifo.", default: standard}
-        message_group_field: {type: string, description: "FIFO queues only. The payload field that holds the message group."}
+        message_group_field: {type: string, description: "The payload field that holds the message group."}
         concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: "Maximum jobs in flight across the mesh."}
         max_retries: {type: integer, minimum: 1, default: 3, description: "Failed attempts before a job is dead-lettered."}
         backoff_ms: {type: integer, minimum: 1, default: 1000}
@@ -635,7 +636,8 @@ components:
         priority_field: {type: string, description: "The payload field that holds the priority."}
         on_dead_letter: {type: string, description: "FIFO queues only: continue, block or divert."}
         rate_limit: {type: string, description: "Maximum job starts per period across the mesh, such as 100/1m, or none."}
-        group_rate_limit: {type: string, description: "FIFO queues only. Like rate_limit, for each message group."}
+        group_rate_limit: {type: string, description: "Like rate_limit, for each message group."}
+        group_concurrency: {type: integer, minimum: 1, maximum: 65536, description: "Maximum jobs in flight of each message group."}
         serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group."}
         delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
         poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}

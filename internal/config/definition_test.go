@@ -86,7 +86,7 @@ func TestQueueDefinition_Warnings(t *testing.T) {
 	for text, want := range map[string]string{
 		`{}`: "", `{"type": "fifo", "message_group_field": "g"}`: "", `{"max_priority": 3, "priority_field": "p"}`: "",
 		`{"poll_interval_ms": 1}`: "poll_interval_ms", `{"redeliver_on_engine_restart": true}`: "redeliver_on_engine_restart",
-		`{"message_group_field": "g"}`: "message_group_field", `{"priority_field": "p"}`: "priority_field",
+		`{"message_group_field": "g"}`: "", `{"priority_field": "p"}`: "priority_field",
 		`{"type": "fifo", "message_group_field": "g", "max_priority": 1}`: "max_priority",
 	} {
 		d, err := parseDefinition(text)

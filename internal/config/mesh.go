@@ -166,10 +166,11 @@ func queueKeys() []Key {
 	d := wire.DefaultQueueDefinition()
 	return []Key{
 		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
-		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Required for fifo queues, unless serial is set."},
+		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Groups take turns. Required for fifo queues, unless serial is set."},
 		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
 		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},
 		{Name: "concurrency", Kind: Number, Default: int64(d.QueueConcurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh."},
+		{Name: "group_concurrency", Kind: Number, Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs of one message group that run concurrently. If unset, there is no limit."},
 		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
 		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds."},
 		{
@@ -188,8 +189,8 @@ func queueKeys() []Key {
 		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; it cannot be changed later."},
 		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
 		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
-		{Name: "rate_limit", Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m. Retries count."},
-		{Name: "group_rate_limit", Check: checkRateLimit, Doc: "Like rate_limit, for each message group of a fifo queue."},
+		{Name: "rate_limit", Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},
+		{Name: "group_rate_limit", Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
 		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},
 		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."},
 	}

@@ -12,7 +12,12 @@ type optionFeature struct {
 }
 
 // optionFeatures has a row for each queue option, or combination of options, that was added after format.Oldest.
-var optionFeatures = []optionFeature{}
+var optionFeatures = []optionFeature{
+	{format.GroupLimits, func(o *protocol.QueueOptions) bool {
+		return o.GroupConcurrency > 0 || o.Type != protocol.TypeFIFO && o.GroupRateLimit.IsLimited()
+	}},
+	{format.RateBursts, func(o *protocol.QueueOptions) bool { return o.RateLimit.Burst() > 1 || o.GroupRateLimit.Burst() > 1 }},
+}
 
 // RequireOptions returns UNSUPPORTED if o needs a higher format level than the mesh has. Every request that stores
 // queue options calls it first: registrations, definitions, configuration edits and webhooks.

@@ -297,11 +297,13 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 	sum.Counters = counters
 }
 
-// RateLimits holds the rate limits of a queue. They apply across all of its workers, and every attempt
-// counts. Deliveries are spread evenly over the period.
+// RateLimits holds the rate limits and group limits of a queue. They apply across all of its workers, and every
+// attempt counts.
 type RateLimits struct {
 	// RateLimit limits the deliveries of the whole queue.
 	RateLimit protocol.RateLimit `json:"rate_limit,omitempty"`
-	// GroupRateLimit limits the deliveries of each message group. It requires a FIFO queue.
+	// GroupRateLimit limits the deliveries of each message group.
 	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
+	// GroupConcurrency limits the deliveries in flight of each message group.
+	GroupConcurrency int `json:"group_concurrency,omitempty"`
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -14,12 +15,12 @@ func TestRateLimit_Parse(t *testing.T) {
 	if count, period, ok := protocol.RateLimit("100/90s").Parse(); count != 100 || period != 90*time.Second || !ok {
 		t.Errorf("got %d, %v, %v, want 100, 1m30s, true", count, period, ok)
 	}
-	for _, valid := range []protocol.RateLimit{"", "none", "1/1s", "1000000/24h", "5/1440m", "5/86400s"} {
+	for _, valid := range []protocol.RateLimit{"", "none", "1/1s", "1000000/24h", "5/1440m", "5/86400s", "4/1s,burst=2", "1000000/24h,burst=500000"} {
 		if err := valid.Validate(); err != nil {
 			t.Errorf("%q: got %v, want nil", valid, err)
 		}
 	}
-	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/s", "1/500ms", "1/1.5s", "1/25h", "1/1d", "1/1s\n", "None"} {
+	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/s", "1/500ms", "1/1.5s", "1/25h", "1/1d", "1/1s\n", "None", "9/1s,burst=1", "9/1s,burst=5", "9/1s,burst=", "none,burst=2"} {
 		if err := invalid.Validate(); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%q: got %v, want INVALID_ARGS", invalid, err)
 		}
@@ -30,7 +31,7 @@ func TestRateLimit_InQueueDefinition(t *testing.T) {
 	for definition, want := range map[string]string{
 		`{"rate_limit": "1/1s", "group_rate_limit": "none"}`:               "",
 		`{"type": "fifo", "group_field": "g", "group_rate_limit": "1/1s"}`: "",
-		`{"group_rate_limit": "1/1s"}`:                                     "requires type fifo",
+		`{"group_rate_limit": "1/1s"}`:                                     "",
 		`{"rate_limit": 100}`:                                              "COUNT/PERIOD",
 		`{"rate_limit": "fast"}`:                                           "COUNT/PERIOD",
 	} {
@@ -44,6 +45,26 @@ func TestRateLimit_InQueueDefinition(t *testing.T) {
 		}
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", definition, err, want)
+		}
+	}
+}
+
+func TestRequireOptions_RefusesNewLimitsUntilFinalized(t *testing.T) {
+	finalized := format.NewGate(format.Current())
+	finalized.Set(format.Newest)
+	for o, isNew := range map[protocol.QueueOptions]bool{
+		{RateLimit: "9/1s", GroupField: "g", GroupRateLimit: protocol.RateLimitNone}: false,
+		{Type: protocol.TypeFIFO, GroupRateLimit: "9/1s"}:                            false,
+		{Type: protocol.TypeFIFO, GroupRateLimit: "9/1s,burst=2"}:                    true,
+		{GroupRateLimit: "9/1s"}:                                                     true,
+		{RateLimit: "9/1s,burst=2"}:                                                  true,
+		{GroupConcurrency: 1}:                                                        true,
+	} {
+		if err := wire.RequireOptions(nil, o); (protocol.CodeOf(err) == protocol.CodeUnsupported) != isNew {
+			t.Errorf("%s at the oldest level: got %v, want a refusal: %v", o.Describe(), err, isNew)
+		}
+		if err := wire.RequireOptions(finalized, o); err != nil {
+			t.Errorf("%s at the newest level: got %v, want nil", o.Describe(), err)
 		}
 	}
 }

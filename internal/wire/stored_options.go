@@ -71,11 +71,8 @@ func NormalizeOptions(o protocol.QueueOptions, kind protocol.Kind) protocol.Queu
 // OptionWarnings returns a warning for each option of a queue that has no effect.
 func OptionWarnings(o protocol.QueueOptions) (warnings []string) {
 	fifo := o.Type == protocol.TypeFIFO
-	if !fifo && o.GroupField != "" {
-		warnings = append(warnings, "group_field (message_group_field) has no effect: only fifo queues have groups")
-	}
-	if !fifo && o.GroupRateLimit.IsLimited() {
-		warnings = append(warnings, `group_rate_limit has no effect: only fifo queues have groups; set it to "none"`)
+	if fifo && o.GroupConcurrency > 1 {
+		warnings = append(warnings, "group_concurrency has no effect: fifo queues deliver one message of each group at a time")
 	}
 	if fifo && o.MaxPriority > 0 {
 		warnings = append(warnings, "max_priority has no effect: fifo queues deliver in publish order")

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -14,13 +15,16 @@ import (
 // QueueOption sets one of the protocol.QueueOptions. It has the same meaning in Define and as the WorkOption of a
 // subscription. The queue stores the value, and an omitted option never changes the queue.
 type QueueOption struct {
-	values any // encodes as a JSON object of options
+	values      any  // encodes as a JSON object of options
+	impliesFIFO bool // unless another option sets the type
 }
 
-func option(name string, value any) QueueOption { return QueueOption{map[string]any{name: value}} }
+func option(name string, value any) QueueOption {
+	return QueueOption{values: map[string]any{name: value}}
+}
 
 func fifoWith(name string, value any) QueueOption {
-	return QueueOption{map[string]any{"type": protocol.TypeFIFO, name: value}}
+	return QueueOption{values: map[string]any{"type": protocol.TypeFIFO, name: value}}
 }
 
 func (q QueueOption) work(o *workOptions) error { //nolint:unparam // implements WorkOption
@@ -43,6 +47,9 @@ func encodeOptions(opts []QueueOption) (map[string]json.RawMessage, error) {
 		if before != "" && before != string(values["type"]) {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
 		}
+	}
+	if values["type"] == nil && slices.ContainsFunc(opts, func(opt QueueOption) bool { return opt.impliesFIFO }) {
+		values["type"] = json.RawMessage(`"` + protocol.TypeFIFO + `"`)
 	}
 	return values, nil
 }
@@ -87,7 +94,7 @@ func (c *Client) Define(ctx context.Context, queue string, opts ...QueueOption) 
 }
 
 // Options sets all options that o sets. It suits options that come from a configuration file.
-func Options(o protocol.QueueOptions) QueueOption { return QueueOption{o} }
+func Options(o protocol.QueueOptions) QueueOption { return QueueOption{values: o} }
 
 // FIFO delivers the messages of each group (see MessageGroup) in order, one at a time. Messages
 // without a group form a single group. A failed message blocks its group until it is retried, so
@@ -104,13 +111,16 @@ func Serial() QueueOption { return fifoWith("serial", true) }
 // Grouped is like FIFO, but uses the publishers' groups in every kind of queue.
 func Grouped() QueueOption { return fifoWith("serial", false) }
 
-// GroupField is like FIFO, but takes each message's group from the named field of its JSON payload. If the field is
-// not a number or a non-empty string, a named queue refuses the job, and other queues use the publisher's group.
-func GroupField(name string) QueueOption { return fifoWith("group_field", name) }
+// GroupField takes each message's group from the named field of its JSON payload. It implies FIFO unless Concurrent is
+// also given. If the field is not a number or a non-empty string, a named FIFO queue refuses the job, and other queues
+// use the publisher's group.
+func GroupField(name string) QueueOption {
+	return QueueOption{values: map[string]any{"group_field": name}, impliesFIFO: true}
+}
 
-// Concurrent turns FIFO order off for the queue. Merely omitting the FIFO option is not enough,
-// because the queue remembers its ordering. Subscribing fails with CONFLICT while another
-// registered subscriber has requested FIFO order.
+// Concurrent turns FIFO order off for the queue. Message groups still take turns. Merely omitting the FIFO option is
+// not enough, because the queue remembers its ordering. Subscribing fails with CONFLICT while another registered
+// subscriber has requested FIFO order.
 func Concurrent() QueueOption { return option("type", protocol.TypeConcurrent) }
 
 // OnDeadLetter sets how a FIFO queue treats the rest of a group after one of its messages is
@@ -129,13 +139,18 @@ func PriorityField(name string) QueueOption { return option("priority_field", na
 // A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }
 
+// GroupConcurrency limits the deliveries in flight of each message group to n, from 1 to 65,536, across all workers. A
+// group that has reached its limit does not delay the others. The messages without a group form one group. The default
+// is no limit. A FIFO group always has one delivery at a time.
+func GroupConcurrency(n int) QueueOption { return option("group_concurrency", n) }
+
 // RateLimit limits the deliveries of the queue across all of its workers. With "100/1m", at most 100
-// deliveries, including retries, start in any minute, and they are spread evenly. The queue stores the
-// limit, and protocol.RateLimitNone removes it. Listen does not accept this option.
+// deliveries, including retries, start in any minute, and they are spread evenly. With "100/1m,burst=20", 20 of
+// them can start at once. The queue stores the limit, and protocol.RateLimitNone removes it. Listen does not accept this option.
 func RateLimit(limit protocol.RateLimit) QueueOption { return option("rate_limit", limit) }
 
 // GroupRateLimit is like RateLimit, but limits each message group separately. A group that has reached
-// its limit does not delay the others. It requires FIFO or GroupField.
+// its limit does not delay the others.
 func GroupRateLimit(limit protocol.RateLimit) QueueOption { return option("group_rate_limit", limit) }
 
 // InitialDelay delays the first delivery of each message until d after it was published. The resolution is one

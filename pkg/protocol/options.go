@@ -18,9 +18,8 @@ const MaxDurationMs = int64(365 * 24 * time.Hour / time.Millisecond)
 type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set changes the receiver
 	// Type is TypeConcurrent (the default) or TypeFIFO.
 	Type QueueType `json:"type,omitempty"`
-	// GroupField names the field of a JSON payload that holds the message's group in a FIFO queue. The value must
-	// be a non-empty string or a number. Without one, a named queue refuses the job, and other queues use the
-	// publisher's group.
+	// GroupField names the field of a JSON payload that holds the message's group. The value must be a non-empty
+	// string or a number. Without one, a named FIFO queue refuses the job, and other queues use the publisher's group.
 	GroupField string `json:"group_field,omitempty"`
 	// Serial applies to a FIFO queue without a GroupField. If it is true, all messages form one group. If it is
 	// false, the publishers' groups apply. The default is true for an observer and false for a route; a named
@@ -37,7 +36,10 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// QueueConcurrency limits the deliveries in flight across all workers. Each worker has its own limit too. The
 	// default is DefaultConcurrency for a named queue, and otherwise no limit.
 	QueueConcurrency int `json:"queue_concurrency,omitempty"`
-	// RateLimit limits the deliveries that start across all workers, and GroupRateLimit those of each FIFO group.
+	// GroupConcurrency limits the deliveries in flight of each message group, across all workers. The messages
+	// without a group form one group. The default is no limit. A FIFO group always has one delivery at a time.
+	GroupConcurrency int `json:"group_concurrency,omitempty"`
+	// RateLimit limits the deliveries that start across all workers, and GroupRateLimit those of each message group.
 	RateLimit      RateLimit `json:"rate_limit,omitempty"`
 	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
 	// DelayMs is the minimum time between a publish and its first delivery.
@@ -73,6 +75,7 @@ func (o *QueueOptions) fields() []optionField {
 		numberField("max_priority", &o.MaxPriority, 1, math.MaxUint8),
 		payloadField("priority_field", &o.PriorityField),
 		numberField("queue_concurrency", &o.QueueConcurrency, 1, MaxConcurrency),
+		numberField("group_concurrency", &o.GroupConcurrency, 1, MaxConcurrency),
 		rateField("rate_limit", &o.RateLimit),
 		rateField("group_rate_limit", &o.GroupRateLimit),
 		numberField("delay_ms", &o.DelayMs.Value, 0, MaxDurationMs).storedIn(&o.DelayMs),
@@ -95,6 +98,7 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.MaxPriority = cmp.Or(other.MaxPriority, o.MaxPriority)
 	o.PriorityField = cmp.Or(other.PriorityField, o.PriorityField)
 	o.QueueConcurrency = cmp.Or(other.QueueConcurrency, o.QueueConcurrency)
+	o.GroupConcurrency = cmp.Or(other.GroupConcurrency, o.GroupConcurrency)
 	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
 	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
 	o.DelayMs = cmp.Or(other.DelayMs, o.DelayMs)
@@ -145,8 +149,6 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "serial requires type %s and no group_field (message_group_field)", TypeFIFO)
 	case !fifo && o.OnDeadLetter != "" && o.OnDeadLetter != DeadLetterContinue:
 		return Errorf(CodeInvalidArgs, "on_dead_letter %s requires type %s", o.OnDeadLetter, TypeFIFO)
-	case !fifo && o.GroupRateLimit.IsLimited():
-		return Errorf(CodeInvalidArgs, "group_rate_limit %s requires type %s, because only FIFO queues have message groups: set the type, or set the limit to %q", o.GroupRateLimit, TypeFIFO, RateLimitNone)
 	}
 	return nil
 }

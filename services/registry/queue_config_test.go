@@ -92,7 +92,6 @@ func TestQueueConfig_WarnsOfIneffectiveOptions(t *testing.T) {
 	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	for config, want := range map[string]string{
-		`{"message_group_field":"a"}`:       "message_group_field",
 		`{"type":"fifo","maxPriority":3}`:   "max_priority",
 		`{"visibilityTimeout":30}`:          "",
 		`{"type":"fifo","concurrency":100}`: "",

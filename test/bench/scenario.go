@@ -59,8 +59,10 @@ type settings struct {
 	Burst       int           `json:"burst"`           // small messages in each burst of the bursts scenario
 	Period      time.Duration `json:"period_ns"`       // each of the ten periods of the sustained scenario
 	StopBacklog int           `json:"stop_backlog"`    // queued messages in the node-stop scenario
-	ShortestJob time.Duration `json:"shortest_job_ns"` // in the busy scenario
+	ShortestJob time.Duration `json:"shortest_job_ns"` // in the busy and fairness scenarios
 	Timeout     time.Duration `json:"timeout_ns"`      // timeout of one measurement
+
+	TenantBacklog int `json:"tenant_backlog"` // jobs of the busy tenant in the fairness scenario
 
 	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
@@ -71,14 +73,14 @@ var (
 		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, Timeout: 5 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
-		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond,
+		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
 		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: 3 * time.Minute,
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
-		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond,
+		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
 	}
 )
 
@@ -111,6 +113,7 @@ func scenarios(s settings) []scenario {
 		},
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
+		{name: "fairness", title: fmt.Sprintf("one tenant's %s jobs:", thousands(s.TenantBacklog)), rows: fairnessRows, systems: meshOnly, run: onMesh(fairness)},
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
 		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
 		{name: "publish-64", title: "jobs of 128 B, 64 blocking publishes", rows: perSecond, systems: withFile, run: blockingJobs},

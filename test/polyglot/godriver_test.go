@@ -136,6 +136,7 @@ type commandOptions struct {
 	BackoffJitter    *protocol.Jitter       `json:"backoff_jitter"`
 	InitialDelay     *milliseconds          `json:"delay_ms"`
 	QueueConcurrency *int                   `json:"queue_concurrency"`
+	GroupConcurrency *int                   `json:"group_concurrency"`
 	PriorityField    *string                `json:"priority_field"`
 	Retention        *milliseconds          `json:"retention_ms"`
 }
@@ -171,6 +172,7 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	opts = appendOption(opts, o.BackoffJitter, client.BackoffJitter)
 	opts = appendOption(opts, o.InitialDelay, inMilliseconds(client.InitialDelay))
 	opts = appendOption(opts, o.QueueConcurrency, client.QueueConcurrency)
+	opts = appendOption(opts, o.GroupConcurrency, client.GroupConcurrency)
 	opts = appendOption(opts, o.PriorityField, client.PriorityField)
 	opts = appendOption(opts, o.Type, func(t protocol.QueueType) client.WorkOption {
 		return client.Options(protocol.QueueOptions{Type: t})

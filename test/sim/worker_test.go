@@ -81,6 +81,9 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 	for _, name := range []string{"standard", "scratch"} {
 		step(func() (any, error) { return c.Work(ctx, mainExecution, name, handleRoute, options()...) })
 	}
+	step(func() (any, error) {
+		return c.Work(ctx, mainExecution, "tenants", handleRoute, options(client.Concurrent(), client.GroupField("tenant"), client.GroupConcurrency(tenantLimit))...)
+	})
 	for _, name := range stages {
 		step(func() (any, error) { return c.WorkAll(ctx, name, handleRoute, options()...) })
 	}

@@ -29,6 +29,7 @@ const (
 	backoff        = 500 * time.Millisecond
 	handlerTimeout = 30 * time.Minute
 	requestTimeout = 30 * time.Second
+	tenantLimit    = 2 // the group_concurrency of tenantQueue
 	// aftermath is how long a failed request or an ended fault may still take effect.
 	aftermath = 30 * time.Second
 
@@ -54,9 +55,10 @@ var (
 	fifoQueue     = destination{to: client.Queue(mainExecution, "fifo"), execution: mainExecution, queues: []string{scope.ScopedName(mainExecution, "fifo")}, fifo: true}
 	// scratchQueue takes the operations that delete whole queues, which would hide losses in the others.
 	scratchQueue = route(mainExecution, "scratch")
+	tenantQueue  = route(mainExecution, "tenants")
 	namedQueue   = destination{to: client.Job(jobQueue, protocol.DefaultNamespace, jobQueue), queues: []string{scope.JobsQueue(jobQueue)}, fifo: true}
 	sharedTopic  = destination{to: client.Topic(topic), queues: []string{groupQueue(consumerGroups[0]), groupQueue(consumerGroups[1])}}
-	destinations = []destination{standardQueue, fifoQueue, scratchQueue, namedQueue, sharedTopic}
+	destinations = []destination{standardQueue, fifoQueue, scratchQueue, namedQueue, sharedTopic, tenantQueue}
 )
 
 // destination is the target of a publish.
@@ -80,6 +82,7 @@ func groupQueue(group string) string {
 type script struct {
 	Serial   uint64        `json:"n"`
 	Group    string        `json:"group,omitempty"`
+	Tenant   string        `json:"tenant,omitempty"`
 	Delay    time.Duration `json:"delay,omitempty"`
 	Duration time.Duration `json:"duration,omitempty"` // of each run
 	Failures int           `json:"failures,omitempty"`
@@ -107,6 +110,9 @@ func randomScript(r *rand.Rand, d destination) script {
 	s := script{Failures: pick(r, 0, 0, 0, 0, 1, 1, 2, maxAttempts), Reject: r.IntN(10) == 0, Duration: upTo(r, 20*time.Millisecond)}
 	if r.IntN(12) == 0 {
 		s.Duration, s.Failures = upTo(r, 30*time.Second), min(s.Failures, 1)
+	}
+	if d.queues[0] == tenantQueue.queues[0] {
+		s.Tenant, s.Duration = pick(r, "a", "a", "b"), s.Duration+upTo(r, 2*time.Second)
 	}
 	if d.fifo {
 		s.Group = pick(r, "a", "b", "c")
@@ -142,7 +148,7 @@ type workload struct {
 func startWorkload(w *world, workers int) *workload {
 	l := &workload{
 		world: w, clientHost: w.newHost("client"), messages: map[[2]string]*model.Message{},
-		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, Remote: w.config != nil, Outcomes: map[string]protocol.ExecutionState{}},
+		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, GroupConcurrency: tenantLimit, Remote: w.config != nil, Outcomes: map[string]protocol.ExecutionState{}},
 	}
 	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
 	w.Cleanup(l.pending.Wait)
@@ -164,7 +170,7 @@ func (l *workload) locked(f func()) {
 // prepare returns the record and the options of a message that is about to be sent.
 func prepare(d destination, s script) (m model.Message, opts []client.PublishOption) {
 	payload, _ := json.Marshal(s)
-	m = model.Message{Payload: string(payload), Execution: d.execution, Group: s.Group, Publish: model.Since(time.Now())}
+	m = model.Message{Payload: string(payload), Execution: d.execution, Group: s.Group, Tenant: s.Tenant, Publish: model.Since(time.Now())}
 	if s.Delay > 0 {
 		m.Due = time.Now().Add(s.Delay).Truncate(time.Millisecond)
 		opts = append(opts, client.DeliverAt(m.Due))

@@ -22,7 +22,7 @@ type Entry struct {
 	Due        int64
 	Generation uint32
 	Attempt    uint32
-	Group      uint64 // hash of the FIFO ordering key: Meta.Group if set, otherwise from Message.Group
+	Group      uint64 // hash of the message group: Meta.Group if set, otherwise from Message.Group
 	Size       uint32 // bytes of headers and body
 	Priority   uint8  // copy of Message.Priority
 	Decided    bool   // The entry is being transferred to another ledger and must not be delivered.

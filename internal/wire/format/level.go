@@ -11,5 +11,14 @@ const (
 	OldestBackup Level = 2
 )
 
+// The features of level 5.
+const (
+	GroupLimits Feature = "group-limits"
+	RateBursts  Feature = "rate-bursts"
+)
+
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
-var features = []Requirement{}
+var features = []Requirement{
+	{GroupLimits, 5, "group_concurrency, and group_rate_limit on concurrent queues"},
+	{RateBursts, 5, "Rate limits with a burst"},
+}

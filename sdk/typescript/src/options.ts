@@ -77,7 +77,10 @@ export type OnDeadLetter = "continue" | "block" | "divert";
 export interface QueueOptions {
   /** `fifo` delivers each group's messages in order, one at a time. The default is `concurrent`. */
   type?: "concurrent" | "fifo" | undefined;
-  /** Enables FIFO order, and takes each message's group from this field of its JSON payload. */
+  /**
+   * Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
+   * `type` is `concurrent`.
+   */
   groupField?: string | undefined;
   /**
    * Enables FIFO order. true treats all messages as one group, which is the default of a FIFO observer. false uses the
@@ -92,9 +95,14 @@ export interface QueueOptions {
   priorityField?: string | undefined;
   /** Limits the deliveries in flight across all workers. The default is 10 for a named queue, and otherwise none. */
   queueConcurrency?: number | undefined;
-  /** The most deliveries, including retries, that start in any period, such as `100/1m`. `none` removes the limit. */
+  /** Limits the deliveries in flight of each message group, across all workers. The default is no limit. */
+  groupConcurrency?: number | undefined;
+  /**
+   * The most deliveries, including retries, that start in any period, such as `100/1m`. With `100/1m,burst=20`, 20 of
+   * them can start at once. `none` removes the limit.
+   */
   rateLimit?: string | undefined;
-  /** Like `rateLimit`, for each message group. It requires FIFO order. */
+  /** Like `rateLimit`, for each message group. */
   groupRateLimit?: string | undefined;
   /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
   delayMs?: number | undefined;
@@ -184,6 +192,7 @@ const queue: is.Rules<QueueOptions> = {
   serial: is.flag,
   priorityField: is.text,
   queueConcurrency: is.integer(1, maxConcurrency),
+  groupConcurrency: is.integer(1, maxConcurrency),
   rateLimit: is.rateLimit,
   groupRateLimit: is.rateLimit,
   delayMs: is.integer(0, is.maxScheduleMs),
@@ -255,9 +264,9 @@ export function subscriptionSpec(o: ObserveOptions) {
 
 /** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
 export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []) {
-  const impliesFifo = o.serial !== undefined || o.groupField !== undefined;
+  const impliesFifo = o.serial !== undefined || (o.groupField !== undefined && o.type === undefined);
   if (impliesFifo && o.type === "concurrent")
-    throw invalidArgs("type is concurrent, but serial or groupField requests FIFO order: remove one of them");
+    throw invalidArgs("type is concurrent, but serial requests FIFO order: remove one of them");
   const fields: Record<string, unknown> = {};
   for (const name of queueOptionNames) {
     const field = name === "retentionMs" ? "retention" : name.replace(/[A-Z]/g, "_$&").toLowerCase();

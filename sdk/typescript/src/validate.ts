@@ -59,12 +59,14 @@ export const duration = integer(1, maxScheduleMs);
 export const handler = rule("a function", (v) => typeof v === "function");
 
 export const rateLimit = rule(
-  "COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and a period from 1s to 24h in whole s, m or h; " +
-    'or "none"',
+  "COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and a period from 1s to 24h in whole s, m or h, " +
+    'and optionally a burst from 2 to half the count, as in 1000/24h,burst=30; or "none"',
   (v) => {
-    const parts = typeof v === "string" ? /^([1-9]\d*)\/([1-9]\d*)([smh])$/.exec(v) : null;
+    const parts = typeof v === "string" ? /^([1-9]\d*)\/([1-9]\d*)([smh])(?:,burst=([1-9]\d*))?$/.exec(v) : null;
     if (!parts) return v === "none";
     const longest = parts[3] === "s" ? 86_400 : parts[3] === "m" ? 1440 : 24;
-    return Number(parts[1]) <= 1_000_000 && Number(parts[2]) <= longest;
+    const [count, burst] = [Number(parts[1]), Number(parts[4])];
+    const isBurstValid = parts[4] === undefined || (burst >= 2 && burst <= count / 2);
+    return count <= 1_000_000 && Number(parts[2]) <= longest && isBurstValid;
   },
 );

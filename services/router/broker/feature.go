@@ -22,7 +22,7 @@ const (
 	FeatureDLQ                       // dead-letter operations
 	FeatureRetention                 // storing messages for a durable topic subscriber while it is offline
 	FeatureUniqueKeys                // a publish with a unique key
-	FeatureRateLimit                 // rate limits, which need the broker to store the backlog
+	FeatureRateLimit                 // rate and group limits, which need the broker to store the backlog
 	numFeatures                      // the number of features
 )
 
@@ -42,7 +42,7 @@ var features = [numFeatures]struct {
 
 	FeatureRetention:  {"retention for offline observers", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
 	FeatureUniqueKeys: {"unique keys", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the key"},
-	FeatureRateLimit:  {"rate limits", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the limit"},
+	FeatureRateLimit:  {"rate limits and group limits", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the limit"},
 }
 
 // CheckSupport returns an UNSUPPORTED error if b lacks a required feature. The error names the
@@ -76,7 +76,7 @@ func RequiredFeatures(sub *wire.Subscription) []Feature {
 	if sub.MaxRetries != 1 && hasCustomBackoff(sub) {
 		required = append(required, FeatureBackoff)
 	}
-	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() {
+	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() || sub.GroupConcurrency > 0 {
 		required = append(required, FeatureRateLimit)
 	}
 	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {

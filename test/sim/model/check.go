@@ -23,6 +23,7 @@ const (
 	HealthyDeadLetter Rule = "a healthy message was dead-lettered"
 	Reordered         Rule = "a message overtook an earlier one of its FIFO group"
 	Overlap           Rule = "two handlers ran for one FIFO group"
+	OverGroupLimit    Rule = "more handlers ran for one group than its limit allows"
 	IgnoredPause      Rule = "a paused queue delivered a new message"
 	IgnoredCancel     Rule = "a cancelled message was delivered"
 	IgnoredClose      Rule = "a closed execution accepted a publish"
@@ -64,6 +65,7 @@ func (h *History) Check() (all []Violation) {
 		{WrongAttempt, h.hasWrongAttempt},
 		{Early, h.hasEarlyRun},
 		{HealthyDeadLetter, h.isHealthyDeadLetter},
+		{OverGroupLimit, h.exceedsGroupLimit},
 		{IgnoredPause, h.ignoresPause},
 		{IgnoredCancel, h.ignoresCancel},
 		{IgnoredClose, h.ignoresClose},
@@ -281,4 +283,20 @@ func (h *History) startsDuring(m, running *Message) bool {
 		}
 	}
 	return false
+}
+
+// exceedsGroupLimit reports whether a handler of m starts while its tenant already uses its whole limit.
+func (h *History) exceedsGroupLimit(m *Message) bool {
+	return m.Tenant != "" && slices.ContainsFunc(m.Runs, func(r *Run) bool {
+		running := 0
+		for _, other := range h.Messages {
+			isActive := func(a *Run) bool {
+				return !r.Start.Before(a.Start) && r.Start.Before(a.End) && !h.mayBeReassigned(other, a, r) && !h.mayBeRemoved(other, Interval{other.Publish.Start, r.Start})
+			}
+			if other != m && other.Tenant == m.Tenant && other.Queue == m.Queue && slices.ContainsFunc(other.Runs, isActive) {
+				running++
+			}
+		}
+		return running >= h.GroupConcurrency
+	})
 }

@@ -70,6 +70,9 @@ func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
 		{HealthyDeadLetter, func(f *fixture) { f.second.Runs[0].Outcome = protocol.Failed }, nil},
 		{Reordered, func(f *fixture) { f.second.Runs[0].Interval = seconds(26, 27) }, event(Purge, "q", 25)},
 		{Overlap, func(f *fixture) { f.second.Publish, f.second.Runs[0].Interval = f.first.Publish, seconds(31, 32) }, event(WorkerFault, "w", 30)},
+		{OverGroupLimit, func(f *fixture) {
+			f.GroupConcurrency, f.first.Group, f.first.Tenant, f.second.Tenant, f.second.Runs[0].Interval = 1, "", "t", "t", seconds(31, 32)
+		}, event(WorkerFault, "w", 30)},
 		{IgnoredPause, func(f *fixture) { f.add(event(Pause, "q", 11)) }, event(Resume, "q", 15)},
 		{IgnoredCancel, func(f *fixture) { f.add(event(Cancel, "2", 15)) }, event(WorkerFault, "w", 40)},
 		{IgnoredClose, func(f *fixture) { f.add(event(Close, "e", 11)) }, nil},

@@ -17,6 +17,8 @@ type History struct {
 	// MaxAttempts and Backoff are the retry options of all queues. The backoff doubles with each attempt.
 	MaxAttempts int
 	Backoff     time.Duration
+	// GroupConcurrency limits the running handlers of each Message.Tenant.
+	GroupConcurrency int
 	// Remote selects the weaker guarantees of a remote broker, on which a MeshFault can cause duplicates.
 	Remote bool
 
@@ -65,6 +67,7 @@ type Message struct {
 	Execution string    // empty for topics and named queues
 	Queue     string    // the full name
 	Group     string    // empty unless the queue is FIFO
+	Tenant    string    // the group in a concurrent queue that has a group limit
 	Due       time.Time // zero unless the message is scheduled
 
 	Source     Source

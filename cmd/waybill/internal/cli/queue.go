@@ -256,5 +256,8 @@ func describeRateLimits(l wire.RateLimits) string {
 	if l.GroupRateLimit.IsLimited() {
 		parts = append(parts, string(l.GroupRateLimit)+" per group")
 	}
+	if l.GroupConcurrency > 0 {
+		parts = append(parts, fmt.Sprintf("%d in flight per group", l.GroupConcurrency))
+	}
 	return strings.Join(parts, " and ")
 }

@@ -17,14 +17,15 @@ const optionsGroup = "options"
 // optionFlags has a flag for each of the protocol.QueueOptions. Its JSON form holds the flags that are set.
 type optionFlags struct {
 	Type             *string            `json:"type,omitempty" enum:"concurrent,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
-	GroupField       string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Implies --type fifo."`
+	GroupField       string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Groups take turns. Implies --type fifo unless --type concurrent is given."`
 	Serial           *bool              `json:"serial,omitempty" negatable:"" help:"Treat all messages as one group, or with --no-serial use the publishers' groups. Implies --type fifo. By default, only observers are serial."`
 	OnDeadLetter     *string            `json:"on_dead_letter,omitempty" enum:"continue,block,divert" placeholder:"ACTION" help:"Action when a message of a FIFO queue is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default continue."`
 	MaxPriority      *int               `json:"max_priority,omitempty" placeholder:"1-255" help:"Enable priorities up to this value; higher priorities are capped to it. Default: no priorities."`
 	PriorityField    string             `json:"priority_field,omitempty" placeholder:"FIELD" help:"Take each message's priority from this field of its JSON payload. Not for observers."`
 	QueueConcurrency *int               `json:"queue_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages in flight across all workers. Default 10 for a named queue, and otherwise unlimited."`
-	RateLimit        string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. Retries count. Default none."`
-	GroupRateLimit   string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group. Requires --type fifo."`
+	GroupConcurrency *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers. Default unlimited."`
+	RateLimit        string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. Default none."`
+	GroupRateLimit   string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
 	Delay            *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
 	Timeout          *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
 	MaxRetries       *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`

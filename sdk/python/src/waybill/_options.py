@@ -61,7 +61,8 @@ class QueueOptions(_DeliveryOptions, total=False):
     """
 
     group_field: str
-    """Enables FIFO order, and takes each message's group from this field of its JSON payload."""
+    """Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
+    `type` is `concurrent`."""
     serial: bool
     """Enables FIFO order. True treats all messages as one group, which is the default of a FIFO observer. False uses
     the publishers' groups."""
@@ -69,11 +70,13 @@ class QueueOptions(_DeliveryOptions, total=False):
     """Takes each message's priority from this field of its JSON payload. Observers cannot have it."""
     queue_concurrency: int
     """The most deliveries in flight across all workers. The default is 10 for a named queue, and otherwise no limit."""
+    group_concurrency: int
+    """The most deliveries in flight of each message group, across all workers. The default is no limit."""
     rate_limit: str
-    """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. `none`
-    removes the limit."""
+    """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
+    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit."""
     group_rate_limit: str
-    """Like `rate_limit`, for each message group. It requires FIFO order."""
+    """Like `rate_limit`, for each message group."""
     delay: float
     """The seconds between a publish and its first delivery. The default is 0."""
     max_retries: int
@@ -158,14 +161,21 @@ def _choice(option: str, value: object, *choices: str) -> object:
 
 
 def _rate_limit(option: str, value: object) -> object:
-    parts = re.fullmatch(r"([1-9][0-9]{0,6})/([1-9][0-9]{0,4})([smh])", value) if isinstance(value, str) else None
-    if parts and int(parts[1]) <= 1_000_000 and int(parts[2]) <= {"s": 86_400, "m": 1440, "h": 24}[parts[3]]:
+    pattern = r"([1-9][0-9]{0,6})/([1-9][0-9]{0,4})([smh])(?:,burst=([1-9][0-9]{0,5}))?"
+    parts = re.fullmatch(pattern, value) if isinstance(value, str) else None
+    if (
+        parts
+        and int(parts[1]) <= 1_000_000
+        and int(parts[2]) <= {"s": 86_400, "m": 1440, "h": 24}[parts[3]]
+        and (parts[4] is None or 2 <= int(parts[4]) <= int(parts[1]) // 2)
+    ):
         return value
     if value == "none":
         return value
     raise invalid(
         f"invalid {option} {value!r:.80}: must be COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and "
-        'a period from 1s to 24h in whole s, m or h; or "none"'
+        "a period from 1s to 24h in whole s, m or h, and optionally a burst from 2 to half the count, as in "
+        '1000/24h,burst=30; or "none"'
     )
 
 
@@ -188,7 +198,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:
                 fields[option] = text(option, value)
             case "concurrency":
                 fields[option] = integer(option, value, 0, MAX_CONCURRENCY)
-            case "queue_concurrency":
+            case "queue_concurrency" | "group_concurrency":
                 fields[option] = integer(option, value, 1, MAX_CONCURRENCY)
             case "max_retries":
                 fields[option] = integer(option, value, 1, 1_000_000)
@@ -220,8 +230,10 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:
                 fields[option] = _choice(option, value, "none", "equal", "full")
             case "delay":
                 fields["delay_ms"] = milliseconds(option, value, minimum=0)
-    if ("serial" in fields or "group_field" in fields) and fields.setdefault("type", "fifo") != "fifo":
-        raise invalid("type concurrent contradicts serial and group_field, which enable FIFO order: remove one of them")
+    if "serial" in fields or "group_field" in fields:
+        fields.setdefault("type", "fifo")
+    if "serial" in fields and fields["type"] != "fifo":
+        raise invalid("type concurrent contradicts serial, which enables FIFO order: remove one of them")
     return fields
 
 

@@ -49,7 +49,7 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
-	if err := wire.RequireOptions(d.gate, route.Options.Merge(next)); err != nil {
+	if err := wire.RequireOptions(d.gate, protocol.QueueOptions{Type: route.Options.Type}.Merge(next)); err != nil {
 		return reply, err
 	}
 	overrides, err := checkSubscribers(cache, queue, next, doc.Reservations)
@@ -80,8 +80,8 @@ func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch w
 	if scope.SubscribedTopic(queue) != "" {
 		kind = protocol.KindObserve
 	}
-	if cmp.Or(stored.Type, inherited.Type) != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves these behind
-		stored.OnDeadLetter, stored.GroupRateLimit = "", ""
+	if cmp.Or(stored.Type, inherited.Type) != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves this behind
+		stored.OnDeadLetter = ""
 	}
 	// The default of Serial does not apply to a queue that already uses its publishers' groups.
 	stored.Serial.IsSet = stored.Type == protocol.TypeFIFO && stored.GroupField == ""
@@ -91,7 +91,7 @@ func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch w
 	}
 	// Inherited FIFO options must not prevent one execution from turning FIFO order off.
 	merged := inherited.Merge(next)
-	merged.Serial, merged.OnDeadLetter, merged.GroupRateLimit = next.Serial, next.OnDeadLetter, next.GroupRateLimit
+	merged.Serial, merged.OnDeadLetter = next.Serial, next.OnDeadLetter
 	return wire.NormalizeOptions(next, kind), cmp.Or(err, merged.Validate(kind))
 }
 

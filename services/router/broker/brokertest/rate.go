@@ -104,9 +104,9 @@ func (s *suite) pastLimitedGroups(b Backlog) {
 
 // rateLimitRefused checks that a subscription with an invalid or inapplicable limit is refused.
 func (s *suite) rateLimitRefused() {
-	invalid, unordered, listener := s.on("r"), s.on("r"), listenTo(s.topic())
-	invalid.RateLimit, unordered.GroupRateLimit, listener.RateLimit = "fast", "1/1s", "1/1s"
-	for _, spec := range []clientwire.SubscriptionSpec{invalid, unordered, listener} {
+	invalid, burst, listener := s.on("r"), s.on("r"), listenTo(s.topic())
+	invalid.RateLimit, burst.GroupRateLimit, listener.RateLimit = "fast", "9/1s,burst=5", "1/1s"
+	for _, spec := range []clientwire.SubscriptionSpec{invalid, burst, listener} {
 		if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%+v: got %v, want INVALID_ARGS", spec, refused)
 		}

@@ -88,7 +88,7 @@ func (tr *Tracker) finishOverdue(d *Delivery) {
 		d.Queue.MarkFinished(d.Entry)
 		return
 	}
-	d.Queue.EndDelivery()
+	d.Queue.EndDelivery(d.Entry)
 	tr.inFlight.Add(-1)
 	tr.fail(d, protocol.Timeout, d.errorText)
 }

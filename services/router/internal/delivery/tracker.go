@@ -70,7 +70,7 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
-	q.BeginDelivery()
+	q.BeginDelivery(e)
 	tr.inFlight.Add(1)
 	d.timeout = c.Timeout
 	tr.setDeadline(d, min(c.Timeout, math.MaxInt64/2)+c.Worker.TimeoutGrace.Load())
@@ -151,7 +151,7 @@ func (tr *Tracker) releaseCapacity(d *Delivery) {
 	tr.cancelDeadline(d)
 	d.Consumer.Release(d.Entry)
 	d.Consumer.Worker.InFlight.Add(-1)
-	d.Queue.EndDelivery()
+	d.Queue.EndDelivery(d.Entry)
 	tr.inFlight.Add(-1)
 	tr.Queues.MarkDispatchable(d.Queue)
 }
@@ -173,7 +173,7 @@ func (tr *Tracker) requeue(d *Delivery) {
 	d.Consumer.Waste(e)
 	tr.releaseCapacity(d)
 	tr.Free(e)
-	q.Add(e)
+	q.Requeue(e)
 }
 
 // fail records that a delivery has ended without an acknowledgement and passes it to OnFailed.
@@ -347,6 +347,16 @@ func (tr *Tracker) running() iter.Seq[*Delivery] {
 // running.
 func (tr *Tracker) Deliveries() []*Delivery {
 	return append(slices.Collect(tr.running()), tr.overdue...)
+}
+
+// EntriesInFlight returns the messages that count toward q.InFlight.
+func (tr *Tracker) EntriesInFlight(q *queue.Queue) (all []*broker.Entry) {
+	for _, d := range tr.Deliveries() {
+		if d.Queue == q && !d.canceled {
+			all = append(all, d.Entry)
+		}
+	}
+	return all
 }
 
 // InFlightCount returns the number of in-flight deliveries. It is safe for concurrent use.

@@ -13,7 +13,7 @@ const BlockedAfter = 2 * time.Second
 
 // IsStarved reports whether a worker could receive a message of q, but the shard has none for it.
 func (jr *JobRouter) IsStarved(q *Queue) bool {
-	return q.hold == HoldNone && q.ready.Len() == 0 && !q.IsRecovering() && jr.HasIdleWorker(q)
+	return q.hold == HoldNone && q.ready.Available() == 0 && !q.IsRecovering() && jr.HasIdleWorker(q)
 }
 
 // BlockedEntries returns those of q's remote entries that cannot be expected to leave the prefetch window
@@ -24,7 +24,8 @@ func (jr *JobRouter) IsStarved(q *Queue) bool {
 func (jr *JobRouter) BlockedEntries(q *Queue, received []*broker.Entry, movable func(*broker.Entry) bool) (blocked []*broker.Entry) {
 	waiting := jr.waitingForStalledConsumers(q)
 	isBlocked := func(e *broker.Entry) bool {
-		return waiting[e] || StateOf(e) == StatePaused && e.Due-jr.Clock.Wall >= int64(BlockedAfter)
+		return waiting[e] || StateOf(e) == StatePaused && e.Due-jr.Clock.Wall >= int64(BlockedAfter) ||
+			q.hasGroupLimits() && (q.IsFIFO() || StateOf(e) == StateReady) && q.Limiter.groups.holds(e)
 	}
 	groups := make(map[uint64]bool) // whether the group's next entry belongs to the result
 	for _, e := range received {
@@ -43,8 +44,7 @@ func (jr *JobRouter) BlockedEntries(q *Queue, received []*broker.Entry, movable 
 	return blocked
 }
 
-// isStalled reports whether the group's first entry is blocked or has been first for BlockedAfter, or
-// the group has reached its rate limit.
+// isStalled reports whether the group's first entry is blocked or has been first for BlockedAfter.
 func (g *fifoGroup) isStalled(now int64, isBlocked func(*broker.Entry) bool) bool {
 	if g.unchangedSince == 0 {
 		g.unchangedSince = now
@@ -52,7 +52,7 @@ func (g *fifoGroup) isStalled(now int64, isBlocked func(*broker.Entry) bool) boo
 	if slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StateSettled }) {
 		return false // the broker may still redeliver that entry, which must then precede the others
 	}
-	return g.isBlocked() || now < g.notBefore || now-g.unchangedSince >= int64(BlockedAfter) ||
+	return g.isBlocked() || now-g.unchangedSince >= int64(BlockedAfter) ||
 		g.next != nil && isBlocked(g.next) || slices.ContainsFunc(g.outstanding, isBlocked)
 }
 

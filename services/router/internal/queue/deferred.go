@@ -25,6 +25,22 @@ func (matches matchSet) has(c *Consumer) bool {
 
 func (matches matchSet) isEmpty() bool { return slices.Max(matches) == 0 }
 
+// prefersReady reports whether the first ready entry precedes e, a deferred entry that a consumer could receive. In a
+// queue with groups they alternate, or the deferred backlog of one group would hide the others.
+func (q *Queue) prefersReady(e *broker.Entry) bool {
+	first := q.ready.Peek()
+	return q.readyHasTurn && first != nil && !hasHigherPriority(e, first, &q.ready)
+}
+
+// endTurn moves list, from which an entry is being delivered, behind the other lists if q has groups.
+func endTurn[List comparable](q *Queue, lists []List, list List) {
+	if q.readyHasTurn = q.ready.HasGroups(); q.readyHasTurn {
+		i := slices.Index(lists, list)
+		copy(lists[i:], lists[i+1:])
+		lists[len(lists)-1] = list
+	}
+}
+
 // removeDeliverable removes e from the ready or deferred entries and reports whether it was found.
 func (q *Queue) removeDeliverable(e *broker.Entry) bool {
 	return q.ready.Remove(e) || slices.ContainsFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return s.Remove(e) }) ||
@@ -34,7 +50,7 @@ func (q *Queue) removeDeliverable(e *broker.Entry) bool {
 // requeueDeferred moves all deferred entries back to the ready list.
 func (q *Queue) requeueDeferred() {
 	for _, s := range q.filtering.Get().deferred {
-		for e := s.Pop(); e != nil; e = s.Pop() {
+		for _, e := range s.Drain() {
 			q.ready.Push(e)
 		}
 	}
@@ -49,9 +65,9 @@ func (q *Queue) requeueDeferred() {
 
 // deliverableCount returns the number of entries that are waiting for a consumer's capacity.
 func (q *Queue) deliverableCount() int {
-	n := q.ready.Len()
+	n := q.ready.Available()
 	for _, s := range q.filtering.Get().deferred {
-		n += s.Len()
+		n += s.Available()
 	}
 	if q.Jobs != nil {
 		n += q.Jobs.deferredCount()
@@ -64,7 +80,7 @@ func (q *Queue) deliverableCount() int {
 func (q *Queue) scanDeliverable(f func(*broker.Entry) bool) bool {
 	for _, s := range q.filtering.Get().deferred {
 		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(q.table.Clock.Now) && s.matches.has(c) }
-		if s.Len() > 0 && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
+		if s.Available() > 0 && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
 			return false
 		}
 	}

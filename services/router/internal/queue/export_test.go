@@ -1,4 +1,4 @@
 package queue
 
 // GroupsInMemory returns the number of FIFO groups for which the queue holds state.
-func (q *Queue) GroupsInMemory() int { return len(q.groups) }
+func (q *Queue) GroupsInMemory() int { return len(q.groups) + len(q.Limiter.groups.byID) }

@@ -24,10 +24,6 @@ type fifoGroup struct {
 	redriven  []*broker.Entry
 	// unchangedSince is when Queue.BlockedEntries first examined the group after its latest advance, or 0.
 	unchangedSince int64
-	// notBefore is the earliest time at which the group rate limit allows the next delivery, or 0. hasTimer is
-	// set while the group is idle and waits for that limit.
-	notBefore int64
-	hasTimer  bool
 }
 
 // push adds e to the group.
@@ -130,10 +126,16 @@ func (q *Queue) Add(e *broker.Entry) {
 	q.advanceGroup(g)
 }
 
-// advanceGroup makes the group's first entry deliverable if the group is idle and within its rate limit.
+// Requeue is like Add for an entry whose delivery had no result. Its group gets its turn back.
+func (q *Queue) Requeue(e *broker.Entry) {
+	q.Add(e)
+	q.ready.RestoreTurn(e)
+}
+
+// advanceGroup makes the group's first entry deliverable if the group is idle.
 // An entry with a corrupt body blocks its group until an operator intervenes.
 func (q *Queue) advanceGroup(g *fifoGroup) {
-	if !g.isIdle() || q.Limiter != nil && q.Limiter.throttleGroup(g) {
+	if !g.isIdle() {
 		return
 	}
 	if e := g.popNext(); e != nil {
@@ -273,8 +275,8 @@ func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
 // enableGroups converts the queue to FIFO and sorts its entries into their groups. It also runs
 // after a failover, when the new shard owner first learns that the queue is FIFO.
 func (q *Queue) enableGroups() {
-	entries := q.ready
-	q.ready, q.groups = ready.PriorityQueue{}, make(fifoGroups)
+	entries := q.ready.Drain()
+	q.groups = make(fifoGroups)
 	q.table.ApplyBlocks(q)
 	q.recovering.Edit().Scan(func(e *broker.Entry) bool {
 		q.groupFor(e).recovering++
@@ -283,8 +285,7 @@ func (q *Queue) enableGroups() {
 	for _, e := range q.table.Outstanding(q) {
 		q.MarkOutstanding(e)
 	}
-	entries.SetMaxPriority(0)
-	for e := entries.Pop(); e != nil; e = entries.Pop() {
+	for _, e := range entries {
 		q.Add(e)
 	}
 }
@@ -327,7 +328,7 @@ func (q *Queue) Successors(e *broker.Entry) []*broker.Entry {
 // a delayed entry, and those blocked by a dead letter.
 func (q *Queue) GroupCounts() (kind protocol.QueueType, all, held, blocked int) {
 	for _, g := range q.groups {
-		if !g.isEmpty() { // an empty group remains until its rate limit allows another delivery
+		if !g.isEmpty() {
 			all++
 		}
 		if slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StatePaused }) {

@@ -21,7 +21,7 @@ type JobState struct {
 	Name       string
 	Definition *protocol.QueueOptions // nil if not received yet or removed
 	byFunction map[clientwire.FunctionSpec]*functionQueue
-	active     []*functionQueue // the function queues that have both jobs and consumers
+	active     []*functionQueue // the function queues that have both available jobs and consumers
 	hasWorkers bool             // some worker may receive jobs from this queue; valid while Definition is set
 }
 
@@ -85,10 +85,10 @@ func (j *JobState) subscription(w *workers.Worker, id, deliver string, concurren
 }
 
 // nextDeferred returns the function queue whose first job is next in delivery order among those
-// with an available consumer, and that consumer.
-func (j *JobState) nextDeferred(now int64) (found *functionQueue, c *Consumer) {
+// with an available consumer, and that consumer. If takeTurns is set, the order of j.active replaces that of keys.
+func (j *JobState) nextDeferred(now int64, takeTurns bool) (found *functionQueue, c *Consumer) {
 	for _, fq := range j.active {
-		if found != nil && !deliversBefore(fq.Peek(), found.Peek(), fq.MaxPriority()) {
+		if found != nil && !deliversBefore(fq.Peek(), found.Peek(), fq.MaxPriority(), takeTurns) {
 			continue
 		}
 		if candidate := fq.pickConsumer(now); candidate != nil {
@@ -101,7 +101,7 @@ func (j *JobState) nextDeferred(now int64) (found *functionQueue, c *Consumer) {
 // deferredCount returns the number of jobs that are deferred because their workers are at capacity.
 func (j *JobState) deferredCount() (size int) {
 	for _, fq := range j.active {
-		size += fq.Len()
+		size += fq.Available()
 	}
 	return size
 }
@@ -109,7 +109,7 @@ func (j *JobState) deferredCount() (size int) {
 // updateActive updates j.active after the jobs or consumers of fq have changed.
 func (j *JobState) updateActive(fq *functionQueue) {
 	i := slices.Index(j.active, fq)
-	switch active := fq.Len() > 0 && len(fq.Consumers) > 0; {
+	switch active := fq.Available() > 0 && len(fq.Consumers) > 0; {
 	case active && i < 0:
 		j.active = append(j.active, fq)
 	case !active && i >= 0:
@@ -131,7 +131,7 @@ func (j *JobState) remove(e *broker.Entry) bool {
 // requeueAll moves all deferred jobs to entries.
 func (j *JobState) requeueAll(entries *ready.PriorityQueue) {
 	for _, fq := range j.byFunction {
-		for e := fq.Pop(); e != nil; e = fq.Pop() {
+		for _, e := range fq.Drain() {
 			entries.Push(e)
 		}
 		j.updateActive(fq)
@@ -165,12 +165,12 @@ func (j *JobState) Unserved() []wire.UnservedFunction {
 }
 
 // deliversBefore reports whether a is delivered before b: it has a higher priority, or the same
-// priority and was stored earlier. Priorities are capped at maxPriority.
-func deliversBefore(a, b *broker.Entry, maxPriority uint8) bool {
+// priority and was stored earlier, unless ignoreKeys is set. Priorities are capped at maxPriority.
+func deliversBefore(a, b *broker.Entry, maxPriority uint8, ignoreKeys bool) bool {
 	if p, q := min(a.Priority, maxPriority), min(b.Priority, maxPriority); p != q {
 		return p > q
 	}
-	return a.Key < b.Key
+	return !ignoreKeys && a.Key < b.Key
 }
 
 // indexOfWorker returns the index of w's consumer, or -1.

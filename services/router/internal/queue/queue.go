@@ -35,7 +35,7 @@ type Queue struct {
 	store  broker.Store
 
 	ready ready.PriorityQueue
-	// groups holds the groups of a FIFO queue that are non-empty or wait for their rate limit. It is
+	// groups holds the groups of a FIFO queue that are non-empty or blocked. It is
 	// nil for other queues. Each group has at most one entry in ready.
 	groups fifoGroups
 
@@ -44,7 +44,7 @@ type Queue struct {
 	Options   *wire.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
 	Policy    *Policy             // shared between queues; replaced, never modified
 
-	Limiter *RateLimiter // nil unless the queue has a rate limit
+	Limiter *Limiter // nil unless the queue has a rate limit or a group limit
 
 	// parked holds the entries of a migrating FIFO queue that wait for a previous broker to drain.
 	parked lazy[[]*broker.Entry]
@@ -70,6 +70,10 @@ type Queue struct {
 	// inheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
 	// default, and that broker still has some of its messages.
 	inheritsFIFO bool
+	// readyHasTurn is set if a deferred entry was delivered last, in a queue with groups; see Queue.prefersReady.
+	readyHasTurn bool
+	// prefetchesGroups is set once the demand on a remote broker reflects that the queue has groups.
+	prefetchesGroups bool
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
@@ -144,7 +148,7 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window = 0
 	case q.Policy.Serial.Value, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
-	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0:
+	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0, q.ready.HasGroups():
 		d.Window += RemotePrefetch
 	}
 	return d

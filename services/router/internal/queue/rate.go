@@ -8,15 +8,15 @@ import (
 )
 
 // pace spaces deliveries so that at most N of them start in any period P. It is the generic cell rate
-// algorithm, whose only state is the earliest time of the next delivery. The zero value is no limit.
+// algorithm, whose only state is paidUntil: the time at which the intervals of all past deliveries have ended, or 0 if
+// there was none. The zero value is no limit.
 //
-// A delivery that starts up to slack late does not postpone the later ones, so timer latency costs no
-// throughput. N+1 deliveries therefore span at least N×interval − slack, which is P or more. See
-// docs/decisions/0037-rate-limits.md.
+// A delivery may start up to lead before paidUntil, which allows a burst. One that starts up to slack late does not
+// postpone the later ones, so timer latency costs no throughput. N+1 deliveries therefore span at least
+// N×interval − lead − slack, which is P or more. See docs/decisions/0037-rate-limits.md.
 type pace struct {
-	limit    protocol.RateLimit
-	interval int64
-	slack    int64
+	limit                 protocol.RateLimit
+	interval, lead, slack int64
 }
 
 func newPace(limit protocol.RateLimit) pace {
@@ -24,132 +24,123 @@ func newPace(limit protocol.RateLimit) pace {
 	if !ok {
 		return pace{}
 	}
-	n, slack := int64(count), int64(period/100)
-	return pace{limit: limit, interval: (int64(period) + slack + n - 1) / n, slack: slack}
+	early := int64(limit.Burst() - 1)
+	n, slack := int64(count)-early, int64(period/100)
+	interval := (int64(period) + slack + n - 1) / n
+	return pace{limit: limit, interval: interval, lead: early * interval, slack: slack}
 }
 
-// next returns the earliest time of the delivery after one that starts now. notBefore is the previous
-// result. If it is 0, the previous deliveries are unknown and may have used up the slack.
-func (p pace) next(notBefore, now int64) int64 {
+// charge returns the new paidUntil after a delivery that starts now.
+func (p pace) charge(paidUntil, now int64) int64 {
 	if p.interval == 0 {
 		return 0
 	}
-	if notBefore == 0 {
+	if paidUntil == 0 { // deliveries before the limit was set may have used up the slack
 		return now + p.interval
 	}
-	return max(notBefore, now-p.slack) + p.interval
+	return max(paidUntil, now-p.slack) + p.interval
 }
 
-// RateLimiter enforces the rate limits of one queue. A queue without limits has a nil RateLimiter, on which
-// the exported methods may be called. Each FIFO group has its own notBefore. All times are clock.Clock values.
-type RateLimiter struct {
-	owner        *Queue
-	queue, group pace
-	notBefore    int64 // earliest time of the queue's next delivery, or 0
-	// queueFloor and groupFloor are the ends of the intervals that a previous owner of the shard may
-	// have started, or 0.
-	queueFloor, groupFloor int64
-	hasTimer               bool
-	waitingGroups          int // groups that have a timer
+// exhausted returns the highest paidUntil that the deliveries up to the given time can have caused.
+func (p pace) exhausted(at int64) int64 {
+	if p.interval == 0 {
+		return 0
+	}
+	return at + p.lead + p.interval
+}
+
+// Limiter enforces the rate limit and the group limits of one queue. A queue without them has a nil Limiter, on which
+// the exported methods may be called. All times are clock.Clock values.
+type Limiter struct {
+	owner     *Queue
+	pace      pace
+	paidUntil int64 // see pace
+	hasTimer  bool
+	groups    groupLimiter
 }
 
 // Limits returns the limits that l enforces.
-func (l *RateLimiter) Limits() wire.RateLimits {
+func (l *Limiter) Limits() wire.RateLimits {
 	if l == nil {
 		return wire.RateLimits{}
 	}
-	return wire.RateLimits{RateLimit: l.queue.limit, GroupRateLimit: l.group.limit}
+	return wire.RateLimits{RateLimit: l.pace.limit, GroupRateLimit: l.groups.pace.limit, GroupConcurrency: l.groups.concurrency}
 }
 
-// updateLimiter replaces q.Limiter if the limits of q.Policy have changed. A wait that has begun continues,
-// but for at most one interval of the new limit.
+// updateLimiter replaces q.Limiter if the limits of q.Policy have changed, and holds the groups that have reached
+// theirs. A wait that has begun continues, but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
 	p := q.Policy
-	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" {
+	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
 		return
 	}
-	l := &RateLimiter{owner: q, queue: newPace(p.RateLimit)}
-	if p.FIFO {
-		l.group = newPace(p.GroupRateLimit)
+	l := &Limiter{owner: q, pace: newPace(p.RateLimit), groups: groupLimiter{owner: q, pace: newPace(p.GroupRateLimit)}}
+	if !p.FIFO { // a FIFO group has one delivery at a time
+		l.groups.concurrency = p.GroupConcurrency
 	}
-	if q.Limiter.Limits() == l.Limits() {
-		return
+	if q.Limiter.Limits() != l.Limits() {
+		tb.replaceLimiter(q, l)
 	}
-	l.queueFloor, l.groupFloor = tb.Rates.floors(l)
-	if q.Limiter != nil {
-		l.notBefore = min(q.Limiter.notBefore, l.queue.next(0, tb.Clock.Now))
-		tb.removeRateTimers(q)
-	}
-	if q.Limiter = l; l.queue.interval+l.group.interval == 0 {
-		q.Limiter = nil
-	}
-	for _, g := range q.groups {
-		g.notBefore, g.hasTimer = min(g.notBefore, l.group.next(0, tb.Clock.Now)), false
-		q.advanceGroup(g)
+	if q.Limiter != nil && q.Limiter.groups.isLimited() {
+		q.ready.SetHolds(q.Limiter.groups.holds)
+	} else {
+		q.ready.SetHolds(nil)
 	}
 	tb.MarkDispatchable(q)
 }
 
-// charge counts a delivery of e.
-func (l *RateLimiter) charge(e *broker.Entry) {
-	q, now := l.owner, l.owner.table.Clock.Now
-	l.notBefore = l.queue.next(l.notBefore, now)
-	if g := q.groups[q.GroupID(e)]; g != nil {
-		g.notBefore = l.group.next(g.notBefore, now)
+func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
+	var floor int64
+	if floor, l.groups.floor = tb.Rates.floors(l); floor > tb.Clock.Now {
+		l.paidUntil = floor
 	}
+	var previous map[uint64]*groupUsage
+	if q.Limiter != nil {
+		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.exhausted(tb.Clock.Now))), q.Limiter.groups.byID
+		tb.removeRateTimers(q)
+	}
+	l.groups.open(previous)
+	if q.Limiter = l; l.Limits() == (wire.RateLimits{}) {
+		q.Limiter = nil
+	}
+}
+
+// charge counts a delivery of e toward the rate limits.
+func (l *Limiter) charge(e *broker.Entry) {
+	l.paidUntil = l.pace.charge(l.paidUntil, l.owner.table.Clock.Now)
+	l.groups.charge(e)
 }
 
 // Refund stops counting the delivery of e that began at the given time, because it was declined or certainly
 // reached no worker. The latter is common for the first delivery to a worker that is still subscribing.
-func (l *RateLimiter) Refund(e *broker.Entry, started int64) {
+func (l *Limiter) Refund(e *broker.Entry, started int64) {
 	if l == nil {
 		return
 	}
-	q := l.owner
-	if l.notBefore != 0 && started == q.LastDispatch.At { // otherwise the next delivery would follow a later one too closely
-		l.notBefore, l.hasTimer = l.notBefore-l.queue.interval, false
+	if l.paidUntil != 0 && started == l.owner.LastDispatch.At { // otherwise the next delivery would follow a later one too closely
+		l.paidUntil, l.hasTimer = l.paidUntil-l.pace.interval, false
 	}
-	if g := q.groups[q.GroupID(e)]; g != nil && g.notBefore != 0 {
-		g.notBefore -= l.group.interval
-	}
+	l.groups.refund(e, started)
 }
 
 // IsThrottled reports whether the rate limit of the whole queue prevents a delivery now.
-func (l *RateLimiter) IsThrottled() bool {
-	return l != nil && l.owner.table.Clock.Now < max(l.notBefore, l.queueFloor)
+func (l *Limiter) IsThrottled() bool {
+	return l != nil && l.owner.table.Clock.Now < l.paidUntil-l.pace.lead
 }
 
-// HasThrottledMessages reports whether a rate limit currently holds back the queue or one of its groups.
-func (l *RateLimiter) HasThrottledMessages() bool {
-	return l != nil && (l.waitingGroups > 0 || l.IsThrottled())
+// HasThrottledMessages reports whether a limit currently holds back the queue or the messages of one of its groups.
+func (l *Limiter) HasThrottledMessages() bool {
+	return l != nil && (l.IsThrottled() || l.owner.heldCount() > 0)
 }
 
 // throttle is like IsThrottled, and also schedules the queue's next dispatch.
-func (l *RateLimiter) throttle() bool {
+func (l *Limiter) throttle() bool {
 	if !l.IsThrottled() {
 		return false
 	}
 	if !l.hasTimer {
 		l.hasTimer = true
-		l.owner.table.rateTimers.Add(rateTimer{at: max(l.notBefore, l.queueFloor), queue: l.owner})
-	}
-	return true
-}
-
-// throttleGroup reports whether g must wait for its rate limit, and schedules the end of the wait. An empty
-// group also waits, so that its next message cannot start early.
-func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
-	tb, until := l.owner.table, g.notBefore
-	if !g.isEmpty() {
-		until = max(until, l.groupFloor, tb.Rates.groupFloor(l, g.id))
-	}
-	if tb.Clock.Now >= until {
-		return false
-	}
-	if !g.hasTimer {
-		g.hasTimer = true
-		l.waitingGroups++
-		tb.rateTimers.Add(rateTimer{at: until, queue: l.owner, group: g})
+		l.owner.table.rateTimers.Add(rateTimer{at: l.paidUntil - l.pace.lead, queue: l.owner})
 	}
 	return true
 }
@@ -158,17 +149,13 @@ func (l *RateLimiter) throttleGroup(g *fifoGroup) bool {
 func (tb *Table) ReleaseThrottled() {
 	tb.Rates.expire()
 	for tb.NextRateDeadline() <= tb.Clock.Now {
-		t := tb.rateTimers.RemoveFirst()
-		q, g := t.queue, t.group
-		if g == nil {
-			q.Limiter.hasTimer = false
-			tb.MarkDispatchable(q)
-			continue
-		}
-		g.hasTimer = false
-		q.Limiter.waitingGroups--
-		if q.groups[g.id] == g { // otherwise the group was deleted or the queue was regrouped
-			q.advanceGroup(g)
+		switch t := tb.rateTimers.RemoveFirst(); {
+		case t.group == nil:
+			t.queue.Limiter.hasTimer = false
+			tb.MarkDispatchable(t.queue)
+		case t.group.wakeAt == t.at: // otherwise an earlier timer has replaced this one
+			t.group.wakeAt = 0
+			t.queue.Limiter.groups.update(t.group)
 		}
 	}
 }
@@ -185,11 +172,11 @@ func (tb *Table) removeRateTimers(q *Queue) {
 	tb.rateTimers.RemoveFunc(func(t rateTimer) bool { return t.queue == q })
 }
 
-// rateTimer is the end of the wait of a FIFO group or, if group is nil, of a whole queue.
+// rateTimer is the end of the wait of a message group or, if group is nil, of a whole queue.
 type rateTimer struct {
 	at    int64
 	queue *Queue
-	group *fifoGroup
+	group *groupUsage
 }
 
 // Before orders timers by time.

@@ -13,7 +13,7 @@ import (
 const (
 	// rateHistoryKeyPrefix, followed by a number, is the ledger key of one part of an encoded savedRates.
 	rateHistoryKeyPrefix = "rate-limits/"
-	// maxRateInterval exceeds the interval of every valid rate limit.
+	// maxRateInterval exceeds the intervals of a whole burst, for every valid rate limit.
 	maxRateInterval = int64(25 * time.Hour)
 	// maxSavedGroups limits a shard's savedRates to about 10 MB.
 	maxSavedGroups = 250_000
@@ -36,7 +36,7 @@ type savedRates struct {
 	Queues       map[string]savedWaits `json:"queues"`
 }
 
-// savedWaits holds the earliest times of a queue's next deliveries.
+// savedWaits holds the paidUntil (see pace) of a queue and its groups.
 type savedWaits struct {
 	Queue     int64            `json:"queue"`
 	AllGroups int64            `json:"all_groups"`
@@ -81,20 +81,20 @@ func (h *RateHistory) put(part int, value []byte) {
 }
 
 // floors returns the ends of the intervals that previous owners may have started, for l's queue and for all its groups.
-func (h *RateHistory) floors(l *RateLimiter) (ofQueue, ofGroups int64) {
+func (h *RateHistory) floors(l *Limiter) (ofQueue, ofGroups int64) {
 	switch w, found := h.previous.Queues[l.owner.Name]; {
 	case found:
-		return min(w.Queue, l.queue.next(0, h.table.openedAt)), min(w.AllGroups, l.group.next(0, h.table.openedAt))
+		return min(w.Queue, l.pace.exhausted(h.table.openedAt)), min(w.AllGroups, l.groups.pace.exhausted(h.table.openedAt))
 	case l.owner.predatesOwner && l.owner.LastDispatch.At == 0:
-		return l.queue.next(0, h.previous.UnknownUntil), l.group.next(0, h.previous.UnknownUntil)
+		return l.pace.exhausted(h.previous.UnknownUntil), l.groups.pace.exhausted(h.previous.UnknownUntil)
 	default:
 		return 0, 0
 	}
 }
 
 // groupFloor returns the end of the interval that a previous owner recorded for one group, or 0.
-func (h *RateHistory) groupFloor(l *RateLimiter, id uint64) int64 {
-	return min(h.previous.Queues[l.owner.Name].Groups[id], l.group.next(0, h.table.openedAt))
+func (h *RateHistory) groupFloor(gl *groupLimiter, id uint64) int64 {
+	return min(h.previous.Queues[gl.owner.Name].Groups[id], gl.pace.exhausted(h.table.openedAt))
 }
 
 // expire frees the previous owner's intervals once all of them must have ended.
@@ -128,13 +128,13 @@ func (h *RateHistory) Save() {
 	h.isSaved = true
 }
 
-func (h *RateHistory) waitsOf(l *RateLimiter) savedWaits {
-	w := savedWaits{Queue: max(l.notBefore, l.queueFloor), AllGroups: l.groupFloor, Groups: map[uint64]int64{}}
+func (h *RateHistory) waitsOf(l *Limiter) savedWaits {
+	w := savedWaits{Queue: l.paidUntil, AllGroups: l.groups.floor, Groups: map[uint64]int64{}}
 	for id := range h.previous.Queues[l.owner.Name].Groups {
-		w.Groups[id] = h.groupFloor(l, id)
+		w.Groups[id] = h.groupFloor(&l.groups, id)
 	}
-	for id, g := range l.owner.groups {
-		w.Groups[id] = max(w.Groups[id], g.notBefore)
+	for id, g := range l.groups.byID {
+		w.Groups[id] = max(w.Groups[id], g.paidUntil)
 	}
 	return w
 }

@@ -63,7 +63,9 @@ func (f *limitedShard) failOver(t *testing.T) {
 // The publishes come in bursts with idle periods, timers fire late, and failovers take no time.
 func TestRateLimit_HoldsInEveryWindow(t *testing.T) {
 	const n, period = 500, int64(time.Second)
-	for name, limits := range map[string][2]protocol.RateLimit{"queue": {"500/1s", ""}, "group": {"", "500/1s"}} {
+	for name, limits := range map[string][2]protocol.RateLimit{
+		"queue": {"500/1s", ""}, "group": {"", "500/1s"}, "queue burst": {"500/1s,burst=20", ""}, "group burst": {"", "500/1s,burst=20"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			f, random := newLimitedShard(t), rand.New(rand.NewPCG(1, 2))
 			var starts []int64
@@ -94,6 +96,28 @@ func TestRateLimit_HoldsInEveryWindow(t *testing.T) {
 				t.Errorf("the closest %d deliveries span %v, want 1s to 1.01s", n+1, time.Duration(shortest))
 			}
 		})
+	}
+}
+
+func TestRateLimit_BurstSurvivesCleanRestartButNotCrash(t *testing.T) {
+	for _, limits := range [][2]protocol.RateLimit{{"1000/24h,burst=30", ""}, {"", "1000/24h,burst=30"}} {
+		f := newLimitedShard(t)
+		wantStarts := func(what string, after time.Duration, published, want int) {
+			t.Helper()
+			f.setLimits(limits[0], limits[1])
+			for range published {
+				f.Enqueue("q", 1, "m")
+			}
+			shardtest.Equal(t, what, len(strings.Fields(f.deliveriesAfter(after))), want)
+		}
+		wantStarts("a new queue", 0, 20, 20)
+		f.Queues.Rates.Save()
+		f.failOver(t)
+		wantStarts("after a clean restart", 0, 20, 10)
+		f.failOver(t)
+		wantStarts("after a crash", 89*time.Second, 50, 0)
+		wantStarts("one interval later", time.Second, 0, 1)
+		wantStarts("after an hour", time.Hour, 0, 30+9) // 1% of the period is slack
 	}
 }
 
@@ -207,11 +231,11 @@ func TestRateLimit_RefundsOnlyLatestDelivery(t *testing.T) {
 	f.Enqueue("q", 2, "b")
 	shardtest.Equal(t, "first delivery", f.deliveriesAfter(0), "a")
 	q.Limiter.Refund(a, started)
-	q.Add(a)
+	q.Requeue(a)
 	shardtest.Equal(t, "after the refund", f.deliveriesAfter(0), "a")
 	shardtest.Equal(t, "after the interval", f.deliveriesAfter(101*time.Second), "b")
 	q.Limiter.Refund(a, started)
-	q.Add(a)
+	q.Requeue(a)
 	shardtest.Equal(t, "after a late refund", f.deliveriesAfter(0), "")
 }
 

@@ -41,9 +41,13 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	if q.paused || q.IsHeld() || q.awaitsRecovery() || q.Limiter.throttle() {
 		return false
 	}
-	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency.
-	if q.atConcurrencyLimit() || q.Policy.QueueConcurrency > 0 && q.IsRecovering() {
+	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency, or a group's.
+	if q.atConcurrencyLimit() || q.Policy.QueueConcurrency+q.Policy.GroupConcurrency > 0 && q.IsRecovering() {
 		return false
+	}
+	if q.ready.HasGroups() && !q.prefetchesGroups && !q.IsFIFO() {
+		q.prefetchesGroups = true
+		sel.Jobs.UpdateDemand(q)
 	}
 	if q.Jobs != nil {
 		return sel.deliverJob(q)
@@ -71,17 +75,28 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 // deliverFiltered delivers the next message of a queue whose consumers have filters, starting with
 // the messages that were set aside for busy consumers. It reports whether it made progress.
 func (sel *Selector) deliverFiltered(q *Queue) bool {
-	if s, c := sel.nextDeferred(q, sel.Clock.Now); s != nil {
-		e := s.Peek()
-		m := sel.Backlog.cachedMessage(q, e)
-		if m == nil {
-			return false
-		}
-		q.removeDeliverable(e)
-		sel.Backlog.refillPrefetch(q, e)
-		sel.deliver(e, c, m)
+	s, c := sel.nextDeferred(q, sel.Clock.Now)
+	if s == nil {
+		return sel.takeReadyFiltered(q)
+	}
+	e := s.Peek()
+	if q.prefersReady(e) && sel.takeReadyFiltered(q) {
+		q.readyHasTurn = false
 		return true
 	}
+	m := sel.Backlog.cachedMessage(q, e)
+	if m == nil {
+		return false
+	}
+	s.Pop()
+	endTurn(q, q.filtering.Get().deferred, s)
+	sel.Backlog.refillPrefetch(q, e)
+	sel.deliver(e, c, m)
+	return true
+}
+
+// takeReadyFiltered delivers, sets aside or drops the first ready message, and reports whether it did.
+func (sel *Selector) takeReadyFiltered(q *Queue) bool {
 	e := q.ready.Peek()
 	if e == nil || q.pickConsumer(sel.Clock.Now) == nil {
 		return false
@@ -143,7 +158,7 @@ func (sel *Selector) deferEntry(q *Queue, e *broker.Entry, matches matchSet) {
 // consumer that now has capacity. It returns nil for both if there is no such pair.
 func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer) {
 	for _, s := range q.filtering.Get().deferred {
-		if s.Len() == 0 {
+		if s.Available() == 0 {
 			continue
 		}
 		if c := q.pickMatchingConsumer(now, s.matches.has); c != nil {
@@ -160,10 +175,20 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	if j.Definition == nil {
 		return false
 	}
-	first := q.ready.Peek()
-	if fq, c := j.nextDeferred(sel.Clock.Now); fq != nil && !hasHigherPriority(first, fq.Peek(), &q.ready) {
-		return sel.deliverDeferredJob(q, fq, c)
+	fq, c := j.nextDeferred(sel.Clock.Now, q.ready.HasGroups())
+	if fq == nil || hasHigherPriority(q.ready.Peek(), fq.Peek(), &q.ready) {
+		return sel.takeReadyJob(q)
 	}
+	if q.prefersReady(fq.Peek()) && sel.takeReadyJob(q) {
+		q.readyHasTurn = false
+		return true
+	}
+	return sel.deliverDeferredJob(q, fq, c)
+}
+
+// takeReadyJob delivers the first ready job or sets it aside, and reports whether it did either.
+func (sel *Selector) takeReadyJob(q *Queue) bool {
+	j, first := q.Jobs, q.ready.Peek()
 	if first == nil || !j.hasWorkers && sel.Stores.Of(first).Message(first) == nil {
 		return false // without any job worker, bodies are not loaded
 	}
@@ -175,11 +200,12 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 		return false
 	}
 	fq := sel.Jobs.functionQueueFor(q, sel.Namespace.Key(FunctionOf(m)))
-	c := fq.pickConsumer(sel.Clock.Now)
 	sel.Backlog.popReady(q, first)
-	if c != nil && fq.Len() == 0 {
-		sel.deliver(first, c, m)
-		return true
+	if fq.Available() == 0 {
+		if c := fq.pickConsumer(sel.Clock.Now); c != nil {
+			sel.deliver(first, c, m)
+			return true
+		}
 	}
 	SetState(first, StateReady) // the body is loaded again before delivery
 	sel.deferJob(q, fq, first)
@@ -203,6 +229,7 @@ func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer
 		return false
 	}
 	fq.Pop()
+	endTurn(q, q.Jobs.active, fq)
 	q.Jobs.updateActive(fq)
 	sel.Backlog.refillPrefetch(q, e)
 	sel.deliver(e, c, m)

@@ -62,6 +62,8 @@ type Table struct {
 	// Outstanding returns the messages of q that are delayed, in flight or awaiting a retry
 	// decision, and so may return to the queue.
 	Outstanding func(q *Queue) (all []*broker.Entry)
+	// Running returns the messages of q that count as in flight.
+	Running func(q *Queue) []*broker.Entry
 
 	// Routes holds the subscriptions to all executions.
 	Routes Routes

@@ -20,12 +20,6 @@ func (t *transit) AddStaged(messages, bytes int64) {
 // InFlight returns the number of unsettled deliveries at workers.
 func (t *transit) InFlight() int { return int(t.inFlight) }
 
-// BeginDelivery counts a delivery as in flight.
-func (t *transit) BeginDelivery() { t.inFlight++ }
-
-// EndDelivery reverses BeginDelivery.
-func (t *transit) EndDelivery() { t.inFlight-- }
-
 // Deciding returns the number of failed deliveries that await a retry decision.
 func (t *transit) Deciding() int { return int(t.deciding) }
 

@@ -53,7 +53,7 @@ func (c *Consumer) isIdle() bool { return !c.Draining && c.InFlight < c.Concurre
 // are delayed or are being settled, retried or recovered.
 type Waiting struct {
 	Deliverable int // an idle consumer could receive them
-	Busy        int // they wait for a busy consumer, their group's rate limit, or an earlier message of their group or unique key
+	Busy        int // they wait for a busy consumer, a limit of their group, or an earlier message of their group or unique key
 	Blocked     int // their FIFO group is blocked by a dead letter
 	Unserved    int // their function has no worker
 	Unreadable  int // their bodies are corrupt
@@ -64,7 +64,7 @@ type Waiting struct {
 // Waiting classifies the queue's ready messages. Its cost is proportional to the number of FIFO groups,
 // functions and filters. isOverdue reports whether an entry's handler may still run after its timeout.
 func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
-	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey), Unreadable: int(q.unreadable)}
+	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey) + q.heldCount(), Unreadable: int(q.unreadable)}
 	add := func(n int, hasIdleConsumer bool) {
 		if hasIdleConsumer {
 			w.Deliverable += n
@@ -73,7 +73,7 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 		}
 	}
 	for _, list := range q.filtering.Get().deferred {
-		add(list.Len(), slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
+		add(list.Available(), slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
 	}
 	if q.Jobs != nil {
 		for _, fq := range q.Jobs.byFunction {
@@ -81,10 +81,10 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 				w.Unserved += fq.Len()
 				continue
 			}
-			add(fq.Len(), slices.ContainsFunc(fq.Consumers, (*Consumer).isIdle))
+			add(fq.Available(), slices.ContainsFunc(fq.Consumers, (*Consumer).isIdle))
 		}
 	}
-	add(q.ready.Len(), !q.awaitsRecovery() && (q.Jobs == nil || q.Jobs.deferredCount() < maxDeferredJobs))
+	add(q.ready.Available(), !q.awaitsRecovery() && (q.Jobs == nil || q.Jobs.deferredCount() < maxDeferredJobs))
 	w.countGroups(q, isOverdue)
 	return w
 }
@@ -99,8 +99,6 @@ func (w *Waiting) countGroups(q *Queue, isOverdue func(*broker.Entry) bool) {
 			w.Overdue++
 		case !g.isIdle():
 			w.Busy, isActive = w.Busy+g.pending.Len(), true
-		case g.hasTimer && (!g.isBlocked() || len(g.redriven) > 0):
-			w.Busy, isActive = w.Busy+g.pending.Len()+len(g.redriven), true
 		case g.isBlocked():
 			w.Blocked += g.pending.Len()
 		}

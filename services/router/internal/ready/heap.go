@@ -1,7 +1,6 @@
 package ready
 
 import (
-	"cmp"
 	"container/heap"
 	"slices"
 
@@ -125,7 +124,7 @@ func (h *Heap) Extract(match func(*broker.Entry) bool) (removed []*broker.Entry)
 		return true
 	})
 	h.rebuild()
-	slices.SortFunc(removed, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	sortByKey(removed)
 	return removed
 }
 

@@ -1,4 +1,4 @@
-// Package ready orders the entries that wait for delivery by priority, key or due time.
+// Package ready orders the entries that wait for delivery by priority, message group, key or due time.
 package ready
 
 import (
@@ -182,6 +182,18 @@ func (r *List) Scan(f func(*broker.Entry) bool) bool {
 		}
 	}
 	return true
+}
+
+// positions returns the number of positions that at accepts.
+func (r *List) positions() int { return len(r.requeued.All()) + len(r.fifo) - r.head }
+
+// at returns the entry at position i in the order of Scan, or nil if that entry was removed.
+func (r *List) at(i int) *broker.Entry {
+	requeued := r.requeued.All()
+	if i < len(requeued) {
+		return requeued[i]
+	}
+	return r.fifo[r.head+i-len(requeued)]
 }
 
 // absorb moves all entries of other into r. Their keys must be lower than those in r.fifo.

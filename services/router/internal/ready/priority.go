@@ -1,23 +1,28 @@
 package ready
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// PriorityQueue orders deliverable entries by descending priority, then by key.
+// PriorityQueue orders entries by descending priority. Within a priority, message groups take turns, and each group's
+// entries are in key order. The entries without a group form one group. A group can be held: its entries then stay in
+// the queue, but Peek, Pop and Scan skip them.
 type PriorityQueue struct {
-	base        List              // priority 0; all entries of a queue without priorities
-	levels      *[]*priorityLevel // non-empty levels above 0, highest first; a pointer, because most queues have none
-	maxPriority uint8             // higher priorities are capped at this value
+	plain       List    // all entries while sorted is nil
+	sorted      *sorted // nil until an entry has a priority or a group, because most queues have neither
+	maxPriority uint8   // higher priorities are capped at this value
 	size        int
 }
 
-// priorityLevel holds the entries of one priority.
-type priorityLevel struct {
-	List
-	priority uint8
+// sorted is the state of a PriorityQueue that has priorities or groups.
+type sorted struct {
+	levels    []*level // highest first; the last has priority 0, and only that one can be empty
+	held      int      // entries in held lanes
+	hasGroups bool
+	holds     func(*broker.Entry) bool // see SetHolds
 }
 
 // NewPriorityQueue returns an empty queue that caps priorities at maxPriority. The zero value
@@ -26,120 +31,226 @@ func NewPriorityQueue(maxPriority uint8) PriorityQueue {
 	return PriorityQueue{maxPriority: maxPriority}
 }
 
-// Push inserts e.
-func (pq *PriorityQueue) Push(e *broker.Entry) {
-	pq.size++
-	if p := min(e.Priority, pq.maxPriority); p > 0 {
-		pq.levelFor(p).Push(e)
-		return
+// sort moves the entries of pq.plain into a level, unless that has been done.
+func (pq *PriorityQueue) sort() *sorted {
+	if pq.sorted == nil {
+		lv := &level{size: pq.size, ungrouped: lane{List: pq.plain}}
+		if lv.size > 0 {
+			lv.link(&lv.ungrouped)
+		}
+		pq.plain, pq.sorted = List{}, &sorted{levels: []*level{lv}}
 	}
-	pq.base.Push(e)
+	return pq.sorted
 }
 
-func (pq *PriorityQueue) upperLevels() []*priorityLevel {
-	if pq.levels == nil {
+func (pq *PriorityQueue) levels() []*level {
+	if pq.sorted == nil {
 		return nil
 	}
-	return *pq.levels
+	return pq.sorted.levels
 }
 
-// levelFor returns the list for priority p, creating it if necessary.
-func (pq *PriorityQueue) levelFor(p uint8) *List {
-	i, found := pq.findLevel(p)
-	if !found {
-		if pq.levels == nil {
-			pq.levels = new([]*priorityLevel)
-		}
-		*pq.levels = slices.Insert(pq.upperLevels(), i, &priorityLevel{priority: p})
+// findLevel returns the index at which the level of e is or belongs, and reports whether it exists.
+func (pq *PriorityQueue) findLevel(e *broker.Entry) (int, bool) {
+	return slices.BinarySearchFunc(pq.sorted.levels, min(e.Priority, pq.maxPriority), func(lv *level, p uint8) int { return int(p) - int(lv.priority) })
+}
+
+// Push inserts e.
+func (pq *PriorityQueue) Push(e *broker.Entry) {
+	if pq.sorted == nil && e.Group == 0 && min(e.Priority, pq.maxPriority) == 0 {
+		pq.plain.Push(e)
+		pq.size++
+		return
 	}
-	return &pq.upperLevels()[i].List
+	s := pq.sort()
+	isHeld := s.holds != nil && s.holds(e)
+	i, found := pq.findLevel(e)
+	if !found {
+		s.levels = slices.Insert(s.levels, i, &level{priority: min(e.Priority, pq.maxPriority)})
+	}
+	if s.levels[i].push(e, isHeld).isHeld() {
+		s.held++
+	}
+	s.hasGroups = s.hasGroups || e.Group != 0
+	pq.size++
 }
 
-func (pq *PriorityQueue) findLevel(p uint8) (int, bool) {
-	return slices.BinarySearchFunc(pq.upperLevels(), p, func(level *priorityLevel, p uint8) int { return int(p) - int(level.priority) })
+// RestoreTurn gives e's group the next turn of e's priority, unless the group is held or has no such entry.
+func (pq *PriorityQueue) RestoreTurn(e *broker.Entry) {
+	if !pq.HasGroups() {
+		return
+	}
+	if i, found := pq.findLevel(e); found {
+		if ln := pq.sorted.levels[i].lane(e.Group); ln != nil && !ln.isHeld() {
+			pq.sorted.levels[i].restoreTurn(ln)
+		}
+	}
 }
 
 // Peek returns the next entry, or nil.
 func (pq *PriorityQueue) Peek() *broker.Entry {
-	if len(pq.upperLevels()) > 0 {
-		return pq.upperLevels()[0].Peek()
-	}
-	return pq.base.Peek()
-}
-
-// Heads calls f for the first entry of each priority. f receives nil if no entry has priority 0.
-func (pq *PriorityQueue) Heads(f func(*broker.Entry)) {
-	for _, level := range pq.upperLevels() {
-		f(level.Peek())
-	}
-	f(pq.base.Peek())
-}
-
-// Pop removes and returns the next entry, or nil.
-func (pq *PriorityQueue) Pop() *broker.Entry {
-	if len(pq.upperLevels()) == 0 {
-		e := pq.base.Pop()
-		if e != nil {
-			pq.size--
+	for _, lv := range pq.levels() {
+		if lv.first != nil {
+			return lv.first.Peek()
 		}
-		return e
 	}
-	e := pq.upperLevels()[0].Pop()
-	pq.size--
-	pq.removeLevelIfEmpty(0)
+	return pq.plain.Peek()
+}
+
+// Pop removes and returns the next entry, or nil. That ends the turn of the entry's group.
+func (pq *PriorityQueue) Pop() *broker.Entry {
+	for i, lv := range pq.levels() {
+		if lv.first != nil {
+			e := lv.pop()
+			pq.onRemoved(i)
+			return e
+		}
+	}
+	e := pq.plain.Pop()
+	if e != nil {
+		pq.size--
+	}
 	return e
 }
 
-func (pq *PriorityQueue) removeLevelIfEmpty(i int) {
-	if pq.upperLevels()[i].size == 0 {
-		*pq.levels = slices.Delete(pq.upperLevels(), i, i+1)
+// onRemoved records that an entry has left the level with index i.
+func (pq *PriorityQueue) onRemoved(i int) {
+	pq.size--
+	if s := pq.sorted; s.levels[i].size == 0 && s.levels[i].priority > 0 {
+		s.levels = slices.Delete(s.levels, i, i+1)
 	}
 }
 
 // Remove removes e and reports whether it was present.
 func (pq *PriorityQueue) Remove(e *broker.Entry) bool {
-	if p := min(e.Priority, pq.maxPriority); p > 0 {
-		i, found := pq.findLevel(p)
-		if !found || !pq.upperLevels()[i].Remove(e) {
-			return false
-		}
-		pq.size--
-		pq.removeLevelIfEmpty(i)
-		return true
+	s := pq.sorted
+	if s == nil {
+		removed := pq.plain.Remove(e)
+		pq.size = pq.plain.size
+		return removed
 	}
-	if !pq.base.Remove(e) {
+	i, found := pq.findLevel(e)
+	if !found {
 		return false
 	}
-	pq.size--
+	ln := s.levels[i].lane(e.Group)
+	if ln == nil || !ln.Remove(e) {
+		return false
+	}
+	if ln.isHeld() {
+		s.held--
+	}
+	s.levels[i].onRemoved(ln, e.Group)
+	pq.onRemoved(i)
 	return true
 }
 
-// Scan calls f for each entry in approximate order. It stops and returns false when f does.
+// SetHolds holds exactly the groups for whose entries holds returns true, including groups that get their first entry
+// later. The caller must call SetHeld when the result for a group changes. A nil function releases all groups.
+func (pq *PriorityQueue) SetHolds(holds func(*broker.Entry) bool) {
+	if holds == nil && (pq.sorted == nil || pq.sorted.holds == nil) {
+		return
+	}
+	s := pq.sort()
+	s.holds, s.hasGroups = holds, true
+	var heads []*broker.Entry
+	pq.Heads(func(e *broker.Entry) { heads = append(heads, e) })
+	sortByKey(heads)
+	for _, e := range heads {
+		pq.SetHeld(e.Group, holds != nil && holds(e))
+	}
+}
+
+// SetHeld holds or releases the entries of a group, and reports whether it has any. A released group waits for the
+// turns of the others.
+func (pq *PriorityQueue) SetHeld(group uint64, isHeld bool) (hasEntries bool) {
+	if pq.size == 0 {
+		return false
+	}
+	s := pq.sort()
+	for _, lv := range s.levels {
+		ln := lv.lane(group)
+		hasEntries = hasEntries || ln != nil
+		switch {
+		case ln == nil, ln.isHeld() == isHeld:
+		case isHeld:
+			lv.unlink(ln)
+			s.held += ln.size
+		default:
+			lv.link(ln)
+			s.held -= ln.size
+		}
+	}
+	return hasEntries
+}
+
+// lists yields each non-empty list of entries, in no particular order.
+func (pq *PriorityQueue) lists(yield func(*List) bool) {
+	if pq.plain.size > 0 && !yield(&pq.plain) {
+		return
+	}
+	for _, lv := range pq.levels() {
+		for ln := range lv.lanes {
+			if !yield(&ln.List) {
+				return
+			}
+		}
+	}
+}
+
+// Heads calls f for the first entry of each priority and group, including the held groups.
+func (pq *PriorityQueue) Heads(f func(*broker.Entry)) {
+	for list := range pq.lists {
+		f(list.Peek())
+	}
+}
+
+// Scan calls f for each entry that is not held, in approximate order. It stops and returns false when f does.
 func (pq *PriorityQueue) Scan(f func(*broker.Entry) bool) bool {
-	for _, level := range pq.upperLevels() {
-		if !level.Scan(f) {
+	for _, lv := range pq.levels() {
+		if !lv.scan(f) {
 			return false
 		}
 	}
-	return pq.base.Scan(f)
+	return pq.plain.Scan(f)
 }
 
 // VisitRemote calls f, in no particular order, for the entries that are stored on remote brokers.
 func (pq *PriorityQueue) VisitRemote(f func(*broker.Entry)) {
-	for _, level := range pq.upperLevels() {
-		level.visitRemote(f)
+	for list := range pq.lists {
+		list.visitRemote(f)
 	}
-	pq.base.visitRemote(f)
 }
 
-// Absorb moves all entries of other into pq.
+// Drain removes all entries, including the held ones, and returns them in key order.
+func (pq *PriorityQueue) Drain() []*broker.Entry {
+	all := make([]*broker.Entry, 0, pq.size)
+	for list := range pq.lists {
+		list.Scan(func(e *broker.Entry) bool {
+			all = append(all, e)
+			return true
+		})
+	}
+	sortByKey(all)
+	pq.plain, pq.size = List{}, 0
+	if s := pq.sorted; s != nil {
+		s.levels, s.held = []*level{{}}, 0
+	}
+	return all
+}
+
+// Absorb moves all entries of other into pq. Their keys must be lower than those in pq.
 func (pq *PriorityQueue) Absorb(other *List) {
-	if pq.maxPriority == 0 {
+	if pq.sorted == nil && pq.maxPriority == 0 && other.Scan(func(e *broker.Entry) bool { return e.Group == 0 }) {
 		pq.size += other.size
-		pq.base.absorb(other)
+		pq.plain.absorb(other)
 		return
 	}
+	newer := pq.Drain()
 	for e := other.Pop(); e != nil; e = other.Pop() {
+		pq.Push(e)
+	}
+	for _, e := range newer {
 		pq.Push(e)
 	}
 }
@@ -149,15 +260,32 @@ func (pq *PriorityQueue) SetMaxPriority(maxPriority uint8) {
 	if maxPriority == pq.maxPriority {
 		return
 	}
-	all := *pq
-	*pq = PriorityQueue{maxPriority: maxPriority}
-	for e := all.Pop(); e != nil; e = all.Pop() {
+	pq.maxPriority = maxPriority
+	for _, e := range pq.Drain() {
 		pq.Push(e)
 	}
 }
 
-// Len returns the number of entries.
+// Len returns the number of entries, including the held ones.
 func (pq *PriorityQueue) Len() int { return pq.size }
+
+// Held returns the number of entries whose groups are held.
+func (pq *PriorityQueue) Held() int {
+	if pq.sorted == nil {
+		return 0
+	}
+	return pq.sorted.held
+}
+
+// Available returns the number of entries that are not held.
+func (pq *PriorityQueue) Available() int { return pq.size - pq.Held() }
+
+// HasGroups reports whether the queue has ever had an entry with a group, or a function that holds groups.
+func (pq *PriorityQueue) HasGroups() bool { return pq.sorted != nil && pq.sorted.hasGroups }
 
 // MaxPriority returns the value at which priorities are capped.
 func (pq *PriorityQueue) MaxPriority() uint8 { return pq.maxPriority }
+
+func sortByKey(entries []*broker.Entry) {
+	slices.SortFunc(entries, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+}

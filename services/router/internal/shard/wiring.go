@@ -48,7 +48,7 @@ func (sh *shard) wireQueues() {
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
 		OnCreated: sh.onQueueCreated, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
-		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries,
+		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries, Running: sh.tracker.EntriesInFlight,
 		Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
 	}
 	sh.backlog = queue.Backlog{

@@ -77,6 +77,7 @@ func New(t *testing.T) *Fixture {
 		OnCreated: func(string) {}, UnblockGroups: func(string) {}, OnPolicyChanged: ignore, ApplyBlocks: ignore,
 		MustPark:    func(*queue.Queue, *broker.Entry) bool { return false },
 		Outstanding: func(*queue.Queue) []*broker.Entry { return nil },
+		Running:     func(*queue.Queue) []*broker.Entry { return nil },
 		Latencies:   latency.NewRecorder(),
 		Routes:      queue.Routes{UpdateDemand: ignore, Post: f.Post},
 	}
@@ -193,7 +194,7 @@ func (f *Fixture) Deliveries() string {
 	var all []string
 	f.Dispatch(func(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 		c.InFlight++
-		c.Source.BeginDelivery()
+		c.Source.BeginDelivery(e)
 		c.Source.MarkOutstanding(e)
 		all = append(all, string(m.Body)+">"+c.Worker.ID)
 	})

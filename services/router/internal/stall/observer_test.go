@@ -191,7 +191,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		"group in backoff": func(f *fixture) {
 			e := f.fifo()
 			f.Deliveries()
-			f.Queues.Of(e).EndDelivery()
+			f.Queues.Of(e).EndDelivery(e)
 			f.Backlog.Pause(e)
 		},
 		"blocked group without messages": func(f *fixture) {

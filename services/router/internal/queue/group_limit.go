@@ -1,0 +1,179 @@
+package queue
+
+import "github.com/waybill-mq/waybill/services/router/broker"
+
+// groupLimiter enforces group_concurrency and group_rate_limit in concurrent and FIFO queues. It holds the entries of
+// a group that has reached a limit in their lists, so that other groups pass them.
+type groupLimiter struct {
+	owner       *Queue
+	pace        pace
+	concurrency int   // 0 if unlimited
+	floor       int64 // the paidUntil that a previous owner of the shard may have left for any group, or 0
+	byID        map[uint64]*groupUsage
+}
+
+// groupUsage is the part of its limits that a message group uses. It is deleted once the group uses none.
+type groupUsage struct {
+	id        uint64 // see Queue.GroupID
+	paidUntil int64  // see pace
+	chargedAt int64  // start of the latest delivery
+	keepUntil int64  // a group that was just released keeps its state, so that it can use the slack of its pace
+	wakeAt    int64  // time of its timer, or 0
+	running   int32  // deliveries in flight; counted only for group_concurrency
+	isHeld    bool
+}
+
+func (gl *groupLimiter) isLimited() bool { return gl.pace.interval > 0 || gl.concurrency > 0 }
+
+// open continues the waits that began under the previous limits, and counts the deliveries in flight.
+func (gl *groupLimiter) open(previous map[uint64]*groupUsage) {
+	if !gl.isLimited() {
+		return
+	}
+	q := gl.owner
+	gl.byID = make(map[uint64]*groupUsage)
+	for id, old := range previous {
+		g := gl.usage(id)
+		g.paidUntil = max(g.paidUntil, min(old.paidUntil, gl.pace.exhausted(q.table.Clock.Now)))
+		gl.update(g)
+	}
+	if q.InFlight() > 0 {
+		for _, e := range q.table.Running(q) {
+			gl.addRunning(e, 1)
+		}
+	}
+}
+
+// inherited returns the paidUntil that a previous owner of the shard has left for a group, or 0 if that has passed.
+func (gl *groupLimiter) inherited(id uint64) int64 {
+	tb := gl.owner.table
+	if floor := max(gl.floor, tb.Rates.groupFloor(gl, id)); floor > tb.Clock.Now {
+		return floor
+	}
+	return 0
+}
+
+// usage returns the state of a group, creating it if necessary. The caller must then call update.
+func (gl *groupLimiter) usage(id uint64) *groupUsage {
+	g := gl.byID[id]
+	if g == nil {
+		g = &groupUsage{id: id, paidUntil: gl.inherited(id)}
+		gl.byID[id] = g
+	}
+	return g
+}
+
+// holds reports whether e's group has reached a limit.
+func (gl *groupLimiter) holds(e *broker.Entry) bool {
+	id := gl.owner.GroupID(e)
+	g := gl.byID[id]
+	if g == nil && gl.inherited(id) != 0 {
+		g = gl.usage(id)
+		gl.update(g)
+	}
+	return g != nil && g.isHeld
+}
+
+// addRunning counts n more deliveries of e's group as in flight.
+func (gl *groupLimiter) addRunning(e *broker.Entry, n int32) {
+	if gl.concurrency > 0 {
+		g := gl.usage(e.Group)
+		g.running += n
+		gl.update(g)
+	}
+}
+
+// charge counts a delivery of e toward the rate limit of its group.
+func (gl *groupLimiter) charge(e *broker.Entry) {
+	if gl.pace.interval > 0 {
+		g, now := gl.usage(gl.owner.GroupID(e)), gl.owner.table.Clock.Now
+		g.paidUntil, g.chargedAt = gl.pace.charge(g.paidUntil, now), now
+		gl.update(g)
+	}
+}
+
+// refund reverses charge for a delivery that began at the given time, unless its group has had a later one.
+func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
+	if g := gl.byID[gl.owner.GroupID(e)]; g != nil && g.paidUntil != 0 && g.chargedAt == started {
+		g.paidUntil -= gl.pace.interval
+		gl.update(g)
+	}
+}
+
+// update holds or releases g's entries after its usage or the time has changed. It then sets g's timer or deletes g.
+func (gl *groupLimiter) update(g *groupUsage) {
+	tb := gl.owner.table
+	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.lead
+	if isHeld := now < wakeAt || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
+		g.isHeld = isHeld
+		if gl.owner.setGroupHeld(g.id, isHeld) && !isHeld {
+			g.keepUntil = now + gl.pace.slack
+			tb.MarkDispatchable(gl.owner)
+		}
+	}
+	if now >= wakeAt {
+		wakeAt = max(g.paidUntil, g.keepUntil)
+	}
+	switch {
+	case now >= wakeAt && g.running == 0:
+		g.wakeAt = 0
+		delete(gl.byID, g.id)
+	case now < wakeAt && (g.wakeAt == 0 || wakeAt < g.wakeAt):
+		g.wakeAt = wakeAt
+		tb.rateTimers.Add(rateTimer{at: wakeAt, queue: gl.owner, group: g})
+	}
+}
+
+// setGroupHeld holds or releases the ready and deferred entries of a group, and reports whether it has any.
+func (q *Queue) setGroupHeld(id uint64, isHeld bool) bool {
+	if g := q.groups[id]; g != nil && g.next != nil {
+		id = g.next.Group // differs in a serial queue
+	}
+	hasEntries := q.ready.SetHeld(id, isHeld)
+	for _, list := range q.filtering.Get().deferred {
+		hasEntries = list.SetHeld(id, isHeld) || hasEntries
+	}
+	if q.Jobs == nil {
+		return hasEntries
+	}
+	for _, fq := range q.Jobs.byFunction {
+		if fq.SetHeld(id, isHeld) {
+			hasEntries = true
+			q.Jobs.updateActive(fq)
+		}
+	}
+	return hasEntries
+}
+
+// heldCount returns the number of entries that wait for a limit of their group. It omits jobs without a worker.
+func (q *Queue) heldCount() int {
+	n := q.ready.Held()
+	for _, list := range q.filtering.Get().deferred {
+		n += list.Held()
+	}
+	if q.Jobs == nil {
+		return n
+	}
+	for _, fq := range q.Jobs.byFunction {
+		if len(fq.Consumers) > 0 {
+			n += fq.Held()
+		}
+	}
+	return n
+}
+
+// hasGroupLimits reports whether the queue enforces group_concurrency or group_rate_limit.
+func (q *Queue) hasGroupLimits() bool { return q.Limiter != nil && q.Limiter.groups.isLimited() }
+
+// BeginDelivery counts a delivery of e as in flight.
+func (q *Queue) BeginDelivery(e *broker.Entry) { q.addInFlight(e, 1) }
+
+// EndDelivery reverses BeginDelivery.
+func (q *Queue) EndDelivery(e *broker.Entry) { q.addInFlight(e, -1) }
+
+func (q *Queue) addInFlight(e *broker.Entry, n int32) {
+	q.inFlight += n
+	if q.Limiter != nil {
+		q.Limiter.groups.addRunning(e, n)
+	}
+}
