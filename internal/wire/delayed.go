@@ -8,6 +8,7 @@ type DelayedListRequest struct {
 	Queue     string `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
+	Function  string `json:"function,omitempty"` // selects the jobs that call this function
 	// After is DelayedPage.Next from the previous page.
 	After string `json:"after,omitempty"`
 	Limit int    `json:"limit,omitempty"` // default 50, at most 1,000
@@ -17,8 +18,10 @@ type DelayedListRequest struct {
 // Limit messages. Next is empty on the last page.
 type DelayedPage struct {
 	Messages []DelayedMessage `json:"messages"`
-	Total    int64            `json:"total"` // delayed messages on all pages
+	Total    int64            `json:"total"` // delayed messages on all pages, of any function
 	Next     string           `json:"next,omitempty"`
+	// Unlisted is set on the last page. It counts the messages inside remote brokers that no page could include.
+	Unlisted int64 `json:"unlisted,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
@@ -39,6 +42,7 @@ type DelayedMessage struct {
 	Execution   string      `json:"execution,omitempty"`
 	Route       string      `json:"route,omitempty"`
 	Topic       string      `json:"topic,omitempty"`
+	Function    string      `json:"function,omitempty"`
 	Attempt     uint32      `json:"attempt"` // attempt number of the next delivery
 	Generation  uint32      `json:"generation"`
 	Reason      DelayReason `json:"reason"`

@@ -87,11 +87,13 @@ type DLQCausesReply struct {
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
-// DLQCause is a group of dead letters that have the same reason and the same normalized error.
+// DLQCause is a group of dead letters that have the same reason, normalized error and function.
 type DLQCause struct {
-	// ID is a short hash of Reason and Pattern. It is the same on every mesh.
+	// ID is a short hash of Reason, Pattern and Function. It is the same on every mesh.
 	ID     string          `json:"id"`
 	Reason protocol.Reason `json:"reason"`
+	// Function is set if the dead letters are jobs that call this function.
+	Function string `json:"function,omitempty"`
 	// Pattern is the error with placeholders for its variable parts, such as ids and timestamps.
 	Pattern   string    `json:"pattern"`
 	Count     int64     `json:"count"`

@@ -100,6 +100,7 @@ var (
 	OpBrokers     = broadcast[BrokersRequest, BrokersPage](clientwire.Prefix+"router.brokers", RoleViewer)
 	OpCancel      = change[CancelRequest, CancelReply](clientwire.Prefix+"router.cancel", RoleOperator, "message.cancel")
 	OpExecutions  = broadcast[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"router.executions", RoleViewer)
+	OpMessages    = query[MessagesRequest, MessagesPage](clientwire.Prefix+"router.messages", RoleViewer)
 	OpPrepare     = broadcast[Placement, PrepareReply](clientwire.Prefix+"router.prepare", RoleService)
 	OpQueuePause  = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause")
 	OpQueuePeek   = query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer)

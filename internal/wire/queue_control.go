@@ -61,7 +61,8 @@ type PeekPage struct {
 // ReadyMessage is a message that is waiting for delivery.
 type ReadyMessage struct {
 	MessageID   string              `json:"message_id"`
-	Attempt     uint32              `json:"attempt"` // attempt number of the next delivery
+	Function    string              `json:"function,omitempty"` // of a job
+	Attempt     uint32              `json:"attempt"`            // attempt number of the next delivery
 	Generation  uint32              `json:"generation"`
 	PublishedAt time.Time           `json:"published_at,omitzero"`
 	SizeBytes   int                 `json:"size_bytes"`

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 	"github.com/waybill-mq/waybill/pkg/x/nodewatch"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
@@ -53,6 +54,7 @@ type Client struct {
 	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
 	namespace        string
 	log              *slog.Logger
+	failureLog       *slog.Logger // limits the rate of log
 	drainTimeout     time.Duration
 	liveness         time.Duration // 0 unless LivenessTimeout is set
 	middleware       []Middleware
@@ -95,6 +97,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		user:    o.user,
 		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
+		failureLog: logthrottle.New(o.logger),
 		middleware: o.middleware,
 		liveness:   o.liveness,
 		online:     newGate(),

@@ -5,10 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
-	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
 
@@ -21,7 +18,8 @@ import (
 //   - nil acknowledges the message, and stores the follow-ups from Delivery.Emit.
 //   - Reject(err) dead-letters the message immediately.
 //   - Any other error, or a panic, fails the attempt. The message is retried with backoff until its
-//     attempts are exhausted, and is then dead-lettered with the error's text.
+//     attempts are exhausted, and is then dead-lettered with the error's text, the errors
+//     that it wraps, and the stack trace of a panic.
 //
 // ctx is canceled when the delivery times out and when the worker shuts down. If the handler
 // returns ctx's error during shutdown, the message is requeued without consuming an attempt.
@@ -197,39 +195,15 @@ func outcomeOf(ctx context.Context, err error) settlement {
 	case isInactive(err):
 		return requeued(errorText(err.Error()))
 	case isReject(err):
-		return settlement{outcome: protocol.Rejected, text: errorText(err.Error())}
+		return settlement{outcome: protocol.Rejected, text: withStack(err.Error(), err)}
 	case errors.Is(cause, errShutdown) && (errors.Is(err, context.Canceled) || errors.Is(err, errShutdown)):
 		return requeued(errorText(err.Error()))
 	case errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.DeadlineExceeded):
-		return settlement{outcome: protocol.Failed, text: errorText(err.Error() + ": " + cause.Error())}
+		return settlement{outcome: protocol.Failed, text: withStack(err.Error()+": "+cause.Error(), err)}
 	}
-	end := settlement{outcome: protocol.Failed, text: errorText(err.Error())}
+	end := settlement{outcome: protocol.Failed, text: withStack(err.Error(), err)}
 	if p, ok := errors.AsType[*retryAfterError](err); ok {
 		end.after = p.after
 	}
 	return end
-}
-
-// errorText replaces invalid UTF-8 in s and truncates it to protocol.MaxErrorText bytes at a rune
-// boundary.
-func errorText(s string) string {
-	s = strings.ToValidUTF8(s, "\uFFFD")
-	if len(s) <= protocol.MaxErrorText {
-		return s
-	}
-	cut := protocol.MaxErrorText
-	for !utf8.RuneStart(s[cut]) {
-		cut--
-	}
-	return s[:cut]
-}
-
-// callRecovering calls f and converts a panic to an error that includes the stack trace.
-func callRecovering(f func() error) (err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
-		}
-	}()
-	return f()
 }

@@ -160,7 +160,11 @@ func functionError(err error) *protocol.Error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return protocol.Errorf(protocol.CodeTimeout, "the function timed out: %s", errorText(err.Error()))
 	}
-	return protocol.Errorf(protocol.CodeFunctionFailed, "%s", errorText(err.Error()))
+	text := err.Error()
+	if p, ok := errors.AsType[*panicError](err); ok {
+		text += "\n" + p.stack
+	}
+	return protocol.Errorf(protocol.CodeFunctionFailed, "%s", errorText(text))
 }
 
 func (f *Function) fail(msg *nats.Msg, e *protocol.Error) {

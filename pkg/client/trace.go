@@ -153,9 +153,13 @@ func hasBaggage(ctx context.Context) bool { return baggage.FromContext(ctx).Len(
 
 // deliveryLogger returns a logger with the message and trace attributes of d.
 func (w *Worker) deliveryLogger(ctx context.Context, d *Delivery) *slog.Logger {
-	log := w.c.log.With("message_id", d.ID, "attempt", d.Attempt)
+	return w.c.log.With(deliveryAttributes(ctx, d)...)
+}
+
+func deliveryAttributes(ctx context.Context, d *Delivery) []any {
+	all := []any{"message_id", d.ID, "attempt", d.Attempt}
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.IsUnsampled(ctx) {
-		log = log.With("trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
+		all = append(all, "trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
 	}
-	return log
+	return all
 }

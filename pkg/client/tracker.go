@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -221,10 +222,11 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 	for i := len(finished) - 1; i >= 0 && limit > 0; i-- {
 		j := finished[i]
 		token := j.key[len(prefix):]
+		text, _, _ := strings.Cut(j.text, protocol.StackSeparator) // stacks would displace other outcomes
 		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
-			Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
+			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
 		})
-		limit -= len(token) + 2*len(j.text) + 64
+		limit -= len(token) + 2*len(text) + 64
 	}
 	return c
 }

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -218,8 +217,8 @@ func (w *Worker) run(d *Delivery) {
 	}()
 	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
 	end = outcomeOf(ctx, err)
-	if end.outcome != protocol.Acknowledged && w.c.log.Enabled(ctx, slog.LevelDebug) {
-		w.deliveryLogger(ctx, d).DebugContext(ctx, "delivery not acknowledged", "outcome", end.outcome)
+	if end.outcome != protocol.Acknowledged {
+		w.logFailure(ctx, d, end)
 	}
 }
 

@@ -2,6 +2,10 @@ package protocol
 
 import "time"
 
+// StackSeparator divides the error text that a worker reports into the error and its stack. The stack is free-form
+// text, such as a traceback and a chain of causes. Both together are limited to MaxErrorText.
+const StackSeparator = "\n\n--- stack ---\n"
+
 // DeadLetter is a dead-lettered message and the cause of its failure. Failure times come from the
 // clock of the router that observed the failure.
 type DeadLetter struct {
@@ -33,6 +37,10 @@ type DeadLetter struct {
 	Truncated bool `json:"truncated,omitempty"`
 	// Cause is the ID of the dead letter's DLQCause.
 	Cause string `json:"cause,omitempty"`
+	// Function is the ID of the function that a job calls.
+	Function string `json:"function,omitempty"`
+	// Stack is the stack and cause chain of Error, if the worker reported one. It is included whenever Headers is.
+	Stack string `json:"stack,omitempty"`
 	// Edits is the number of times that the payload was edited.
 	Edits uint32 `json:"edits,omitempty" audit:"edits"`
 	// OriginalPayload is the payload before the first edit. It is included whenever Headers is.

@@ -144,7 +144,6 @@ func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*d
 
 func (c *causeSummary) describe(sample *protocol.DeadLetter) wire.DLQCause {
 	cause := triage.NewCause(sample)
-	cause.ID, cause.Sample.Cause = sample.Cause, sample.Cause // differs if the sample is unreadable
 	cause.Count, cause.Queues = int64(c.count), c.queues
 	cause.FirstSeen, cause.LastSeen = shardhost.TimeOf(c.oldest.failedAt), shardhost.TimeOf(c.newest.failedAt)
 	return cause

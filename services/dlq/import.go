@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -131,9 +132,10 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 		&message.Message{ID: id, PublishedAt: nanos(l.PublishedAt), Priority: l.Priority, Group: l.Group, Headers: headers, Body: l.Payload, Edits: l.Edits},
 		message.Meta{
 			Queue: l.Queue, Generation: l.Generation, Attempt: l.Attempts, LastFailure: nanos(l.LastFailure),
-			Reason: cmp.Or(l.Reason, protocol.ReasonRejected), Error: l.Error, Source: l.Source,
+			Reason: cmp.Or(l.Reason, protocol.ReasonRejected), Source: l.Source,
 		},
 	}
+	m.meta.Error = triage.StoredError(*l, m.Function())
 	if !l.FirstFailure.IsZero() {
 		m.meta.FirstFailure = l.FirstFailure.UnixNano()
 	}
@@ -163,8 +165,8 @@ func checkExportedFields(l *protocol.DeadLetter) error {
 			"the payload has %d bytes, but size_bytes is %d: import the output of waybill dlq export, and remove size_bytes if you changed the payload", len(l.Payload), l.SizeBytes)
 	case l.Edits == 0 && len(l.OriginalPayload) > 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "original_payload is set, but edits is 0: set both or neither")
-	case len(l.Error) > 3*protocol.MaxErrorText: // JSON replaces each invalid byte with three bytes
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the error has %d bytes: shorten it to %d", len(l.Error), protocol.MaxErrorText)
+	case len(l.Error)+len(l.Stack) > 3*protocol.MaxErrorText: // JSON replaces each invalid byte with three bytes
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the error has %d bytes: shorten it to %d", len(l.Error)+len(l.Stack), protocol.MaxErrorText)
 	case max(len(l.Reason), len(l.Source)) > maxImportedName:
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the reason or the source is too long: shorten it to %d bytes", maxImportedName)
 	case slices.ContainsFunc([]time.Time{l.PublishedAt, l.FirstFailure, l.LastFailure}, outOfRange):

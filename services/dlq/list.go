@@ -38,7 +38,7 @@ func (s *Service) list(ctx context.Context, q wire.DLQListRequest) (list wire.DL
 			continue
 		}
 		for _, l := range page.DeadLetters {
-			l.Headers, l.HeadersBase64, l.OriginalPayload = nil, nil, nil
+			l.Headers, l.HeadersBase64, l.OriginalPayload, l.Stack = nil, nil, nil, ""
 			list.DeadLetters = append(list.DeadLetters, l)
 		}
 	}

@@ -153,7 +153,8 @@ func (s *scan) matches(item *scanItem) (bool, error) {
 	case item.err != nil:
 		return false, item.readError()
 	default:
-		return s.selector.MatchError(item.meta.Error) && s.selector.MatchHistory(item.message, &item.meta) &&
+		summary, _ := message.SplitError(item.meta.Error)
+		return s.selector.MatchError(summary) && s.selector.MatchHistory(item.message, &item.meta) &&
 			s.selector.MatchContent(item.message.Headers, item.message.Body), nil
 	}
 }

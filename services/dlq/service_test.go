@@ -146,7 +146,7 @@ func TestShow_ReturnsFullMessage(t *testing.T) {
 				MessageID: p.Message.ID.String(), Queue: queueOf(1), Execution: "e1", Route: "route.a", Source: "sub:1",
 				Reason: protocol.ReasonTimeout, Error: "line 1\nline 2", Attempts: 3, Generation: 2,
 				PublishedAt: time.Unix(0, p.Message.PublishedAt).UTC(), FirstFailure: epoch, LastFailure: epoch.Add(time.Hour),
-				SizeBytes: len(body), Cause: triage.CauseOf(protocol.ReasonTimeout, "line 1\nline 2").String(),
+				SizeBytes: len(body), Cause: triage.CauseOf(protocol.ReasonTimeout, "line 1\nline 2", "").String(),
 			}
 			if fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Errorf("got  %+v\nwant %+v", got, want)

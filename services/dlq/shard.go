@@ -154,7 +154,9 @@ func (d *dlqShard) Closed(error, []any) {}
 
 // Classify implements ledger.Classifier. Causes are derived from the stored errors instead of being
 // stored, so they also cover the dead letters of older versions.
-func (*dlqShard) Classify(meta *message.Meta) any { return triage.CauseOf(meta.Reason, meta.Error) }
+func (*dlqShard) Classify(meta *message.Meta, function string) any {
+	return triage.CauseOf(meta.Reason, meta.Error, function)
+}
 
 func newDeadLetter(e *ledger.Entry) *deadLetter {
 	cause, _ := e.OwnerState().(triage.CauseID) // set by Classify

@@ -36,7 +36,7 @@ type incident struct {
 var incidentErrors = []string{"order %d: HTTP 503", "order %d: HTTP 503", "order %d: HTTP 429", "order %d: HTTP 503", "Invalid SKU %d"}
 
 func causeOf(format string) string {
-	return triage.CauseOf(protocol.ReasonFailed, fmt.Sprintf(format, 1)).String()
+	return triage.CauseOf(protocol.ReasonFailed, fmt.Sprintf(format, 1), "").String()
 }
 
 func startIncident(t *testing.T, n int) *incident {
@@ -106,7 +106,7 @@ func (in *incident) check(name string, selector wire.DLQSelector, selected func(
 	for i, l := range in.letters {
 		if selected(i) {
 			wantIDs = append(wantIDs, l.Message.ID.String())
-			want.Add(&protocol.DeadLetter{Queue: l.Meta.Queue, Reason: l.Meta.Reason, Error: l.Meta.Error, LastFailure: time.Unix(0, l.Meta.LastFailure).UTC()})
+			want.Add(&protocol.DeadLetter{Cause: triage.CauseOf(l.Meta.Reason, l.Meta.Error, "").String(), Queue: l.Meta.Queue, Reason: l.Meta.Reason, Error: l.Meta.Error, LastFailure: time.Unix(0, l.Meta.LastFailure).UTC()})
 		}
 	}
 	found := in.search(wire.DLQSearchRequest{Selector: selector, Limit: 97}, nil)

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -60,6 +61,7 @@ type listRequest struct {
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
+	Function  string `json:"function,omitempty"`
 	After     cursor `json:"after"`
 	Limit     int    `json:"limit"`
 }
@@ -94,8 +96,8 @@ func (s *delayQueue) list(q listRequest, respond func(listReply)) {
 			return
 		}
 		reply.Total++
-		if cursorOf(e).compare(q.After) > 0 {
-			first = insertBounded(first, e, q.Limit)
+		if cursorOf(e).compare(q.After) > 0 && (q.Function == "" || q.Function == e.Function()) {
+			first = shardhost.InsertBounded(first, e, q.Limit+1, func(a, b *ledger.Entry) int { return cursorOf(a).compare(cursorOf(b)) })
 		}
 	}
 	for _, row := range []dueHeap{s.soon, s.later} {
@@ -125,19 +127,6 @@ func (s *delayQueue) list(q listRequest, respond func(listReply)) {
 		reply.More = reply.More || len(reply.Messages) < len(items)
 		respond(reply)
 	})
-}
-
-// insertBounded inserts e into a sorted slice and keeps only the first limit + 1 entries.
-func insertBounded(row []*ledger.Entry, e *ledger.Entry, limit int) []*ledger.Entry {
-	order := func(a, b *ledger.Entry) int { return cursorOf(a).compare(cursorOf(b)) }
-	if last := len(row) - 1; last == limit {
-		if order(row[last], e) <= 0 {
-			return row
-		}
-		row = row[:last]
-	}
-	place, _ := slices.BinarySearchFunc(row, e, order)
-	return slices.Insert(row, place, e)
 }
 
 // limitReadSize truncates row so that its messages total at most maxReadBytes, keeping at least
@@ -171,11 +160,14 @@ func (s *Service) list(ctx context.Context, q wire.DelayedListRequest) (wire.Del
 		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 0 and %d", q.Limit, maxLimit)
 	}
 	after, err := parseCursor(q.After)
+	if err == nil && q.Function != "" {
+		err = s.host.Gate().Require(format.MessageList)
+	}
 	if err != nil {
 		return page, err
 	}
 	limit := cmp.Or(q.Limit, defaultLimit)
-	request := listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, After: after, Limit: limit}
+	request := listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Function: q.Function, After: after, Limit: limit}
 	rows, err := shardhost.Broadcast(ctx, s.host, listRPC, request)
 	if err != nil {
 		return page, err
@@ -184,13 +176,20 @@ func (s *Service) list(ctx context.Context, q wire.DelayedListRequest) (wire.Del
 	if err != nil {
 		return page, err
 	}
-	rows, page.UnavailableBrokers = append(rows, paused...), missing
+	page.UnavailableBrokers = missing
+	remote, err := s.listRemote(ctx, request, &page)
+	if err != nil {
+		return page, err
+	}
+	rows = slices.Concat(rows, paused, remote)
 	for _, row := range rows {
 		page.Total += row.Total
 	}
 	merge(&page, rows, limit)
-	err = s.addRemote(ctx, q, &page, limit)
-	return page, err
+	if page.Next != "" {
+		page.Unlisted = 0
+	}
+	return page, nil
 }
 
 // merge merges the shards' sorted replies into page. It stops when the page is full, or after the

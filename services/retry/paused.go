@@ -21,7 +21,7 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, m
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
 	pages, missing, err := shardhost.QueryRouterShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
-		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
+		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Function: q.Function, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
 	})
 	rows := make([]listReply, len(pages))
 	for i, page := range pages {

@@ -1,9 +1,10 @@
 package retry
 
 import (
-	"cmp"
 	"context"
 	"slices"
+
+	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -13,33 +14,36 @@ import (
 // router shard that owns the queue reads and modifies them, so requests go to the router shards as
 // well as to the retry shards.
 
-// addRemote adds the delayed messages on remote brokers to the page's total. On the last page it
-// also lists them, up to limit.
-func (s *Service) addRemote(ctx context.Context, q wire.DelayedListRequest, page *wire.DelayedPage, limit int) error {
-	q.Limit = 0
-	if page.Next == "" {
-		q.Limit = limit - len(page.Messages)
+// listRemote returns the matching delayed messages on the remote brokers of each router shard, and adds those that it
+// cannot read to page.Unlisted and page.UnavailableBrokers. A broker is always read from its first message, so the pages
+// cover at most maxLimit messages per shard.
+func (s *Service) listRemote(ctx context.Context, q listRequest, page *wire.DelayedPage) ([]listReply, error) {
+	request := wire.DelayedListRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Limit: maxLimit}
+	isFirstPage := q.After == cursor{}
+	if isFirstPage && q.Function == "" {
+		request.Limit = min(q.Limit+1, maxLimit) // the extra message makes merge return a cursor
 	}
-	replies, missing, err := shardhost.QueryRouterShards[wire.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, q)
+	replies, missing, err := shardhost.QueryRouterShards[wire.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, request)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	page.UnavailableBrokers = append(page.UnavailableBrokers, missing...)
-	var remote []wire.DelayedMessage
-	for _, a := range replies {
-		page.Total, page.UnavailableBrokers = page.Total+a.Total, append(page.UnavailableBrokers, a.UnavailableBrokers...)
-		remote = append(remote, a.Messages...)
+	rows := make([]listReply, len(replies))
+	for i, reply := range replies {
+		rows[i].Total, missing = reply.Total, append(missing, reply.UnavailableBrokers...)
+		page.Unlisted += max(reply.Total-int64(len(reply.Messages)), 0)
+		for _, m := range reply.Messages {
+			id, err := uuid.Parse(m.MessageID)
+			if err != nil {
+				return nil, err
+			}
+			at := cursor{max(m.Due.UnixNano(), 1), id}
+			if at.compare(q.After) > 0 && (q.Function == "" || q.Function == m.Function) {
+				rows[i].Messages = append(rows[i].Messages, listItem{at, m})
+			}
+		}
 	}
-	slices.Sort(page.UnavailableBrokers)
-	page.UnavailableBrokers = slices.Compact(page.UnavailableBrokers)
-	slices.SortFunc(remote, compareDelayed)
-	page.Messages = append(page.Messages, remote[:min(len(remote), q.Limit)]...)
-	slices.SortStableFunc(page.Messages, compareDelayed)
-	return nil
-}
-
-func compareDelayed(a, b wire.DelayedMessage) int {
-	return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
+	page.UnavailableBrokers = slices.Compact(slices.Sorted(slices.Values(append(page.UnavailableBrokers, missing...))))
+	return rows, nil
 }
 
 // applyRemote releases (makes due now) or cancels delayed messages on remote brokers and returns

@@ -79,6 +79,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, control.VerbPause, controls.Pauses.Pause)
 	shardhost.ServeVerb(e, control.VerbResume, controls.Pauses.Resume)
 	shardhost.ServeVerb(e, control.VerbPeek, controls.Peeker.Peek)
+	shardhost.ServeVerb(e, control.VerbRunning, controls.Running.List)
 	shardhost.ServeVerb(e, control.VerbPurge, controls.Purger.Purge)
 	shardhost.ServeVerb(e, control.VerbCancel, controls.Canceler.Cancel)
 	shardhost.ServeVerb(e, shardhost.VerbMoveCount, controls.Mover.Count)

@@ -66,7 +66,7 @@ func (s *Service) wire(context.Context) error {
 	env := &shard.Env{
 		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
-		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(),
+		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(), Gate: s.gate,
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), StallThreshold: o.StallThreshold,
 		DepthSlots: make(chan struct{}, execution.MaxDepthQueries), PayloadLimit: s.maxPayload.Any,
 	}
@@ -222,7 +222,7 @@ func (s *Service) serve(ctx context.Context) error {
 			report.ShardCoverage = s.host.env.Leases.Coverage()
 			return report, nil
 		}),
-		(&control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount}).Serve(s.mesh),
+		(&control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount, Gate: s.gate}).Serve(s.mesh),
 	)
 	if err != nil {
 		return err

@@ -106,6 +106,46 @@ func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
 	browse(t, "login.mjs", m.HTTP(), "VIEWER_TOKEN="+viewer.Token, "OPERATOR_TOKEN="+operator.Token)
 }
 
+func TestQueuePage_FindsAndCancelsHungJob(t *testing.T) {
+	m := startMesh(t)
+	c := harness.Connect(t, m.NATS(), client.Name("billing-1"))
+	_, err := c.Define(t.Context(), "billing", client.MaxRetries(1))
+	must(t, err)
+	started, causes := make(chan struct{}, 3), make(chan error, 3)
+	for name, handler := range map[string]func(context.Context, []byte) ([]byte, error){
+		"export": func(ctx context.Context, _ []byte) ([]byte, error) {
+			started <- struct{}{}
+			<-ctx.Done()
+			causes <- context.Cause(ctx)
+			return nil, ctx.Err()
+		},
+		"charge": func(context.Context, []byte) ([]byte, error) { panic("no card") },
+		"notify": func(context.Context, []byte) ([]byte, error) { return nil, nil },
+	} {
+		_, err = c.Handle(t.Context(), "default", name, handler, client.Concurrency(3))
+		must(t, err)
+	}
+	enqueue := func(n int, function string, options ...client.PublishOption) {
+		for i := range n {
+			_, err := c.Publish(t.Context(), client.Job("billing", "default", function), orderJSON(i, "EUR"), options...)
+			must(t, err)
+		}
+	}
+	enqueue(3, "export")
+	enqueue(12, "archive") // has no worker
+	enqueue(1, "audit")
+	enqueue(2, "notify", client.Delay(time.Hour))
+	enqueue(1, "charge")
+	for range 3 {
+		harness.Receive(t, "a hung job", started)
+	}
+	awaitDeadLetters(t, m.NATS(), 1)
+	browse(t, "jobs.mjs", m.HTTP())
+	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCancelled) {
+		t.Errorf("the handler ended with %v, want ErrMessageCancelled", cause)
+	}
+}
+
 func TestStates_ExplainEmptyMeshAndFailures(t *testing.T) {
 	browse(t, "states.mjs", startMesh(t).HTTP())
 }

@@ -154,7 +154,7 @@ var operationAccess = map[string]string{
 	"list-dead-letter-causes": "viewer", "search-dead-letters": "viewer", "export-dead-letters": "viewer",
 	"list-subscriptions": "viewer", "list-workers": "viewer", "list-observers": "viewer", "show-observer": "viewer",
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
-	"peek-queue": "viewer", "list-webhooks": "viewer", "show-webhook": "viewer",
+	"peek-queue": "viewer", "list-messages": "viewer", "show-queue-latency": "viewer", "list-webhooks": "viewer", "show-webhook": "viewer",
 	"show-cluster": "viewer", "show-upgrade": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",

@@ -38,6 +38,7 @@ var documents = []any{
 	clientwire.SubscriptionSpec{}, wire.RateLimits{}, protocol.QueueOptions{}, wire.SubscriptionsPage{}, wire.SubscriptionsRequest{}, wire.Worker{},
 	wire.DelayedOpReply{}, wire.DelayedOpRequest{}, wire.DelayedListRequest{}, wire.DelayedMessage{}, wire.DelayedPage{},
 	wire.QueuePauseRequest{}, wire.QueuePauseReply{}, wire.QueuePurgeRequest{}, wire.QueuePurgeReply{},
+	wire.MessagesRequest{}, wire.MessagesPage{}, wire.ListedMessage{}, wire.WorkerLoad{},
 	wire.PeekRequest{}, wire.PeekPage{}, wire.ReadyMessage{}, wire.CancelRequest{}, wire.CancelReply{}, clientwire.CancelSignal{},
 	wire.WorkerChanged{}, wire.WorkersPage{}, wire.WorkersRequest{},
 	wire.Webhook{}, wire.WebhookRequest{}, wire.WebhookRotateRequest{}, wire.WebhookSetRequest{}, wire.WebhookSpec{},

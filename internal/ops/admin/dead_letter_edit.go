@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -76,6 +77,7 @@ func decodeLine(line []byte) (letter protocol.DeadLetter, size int, err error) {
 	if err != nil {
 		return letter, 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid dead letter (%.200v): write one JSON object per line, as waybill dlq export does", err)
 	}
+	triage.JoinStack(&letter)
 	encoded, err := json.Marshal(letter)
 	return letter, len(encoded), err
 }

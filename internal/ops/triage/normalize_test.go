@@ -82,7 +82,7 @@ func TestNormalize_KeepsBothEndsOfLongError(t *testing.T) {
 }
 
 func TestCauseOf_IsStable(t *testing.T) {
-	if got, want := CauseOf(protocol.ReasonRejected, "HTTP 503 for order 17").String(), "6d10ee7ef918"; got != want {
+	if got, want := CauseOf(protocol.ReasonRejected, "HTTP 503 for order 17", "").String(), "6d10ee7ef918"; got != want {
 		t.Errorf("got %s, want %s: stored tasks refer to cause ids", got, want)
 	}
 }
@@ -101,6 +101,6 @@ func FuzzNormalize(f *testing.F) {
 
 func BenchmarkCauseOf(b *testing.B) {
 	for b.Loop() {
-		CauseOf(protocol.ReasonRejected, "charge order 0199c3a2-abcd-7def-8a01-0123456789ab: HTTP 503 from 10.0.3.17:443 after 1.5s")
+		CauseOf(protocol.ReasonRejected, "charge order 0199c3a2-abcd-7def-8a01-0123456789ab: HTTP 503 from 10.0.3.17:443 after 1.5s", "")
 	}
 }

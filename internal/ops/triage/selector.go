@@ -183,7 +183,7 @@ func (s *Selector) MatchMetadata(l *protocol.DeadLetter) bool {
 	}
 	at := nanoseconds(l.LastFailure)
 	return s.since <= at && at < s.until && s.MatchQueue(l.Queue) && s.MatchError(l.Error) &&
-		(s.cause == 0 || s.cause == CauseOf(l.Reason, l.Error))
+		(s.cause == 0 || s.cause.String() == l.Cause)
 }
 
 // MatchContent reports whether a message satisfies the search text and the filter. If the payload

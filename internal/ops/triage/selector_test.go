@@ -36,14 +36,15 @@ func TestSelector_MatchesMetadata(t *testing.T) {
 	const id = "01900000-0000-7000-8000-00000000000a"
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	l := &protocol.DeadLetter{MessageID: id, Queue: "/queue/run/parse", Reason: protocol.ReasonFailed, Error: "order 7: HTTP 503", LastFailure: at}
+	l.Cause = CauseOf(l.Reason, l.Error, "").String()
 	for want, selectors := range map[bool][]wire.DLQSelector{
 		true: {
 			{}, {MessageIDs: []string{strings.ToUpper(id)}}, {Queue: l.Queue}, {Execution: "run"}, {Error: "http 5"}, {Since: at},
-			{Until: at.Add(1)}, {Until: at.AddDate(5000, 0, 0)}, {Cause: CauseOf(protocol.ReasonFailed, "order 8: HTTP 503").String()},
+			{Until: at.Add(1)}, {Until: at.AddDate(5000, 0, 0)}, {Cause: CauseOf(protocol.ReasonFailed, "order 8: HTTP 503", "").String()},
 		},
 		false: {
 			{MessageIDs: []string{id[:35] + "b"}}, {Queue: "/queue/run/p"}, {Execution: "ru"}, {Topic: "run"}, {Error: "429"},
-			{Since: at.Add(1)}, {Until: at}, {Cause: CauseOf(protocol.ReasonRejected, l.Error).String()},
+			{Since: at.Add(1)}, {Until: at}, {Cause: CauseOf(protocol.ReasonRejected, l.Error, "").String()},
 		},
 	} {
 		for _, q := range selectors {

@@ -79,8 +79,8 @@ func TestCauses_KeepsFrequentCausesInBoundedMemory(t *testing.T) {
 	var causes Causes
 	const n = 3 * maxTrackedCauses
 	for i := range n {
-		causes.Add(&protocol.DeadLetter{Reason: protocol.Reason(strconv.Itoa(i))})
-		causes.Add(&protocol.DeadLetter{Queue: strconv.Itoa(i % 9), Error: "order " + strconv.Itoa(i), LastFailure: time.Unix(int64(n-i), 0), Payload: []byte{1}, OriginalPayload: []byte{2}})
+		causes.Add(&protocol.DeadLetter{Cause: strconv.Itoa(i), Reason: protocol.Reason(strconv.Itoa(i))})
+		causes.Add(&protocol.DeadLetter{Cause: "frequent", Queue: strconv.Itoa(i % 9), Error: "order " + strconv.Itoa(i), LastFailure: time.Unix(int64(n-i), 0), Payload: []byte{1}, OriginalPayload: []byte{2}})
 	}
 	got := causes.Reply(1)
 	if top := got.Causes[0]; len(causes.byID) > maxTrackedCauses || got.Total != 2*n || got.OmittedCauses < maxTrackedCauses ||

@@ -30,15 +30,16 @@ func CheckDelayedOp(action string) error {
 
 // DescribeDeadLetter returns the wire form of a dead letter from any store. full adds the headers and payload.
 func DescribeDeadLetter(m *message.Message, meta *message.Meta, cause triage.CauseID, full bool) protocol.DeadLetter {
+	summary, stack := message.SplitError(meta.Error)
 	l := protocol.DeadLetter{
 		MessageID: m.ID.String(), Queue: meta.Queue, Topic: scope.SubscribedTopic(meta.Queue), Source: meta.Source,
-		Reason: meta.Reason, Error: meta.Error, Cause: cause.String(), Attempts: meta.Attempt, Generation: meta.Generation,
+		Function: m.Function(), Reason: meta.Reason, Error: summary, Cause: cause.String(), Attempts: meta.Attempt, Generation: meta.Generation,
 		PublishedAt: TimeOf(m.PublishedAt), FirstFailure: TimeOf(meta.FirstFailure), LastFailure: TimeOf(meta.LastFailure),
 		SizeBytes: len(m.Body), Group: m.Group, Priority: m.Priority, UniqueKey: meta.UniqueKey().Key, Edits: m.Edits,
 	}
 	l.Execution, l.Route, _ = scope.ParseScoped(meta.Queue) // empty for a queue outside an execution
 	if full {
-		l.Headers, l.HeadersBase64, l.Payload = m.Headers, binaryHeaders(m.Headers), m.Body
+		l.Headers, l.HeadersBase64, l.Payload, l.Stack = m.Headers, binaryHeaders(m.Headers), m.Body, stack
 	}
 	return l
 }
@@ -63,9 +64,10 @@ func binaryHeaders(headers map[string][]string) (found map[string][][]byte) {
 func DescribeDelayed(m *message.Message, meta *message.Meta, size int) wire.DelayedMessage {
 	d := wire.DelayedMessage{
 		MessageID: m.ID.String(), Queue: meta.Queue, Topic: scope.SubscribedTopic(meta.Queue), Attempt: meta.Attempt, Generation: meta.Generation,
-		Reason: wire.DelayRetry, Due: TimeOf(meta.Due), Error: meta.Error, Source: meta.Source,
+		Reason: wire.DelayRetry, Due: TimeOf(meta.Due), Function: m.Function(), Source: meta.Source,
 		PublishedAt: TimeOf(m.PublishedAt), LastFailure: TimeOf(meta.LastFailure), SizeBytes: size,
 	}
+	d.Error, _ = message.SplitError(meta.Error)
 	d.Execution, d.Route, _ = scope.ParseScoped(meta.Queue)
 	if meta.LastFailure == 0 && meta.FirstFailure == 0 {
 		d.Reason = wire.DelayScheduled
@@ -95,4 +97,16 @@ func TrimToPage[T any](items []T) []T {
 		}
 	}
 	return items
+}
+
+// InsertBounded inserts item into a sorted slice, and keeps only the first limit elements.
+func InsertBounded[T any](sorted []T, item T, limit int, compare func(a, b T) int) []T {
+	if len(sorted) == limit {
+		if compare(sorted[limit-1], item) <= 0 {
+			return sorted
+		}
+		sorted = sorted[:limit-1]
+	}
+	place, _ := slices.BinarySearchFunc(sorted, item, compare)
+	return slices.Insert(sorted, place, item)
 }

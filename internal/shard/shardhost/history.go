@@ -64,9 +64,10 @@ func HistoryOf(t *ledger.EntryHistory) wire.History {
 		Ledger: t.Ledger, Key: uint64(t.Key), Queue: meta.Queue, PublishedAt: TimeOf(m.PublishedAt), Publisher: clientwire.PublisherName(m.Publisher), SizeBytes: len(m.Body),
 		Group: m.Group, Priority: m.Priority, ExpiresAt: TimeOf(m.Expiry()), UniqueKey: meta.UniqueKey().Key, Attempt: meta.Attempt, Generation: meta.Generation,
 		WorkerLost: meta.WorkerLost, Incomplete: meta.Incomplete, Due: TimeOf(meta.Due), LastFailure: TimeOf(meta.LastFailure),
-		Reason: meta.Reason, Error: meta.Error, Subscription: meta.Source,
+		Reason: meta.Reason, Subscription: meta.Source,
 		AcceptedAt: TimeOf(t.AcceptedAt), Dest: t.Dest, DecidedAt: TimeOf(t.DecidedAt), EndedAt: TimeOf(t.EndedAt),
 	}
+	result.Error, result.Stack = message.SplitError(meta.Error)
 	if t.FinalState != 0 {
 		result.FinalState = t.FinalState.String()
 		result.Worker, result.WorkerID, result.TookMs = t.SettledBy.Name, t.SettledBy.ID, t.Duration.Milliseconds()

@@ -19,6 +19,7 @@ type PausedListRequest struct {
 	Queue     string             `json:"queue,omitempty"`
 	Topic     string             `json:"topic,omitempty"`
 	Execution string             `json:"execution,omitempty"`
+	Function  string             `json:"function,omitempty"`
 	AfterDue  int64              `json:"after_due"`
 	AfterID   protocol.MessageID `json:"after_id"`
 	Limit     int                `json:"limit"`

@@ -191,6 +191,19 @@ func (l *Ledger) Entry(k Key) *Entry { return l.entries.get(k) }
 // Entries iterates over the live entries in key order.
 func (l *Ledger) Entries() iter.Seq[*Entry] { return l.entries.inOrder() }
 
+// Batches iterates over the live entries in small batches, in no particular order. Unlike other iterations, it may be
+// suspended between two batches while the ledger commits; see iter.Pull. It then still yields every entry that stays
+// live exactly once. A batch is valid until the next commit and must not be modified.
+func (l *Ledger) Batches() iter.Seq[[]*Entry] {
+	return func(yield func([]*Entry) bool) {
+		for _, p := range l.entries.pages {
+			if !yield(p.entries) {
+				return
+			}
+		}
+	}
+}
+
 // EntriesIn iterates, in no particular order, over the live entries of the queues for which in
 // returns true.
 func (l *Ledger) EntriesIn(in func(q *Queue) bool) iter.Seq[*Entry] {

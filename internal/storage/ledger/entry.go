@@ -32,6 +32,7 @@ type Entry struct {
 	flags      flags
 	nth        uint16 // This is the entry's index among the queues of the record that stores its message.
 	detailSize uint16 // see state.setDetailSize
+	function   uint16 // see functionTable
 	publisher  uint32 // see message.PublisherHash
 	index      uint32 // record index within at
 	at         *frame // frame with the record that stores the entry's message

@@ -19,6 +19,8 @@ type Queue struct {
 	Counters   [NumCounters]uint64
 	OwnerState any // for use by the ledger's Owner
 
+	functions *functionTable // nil until the first job
+
 	// creator is the publisher that is charged for the queue's memory: that of its first message since
 	// the ledger was opened.
 	creator    uint32
@@ -97,8 +99,8 @@ type Hooks interface {
 // not stay in memory. It saves reading the log a second time after replay.
 type Classifier interface {
 	// Classify returns the initial OwnerState of a new entry. It is also called during replay, before
-	// Opened, so it must depend only on meta.
-	Classify(meta *message.Meta) any
+	// Opened, so it must depend only on meta and on the function that a job calls.
+	Classify(meta *message.Meta, function string) any
 }
 
 // Commit describes one committed record.

@@ -166,7 +166,7 @@ func (s *state) accept(r *record) {
 	for i := range r.to {
 		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
 		e.nth = uint16(i)
-		s.add(e, &r.to[i].meta, len(r.to))
+		s.add(e, &r.to[i].meta, r)
 		s.setDetailSize(e, &r.Summary, &r.to[i].meta)
 		s.setExpiry(e, &r.Summary)
 		if r.key != 0 {
@@ -201,18 +201,19 @@ func newEntry(k Key, m *message.Summary) *Entry {
 	return &Entry{Key: k, ID: m.ID, Size: m.Size, Group: m.Group, Priority: m.Priority, publisher: m.Publisher}
 }
 
-// add inserts a new entry from a record with the given number of recipients.
-func (s *state) add(e *Entry, meta *message.Meta, recipients int) {
+// add inserts a new entry for one of the recipients of r.
+func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 	s.entries.put(e)
 	s.messages++
 	s.weight += weightEntry
 	s.setMeta(e, meta)
+	e.setFunction(r.Function)
 	if s.classifier != nil {
-		e.SetOwnerState(s.classifier.Classify(meta))
+		e.SetOwnerState(s.classifier.Classify(meta, r.Function))
 	}
 	s.publishers.addEntry(e)
 	s.pinEntry(e)
-	s.addSize(e, recipients)
+	s.addSize(e, len(r.to))
 	s.touched = append(s.touched, e)
 }
 
@@ -270,7 +271,7 @@ func (s *state) applyRewrite(r *record) {
 		e := s.entries.get(to.key)
 		if e == nil {
 			e = newEntry(to.key, &r.Summary)
-			s.add(e, &to.meta, len(r.to))
+			s.add(e, &to.meta, r)
 		} else {
 			s.setMeta(e, &to.meta)
 			s.removeSize(e)
@@ -359,6 +360,7 @@ func (s *state) remove(e *Entry) {
 	e.unpinMeta()
 	e.flags |= flagRemoved
 	s.publishers.removeEntry(e)
+	e.setFunction("")
 	e.Queue.Live--
 	e.Queue.Bytes -= int64(e.Size)
 	s.entries.remove(e.Key)
@@ -457,7 +459,10 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 			q.Live--
 			q.Bytes -= int64(e.Size)
 		}
+		function := e.Function()
+		e.setFunction("")
 		e.Queue = s.queue(m.Queue)
+		e.setFunction(function)
 		e.Queue.Live++
 		e.Queue.Bytes += int64(e.Size)
 	}

@@ -121,12 +121,16 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 }
 
 func (m *Summary) decodeHeader(f *pbwire.Reader) {
-	h, isExpiry := pbwire.NewReader(f.Slice()), false
+	h, isExpiry, isFunction := pbwire.NewReader(f.Slice()), false, false
 	for h.Next() {
 		m.Size += uint32(len(h.Bytes))
 		if isExpiry {
 			m.Expiry = parseExpiry(string(h.Bytes))
 		}
+		if isFunction {
+			m.Function = string(h.Bytes)
+		}
+		isFunction = h.Num == 1 && string(h.Bytes) == protocol.HeaderFunction
 		isExpiry = h.Num == 1 && string(h.Bytes) == protocol.HeaderExpiresAt
 	}
 	if h.Err != nil {

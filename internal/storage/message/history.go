@@ -53,6 +53,7 @@ const (
 
 // AddEvent appends an event to m.History.
 func (m *Meta) AddEvent(e Event) {
+	e.Error, _ = SplitError(e.Error)
 	e.Error = Truncate(e.Error, MaxEventError)
 	history := append(make([]byte, 0, len(m.History)+e.length()), m.History...)
 	m.History = truncateHistory(appendEvent(history, &e))

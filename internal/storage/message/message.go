@@ -37,7 +37,7 @@ type Meta struct {
 	FirstFailure int64  // Unix nanoseconds; 0 if the message never failed
 	LastFailure  int64
 	Reason       protocol.Reason
-	Error        string
+	Error        string // see SplitError
 	Source       string // subscription of the last failure
 	// Spans holds the trace spans that later spans link to, in an encoding defined by the services.
 	// It is empty if the message is not traced. The ledger keeps this field in memory.
@@ -62,6 +62,14 @@ func (m *Message) Size() uint32 {
 	return uint32(n)
 }
 
+// Function returns the ID of the function that a job calls, or "" if m is not a job.
+func (m *Message) Function() string {
+	if values := m.Headers[protocol.HeaderFunction]; len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
 // GroupHash returns the hash of a message group (FIFO ordering key), or 0 for the empty group.
 // Groups with the same hash are ordered as one group.
 func GroupHash(group string) uint64 {
@@ -80,11 +88,12 @@ type Summary struct {
 	Publisher uint32 // see PublisherHash
 	History   uint32 // bytes of Message.History
 	Expiry    int64  // see Message.Expiry
+	Function  string // see Message.Function
 }
 
 // Summarize returns the summary of m.
 func (m *Message) Summarize() Summary {
-	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher), History: uint32(len(m.History)), Expiry: m.Expiry()}
+	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher), History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function()}
 }
 
 // PublisherHash returns the 32-bit FNV-1a hash by which quotas identify a publisher. It returns 0 only

@@ -105,12 +105,15 @@ const IdleTimeout = 15 * time.Minute
 // sweepInterval is the least time between two searches for idle routes.
 const sweepInterval = time.Minute
 
-// kinds lists the histograms of a route, in the order of routeState.histograms.
-var kinds = [...]Kind{Publish, Queue, Handler}
+// numKinds is the number of histograms of a route or function.
+const numKinds = 3
+
+// Outcomes lists the kinds of a function's histograms, which measure the same as Handler. Failed includes timeouts.
+var Outcomes = [numKinds]Kind{Kind(protocol.Acknowledged), Kind(protocol.Failed), Kind(protocol.Rejected)}
 
 // routeState holds the counts of one route until it expires.
 type routeState struct {
-	histograms [len(kinds)]buckets
+	histograms [numKinds]buckets
 	generation uint64
 	isExpired  atomic.Bool
 
@@ -145,10 +148,27 @@ type Route struct {
 	state    atomic.Pointer[routeState]
 }
 
+// Outcome returns the histogram for an outcome of a job, or nil if there is none. r must be nil or a result of
+// Recorder.Function.
+func (r *Route) Outcome(outcome protocol.Outcome) *Histogram {
+	switch {
+	case r == nil:
+		return nil
+	case outcome == protocol.Acknowledged:
+		return &r.Publish // the histograms are in the order of Outcomes
+	case outcome == protocol.Failed, outcome == protocol.Timeout:
+		return &r.Queue
+	case outcome == protocol.Rejected:
+		return &r.Handler
+	default:
+		return nil
+	}
+}
+
 // Histogram counts one kind of duration of a Route. It is safe for concurrent use.
 type Histogram struct {
 	route *Route
-	kind  int // index in kinds
+	kind  int // index in Recorder.kinds
 }
 
 // Observe counts d, or 0 if a clock adjustment made d negative. now is the time in Unix nanoseconds, and
@@ -169,6 +189,9 @@ type Recorder struct {
 	id      string
 	started time.Time
 	ignored routeState // for the queues of diagnostic tests
+	kinds   [numKinds]Kind
+	// functions has functions in the place of routes, and Outcomes as its kinds. It is nil in that recorder itself.
+	functions *Recorder
 
 	mu      sync.Mutex
 	routes  map[string]*routeState
@@ -178,8 +201,13 @@ type Recorder struct {
 
 // NewRecorder returns an empty recorder.
 func NewRecorder() *Recorder {
-	return &Recorder{id: nuid.Next(), started: time.Now(), routes: map[string]*routeState{}}
+	r := &Recorder{id: nuid.Next(), started: time.Now(), kinds: [...]Kind{Publish, Queue, Handler}, routes: map[string]*routeState{}}
+	r.functions = &Recorder{id: r.id, started: r.started, kinds: Outcomes, routes: map[string]*routeState{}}
+	return r
 }
+
+// Function is like Route for the jobs that call a function. Use only the method Outcome of the result.
+func (r *Recorder) Function(id string) *Route { return r.functions.Route(id) }
 
 // Route returns the histograms for the full name of a queue or topic. Routes beyond
 // wire.MaxStatsRoutes share those of wire.OtherRoutes. Route allocates, so callers keep the result.
@@ -190,10 +218,12 @@ func (r *Recorder) Route(name string) *Route {
 }
 
 func (r *Recorder) stateOf(name string) *routeState {
-	if scope.IsDiagnostic(name) {
-		return &r.ignored
+	if r.functions != nil { // otherwise name is a function
+		if scope.IsDiagnostic(name) {
+			return &r.ignored
+		}
+		name = scope.Template(name)
 	}
-	name = scope.Template(name)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sweep()
@@ -227,9 +257,13 @@ func (r *Recorder) Report() Report {
 	}
 	for name, s := range routes {
 		report.Routes[name], report.Generations[name] = map[Kind]Snapshot{}, s.generation
-		for i, kind := range kinds {
+		for i, kind := range r.kinds {
 			s.histograms[i].addTo(report.Routes[name], kind)
 		}
+	}
+	if r.functions != nil {
+		functions := r.functions.Report()
+		report.Functions, report.FunctionGenerations = functions.Routes, functions.Generations
 	}
 	return report
 }

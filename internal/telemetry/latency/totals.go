@@ -1,12 +1,17 @@
 package latency
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Report is a router's reply on wire.SubjectLatencies.
@@ -21,6 +26,36 @@ type Report struct {
 	// Generations holds a number for each route, which changes when the route has expired and counts from zero again.
 	// The counts of one generation never decrease.
 	Generations map[string]uint64 `json:"generations"`
+	// Functions and FunctionGenerations are like Routes and Generations for the functions of jobs. The kinds are Outcomes.
+	Functions           map[string]map[Kind]Snapshot `json:"functions,omitempty"`
+	FunctionGenerations map[string]uint64            `json:"function_generations,omitempty"`
+}
+
+// OfFunctions returns r with its functions in the place of its routes.
+func (r Report) OfFunctions() Report {
+	r.Routes, r.Generations = r.Functions, r.FunctionGenerations
+	return r
+}
+
+// gatherTimeout limits the wait for the reports of the routers.
+const gatherTimeout = 1500 * time.Millisecond
+
+// Gather requests the reports of all routers.
+func Gather(ctx context.Context, nc *nats.Conn) ([]Report, mesh.Missing, error) {
+	members := mesh.AllShards[Report]("router", gatherTimeout)
+	members.Linger = mesh.Linger // a router keeps its histograms after it has lost its shards
+	return mesh.Gather(ctx, nc, wire.SubjectLatencies, protocol.Empty{}, members)
+}
+
+// Counts returns the sum of the bucket counts of one histogram in all reports.
+func Counts(reports []Report, route string, kind Kind) []uint64 {
+	sum := make([]uint64, numBuckets)
+	for _, r := range reports {
+		for i, n := range r.Routes[route][kind].Counts {
+			sum[i] += n
+		}
+	}
+	return sum
 }
 
 // Snapshot is the state of a histogram.

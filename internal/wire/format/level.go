@@ -15,10 +15,16 @@ const (
 const (
 	GroupLimits Feature = "group-limits"
 	RateBursts  Feature = "rate-bursts"
+	// MessageList covers the requests of a message list that older shards would refuse or only partly apply.
+	MessageList Feature = "message-list"
+	// FunctionCauses allows message.MarkError, which changes the cause id of a dead letter.
+	FunctionCauses Feature = "function-causes"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
 var features = []Requirement{
 	{GroupLimits, 5, "group_concurrency, and group_rate_limit on concurrent queues"},
 	{RateBursts, 5, "Rate limits with a burst"},
+	{MessageList, 5, "List running messages, list messages by function, and page through ready messages"},
+	{FunctionCauses, 5, "Group new dead letters by function and regardless of their stacks"},
 }

@@ -3,6 +3,7 @@ package tracing
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -272,5 +273,6 @@ const maxStatus = 256
 
 func fail(span trace.Span, kind, text string) {
 	span.SetAttributes(semconv.ErrorTypeKey.String(kind))
+	text, _, _ = strings.Cut(text, protocol.StackSeparator)
 	span.SetStatus(codes.Error, text[:min(len(text), maxStatus)])
 }

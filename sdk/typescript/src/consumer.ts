@@ -11,6 +11,7 @@ import {
   timedOut,
 } from "./delivery.js";
 import { WaybillError } from "./errors.js";
+import { splitStack } from "./failure.js";
 import { FollowUps } from "./follow-ups.js";
 import type { Settlement } from "./frames.js";
 import { Running } from "./limiter.js";
@@ -158,11 +159,7 @@ export class Consumer {
       (error: unknown) => {
         const settlement = settlementOf(error, attempt);
         finish(settlement);
-        runtime.connection.log.debug("delivery not acknowledged", {
-          ...this.#logFields(attempt),
-          outcome: settlement.outcome,
-          error,
-        });
+        this.#logFailure(attempt, settlement, error);
       },
     );
   }
@@ -194,6 +191,15 @@ export class Consumer {
       this.#line.finish(attempt, later);
     };
     attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
+  }
+
+  #logFailure(attempt: Attempt, { outcome, text }: Settlement, error: unknown): void {
+    const { log } = this.runtime.connection;
+    const fields = { ...this.#logFields(attempt), outcome };
+    if (outcome === "failed") log.warn("handler failed", { ...fields, ...splitStack(text) });
+    // The cause of a rejection can quote the payload, as that of Delivery.json does.
+    else if (outcome === "rejected") log.warn("handler failed", { ...fields, error: splitStack(text).error });
+    else log.debug("delivery not acknowledged", { ...fields, error });
   }
 
   #logFields({ wire }: Attempt) {

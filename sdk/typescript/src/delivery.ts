@@ -1,4 +1,5 @@
 import { errorText, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
+import { failureText } from "./failure.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
 import type { MessageOptions, Payload } from "./message.js";
@@ -175,7 +176,7 @@ export const shuttingDown: Settlement = { outcome: "cancelled", text: "the worke
 
 /** Converts the error that a handler threw to its delivery's result. */
 export function settlementOf(error: unknown, abort: LazyAbort): Settlement {
-  const text = errorText(error);
+  const text = error instanceof RequeueError ? errorText(error) : failureText(error);
   if (abort.reason?.kind === "cancelled") return revoked;
   if (error instanceof RequeueError) return { outcome: "cancelled", text };
   if (error instanceof RejectError) return { outcome: "rejected", text };

@@ -110,7 +110,7 @@ export function errorBody({ code, detail, message }: WaybillError) {
   return { error: { code: httpStatus[code], description: message }, code, message: detail };
 }
 
-const maxErrorBytes = 8 << 10;
+export const maxErrorBytes = 8 << 10;
 
 /** Describes any thrown value in at most the 8 KiB that the mesh stores. */
 export function errorText(error: unknown): string {
@@ -121,8 +121,13 @@ export function errorText(error: unknown): string {
   } catch {
     text = "the thrown value cannot be converted to text";
   }
+  return truncate(text, maxErrorBytes);
+}
+
+/** Shortens text to at most maxBytes of UTF-8. */
+export function truncate(text: string, maxBytes: number): string {
   // In streaming mode, the decoder omits a character that the limit has cut in two.
-  return new TextDecoder().decode(Buffer.from(text).subarray(0, maxErrorBytes), { stream: true });
+  return new TextDecoder().decode(Buffer.from(text).subarray(0, Math.max(maxBytes, 0)), { stream: true });
 }
 
 function describe(value: unknown): string {

@@ -23,6 +23,7 @@ import {
   type TracerProvider,
 } from "@opentelemetry/api";
 import { errorText, WaybillError } from "./errors.js";
+import { splitStack } from "./failure.js";
 import type { Settlement, WireDelivery } from "./frames.js";
 import { queuePrefix } from "./names.js";
 
@@ -130,7 +131,7 @@ export function endFailed(span: Span | undefined, error: unknown): void {
 export function endProcess(span: Span | undefined, { outcome, text }: Settlement): void {
   if (!span) return;
   span.setAttribute("waybill.outcome", outcome);
-  if (outcome !== "acknowledged" && outcome !== "cancelled") setError(span, outcome, text);
+  if (outcome !== "acknowledged" && outcome !== "cancelled") setError(span, outcome, splitStack(text).error);
   span.end();
 }
 

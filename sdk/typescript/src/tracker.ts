@@ -1,4 +1,5 @@
 import { LazyAbort, revoked } from "./delivery.js";
+import { splitStack } from "./failure.js";
 import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "./frames.js";
 
 const retentionMs = 60_000;
@@ -139,7 +140,8 @@ export class Tracker {
     for (const generation of [this.#recent, this.#older]) {
       for (const key of [...generation.keys()].reverse()) {
         if (!key.startsWith(prefix)) continue;
-        const { outcome, text, retryAfterMs, followUps } = generation.get(key) as Settlement;
+        const { outcome, text: withStack, retryAfterMs, followUps } = generation.get(key) as Settlement;
+        const text = splitStack(withStack).error; // stacks would displace other outcomes
         room -= key.length + 96 + (text ? Buffer.byteLength(JSON.stringify(text)) : 0);
         if (room < 0) return { running, completed };
         completed.push({

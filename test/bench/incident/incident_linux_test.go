@@ -107,7 +107,7 @@ func BenchmarkIncident(b *testing.B) {
 	small, large := startIncident(b, baseline), startIncident(b, *deadLetters)
 	causes := func(b *testing.B, in *incident) { in.count(b, wire.DLQSelector{}) }
 	firstPage := func(b *testing.B, in *incident) {
-		cause := triage.CauseOf(protocol.ReasonRejected, fmt.Sprintf(errorFormats[1], "1"))
+		cause := triage.CauseOf(protocol.ReasonRejected, fmt.Sprintf(errorFormats[1], "1"), "")
 		page, err := admin.SearchDeadLetters(b.Context(), in.admin, wire.DLQSearchRequest{Selector: wire.DLQSelector{Cause: cause.String()}})
 		if err != nil || len(page.DeadLetters) != triage.DefaultPage {
 			b.Fatalf("got %d dead letters and %v, want a full page", len(page.DeadLetters), err)

@@ -40,7 +40,7 @@ await run(async (page) => {
   const stalled = { queue: '/queue/shop/orders', ready: 1280, in_flight: 0, delayed: 0, dead: 0, bytes: 0, consumers: 2, stall, effective: { backoff_ms: 2000, backoff_type: 'linear' } };
   await page.route(/\/api\/v1\/queues(\?|$)/, (route) => route.fulfill({ json: { queues: [stalled] } }));
   const ready = { message_id: '01900000-0000-7000-8000-000000000001', size_bytes: 2, payload: 'e30=', unique_key: 'order-7', expires_at: '2031-06-15T12:00:00Z' };
-  await page.route('**/api/v1/queues/peek?*', (route) => route.fulfill({ json: { messages: [ready] } }));
+  await page.route('**/api/v1/messages?*', (route) => route.fulfill({ json: { messages: [ready] } }));
   await open(page, 'queues');
   await see(page.getByRole('row', { name: 'shop/orders' }), 'Stalled: consumer refused');
   await inspect(page, 'state-stalled-list');

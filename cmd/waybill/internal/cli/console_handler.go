@@ -22,6 +22,9 @@ func (consoleHandler) Enabled(_ context.Context, level slog.Level) bool {
 // Handle prints the record's message and attributes on one line. The text of a router's or registry's warning
 // directly follows the message.
 func (p consoleHandler) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == "handler failed" { // the commands report the outcome of each delivery themselves
+		return nil
+	}
 	var details strings.Builder
 	add := func(x slog.Attr) bool {
 		if x.Key == "warning" {

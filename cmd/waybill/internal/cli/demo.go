@@ -65,7 +65,7 @@ func (c *demoCmd) Run(a *app) (err error) {
 // files have been parsed. After a successful report, it calls then while the workers are still running.
 func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), then func() error) (err error) {
 	view := newLiveView(a)
-	o := demo.Options{NATS: a.flags.NATS, Trees: trees, Store: store, Logger: view.app.log(slog.LevelWarn)}
+	o := demo.Options{NATS: a.flags.NATS, Trees: trees, Store: store, Logger: slog.New(consoleHandler{a: &view.app})}
 	if halfway != nil {
 		o.Halfway = func() { view.suspend(halfway) }
 	}

@@ -160,6 +160,7 @@ func (c *dlqShowCmd) Run(a *app) error {
 func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("id", l.MessageID)
 	a.printField("queue", l.Queue)
+	a.printField("function", l.Function)
 	a.printField("subscription", l.Source)
 	a.printField("reason", string(l.Reason))
 	a.printField("attempts", count(l.Attempts).String())
@@ -171,6 +172,9 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("cause", l.Cause)
 	printHeaders(a, l.Headers)
 	a.printf("error\n%s", indented(printable(l.Error)))
+	if l.Stack != "" {
+		a.printf("stack\n%s", indented(printable(l.Stack)))
+	}
 	if l.Truncated {
 		a.printf("payload (first %s)", byteSize(int64(len(l.Payload))))
 	} else {

@@ -45,7 +45,7 @@ func (c *dlqCausesCmd) report(a *app, reply *wire.DLQCausesReply) {
 	g := newGrid("CAUSE", "COUNT", "REASON", "FIRST SEEN", "LAST SEEN", "QUEUES", "SAMPLE", "ERROR")
 	var listed int64
 	for _, cause := range reply.Causes {
-		g.row(cause.ID, cause.Count, string(cause.Reason), ago(cause.FirstSeen), ago(cause.LastSeen), causeQueues(cause.Queues), cause.Sample.MessageID, cause.Pattern)
+		g.row(cause.ID, cause.Count, string(cause.Reason), ago(cause.FirstSeen), ago(cause.LastSeen), causeQueues(cause.Queues), cause.Sample.MessageID, causeText(&cause))
 		listed += cause.Count
 	}
 	g.write(a.stdout)
@@ -54,6 +54,14 @@ func (c *dlqCausesCmd) report(a *app, reply *wire.DLQCausesReply) {
 		summary += ", of which " + count(reply.Total-listed).String() + " have causes that are not listed (raise --limit or narrow the selection)"
 	}
 	a.hintf("%s; inspect: %s; redrive: %s", summary, a.command("dlq show SAMPLE"), a.command("dlq redrive --cause CAUSE"))
+}
+
+// causeText returns the pattern of a cause, after its function if it has one.
+func causeText(c *wire.DLQCause) string {
+	if c.Function == "" {
+		return c.Pattern
+	}
+	return "[" + c.Function + "] " + c.Pattern
 }
 
 // causeQueues returns the table cell for the queues of a cause, of which a reply names only a few.

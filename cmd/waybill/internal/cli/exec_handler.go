@@ -58,6 +58,20 @@ func (c *execHandler) report(d *client.Delivery, began time.Time, err error) {
 // rejectedError is the error of a command that exited with exitRejected or wrote an invalid follow-up.
 type rejectedError struct{ error }
 
+// Unwrap returns the command's error.
+func (e rejectedError) Unwrap() error { return e.error }
+
+// commandError has the end of a failed command's stderr as its text, and the exit status as its cause.
+type commandError struct {
+	stderr string
+	cause  error
+}
+
+func (e *commandError) Error() string { return e.stderr }
+
+// Unwrap returns the exit status.
+func (e *commandError) Unwrap() error { return e.cause }
+
 // describeOutcome names the outcome of a delivery whose command returned err.
 func describeOutcome(err error) string {
 	_, isRejected := errors.AsType[rejectedError](err)
@@ -172,7 +186,7 @@ func (t *tailBuffer) Write(p []byte) (int, error) {
 // errorOr returns the buffered text as an error, or err if the text is blank.
 func (t *tailBuffer) errorOr(err error) error {
 	if text := strings.TrimSpace(string(t.b)); text != "" {
-		return errors.New(text)
+		return &commandError{text, err}
 	}
 	return err
 }

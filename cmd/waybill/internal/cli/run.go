@@ -81,9 +81,10 @@ type commands struct {
 }
 
 type messageCmd struct {
-	History historyCmd `cmd:"" help:"Show a message's history and current state."`
-	Cancel  cancelCmd  `cmd:"" help:"Delete a message and stop its running handler."`
-	Delayed delayedCmd `cmd:"" help:"Inspect, release and cancel delayed messages."`
+	Ls      messageLsCmd `cmd:"" help:"List the running, ready, delayed or dead messages."`
+	History historyCmd   `cmd:"" help:"Show a message's history and current state."`
+	Cancel  cancelCmd    `cmd:"" help:"Delete a message and stop its running handler."`
+	Delayed delayedCmd   `cmd:"" help:"Inspect, release and cancel delayed messages."`
 }
 
 type meshCmd struct {

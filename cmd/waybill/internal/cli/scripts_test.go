@@ -7,7 +7,7 @@ package cli_test
 // of the machine.
 var excludedScripts = []string{
 	"all_executions", "audit", "bench", "completion", "confirm", "cron", "demo", "diagnose", "dlq_edit", "exec",
-	"execution", "execution_wait", "expiry", "filtered", "init", "json", "login", "names", "nats", "options",
+	"execution", "execution_wait", "expiry", "filtered", "init", "json", "login", "message_ls", "names", "nats", "options",
 	"order", "queue_control", "queue_names", "rate-limit", "revoked_worker", "routes", "schedule", "secrets",
 	"subscriptions", "tasks", "triage", "unique", "users", "watch",
 }

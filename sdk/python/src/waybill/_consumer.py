@@ -15,7 +15,8 @@ from . import _tracing
 from ._concurrency import Flag, log
 from ._connection import Connection
 from ._delivery import Call, Delivery
-from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, error_text, milliseconds
+from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, milliseconds
+from ._failure import failure_text
 from ._executor import BoundHandler, Executor, Run
 from ._follow_ups import FollowUps
 from ._frames import (
@@ -161,10 +162,6 @@ class Attempt(Run):
         reason = self.argument._reason
         if reason in ("revoked", "cancelled"):
             return REVOKED
-        if isinstance(error, Reject):
-            return Outcome("rejected", error_text(error))
-        if isinstance(error, RetryAfter):
-            return Outcome("failed", error_text(error), milliseconds("retry delay", error.delay, minimum=0))
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
             if reason == "shutdown":
                 return _SHUTTING_DOWN
@@ -176,7 +173,8 @@ class Attempt(Run):
             self.delivery.attempt,
             exc_info=error,
         )
-        return Outcome("failed", error_text(error))
+        delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
+        return Outcome("rejected" if isinstance(error, Reject) else "failed", failure_text(error), delay)
 
     def report(self) -> None:
         runtime, reason = self.consumer.runtime, self.argument._reason

@@ -13,6 +13,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from ._delivery import Delivery
 from ._errors import WaybillError
+from ._failure import without_stack
 from ._frames import Outcome
 from ._message import Receipt
 from ._publisher import Outgoing
@@ -159,7 +160,7 @@ def end_request(span: Span, result: object) -> None:
 def end_process(span: Span, outcome: Outcome) -> None:
     span.set_attribute("waybill.outcome", outcome.name)
     if outcome.name not in ("acknowledged", "cancelled"):
-        _fail(span, outcome.name, outcome.error)
+        _fail(span, outcome.name, without_stack(outcome.error))
     span.end()
 
 

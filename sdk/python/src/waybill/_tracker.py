@@ -8,6 +8,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
 from ._connection import Connection
+from ._failure import without_stack
 from ._frames import REVOKED, VERSION, Outcome, encode_outcome
 
 if TYPE_CHECKING:
@@ -108,13 +109,13 @@ class Tracker:
         completed = []
         for token, outcome in reversed(shard.finished.items()):
             entry: dict[str, object] = {"token": token.decode(), "outcome": outcome.name}
-            if outcome.error:
-                entry["error"] = outcome.error
+            if error := without_stack(outcome.error):  # stacks would displace other outcomes
+                entry["error"] = error
             if outcome.retry_after_ms:
                 entry["retry_after_ms"] = outcome.retry_after_ms
             if outcome.follow_ups:
                 entry["follow_ups"] = True
-            space -= len(token) + 3 * len(outcome.error.encode()) + 80  # allows for JSON escapes
+            space -= len(token) + 3 * len(error.encode()) + 80  # allows for JSON escapes
             if space < 0:
                 break
             completed.append(entry)

@@ -29,6 +29,7 @@ func (s *queueAPI) registerQueues(api huma.API) {
 		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
 		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)
+	s.registerMessageList(api)
 }
 
 func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[admin.QueuePage], error) {

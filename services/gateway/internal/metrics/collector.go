@@ -17,7 +17,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -38,6 +37,9 @@ type Collector struct {
 
 	routes    *routeNames
 	latencies *latency.Totals
+	// functionNames and functions are like routes and latencies for the functions of jobs.
+	functionNames *routeNames
+	functions     *latency.Totals
 
 	mu       sync.Mutex
 	counters map[series]*monotonicCounter
@@ -53,11 +55,12 @@ const gatherTimeout = 3 * time.Second
 const maxScrapes = 8
 
 // NewCollector returns a collector that queries the services over nc and includes the last result
-// of reconciler. At most maxRoutes routes get their own series.
+// of reconciler. At most maxRoutes routes, and as many functions, get their own series.
 func NewCollector(nc *nats.Conn, reconciler *Reconciler, maxRoutes int, log *slog.Logger) *Collector {
-	routes := newRouteNames(maxRoutes)
+	routes, functions := newRouteNames(maxRoutes), newRouteNames(maxRoutes)
 	return &Collector{
 		nc: nc, log: log, reconciler: reconciler, routes: routes, latencies: latency.NewTotals(routes.label),
+		functionNames: functions, functions: latency.NewTotals(functions.label),
 		webhookCalls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "waybill_webhook_calls_total",
 			Help: "Webhook calls since this gateway started, by result.",
@@ -134,8 +137,9 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	emitStalls(out, all)
 	c.latencies.Retain(c.routes.isExported)
 	for s, h := range c.latencies.Add(reports) {
-		c.emitHistogram(out, s, &h)
+		c.emitHistogram(out, histogramDescs[s.Kind], &h, s.Route)
 	}
+	c.emitFunctions(out, reports)
 	for s, value := range byRoute {
 		emit(out, s, prometheus.CounterValue, float64(value))
 	}
@@ -171,9 +175,7 @@ func (c *Collector) gather() (stats []wire.Stats, ready map[string]float64, repo
 		}
 	})
 	wg.Go(func() {
-		members := mesh.AllShards[latency.Report]("router", gatherTimeout/2)
-		members.Linger = mesh.Linger // a router keeps its histograms after it has lost its shards
-		all, missing, err := mesh.Gather(ctx, c.nc, wire.SubjectLatencies, protocol.Empty{}, members)
+		all, missing, err := latency.Gather(ctx, c.nc)
 		if reports, err = all, cmp.Or(err, missing.Err()); err != nil {
 			c.log.Warn("failed to collect latencies from some routers", "error", err)
 		}

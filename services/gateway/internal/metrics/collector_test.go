@@ -55,12 +55,24 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...wire.Stats)
 	route.Publish.Observe(0, 0, "")
 	route.Queue.Observe(2*time.Hour, 0, "")
 	route.Handler.Observe(30*time.Millisecond, 1500e6, "00-"+traceID+"-b7ad6b7169203331-01")
+	recorder.Function("send").Outcome(protocol.Timeout).Observe(time.Second, 0, "")
 	meshtest.Reply(t, nc, wire.SubjectLatencies, recorder.Report())
 	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
 	if _, err := reconciler.Reconcile(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return NewCollector(nc, reconciler, maxRoutes, discard)
+}
+
+func TestHandler_ReportsEveryOutcomeOfFunction(t *testing.T) {
+	t.Parallel()
+	scrape := httptest.NewRecorder()
+	newTestCollector(t, admin.Reconciliation{}).Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
+	for _, want := range []string{`outcome="failed"} 1`, `outcome="acknowledged"} 0`, `outcome="rejected"} 0`} {
+		if want = `waybill_function_duration_seconds_count{function="send",` + want; !strings.Contains(scrape.Body.String(), want) {
+			t.Errorf("got no line %s in\n%s", want, scrape.Body)
+		}
+	}
 }
 
 func TestHandler_ReportsNodesAndReplicas(t *testing.T) {

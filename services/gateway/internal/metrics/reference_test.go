@@ -32,6 +32,7 @@ calls is local to each gateway. Histograms cover the whole mesh, but each gatewa
 - The first routes that a gateway sees get their own series: 500, unless --metrics-routes sets another number. All others
   are summed under the route "%s".
 - A route loses its series after 15 minutes without a queue and without traffic, which makes room for another route.
+- Functions are limited and expire in the same way, separately from the routes.
 - While shards are missing, route gauges are lower bounds, and those that would be 0 are omitted.
 - Histograms have trace exemplars in the OpenMetrics and protobuf formats.
 - Broker message counts are omitted while the broker is unavailable.

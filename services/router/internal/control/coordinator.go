@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -33,6 +34,7 @@ type Coordinator struct {
 	Conn *nats.Conn
 	// ShardCount returns the number of router shards.
 	ShardCount func() int
+	Gate       *format.Gate
 }
 
 // Serve adds the coordinator's endpoints to s.
@@ -42,6 +44,7 @@ func (c *Coordinator) Serve(s *mesh.Service) error {
 		mesh.Handle(s, wire.OpQueueResume, c.pauseWith(VerbResume)),
 		mesh.Handle(s, wire.OpQueuePurge, c.purge),
 		mesh.Handle(s, wire.OpQueuePeek, c.peek),
+		mesh.Handle(s, wire.OpMessages, c.list),
 		mesh.Handle(s, wire.OpCancel, c.cancel),
 	)
 }

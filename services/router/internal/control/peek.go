@@ -5,7 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"slices"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -27,53 +29,175 @@ type Peeker struct {
 	Reader *shardhost.Reader
 }
 
+// PeekStep reads one page of the ready messages of a queue.
+type PeekStep struct {
+	wire.PeekRequest
+	Function string      `json:"function,omitempty"` // selects the jobs that call this function
+	After    ReadyCursor `json:"after,omitzero"`
+	// Brief omits headers and payloads, so that nothing is read from the log.
+	Brief bool `json:"brief,omitempty"`
+}
+
+// PeekResult is the reply to a PeekStep.
+type PeekResult struct {
+	wire.PeekPage
+	Next ReadyCursor `json:"next,omitzero"` // set if a further step may find more messages
+}
+
+// ReadyCursor is the position of a ready message in delivery order. The zero value precedes all messages.
+type ReadyCursor struct {
+	Rank int        `json:"rank,omitempty"` // higher ranks come first
+	Key  ledger.Key `json:"key,omitempty"`
+	// Offset is the 1-based position among the messages inside remote brokers, which follow those in the shard.
+	Offset int `json:"offset,omitempty"`
+}
+
+func (c ReadyCursor) compare(other ReadyCursor) int {
+	return cmp.Or(cmp.Compare(c.Offset, other.Offset), cmp.Compare(other.Rank, c.Rank), cmp.Compare(c.Key, other.Key))
+}
+
+// readyEntry is an entry with its position at the time of the scan.
+type readyEntry struct {
+	at    ReadyCursor
+	entry *broker.Entry
+}
+
+// scanStepEntries is the number of entries after which a scan lets the shard's goroutine do other work.
+const scanStepEntries = 8192
+
 // peek is the state of one request. Until pending is 0, only the shard's goroutine may use it.
 type peek struct {
+	PeekStep
 	page    wire.PeekPage
-	exists  bool
-	pending int // messages that are being read from the log
+	first   []readyEntry           // the first Limit+1 matches so far
+	cursors map[string]ReadyCursor // of the messages in page, by ID
+	last    ReadyCursor            // of the last message that was examined for page
+	pending int                    // messages that are being read from the log
 	remote  []remoteQueue
 }
 
-// Peek returns the first ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
-func (pk *Peeker) Peek(ctx context.Context, r wire.PeekRequest) (wire.PeekPage, error) {
-	p := &peek{page: wire.PeekPage{Queue: r.Queue, Messages: []wire.ReadyMessage{}}}
-	err := pk.Exec(ctx, func() { pk.begin(p, r.Limit) })
-	if err == nil {
-		err = pk.Await(ctx, func() bool { return p.pending == 0 })
+// Peek returns the next ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
+func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
+	p := &peek{PeekStep: step, page: wire.PeekPage{Queue: step.Queue}, cursors: map[string]ReadyCursor{}, last: step.After}
+	if err := pk.scan(ctx, p); err != nil {
+		return PeekResult{}, err
 	}
-	if err != nil {
-		return wire.PeekPage{}, err
-	}
-	if !p.exists {
-		return p.page, unknownQueues(wire.QueuesRequest{Queue: r.Queue})
+	if err := pk.Await(ctx, func() bool { return p.pending == 0 }); err != nil {
+		return PeekResult{}, err
 	}
 	p.page.Messages = slices.DeleteFunc(p.page.Messages, func(m wire.ReadyMessage) bool { return m.MessageID == "" })
-	for i := 0; i < len(p.remote) && !p.page.More; i++ {
-		if err := pk.appendFromBroker(ctx, &p.remote[i], r.Limit, &p.page); err != nil {
-			return p.page, err
+	for i, passed := 0, 0; i < len(p.remote) && !p.page.More; i++ {
+		n, err := pk.appendFromBroker(ctx, &p.remote[i], passed, p)
+		if err != nil {
+			return PeekResult{}, err
 		}
+		passed += n
 	}
-	err = trimToReply(&p.page, int(pk.MaxPayload()))
-	return p.page, err
+	found := len(p.page.Messages)
+	err := trimToReply(&p.page, int(pk.MaxPayload()))
+	result := PeekResult{PeekPage: p.page}
+	if n := len(p.page.Messages); n < found {
+		result.Next = p.cursors[p.page.Messages[n-1].MessageID]
+	} else if p.page.More && p.page.PartialReason == "" {
+		result.Next = p.last
+	}
+	return result, err
 }
 
-// begin selects the messages that the shard holds, and starts reading those that are not in memory.
-func (pk *Peeker) begin(p *peek, limit int) {
-	selected := pk.selectQueues(wire.QueuesRequest{Queue: p.page.Queue})
-	if p.exists = len(selected) > 0; !p.exists {
-		return
+// scan examines the shard's entries in short steps, so that a large backlog does not delay deliveries. The last step
+// calls begin.
+func (pk *Peeker) scan(ctx context.Context, p *peek) error {
+	next, stop := iter.Pull(pk.Ledger.Batches())
+	defer stop()
+	var q *queue.Queue
+	for more := true; more; {
+		// Exec must not return before its function, which uses next.
+		err := pk.Exec(context.WithoutCancel(ctx), func() {
+			if q = pk.existingQueue(q, p.Queue); q != nil {
+				more = pk.scanStep(p, q, next)
+			}
+		})
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		if q == nil {
+			return unknownQueues(wire.QueuesRequest{Queue: p.Queue})
+		}
 	}
-	q := selected[0]
-	entries := pk.firstReady(q, limit+1)
-	for n, size := 0, int64(0); n < len(entries); n++ {
-		if size += int64(entries[n].Size); n == limit || n > 0 && size > pk.MaxPayload() {
-			entries, p.page.More = entries[:n], true
+	return nil
+}
+
+// existingQueue returns the queue with the given name, or nil. previous is its result in the previous step, or nil.
+func (pk *Peeker) existingQueue(previous *queue.Queue, name string) *queue.Queue {
+	if previous != nil && pk.Queues.Owns(previous) {
+		return previous
+	}
+	if selected := pk.selectQueues(wire.QueuesRequest{Queue: name}); len(selected) > 0 {
+		return selected[0]
+	}
+	return nil
+}
+
+// scanStep examines the next batches of the ledger's entries, and reports whether there are more.
+func (pk *Peeker) scanStep(p *peek, q *queue.Queue, next func() ([]*ledger.Entry, bool)) bool {
+	stored := pk.Ledger.Queue(q.Name)
+	for n := 0; stored != nil && stored.Live > 0 && p.After.Offset == 0; {
+		if n >= scanStepEntries {
+			return true
+		}
+		batch, ok := next()
+		if !ok {
+			break
+		}
+		pk.collect(p, q, batch)
+		n += len(batch)
+	}
+	for _, r := range pk.Stores.Remotes {
+		pk.collect(p, q, r.EntriesOf(q.Name))
+	}
+	pk.begin(p, q)
+	return false
+}
+
+// collect adds the matching ones of entries to p.first.
+func (pk *Peeker) collect(p *peek, q *queue.Queue, entries []*broker.Entry) {
+	migrating := q.ParkedCount() > 0
+	for _, e := range entries {
+		if e.Queue.Name != q.Name || !pk.isReady(e) || p.Function != "" && p.Function != pk.Stores.FunctionOf(e) {
+			continue
+		}
+		at := ReadyCursor{Key: e.Key}
+		if migrating && pk.Queues.MustPark(q, e) {
+			at.Rank = -1
+		} else if !q.IsFIFO() {
+			at.Rank = int(min(e.Priority, q.Policy.MaxPriority))
+		}
+		if p.After == (ReadyCursor{}) || at.compare(p.After) > 0 {
+			p.first = shardhost.InsertBounded(p.first, readyEntry{at, e}, p.Limit+1, func(a, b readyEntry) int { return a.at.compare(b.at) })
+		}
+	}
+}
+
+// begin describes the entries that the scan has selected, and starts reading those that are not in memory.
+func (pk *Peeker) begin(p *peek, q *queue.Queue) {
+	var entries []*broker.Entry
+	var size int64
+	for n, one := range p.first {
+		size += int64(one.entry.Size)
+		if p.page.More = n == p.Limit || n > 0 && !p.Brief && size > pk.MaxPayload(); p.page.More {
+			break
+		}
+		if p.last = one.at; pk.Stores.Entry(one.entry.Key) == one.entry && pk.isReady(one.entry) { // it may have left since its step
+			entries, p.cursors[one.entry.ID.String()] = append(entries, one.entry), one.at
 		}
 	}
 	p.page.Paused, p.page.Messages = q.IsPaused(), make([]wire.ReadyMessage, len(entries))
 	p.remote = pk.storingQueues(func(name string) bool { return name == q.Name })
 	for i, e := range entries {
+		if p.Brief {
+			p.page.Messages[i] = pk.describeBriefly(e)
+			continue
+		}
 		meta := broker.Meta{Attempt: e.Attempt, Generation: e.Generation}
 		if e.Unique {
 			meta = pk.Ledger.Meta(e)
@@ -97,61 +221,76 @@ func (pk *Peeker) begin(p *peek, limit int) {
 	}
 }
 
-// firstReady returns the first n ready entries of q in delivery order.
-func (pk *Peeker) firstReady(q *queue.Queue, n int) []*broker.Entry {
-	migrating := q.ParkedCount() > 0
-	rank := func(e *broker.Entry) int {
-		switch {
-		case migrating && pk.Queues.MustPark(q, e):
-			return -1
-		case q.IsFIFO():
-			return 0
-		default:
-			return int(min(e.Priority, q.Policy.MaxPriority))
-		}
-	}
-	order := func(a, b *broker.Entry) int { return cmp.Or(cmp.Compare(rank(b), rank(a)), cmp.Compare(a.Key, b.Key)) }
-	first := make([]*broker.Entry, 0, n+1)
-	for e := range pk.Stores.EntriesOf(q.Name) {
-		if len(first) == n && order(e, first[n-1]) > 0 || !pk.isReady(e) {
-			continue
-		}
-		i, _ := slices.BinarySearchFunc(first, e, order)
-		first = slices.Insert(first, i, e)
-		first = first[:min(len(first), n)]
-	}
-	return first
-}
-
-// appendFromBroker adds the ready messages inside a broker to page, or the reason why it cannot.
-func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, limit int, page *wire.PeekPage) error {
+// appendFromBroker adds the ready messages inside a broker to the page, or the reason why it cannot. passed is the
+// number of messages on the queue's earlier brokers. It returns that number for this broker.
+func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, passed int, p *peek) (int, error) {
 	depth, err := rq.DepthWithTimeout(ctx)
 	if err != nil || depth.Ready == 0 {
-		return err
+		return 0, err
 	}
-	wanted := limit - len(page.Messages)
-	if page.More = true; wanted == 0 {
-		return nil
+	wanted := p.Limit - len(p.page.Messages)
+	if p.page.More = true; wanted == 0 {
+		return 0, nil
 	}
 	if reason := obstacle(rq, depth.Ready, rq.Capabilities().Peek != driver.ReadyNever); reason != "" {
-		page.PartialReason = fmt.Sprintf("cannot read the %d ready messages inside broker %s: %s", depth.Ready, rq.Name(), reason)
-		return nil
+		p.page.PartialReason = fmt.Sprintf("cannot read the %d ready messages inside broker %s: %s", depth.Ready, rq.Name(), reason)
+		return 0, nil
 	}
-	_, err = pk.whileIdle(ctx, rq, false, func() (int64, error) {
-		found, err := rq.BrowseReady(ctx, rq.QueueName, wanted+1)
-		page.More = len(found) > wanted
-		for i := range found[:min(len(found), wanted)] {
-			page.Messages = append(page.Messages, describe(&found[i]))
-		}
+	n := wire.MaxPeekLimit // every step reads from the head of the queue, with the payloads
+	if p.Function == "" {
+		n = min(n, max(p.After.Offset-passed, 0)+wanted)
+	}
+	var found []driver.StoredMessage
+	_, err = pk.whileIdle(ctx, rq, false, func() (_ int64, err error) {
+		found, err = rq.BrowseReady(ctx, rq.QueueName, n+1)
 		return 0, err
 	})
-	return err
+	if p.appendStored(found[:min(len(found), n)], passed) {
+		return 0, err
+	}
+	if p.page.More = len(found) > n; p.page.More && len(p.page.Messages) < p.Limit {
+		p.page.PartialReason = fmt.Sprintf("only the first %d of the %d ready messages inside broker %s can be read", n, depth.Ready, rq.Name())
+	}
+	return len(found), err
+}
+
+// appendStored adds the matching ones of the messages that follow the offset passed. It reports whether the page was
+// full before their end.
+func (p *peek) appendStored(found []driver.StoredMessage, passed int) (isFull bool) {
+	for i := range found {
+		at := ReadyCursor{Offset: passed + i + 1}
+		if at.Offset <= p.After.Offset || p.Function != "" && p.Function != found[i].Message.Function() {
+			continue
+		}
+		if len(p.page.Messages) == p.Limit {
+			return true
+		}
+		m := describe(&found[i])
+		if p.Brief {
+			m.Headers, m.HeadersBase64, m.Payload = nil, nil, nil
+		}
+		p.page.Messages, p.cursors[m.MessageID], p.last = append(p.page.Messages, m), at, at
+	}
+	return false
+}
+
+// describeBriefly describes e without reading the log. If the body is not in memory, the publish time comes from the
+// message ID and the size includes the headers.
+func (s *Shard) describeBriefly(e *broker.Entry) wire.ReadyMessage {
+	d := wire.ReadyMessage{
+		MessageID: e.ID.String(), Function: s.Stores.FunctionOf(e), Attempt: e.Attempt, Generation: e.Generation, Priority: e.Priority,
+		PublishedAt: time.Unix(e.ID.Time().UnixTime()).UTC(), SizeBytes: int(e.Size),
+	}
+	if m := s.Stores.Of(e).Message(e); m != nil {
+		d.PublishedAt, d.SizeBytes = shardhost.TimeOf(m.PublishedAt), len(m.Body)
+	}
+	return d
 }
 
 func describe(stored *driver.StoredMessage) wire.ReadyMessage {
 	d := brokerpool.DescribeDeadLetter(stored, true)
 	return wire.ReadyMessage{
-		MessageID: d.MessageID, Attempt: d.Attempts, Generation: d.Generation, PublishedAt: d.PublishedAt, SizeBytes: d.SizeBytes,
+		MessageID: d.MessageID, Function: d.Function, Attempt: d.Attempts, Generation: d.Generation, PublishedAt: d.PublishedAt, SizeBytes: d.SizeBytes,
 		Group: d.Group, Priority: d.Priority, Headers: d.Headers, HeadersBase64: d.HeadersBase64, Payload: d.Payload,
 		UniqueKey: stored.Meta.UniqueKey().Key, ExpiresAt: shardhost.TimeOf(stored.Message.Expiry()),
 	}

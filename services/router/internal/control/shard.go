@@ -1,7 +1,7 @@
-// Package control pauses, resumes, peeks at and purges queues, and cancels messages.
+// Package control pauses, resumes, peeks at and purges queues, and lists and cancels messages.
 //
 // A Coordinator serves the operators' requests and passes them to the shards that own the queues.
-// Each shard has one Pauses, Peeker, Purger and Canceler. Their methods that take a context wait for
+// Each shard has one Pauses, Peeker, Running, Purger and Canceler. Their methods that take a context wait for
 // the shard's goroutine, and must not be called on it.
 package control
 
@@ -24,11 +24,12 @@ import (
 
 // Verbs that a shard's owner serves under wire.SubjectRouterShard, for the Coordinator.
 const (
-	VerbPause  = "pause"  // PauseStep → wire.QueuePauseReply
-	VerbResume = "resume" // PauseStep → wire.QueuePauseReply
-	VerbPurge  = "purge"  // wire.QueuePurgeRequest → wire.QueuePurgeReply
-	VerbPeek   = "peek"   // wire.PeekRequest → wire.PeekPage
-	VerbCancel = "cancel" // CancelStep → CancelResult
+	VerbPause   = "pause"   // PauseStep → wire.QueuePauseReply
+	VerbResume  = "resume"  // PauseStep → wire.QueuePauseReply
+	VerbPurge   = "purge"   // wire.QueuePurgeRequest → wire.QueuePurgeReply
+	VerbPeek    = "peek"    // PeekStep → PeekResult
+	VerbRunning = "running" // RunningStep → wire.MessagesPage
+	VerbCancel  = "cancel"  // CancelStep → CancelResult
 )
 
 // pollInterval is the time between two checks of a condition on a shard.

@@ -3,6 +3,7 @@
 package delivery
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"time"
 
@@ -30,6 +31,7 @@ type Delivery struct {
 	token     token.Token // zero without a consumer
 	stage     Stage
 	Started   int64
+	startedAt int64  // Started in Unix nanoseconds
 	timeout   int64  // nanoseconds, without the worker's TimeoutGrace
 	held      bool   // the worker has sent protocol.SignalHold
 	omittedAt int64  // when an in-flight report first omitted it, or 0
@@ -55,6 +57,7 @@ type Delivery struct {
 	queueTime   *latency.Histogram // nil unless waited has yet to be recorded
 	waited      time.Duration
 	handlerTime *latency.Histogram // nil if the start is unknown, because a previous owner of the shard sent the delivery
+	function    *latency.Route     // nil unless handlerTime is set and the message is a job
 	traceparent string             // empty unless the message is sampled
 }
 
@@ -172,7 +175,19 @@ func (d *Delivery) observeOutcome(now *clock.Tick) {
 	if d.handlerTime != nil {
 		d.handlerTime.Observe(time.Duration(now.Now-d.Started), now.Wall, d.traceparent)
 	}
+	if h := d.function.Outcome(cmp.Or(d.Outcome, protocol.Acknowledged)); h != nil {
+		h.Observe(time.Duration(now.Now-d.Started), now.Wall, d.traceparent)
+	}
 }
+
+// StartedAt returns when the shard sent or adopted the delivery, in Unix nanoseconds.
+func (d *Delivery) StartedAt() int64 { return d.startedAt }
+
+// IsAdopted reports whether a previous owner of the shard sent the delivery.
+func (d *Delivery) IsAdopted() bool { return d.handlerTime == nil }
+
+// IsCanceled reports whether d only holds back its FIFO group, because its message was canceled.
+func (d *Delivery) IsCanceled() bool { return d.canceled }
 
 // unlink removes d from its deadline list.
 func (d *Delivery) unlink() {

@@ -61,6 +61,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 	}
 	d := sn.Tracker.start(e, c.Source, c)
 	d.observeDispatch(m)
+	d.function = c.FunctionLatencies
 	sn.unflushed += int(e.Size)
 	if d.Consumer.FrameSubject != "" {
 		sn.addToFrame(d, m)

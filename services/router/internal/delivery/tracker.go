@@ -72,7 +72,7 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	c.Worker.InFlight.Add(1)
 	q.BeginDelivery(e)
 	tr.inFlight.Add(1)
-	d.timeout = c.Timeout
+	d.timeout, d.startedAt = c.Timeout, tr.Clock.Wall
 	tr.setDeadline(d, min(c.Timeout, math.MaxInt64/2)+c.Worker.TimeoutGrace.Load())
 	if queue.IsSuspect(e) {
 		tr.Quarantine.track(e, c.Worker)

@@ -1,8 +1,12 @@
 package failure
 
 import (
+	"strings"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -19,6 +23,7 @@ type Actions struct {
 	Mover      *Mover
 	Blocks     *Blocks
 	Diversions *Diversions
+	Gate       *format.Gate
 	// IsPurged reports whether a queue's execution was purged.
 	IsPurged func(queueName string) bool
 }
@@ -54,13 +59,13 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 		ac.Backlog.Settle(e, q, ledger.Discarded)
 		done = true
 	case wire.ActionHold:
-		d.RecordFailure(&meta)
+		ac.recordFailure(d, &meta)
 		done = ac.Mover.countIf(ac.Stores.Of(e).Return(e, meta), e, ledger.Retried)
 	case wire.ActionRetryAt:
-		d.RecordFailure(&meta)
+		ac.recordFailure(d, &meta)
 		done = ac.Mover.countIf(ac.Mover.delay(e, meta), e, ledger.Retried)
 	case wire.ActionDeadLetter:
-		d.RecordFailure(&meta)
+		ac.recordFailure(d, &meta)
 		meta.Reason, meta.Due = v.Reason, 0
 		done = ac.deadLetterWithPolicy(q, e, meta)
 	default: // requeue; also used for unknown actions
@@ -80,6 +85,14 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	}
 	ac.countOutcome(e, outcome)
 	ac.Queues.MarkDispatchable(q)
+}
+
+// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark.
+func (ac *Actions) recordFailure(d *delivery.Delivery, meta *broker.Meta) {
+	d.RecordFailure(meta)
+	if (d.Queue.Jobs != nil || strings.Contains(meta.Error, protocol.StackSeparator)) && ac.Gate.Require(format.FunctionCauses) == nil {
+		meta.Error = message.MarkError(meta.Error)
+	}
 }
 
 func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v wire.Decision) {

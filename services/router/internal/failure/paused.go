@@ -44,7 +44,7 @@ func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.Paus
 			continue
 		}
 		page.Total++
-		if compare(e, cursor) > 0 {
+		if compare(e, cursor) > 0 && (q.Function == "" || q.Function == pa.Stores.FunctionOf(e)) {
 			entries = append(entries, e)
 		}
 	}
@@ -120,6 +120,6 @@ func describePaused(store broker.Store, e *broker.Entry) wire.DelayedMessage {
 	}
 	meta.Queue = e.Queue.Name
 	described := shardhost.DescribeDelayed(m, &meta, len(m.Body))
-	described.SizeBytes = size
+	described.SizeBytes, described.Function = size, cmp.Or(described.Function, e.Function())
 	return described
 }

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -18,6 +19,9 @@ type Consumer struct {
 	Worker   *workers.Worker
 	InFlight int  // includes held slots
 	Removed  bool // unsubscribed; its in-flight deliveries may still complete
+
+	// FunctionLatencies holds the histograms of the function that a job worker serves. It is nil for a subscription.
+	FunctionLatencies *latency.Route
 
 	servedAt int64 // time of its latest delivery
 

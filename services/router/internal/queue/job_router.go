@@ -187,6 +187,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
+	c.FunctionLatencies = jr.Queues.Latencies.Function(f.ID)
 	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 	fq.Consumers = append(fq.Consumers, c)
 	q.Consumers = append(q.Consumers, c)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -32,6 +33,7 @@ type Env struct {
 	Tracer      *tracing.Tracer // nil if tracing is disabled
 	Replier     *publish.Replier
 	Latencies   *latency.Recorder
+	Gate        *format.Gate
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -68,7 +69,7 @@ func (f *fixture) newEnv() *Env {
 		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
-		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(),
+		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(), Gate: format.NewGate(format.Current()),
 	}
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of)
 	env.Brokers = brokerpool.New(brokerpool.Options{

@@ -13,6 +13,7 @@ import (
 type Controls struct {
 	Pauses   control.Pauses
 	Peeker   control.Peeker
+	Running  control.Running
 	Purger   control.Purger
 	Canceler control.Canceler
 	Mover    move.Mover
@@ -41,9 +42,10 @@ func (sh *shard) wireControls() {
 		ListQueues: sh.inspector.ListQueues, UpdateDemand: sh.demand.Update, BeginAdminOp: sh.handle.BeginAdminOp,
 	}
 	sh.controls = Controls{
-		Pauses: control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
-		Peeker: control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Ledger: sh.ledger, Reader: &sh.reader},
-		Purger: control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
+		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
+		Peeker:  control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Ledger: sh.ledger, Reader: &sh.reader},
+		Running: control.Running{Shard: base, Tracker: &sh.tracker},
+		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,
 			OnRemoved: func(queueName string, id protocol.MessageID) {

@@ -117,7 +117,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,
-		Blocks: &sh.blocks, Diversions: &sh.diversions, IsPurged: sh.executions.IsPurged,
+		Blocks: &sh.blocks, Diversions: &sh.diversions, Gate: sh.env.Gate, IsPurged: sh.executions.IsPurged,
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,

@@ -72,6 +72,17 @@ func (ss *Set) EntriesOf(name string) iter.Seq[*broker.Entry] {
 	return ss.EntriesIn(func(at *ledger.Queue) bool { return at.Name == name })
 }
 
+// FunctionOf returns the ID of the function that a job calls, or "" for any other entry. It does not read the log.
+func (ss *Set) FunctionOf(e *broker.Entry) string {
+	if name := e.Function(); name != "" {
+		return name
+	}
+	if m := ss.Of(e).Message(e); m != nil {
+		return m.Function()
+	}
+	return ""
+}
+
 // IsOnRemote reports whether a remote broker may hold messages of the queue.
 func (ss *Set) IsOnRemote(name string) bool {
 	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.Store.HasQueue(name) })

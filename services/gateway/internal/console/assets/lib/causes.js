@@ -13,7 +13,7 @@ const patterns = new Map(JSON.parse(sessionStorage.getItem(storageItem)));
 export async function loadCauses(query, signal) {
   const reply = await get('/dead-letters/causes', query, signal);
   reply.causes ??= [];
-  for (const { id, pattern, reason } of reply.causes) patterns.set(id, pattern || label(reason));
+  for (const { id, pattern, reason, function: name } of reply.causes) patterns.set(id, (name ? `[${name}] ` : '') + (pattern || label(reason)));
   sessionStorage.setItem(storageItem, JSON.stringify([...patterns].slice(-maxRemembered)));
   return reply;
 }

@@ -1,7 +1,7 @@
-// Time series charts. A sample is {at, gauges, counters}, with `at` in Unix milliseconds.
+// Time series charts. A sample is {at, gauges, counters} or {at, histograms}, with `at` in Unix milliseconds.
 
 import { h, update } from './dom.js';
-import { clockTime, compact } from './format.js';
+import { clockTime, compact, sum } from './format.js';
 
 const minSpan = 30_000;
 const maxSpan = 15 * 60_000;
@@ -9,6 +9,8 @@ const maxSpan = 15 * 60_000;
 const maxGap = 20_000;
 // Rates are averaged over this time, because messages often arrive in bursts.
 const rateWindow = 6000;
+// Percentiles cover the deliveries of this time.
+const percentileWindow = 30_000;
 const width = 600;
 const height = 160;
 
@@ -27,13 +29,39 @@ export function rate(samples, name, i = samples.length - 1) {
 const gauge = (samples, name, i) => samples[i].gauges[name] ?? 0;
 
 /** Returns the throughput and backlog charts. Their `show` method draws a list of samples. */
-export function trafficCharts() {
-  const charts = [
-    chart('Throughput', 'messages per second', rate, [['published', 'Published'], ['acknowledged', 'Acknowledged'], ['failed', 'Failed'], ['dead_lettered', 'Dead-lettered']]),
-    chart('Backlog', 'messages', gauge, [['ready', 'Ready'], ['in_flight', 'In flight'], ['delayed', 'Delayed']]),
-  ];
-  return Object.assign(h('div.columns', charts), { show: (samples) => charts.forEach((c) => c.show(samples)) });
+export const trafficCharts = () => chartRow([
+  chart('Throughput', 'messages per second', rate, [['published', 'Published'], ['acknowledged', 'Acknowledged'], ['failed', 'Failed'], ['dead_lettered', 'Dead-lettered']]),
+  chart('Backlog', 'messages', gauge, [['ready', 'Ready'], ['in_flight', 'In flight'], ['delayed', 'Delayed']]),
+]);
+
+const chartRow = (charts) => Object.assign(h('div.columns', charts), { show: (samples) => charts.forEach((c) => c.show(samples)) });
+
+/**
+ * Returns a percentile in milliseconds of the durations that a histogram has gained before sample i, or undefined if
+ * there are none. It interpolates within a bucket, as Prometheus does.
+ */
+export function percentile(samples, histogram, percent, i) {
+  let first = i;
+  while (first > 0 && samples[i].at - samples[first].at < percentileWindow && samples[first].at - samples[first - 1].at < maxGap) first--;
+  const { [histogram]: totals, bounds_ms: bounds } = samples[i].histograms;
+  const counts = totals.map((n, bucket) => n - samples[first].histograms[histogram][bucket]);
+  let rank = (sum(counts, (n) => n) * percent) / 100;
+  if (rank === 0 || counts.some((n) => n < 0)) return undefined; // a restarted router counts from zero
+  let bucket = 0;
+  for (; bucket < bounds.length && rank > counts[bucket]; bucket++) rank -= counts[bucket];
+  const lower = bounds[bucket - 1] ?? 0;
+  return bucket === bounds.length ? lower : lower + ((bounds[bucket] - lower) * rank) / counts[bucket];
 }
+
+/** Formats milliseconds with enough digits to tell the lines of an axis apart. */
+function latency(ms) {
+  if (ms === 0) return '0';
+  return ms < 1000 ? `${compact(ms)}\u00a0ms` : `${Number((ms / 1000).toPrecision(3))}\u00a0s`;
+}
+
+/** Returns the charts of wait time and handler duration, like trafficCharts. */
+export const latencyCharts = (note) => chartRow([['Wait time', 'wait'], ['Handler duration', 'handler']].map(([title, histogram]) =>
+  chart(title, note, (samples, name, i) => percentile(samples, histogram, Number(name.slice(1)), i), [['p50', 'Median'], ['p95', '95th percentile'], ['p99', '99th percentile']], latency)));
 
 /** Returns the smallest round number that is at least n and has round quarters. */
 function axisMaximum(n) {
@@ -52,7 +80,7 @@ function segments(points) {
   return runs;
 }
 
-function chart(title, unit, valueAt, series) {
+function chart(title, unit, valueAt, series, format = compact) {
   const element = h('section.card.chart');
   let samples = [];
   let pointer; // the pointer's position as a fraction of the plot's width
@@ -74,12 +102,12 @@ function chart(title, unit, valueAt, series) {
     };
     const legend = ({ name, text, points }) => {
       const value = points.at(pointed)?.value;
-      return h('li', h(`span.swatch.${name}`), text, h('strong', value === undefined ? '–' : compact(value)));
+      return h('li', h(`span.swatch.${name}`), text, h('strong', value === undefined ? '–' : format(value)));
     };
     update(element,
       h('header', h('h2', title), h('span.muted', pointed < 0 ? unit : `${unit} at ${clockTime(samples[pointed].at)}`)),
       h('div.plot',
-        h('div.y-axis', { 'aria-hidden': 'true' }, [4, 3, 2, 1, 0].map((i) => h('span', compact((top * i) / 4)))),
+        h('div.y-axis', { 'aria-hidden': 'true' }, [4, 3, 2, 1, 0].map((i) => h('span', format((top * i) / 4)))),
         h('svg', { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title} over time. The legend has the current values.`, onpointermove, onpointerleave },
           [0, 1, 2, 3, 4].map((i) => h('line.grid', { x2: width, y1: (height * i) / 4, y2: (height * i) / 4 })),
           lines.toReversed().map(paths),

@@ -9,22 +9,23 @@ import { cancelMessage } from './message.js';
 
 export const delayedPage = ({ query, signal }) => [
   pageHeader({ title: 'Delayed', description: 'Messages that are held for a retry or until a scheduled time, earliest first.' }),
-  delayedCard({ after: query.after }, signal),
+  delayedCard(query.after, signal),
 ];
 
-const release = async (selection) => `Released ${plural((await post('/delayed/release', selection)).count, 'message')}`;
+export const release = async (selection) => `Released ${plural((await post('/delayed/release', selection)).count, 'message')}`;
 
-/** Returns the card with the delayed messages of one queue, or of all queues. */
-export function delayedCard({ queue, after }, signal) {
-  const releaseAll = () => openDialog({
-    title: `Release all delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
-    content: h('p', 'Retries and scheduled messages become ready immediately. This does not consume an attempt.'),
-    confirm: 'Release messages',
-    submit: () => release(queue ? { queue } : { all: true }),
-  });
+/** Asks whether to release the delayed messages of one queue, or of all queues. */
+export const releaseAll = (queue) => openDialog({
+  title: `Release all delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
+  content: h('p', 'Retries and scheduled messages become ready immediately. This does not consume an attempt.'),
+  confirm: 'Release messages',
+  submit: () => release(queue ? { queue } : { all: true }),
+});
+
+function delayedCard(after, signal) {
   return live(signal, {
-    load: () => get('/delayed', { queue, after, limit: queue ? 10 : 50 }, signal),
-    render: (page) => card({ title: 'Delayed messages', note: plural(page.total, 'message'), actions: page.total > 0 && action('Release all', releaseAll, { symbol: 'play' }) },
+    load: () => get('/delayed', { after, limit: 50 }, signal),
+    render: (page) => card({ title: 'Delayed messages', note: plural(page.total, 'message'), actions: page.total > 0 && action('Release all', () => releaseAll(), { symbol: 'play' }) },
       incompleteNotice(page),
       table({
         rows: page.messages,
@@ -32,7 +33,7 @@ export function delayedCard({ queue, after }, signal) {
         empty: emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
         columns: [
           { name: 'Message', cell: (m) => messageLink(m.message_id) },
-          !queue && { name: 'Queue', cell: (m) => queueLink(m.queue) },
+          { name: 'Queue', cell: (m) => queueLink(m.queue) },
           { name: 'Reason', cell: (m) => badge(label(m.reason), m.reason === 'retry' ? 'warn' : 'neutral') },
           { name: 'Last error', style: 'main', cell: (m) => m.error && h('span.clamp.one', m.error) },
           { name: 'Next attempt', style: 'number', cell: (m) => m.attempt },

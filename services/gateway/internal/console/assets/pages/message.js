@@ -38,6 +38,7 @@ function render(history) {
     unchecked.length > 0 && notice('warn', 'The history may be incomplete', `Not searched: ${unchecked.join(', ')}`),
     history.queues.map((q) => card({ title: queueLink(q.queue), note: stateBadge(q.final_state || q.state), actions: queueActions(history.message_id, q) },
       h('ol.timeline', [published(q), omitted(q), ...(q.events ?? []).map(pastEvent), lastEvent(q)].filter(Boolean).map(entry)))),
+    history.queues.map((q) => q.stack && card({ title: 'Stack of the last failure', note: queueName(q.queue) }, h('pre.code', { tabindex: 0, role: 'group', 'aria-label': 'Stack' }, q.stack))),
     history.filtered?.map((f) => notice('neutral', `Not delivered to ${f.queue}`, `The filter of ${f.worker} excluded the message: ${JSON.stringify(f.filters)}`)),
   ];
 }

@@ -1,20 +1,15 @@
 import { APIError, get, post } from '../lib/api.js';
-import { addSample, trafficCharts } from '../lib/chart.js';
+import { addSample, latencyCharts, trafficCharts } from '../lib/chart.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
 import { backoff, bytes, duration, number, plural, queueName } from '../lib/format.js';
-import { live, refresh } from '../lib/live.js';
-import { headersCard, payloadCard, payloadSummary } from '../lib/payload.js';
+import { live, poll } from '../lib/live.js';
 import { href } from '../lib/route.js';
-import { table } from '../lib/table.js';
-import { action, button, card, emptyState, facts, incompleteNotice, messageLink, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
-import { delayedCard } from './delayed.js';
-import { cancelMessage } from './message.js';
+import { action, incompleteNotice, notice, pageHeader, tiles } from '../lib/ui.js';
+import { messagesCard } from './queue-messages.js';
 import { queueBadges, queueKind } from './queues.js';
 
-const peekLimit = 10;
-
-export function queuePage({ id: queue, query, signal }) {
+export function queuePage({ id: queue, signal }) {
   const header = h('div');
   const charts = trafficCharts();
   const details = h('div.stack');
@@ -37,11 +32,22 @@ export function queuePage({ id: queue, query, signal }) {
   const render = ({ q, page }) => {
     showHeader(q);
     charts.show(samples);
-    if (!details.hasChildNodes()) details.append(charts, readyCard(queue, signal), delayedCard({ queue, after: query.after }, signal));
+    if (!details.hasChildNodes()) details.append(charts, liveLatencies(queue, signal), messagesCard(queue, signal));
     return [incompleteNotice(page), queueNotices(q), queueTiles(q)];
   };
   showHeader();
   return [header, live(signal, { load, render, interval: 2000 }), details];
+}
+
+/** Returns the latency charts of a queue. A failed or partial sample leaves a gap, and the page reports the cause elsewhere. */
+function liveLatencies(queue, signal) {
+  const charts = latencyCharts(queue.startsWith('/queue/') ? 'in all executions, per 30 s' : 'per 30 s');
+  let samples = [];
+  poll(signal, 2000, async () => {
+    const histograms = await get('/queues/latency', { queue }, signal).catch(() => undefined);
+    if (histograms && !histograms.missing) charts.show(samples = addSample(samples, { at: Date.now(), histograms }));
+  });
+  return charts;
 }
 
 /** Returns a named queue's effective options. The page works without them, for example after the queue was removed. */
@@ -83,29 +89,4 @@ function queueActions({ queue, paused, ready, delayed }) {
     paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
     action('Purge', purge, { symbol: 'trash', style: 'danger' }),
   ];
-}
-
-const optionsCard = ({ unique_key: key, expires_at: expiry }) =>
-  Boolean(key || expiry) && card({ title: 'Options' }, facts([['Unique key', key && h('span.mono', key)], ['Must start by', expiry && timestamp(expiry)]]));
-
-/** Returns the card with the next ready messages. It loads only on request, so that rows stay in place. */
-function readyCard(queue, signal) {
-  const inspect = (m) => openDialog({ title: `Message ${m.message_id}`, content: [optionsCard(m), payloadCard(m), headersCard(m)], wide: true });
-  return card({ title: 'Ready messages', note: `The next ${peekLimit}. Viewing them does not affect delivery.`, actions: button('Refresh', refresh, { symbol: 'redrive' }) },
-    live(signal, {
-      interval: 0,
-      load: () => get('/queues/peek', { queue, limit: peekLimit }, signal),
-      render: (page) => [h('div.notices', page.partial_reason && notice('info', 'Some messages cannot be shown', page.partial_reason)), table({
-        rows: page.messages,
-        key: (m) => m.message_id,
-        empty: !page.partial_reason && emptyState('No ready messages', 'No message is waiting for delivery.'),
-        columns: [
-          { name: 'Message', cell: (m) => messageLink(m.message_id) },
-          { name: 'Payload', style: 'main', cell: (m) => h('span.mono.clamp.one', m.read_error ?? payloadSummary(m.payload)) },
-          { name: 'Size', style: 'number', cell: (m) => bytes(m.size_bytes) },
-          { name: 'Published', cell: (m) => m.published_at && time(m.published_at) },
-          { name: 'Actions', style: 'buttons', cell: (m) => [button('View', () => inspect(m), { disabled: Boolean(m.read_error) }), action('Cancel', () => cancelMessage(m.message_id, queue), { style: 'danger' })] },
-        ],
-      })],
-    }));
 }

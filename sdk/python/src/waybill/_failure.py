@@ -1,0 +1,50 @@
+"""The error text of a failed delivery: a summary with the chain of causes, and the traceback."""
+
+from __future__ import annotations
+
+import traceback
+
+from ._errors import MAX_ERROR_BYTES, Reject, RetryAfter, error_text
+
+_SEPARATOR = "\n\n--- stack ---\n"
+_MAX_STACK_BYTES = 4096
+_MAX_CAUSES = 8
+_GAP = b"\n[...]\n"
+
+
+def failure_text(error: BaseException) -> str:
+    """Return the summary of an exception, followed by as much of its traceback as the mesh stores."""
+    # The text of a Reject or RetryAfter is the handler's own choice.
+    text = error_text(error) if isinstance(error, (Reject, RetryAfter)) else _summary(error)
+    head = text.encode()[:MAX_ERROR_BYTES]
+    room = min(_MAX_STACK_BYTES, MAX_ERROR_BYTES - len(head) - len(_SEPARATOR))
+    if room <= 2 * len(_GAP):
+        return head.decode(errors="ignore")
+    try:
+        stack = "".join(traceback.format_exception(error)).rstrip().encode(errors="replace")
+    except Exception:
+        return text
+    if len(stack) > room:  # the root cause is at the start, and the handler's own exception at the end
+        half = (room - len(_GAP)) // 2
+        stack = stack[:half] + _GAP + stack[-half:]
+    return text + _SEPARATOR + stack.decode(errors="ignore")
+
+
+def without_stack(text: str) -> str:
+    """Return the summary in a result of `failure_text`."""
+    return text.partition(_SEPARATOR)[0]
+
+
+def _summary(error: BaseException) -> str:
+    """Join the texts of an exception and its causes, so that different root causes give different texts."""
+    text, chain = error_text(error), [error]
+    for link in chain:  # the list grows during the loop
+        causes = [link.__cause__ or (None if link.__suppress_context__ else link.__context__)]
+        if isinstance(members := getattr(link, "exceptions", None), tuple):  # an ExceptionGroup
+            causes += members
+        for cause in causes:
+            if isinstance(cause, BaseException) and len(chain) <= _MAX_CAUSES and all(cause is not c for c in chain):
+                chain.append(cause)
+                if (own := error_text(cause)).removeprefix(f"{type(cause).__name__}: ") not in text:
+                    text += f": {own}"
+    return text
