@@ -43,6 +43,9 @@ type ScheduleSpec struct {
 	// Payload is the payload of each message. For a named queue, the default is the JSON value null.
 	Payload []byte            `json:"payload,omitempty"`
 	Headers map[string]string `json:"headers,omitempty"`
+	// SkipIfPending skips a tick while the previous message is ready, delayed or running, or, with Start, while the
+	// previous execution has not ended. It does not apply to a topic or to a queue on a remote broker.
+	SkipIfPending bool `json:"skip_if_pending,omitempty"`
 }
 
 // Schedule is a cron schedule with its state.
@@ -57,6 +60,11 @@ type Schedule struct {
 	// LastRun is the last tick that was published, as the message LastMessageID.
 	LastRun       time.Time `json:"last_run,omitzero"`
 	LastMessageID string    `json:"last_message_id,omitempty"`
+	// Skipped counts the ticks that SkipIfPending has skipped. The last one was LastSkipped.
+	Skipped     int64     `json:"skipped,omitempty"`
+	LastSkipped time.Time `json:"last_skipped,omitzero"`
+	// Warning is set if the schedule was stored by a version that read its expression differently.
+	Warning string `json:"warning,omitempty"`
 	// Failing reports whether the most recent attempt to publish failed.
 	Failing bool `json:"failing,omitempty"`
 	// LastError describes the last failed attempt or skipped ticks. It remains after later successes only

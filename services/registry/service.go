@@ -186,9 +186,11 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
-	s.schedules = &schedules.Store{Bucket: bucket, CheckJob: s.config.CheckJob, CheckOpen: func(ctx context.Context, id string) error {
-		return admin.CheckExecutionOpen(ctx, nc, id)
-	}}
+	s.schedules = &schedules.Store{
+		Bucket: bucket, Gate: s.gate, CheckJob: s.config.CheckJob,
+		CheckOpen:  func(ctx context.Context, id string) error { return admin.CheckExecutionOpen(ctx, nc, id) },
+		BrokerKind: func(queue string) string { return s.config.Current().BrokerKind(queue) },
+	}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
 	return nil
 }

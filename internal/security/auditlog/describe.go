@@ -39,7 +39,7 @@ func targetOf(request any) string {
 		return pairs("webhook", q.Name, "execution", q.Execution, "route", q.Route, "topic", q.Topic, "replace", q.Replace)
 	case wire.ScheduleAddRequest:
 		return pairs("schedule", q.Name, "queue", q.Queue, "topic", q.Topic, "function", q.Function, "namespace", q.Namespace,
-			"start", q.Start, "on_success", q.OnSuccess, "cron", q.Cron, "time_zone", q.TimeZone, "replace", q.Replace)
+			"start", q.Start, "on_success", q.OnSuccess, "cron", q.Cron, "time_zone", q.TimeZone, "skip_if_pending", q.SkipIfPending, "replace", q.Replace)
 	case wire.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
 	case wire.BackupRequest:

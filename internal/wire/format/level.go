@@ -19,6 +19,8 @@ const (
 	MessageList Feature = "message-list"
 	// FunctionCauses allows message.MarkError, which changes the cause id of a dead letter.
 	FunctionCauses Feature = "function-causes"
+	StandardCron   Feature = "standard-cron"
+	SkipIfPending  Feature = "skip-if-pending"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -27,4 +29,6 @@ var features = []Requirement{
 	{RateBursts, 5, "Rate limits with a burst"},
 	{MessageList, 5, "List running messages, list messages by function, and page through ready messages"},
 	{FunctionCauses, 5, "Group new dead letters by function and regardless of their stacks"},
+	{StandardCron, 5, "Cron expressions with L, the weekday 7, or a step such as */2 in one of two day fields"},
+	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
 }

@@ -62,10 +62,11 @@ await run(async (page) => {
   for (const [name, value] of Object.entries({ name: 'digest', cron: '@weekly', destination: 'mail/digest', payload: 'Grüße', headers: 'kind=a=b' })) {
     await page.locator(`dialog [name=${name}]`).fill(value);
   }
+  await page.locator('dialog [name=skip]').check();
   await inspect(page, 'schedule-dialog');
   await confirm(page, 'Add');
   const [digest] = (await api('/schedules')).schedules;
-  assert.deepEqual([Buffer.from(digest.payload, 'base64').toString(), digest.headers], ['Grüße', { kind: 'a=b' }]);
+  assert.deepEqual([Buffer.from(digest.payload, 'base64').toString(), digest.headers, digest.skip_if_pending], ['Grüße', { kind: 'a=b' }, true]);
   await click(page.getByRole('row', { name: 'digest' }), 'Remove');
   await confirm(page, 'Remove schedule');
   await page.getByRole('row', { name: 'digest' }).waitFor({ state: 'detached' });

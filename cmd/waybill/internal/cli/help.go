@@ -220,7 +220,7 @@ var details = map[string]string{
 	"mesh reconcile":          "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"relay":                   "Publishes each committed row of the table waybill_outbox and then deletes it. Runs until Ctrl-C, and waits while the database or the mesh is unavailable. Several relays can share a table. A row that the mesh refuses stays in the table with its error, and blocks the later rows of its message group.",
 	"schedule add":            "Repeating the command changes nothing. After an outage, the ticks of the last two minutes are published, or else the latest missed tick. A time of day that daylight saving skips runs at the change, and one that it repeats runs once. Messages have the headers x-schedule-name and x-schedule-tick.",
-	"schedule ls":             "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed. With --json, the output also has the payloads, headers and full errors.",
+	"schedule ls":             "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed, and skipping if --skip-if-pending skipped the last tick. With --json, the output also has the payloads, headers and full errors.",
 	"task cancel":             "Messages that the task has already redriven or discarded are not restored.",
 	"task ls":                 "A task is a bulk redrive or discard that runs in the mesh. The list has all running and paused tasks, and the last 100 that ended.",
 	"task resume":             "Only messages that fail after the resume count toward the next automatic pause.",

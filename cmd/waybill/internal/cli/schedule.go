@@ -28,6 +28,8 @@ type scheduleAddCmd struct {
 	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	Replace   bool     `help:"Replace an existing schedule of this name that has a different definition."`
+
+	SkipIfPending bool `help:"Skip a tick while the previous message is ready, delayed or running, or the previous execution has not ended. Needs --start, or a queue on the builtin broker."`
 }
 
 func (c *scheduleAddCmd) Run(a *app) error {
@@ -41,7 +43,7 @@ func (c *scheduleAddCmd) Run(a *app) error {
 	}
 	reply, err := call(a, wire.OpScheduleAdd, wire.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: wire.ScheduleSpec{
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace,
-		Start: c.Start, OnSuccess: c.OnSuccess, Payload: data, Headers: headers,
+		Start: c.Start, OnSuccess: c.OnSuccess, Payload: data, Headers: headers, SkipIfPending: c.SkipIfPending,
 	}})
 	if err != nil {
 		return err
@@ -52,6 +54,7 @@ func (c *scheduleAddCmd) Run(a *app) error {
 			state = "publishes to " + scheduleDestination(s)
 		}
 		a.printf("schedule %s %s; next run at %s", s.Name, state, formatTick(s, s.NextRun))
+		warnOfSchedule(a, s)
 	})
 }
 
@@ -64,16 +67,19 @@ func listSchedules(a *app) error {
 	if err != nil {
 		return err
 	}
-	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "LAST ERROR")
+	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "SKIPPED", "LAST ERROR")
 	for i := range schedules {
 		s, state, lastError := &schedules[i], "ok", "-"
+		warnOfSchedule(a, s)
 		if s.Failing {
 			state = "failing"
+		} else if s.LastSkipped.After(s.LastRun) {
+			state = "skipping"
 		}
 		if s.LastError != "" {
 			lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
 		}
-		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), lastError)
+		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), s.Skipped, lastError)
 	}
 	return a.showGrid(wire.SchedulesPage{Schedules: schedules}, g, "no schedules")
 }
@@ -88,6 +94,12 @@ func (c *scheduleRmCmd) Run(a *app) error {
 		return err
 	}
 	return a.show(reply, func() { a.printf("removed schedule %s", c.Name) })
+}
+
+func warnOfSchedule(a *app, s *wire.Schedule) {
+	if s.Warning != "" {
+		a.hintf("warning: schedule %s: %s", s.Name, s.Warning)
+	}
 }
 
 func scheduleDestination(s *wire.Schedule) string {

@@ -7,8 +7,6 @@ import (
 	"time"
 	_ "time/tzdata" // container images and Windows have no zone database
 
-	"github.com/robfig/cron/v3"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,49 +14,28 @@ const (
 	// catchUpWindow is how late a tick may be and still be published although a newer tick is due.
 	catchUpWindow = 2 * time.Minute
 
-	maxExpressionBytes = 256
-	allHours           = 1<<24 - 1
-	day                = 24 * time.Hour
+	allHours = 1<<24 - 1
+	day      = 24 * time.Hour
 )
 
 // calendar computes the ticks of a cron expression in a time zone.
 type calendar struct {
-	// wall matches wall clock readings, which are represented as times in UTC. The library's own zone
-	// support would drop a tick in a skipped hour and double one in a repeated hour.
-	wall *cron.SpecSchedule
+	// wall knows no zone, because the library's own zone support would drop a tick in a skipped hour and
+	// double one in a repeated hour.
+	wall *expression
 	zone *time.Location
 }
 
-// parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
-func parseCalendar(expression, zoneName string) (*calendar, error) {
+// parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid. See parseExpression for isStandard.
+func parseCalendar(text, zoneName string, isStandard bool) (*calendar, error) {
 	zone, err := time.LoadLocation(zoneName)
 	if err != nil || zoneName == "Local" || zoneName == "localtime" { // the local zone can differ between registries
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q: use an IANA name such as Europe/Berlin or UTC", zoneName)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q (--time-zone): use an IANA name such as Europe/Berlin or UTC", zoneName)
 	}
-	invalid := func(cause string) error {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid cron expression %.100q: %s; use [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\", "+
-			"or @hourly, @daily, @weekly, @monthly or @yearly", expression, cause)
-	}
-	if len(expression) > maxExpressionBytes {
-		return nil, invalid("it is too long")
-	}
-	if strings.Contains(expression, "=") { // the parser panics on some TZ= prefixes
-		return nil, invalid("the time zone is a separate setting")
-	}
-	parsed, err := cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor).Parse(expression)
+	wall, err := parseExpression(text, isStandard)
 	if err != nil {
-		return nil, invalid(err.Error())
-	}
-	wall, ok := parsed.(*cron.SpecSchedule)
-	if !ok {
-		return nil, invalid("@every is not supported")
-	}
-	if min(wall.Second, wall.Minute, wall.Hour, wall.Dom, wall.Month, wall.Dow) == 0 { // Next would test every second of five years
-		return nil, invalid("a field has no value")
-	}
-	wall.Location = time.UTC
-	if wall.Next(time.Unix(0, 0)).IsZero() {
-		return nil, invalid("no date matches it")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid cron expression %.100q: %v; use [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\", "+
+			"or @hourly, @daily, @weekly, @monthly or @yearly", text, err)
 	}
 	return &calendar{wall, zone}, nil
 }
@@ -86,7 +63,7 @@ func checkSteps(expression string) error {
 	return nil
 }
 
-// next returns the first tick after a time, in UTC, or the zero time if there is none within five years.
+// next returns the first tick after a time, in UTC, or the zero time if there is none.
 //
 // An expression that matches every hour follows elapsed time across a daylight saving change. Any other
 // expression names times of day: those in a skipped hour become one tick at the change, and those in a
@@ -100,12 +77,12 @@ func (c *calendar) next(after time.Time) time.Time {
 		}
 		offset := c.offset(at)
 		reading := at.Add(offset)
-		if c.wall.Hour&allHours != allHours && !start.IsZero() {
+		if c.wall.fields.Hour&allHours != allHours && !start.IsZero() {
 			if reached := start.Add(c.offset(start.Add(-time.Second))); at.Equal(start) || reading.Before(reached) {
 				reading = reached // continue from the reading at which the previous period ended
 			}
 		}
-		match := c.wall.Next(reading.Add(-time.Second))
+		match := c.wall.next(reading.Add(-time.Second).UTC())
 		if match.IsZero() {
 			return match
 		}

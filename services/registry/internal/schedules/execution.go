@@ -41,6 +41,18 @@ func (r *record) expectExecution(tick time.Time) {
 	u.OnSuccess, u.UncertainUntil = r.OnSuccess, time.Now().UTC().Add(clientwire.PublishTTL+clientwire.MaxClockSkew)
 }
 
+// checkLastRun returns errPending if the execution of the last published tick has not finished.
+func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
+	if rec.LastRun.IsZero() {
+		return nil
+	}
+	status, err := r.publisher.Status(ctx, executionID(rec.Name, rec.LastRun))
+	if err == nil && status.State != "" && !status.Finished {
+		return errPending
+	}
+	return err
+}
+
 // canClose reports whether the tick of u can store no further message.
 func (r *record) canClose(u unclosed) bool {
 	return (r.Removed || !r.Cursor.Before(u.Tick)) && time.Now().After(u.UncertainUntil)

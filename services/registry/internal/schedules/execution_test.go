@@ -17,7 +17,7 @@ func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.Execu
 	defer f.mu.Unlock()
 	for _, subject := range f.subjects {
 		if strings.HasSuffix(subject, ".queue."+id+".first") {
-			status.State = protocol.ExecutionOpen
+			status.State, status.Finished = protocol.ExecutionOpen, f.finished
 			status.Published++
 		}
 	}
@@ -127,5 +127,26 @@ func TestStart_ReportsAndRetriesFailedClose(t *testing.T) {
 		f.router.mu.Unlock()
 		advance(time.Minute)
 		f.wantExecutions("01")
+	})
+}
+
+func TestSkipIfPending_WaitsForPreviousExecution(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", OnSuccess: "last", SkipIfPending: true}
+		if _, err := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec}); err != nil {
+			t.Fatal(err)
+		}
+		runner, _ := f.startRunner()
+		f.startRunner()
+		advance(3*time.Hour + time.Minute)
+		f.router.mu.Lock()
+		f.router.finished = true
+		f.router.mu.Unlock()
+		advance(time.Hour)
+		f.wantExecutions("01", "04")
+		_, failures := runner.Stats()
+		if s := f.schedule(); s.Skipped != 2 || s.LastSkipped.Hour() != 3 || s.LastError != "" || failures > 0 {
+			t.Errorf("got %+v and %d failures, want two skips until 03:00 and no error", s, failures)
+		}
 	})
 }

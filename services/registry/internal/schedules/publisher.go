@@ -33,7 +33,7 @@ func (p ShardPublisher) ShardInfo(ctx context.Context) (clientwire.ShardInfo, er
 	return info, err
 }
 
-// Publish implements Publisher. All its errors have a code.
+// Publish implements Publisher. All its errors except errPending have a code.
 func (p ShardPublisher) Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error) {
 	msg, err := encode(p.Conn.NewInbox(), info, t)
 	if err != nil {
@@ -54,6 +54,9 @@ func (p ShardPublisher) Publish(ctx context.Context, info clientwire.ShardInfo, 
 	var ack protocol.PublishAck
 	if err := json.Unmarshal(reply.Data, &ack); err != nil || ack.Stream == "" {
 		return "", protocol.Errorf(protocol.CodeInternal, "invalid reply to a publish: %.200q", reply.Data)
+	}
+	if ack.KeyHeld {
+		return "", errPending
 	}
 	return ack.MessageID, nil
 }
@@ -86,11 +89,14 @@ func (p ShardPublisher) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, 
 	return replies.NextMsgWithContext(ctx)
 }
 
-// dedupID returns the deduplication id of a tick. A producer that could predict it could suppress the tick
-// by publishing it first.
 func dedupID(t Tick) string {
-	id := "schedule/" + t.Spec.Name + "/" + strconv.FormatInt(t.Time.Unix(), 10)
-	sum := sha256.Sum256([]byte(id + "/" + t.Salt))
+	return withHash("schedule/"+t.Spec.Name+"/"+strconv.FormatInt(t.Time.Unix(), 10), t.Salt)
+}
+
+// withHash appends a salted hash to a deduplication id or unique key. A producer that could predict either could
+// suppress a tick by publishing it first.
+func withHash(id, salt string) string {
+	sum := sha256.Sum256([]byte(id + "/" + salt))
 	return id + "/" + hex.EncodeToString(sum[:16])
 }
 
@@ -104,6 +110,9 @@ func encode(inbox string, info clientwire.ShardInfo, t Tick) (*nats.Msg, error) 
 	msg.Header.Set(wire.HeaderScheduleName, s.Name)
 	msg.Header.Set(wire.HeaderScheduleTick, t.Time.UTC().Format(time.RFC3339))
 	msg.Header.Set(protocol.HeaderDedup, dedupID(t))
+	if s.SkipIfPending && s.Start == "" {
+		msg.Header.Set(protocol.HeaderUniqueKey, withHash("schedule/"+s.Name, t.Salt))
+	}
 
 	subject, shardKey := clientwire.PublishTopicSubject(s.Topic), s.Topic+"::"
 	if queue, isNamed := scope.NamedQueue(s.Queue); isNamed {

@@ -41,12 +41,16 @@ const (
 // errRemoved reports that a schedule no longer exists.
 var errRemoved = errors.New("the schedule was removed")
 
+// errPending reports that a tick is skipped because the previous run has not finished.
+var errPending = errors.New("the previous run is pending")
+
 // Publisher sends the messages of schedules to the routers.
 type Publisher interface {
 	// ShardInfo returns the number of shards and the routers' current time.
 	ShardInfo(ctx context.Context) (clientwire.ShardInfo, error)
 	// Publish sends a tick once and returns its message id. The routers must deduplicate it by schedule
-	// name, time and salt, and must refuse it from clientwire.PublishTTL after the time in info.
+	// name, time and salt, and must refuse it from clientwire.PublishTTL after the time in info. It
+	// returns errPending if the schedule's unique key is held.
 	Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error)
 	// Status returns the status of an execution, which is zero if the execution is unknown.
 	Status(ctx context.Context, execution string) (protocol.ExecutionStatus, error)
@@ -196,7 +200,7 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	if !rec.exists() {
 		return 0, errRemoved
 	}
-	c, err := parseCalendar(rec.Cron, rec.TimeZone)
+	c, err := parseCalendar(rec.Cron, rec.TimeZone, rec.StandardCron)
 	if err != nil {
 		// The record stays unchanged, because a registry with newer zone data can still run the schedule.
 		l.failing.Store(true)
@@ -222,11 +226,17 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	defer cancel()
 	info, err := r.publisher.ShardInfo(querying)
 	isRepeat := rec.unclosedAt(tick) != nil
+	if err == nil && rec.Start != "" && rec.SkipIfPending && !isRepeat {
+		err = r.checkLastRun(querying, rec)
+	}
 	if err == nil && rec.Start != "" {
 		rec.expectExecution(tick)
 	}
 	if claimErr := r.claim(ctx, rec, first, tick); claimErr != nil {
 		return claimErr
+	}
+	if errors.Is(err, errPending) {
+		return r.recordSkip(ctx, rec.Name, tick)
 	}
 	if err != nil {
 		return r.recordFailure(ctx, rec, tick, protocol.Errorf(protocol.CodeUnavailable, "no router is available (%v)", err))
@@ -242,6 +252,9 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 		}
 	}
 	id, err := r.publisher.Publish(publishing, info, Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User, Salt: rec.Salt})
+	if errors.Is(err, errPending) {
+		return r.recordSkip(ctx, rec.Name, tick)
+	}
 	if err != nil {
 		return r.recordFailure(ctx, rec, tick, err)
 	}
@@ -270,19 +283,29 @@ func (r *Runner) claim(ctx context.Context, rec *record, first, tick time.Time) 
 	return err
 }
 
-// recordSuccess finishes a tick even if the claim has expired, so that slow attempts still make progress.
 func (r *Runner) recordSuccess(ctx context.Context, name string, tick time.Time, messageID string) error {
+	return r.finish(ctx, name, tick, func(rec *record) {
+		if u := rec.unclosedAt(tick); u != nil {
+			u.UncertainUntil = time.Time{}
+		}
+		rec.LastRun, rec.LastMessageID = tick, messageID
+	})
+}
+
+func (r *Runner) recordSkip(ctx context.Context, name string, tick time.Time) error {
+	return r.finish(ctx, name, tick, func(rec *record) { rec.Skipped, rec.LastSkipped = rec.Skipped+1, tick })
+}
+
+// finish ends a tick and applies its result even if the claim has expired, so that slow attempts still make progress.
+func (r *Runner) finish(ctx context.Context, name string, tick time.Time, apply func(*record)) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	_, err := update(ctx, r.bucket, name, func(rec *record) (bool, error) {
 		if !rec.exists() || !rec.Cursor.Before(tick) {
 			return false, nil
 		}
-		rec.Cursor, rec.NotBefore = tick, time.Time{}
-		if u := rec.unclosedAt(tick); u != nil {
-			u.UncertainUntil = time.Time{}
-		}
-		rec.LastRun, rec.LastMessageID, rec.Failing = tick, messageID, false
+		apply(rec)
+		rec.Cursor, rec.NotBefore, rec.Failing = tick, time.Time{}, false
 		rec.LastError, rec.LastErrorAt = rec.LossError, rec.LossAt
 		return true, nil
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -102,6 +103,7 @@ type fakeRouter struct {
 	subjects []string
 	closed   []string // the executions, each with its completion route
 	closeErr error
+	finished bool // the result of Status for every execution
 	// intercept, if set, handles the next publish. It calls store to pass the publish on.
 	intercept func(ctx context.Context, store func() error) error
 }
@@ -154,7 +156,9 @@ func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 		bucket := &fakeBucket{entries: map[string]fakeEntry{}}
 		checkJob := func(context.Context, string, []byte) error { return nil }
 		checkOpen := func(context.Context, string) error { return nil }
-		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen}})
+		store := &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen, Gate: format.NewGate(format.Current())}
+		store.Gate.Set(format.Newest)
+		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, store})
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -41,7 +42,7 @@ type Bucket interface {
 	Watch(ctx context.Context, w mesh.Watcher)
 }
 
-// record is a stored schedule. Its NextRun is not stored.
+// record is a stored schedule. Its NextRun and Warning are not stored.
 type record struct {
 	kvdoc.Header
 	wire.Schedule
@@ -50,6 +51,9 @@ type record struct {
 	User string `json:"user,omitempty"`
 	// Salt is a random value that no reply reveals. It lasts until the schedule is removed.
 	Salt string `json:"salt,omitempty"`
+	// StandardCron is set if the expression needs format.StandardCron. Without it, the two day fields keep the
+	// meaning that they had in 0.2.0.
+	StandardCron bool `json:"standard_cron,omitempty"`
 	// Cursor is the time up to which all ticks have been published, refused or skipped.
 	Cursor time.Time `json:"cursor,omitzero"`
 	// NotBefore is the end of a registry's claim on the pending tick, or of the backoff after a failure.
@@ -71,13 +75,16 @@ func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
 // view returns the schedule as replies show it.
 func (r *record) view() wire.Schedule {
 	s := r.Schedule
-	c, err := parseCalendar(s.Cron, s.TimeZone)
+	c, err := parseCalendar(s.Cron, s.TimeZone, r.StandardCron)
 	if err != nil { // only a registry with older zone data can fail
 		s.Failing, s.LastErrorAt = true, time.Now().UTC()
 		s.LastError = "a registry lacks the time zone " + s.TimeZone + ": update its time zone database, or replace the schedule"
 		return s
 	}
 	s.NextRun = c.pending(r.Cursor, time.Now())
+	if standard, err := parseExpression(s.Cron, true); err != nil || standard.needsBothDays != c.wall.needsBothDays {
+		s.Warning = "the expression combines its day and weekday as in version 0.2.0, unlike standard cron: to adopt the standard rule, remove the schedule and add it again"
+	}
 	return s
 }
 
@@ -121,6 +128,9 @@ type Store struct {
 	CheckJob func(ctx context.Context, queue string, data []byte) error
 	// CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
 	CheckOpen func(ctx context.Context, execution string) error
+	// BrokerKind returns the adapter name of the broker that stores a queue.
+	BrokerKind func(queue string) string
+	Gate       *format.Gate
 
 	adding sync.Mutex // keeps concurrent requests to this registry from exceeding wire.MaxSchedules
 }
@@ -137,8 +147,12 @@ func (s *Store) Serve(service *mesh.Service) error {
 // add does not check the destination against the sender's restrictions, because only operators may add
 // schedules and they cannot be restricted.
 func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.ScheduleAddReply, err error) {
-	if err := normalize(&q.ScheduleSpec); err != nil {
+	c, err := normalize(&q.ScheduleSpec)
+	if err != nil {
 		return reply, err
+	}
+	if q.SkipIfPending && q.Queue != "" && s.BrokerKind(q.Queue) != protocol.BrokerBuiltin {
+		return reply, protocol.Errorf(protocol.CodeUnsupported, "cannot skip ticks (--skip-if-pending), because the broker of %s has no unique keys: route the queue to the builtin broker, or start executions (--start)", q.Queue)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -148,7 +162,7 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (changed bool, err error) {
-		reply.Changed, err = s.define(ctx, r, &q)
+		reply.Changed, err = s.define(ctx, r, &q, c)
 		return reply.Changed, err
 	})
 	if err != nil {
@@ -170,8 +184,8 @@ func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) er
 	return nil
 }
 
-// define applies a request to a record and reports whether the record has changed.
-func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest) (bool, error) {
+// define applies a request to a record and reports whether the record has changed. c is the request's calendar.
+func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest, c *calendar) (bool, error) {
 	now, keepsTicks := time.Now().UTC(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
 	switch {
 	case !r.exists():
@@ -183,6 +197,17 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 		return false, nil
 	case !q.Replace:
 		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)
+	}
+	if !r.exists() || r.Cron != q.Cron { // a deployment that repeats an expression must not change its meaning
+		r.StandardCron = c.wall.isExtended
+	}
+	for feature, isUsed := range map[format.Feature]bool{format.StandardCron: r.StandardCron, format.SkipIfPending: q.SkipIfPending} {
+		if !isUsed {
+			continue
+		}
+		if err := r.Require(s.Gate, feature); err != nil {
+			return false, err
+		}
 	}
 	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
 		r.Cursor, r.NotBefore = now, time.Time{}

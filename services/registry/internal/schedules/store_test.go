@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -22,6 +23,7 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 			},
 			protocol.CodeInvalidArgs: {
 				`"cron": ""`, `"cron": "* * * *"`, `"cron": "TZ=UTC"`, `"cron": "@every 5s"`, `"cron": "0 0 30 2 *"`, `"cron": ", * * * * *"`,
+				`"cron": "0 0 * * 8"`, `"cron": "0 0 * * L"`, `"cron": "0 0 L-2 * *"`, `"cron": "0 0 * * 1-7/0"`, `"queue": "", "topic": "t", "skip_if_pending": true`,
 				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`, `"start": "r"`, `"on_success": "r"`,
 				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
 			},
@@ -38,6 +40,56 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+func TestAdd_ErrorNamesFlag(t *testing.T) {
+	for spec, flag := range map[string]string{
+		`{}`: "--queue", `{"queue": "a b/c"}`: "--queue", `{"topic": "a b"}`: "--topic", `{"queue": "jobs"}`: "--function", `{"start": "a b"}`: "--start",
+		`{"queue": "jobs", "function": "f", "namespace": "a b"}`: "--namespace", `{"start": "r", "on_success": "a b"}`: "--on-success",
+		`{"topic": "t", "time_zone": "Mars"}`: "--time-zone", `{"topic": "t", "headers": {"Status": "1"}}`: "--header",
+	} {
+		s := wire.ScheduleSpec{Name: "s", Cron: "@daily"}
+		json.Unmarshal([]byte(spec), &s)
+		if _, err := normalize(&s); err == nil || !strings.Contains(err.Error(), "("+flag+")") {
+			t.Errorf("%s: got %v, want an error that names %s", spec, err, flag)
+		}
+	}
+}
+
+func TestAdd_NewFeaturesNeedFormatLevel(t *testing.T) {
+	for _, spec := range []wire.ScheduleSpec{{Cron: "0 0 * * 7"}, {Cron: "0 0 L * *"}, {Cron: "0 0 */2 * 1"}, {Cron: "@daily", SkipIfPending: true}} {
+		inBubble(t, func(t *testing.T, f *fixture) {
+			spec.Name, spec.Start = "s", "first"
+			f.store.Gate.Set(format.Oldest)
+			_, before := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
+			f.store.Gate.Set(format.Newest)
+			reply, after := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
+			r, _ := load(t.Context(), f.bucket, "s")
+			if protocol.CodeOf(before) != protocol.CodeUnsupported || after != nil || !reply.Changed || reply.Schedule.Warning != "" || r.MinWriter != format.Newest {
+				t.Errorf("%+v: got %v, then %+v and %v with the level %d; want UNSUPPORTED, then a record of the newest level", spec, before, reply, after, r.MinWriter)
+			}
+		})
+	}
+}
+
+func TestAdd_KeepsDayRuleOfOldScheduleUntilRemoved(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		const text = "0 0 */2 * 2" // January 3 is odd, January 4 is a Tuesday, and January 11 is both
+		old := &record{Cursor: time.Now()}
+		old.ScheduleSpec = wire.ScheduleSpec{Name: "s", Cron: text, TimeZone: "UTC", Queue: "/queue/run/route"}
+		save(t.Context(), f.bucket, old)
+		f.put(text, "", "replaced")
+		f.startRunner()
+		advance(3 * day)
+		f.wantTicks("2000-01-03T00:00:00Z", "2000-01-04T00:00:00Z")
+		if s := f.schedule(); s.Warning == "" {
+			t.Errorf("got %+v, want a warning", s)
+		}
+		f.store.remove(t.Context(), wire.ScheduleRemoveRequest{Name: "s"})
+		f.put(text, "", "")
+		advance(7 * day)
+		f.wantTicks("2000-01-03T00:00:00Z", "2000-01-04T00:00:00Z", "2000-01-11T00:00:00Z")
 	})
 }
 

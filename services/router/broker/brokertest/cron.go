@@ -53,3 +53,30 @@ func (s *suite) cronTicksOnce() {
 		d.end(protocol.Acknowledged)
 	}
 }
+
+// cronSkipsWhilePending checks that a schedule stores no second message while the first is running, and that a broker
+// without unique keys refuses such a schedule.
+func (s *suite) cronSkipsWhilePending() {
+	spec := wire.ScheduleSpec{Name: s.execution, Cron: "* * * * * *", Queue: scope.ScopedName(s.execution, "r"), SkipIfPending: true}
+	add := func() (wire.ScheduleAddReply, error) {
+		return request[wire.ScheduleAddReply](s, wire.OpScheduleAdd.Subject, wire.ScheduleAddRequest{ScheduleSpec: spec})
+	}
+	w := s.worker(s.fifo("r"))
+	reply, err := add()
+	if s.Broker != protocol.BrokerBuiltin {
+		equal(s, "error code", protocol.CodeOf(err), protocol.CodeUnsupported)
+		return
+	}
+	defer mustRequest[protocol.Empty](s, wire.OpScheduleRemove.Subject, wire.ScheduleRemoveRequest{Name: spec.Name})
+	first := w.next()
+	s.eventually("a skipped tick", func() bool {
+		reply, err = add() // changes nothing
+		return err == nil && reply.Schedule.Skipped > 0
+	})
+	first.end(protocol.Acknowledged)
+	second := w.next()
+	if tick, err := time.Parse(time.RFC3339, second.Header.Get(wire.HeaderScheduleTick)); err != nil || !tick.After(reply.Schedule.LastSkipped) {
+		s.Fatalf("got the tick %v (%v), want one after the skipped tick %v", tick, err, reply.Schedule.LastSkipped)
+	}
+	second.end(protocol.Acknowledged)
+}

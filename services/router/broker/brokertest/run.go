@@ -198,6 +198,7 @@ var parallelCases = []testCase{
 	{"ScheduleRefused", (*suite).scheduleRefused},
 	{"ScheduledAdmin", (*suite).scheduledAdmin},
 	{"Cron_TicksOnce", (*suite).cronTicksOnce},
+	{"Cron_SkipsWhilePending", (*suite).cronSkipsWhilePending},
 	{"DelayedAdmin", (*suite).delayedAdmin},
 	{"Unique_HeldWhilePending", (*suite).uniqueHeldWhilePending},
 	{"Unique_Released", (*suite).uniqueReleased},

@@ -1,7 +1,7 @@
 import { APIError, get, post, request } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
-import { queueName } from '../lib/format.js';
+import { number, queueName } from '../lib/format.js';
 import { live } from '../lib/live.js';
 import { href } from '../lib/route.js';
 import { matchesFilter, nameFilter, table } from '../lib/table.js';
@@ -34,9 +34,11 @@ function addSchedule() {
         field('Namespace', input('namespace', { placeholder: 'default' }))),
       field('Payload', h('textarea.short', { name: 'payload', spellcheck: 'false' })),
       field('Headers', h('textarea.short', { name: 'headers', spellcheck: 'false' }), 'One NAME=VALUE per line'),
+      h('label.checkbox', h('input', { type: 'checkbox', name: 'skip' }), 'Skip a tick while the previous run is pending'),
     ],
     confirm: 'Add',
-    submit: async ({ kind, destination, payload, headers, ...spec }) => {
+    submit: async ({ kind, destination, payload, headers, skip, ...spec }) => {
+      if (skip) spec.skip_if_pending = true;
       const { changed } = await post('/schedules', { ...spec, [kind]: destination, payload: toBase64(payload), headers: parseHeaders(headers) });
       return changed ? `Added the schedule ${spec.name}` : `The schedule ${spec.name} already exists`;
     },
@@ -63,6 +65,8 @@ function lastRun(s) {
 
 const status = (s) => [
   s.failing ? badge('Failing', 'bad') : badge('OK', 'good'),
+  s.skip_if_pending && h('small', 'Skips while pending', s.last_skipped && [`: ${number(s.skipped)} skipped, last `, time(s.last_skipped)]),
+  s.warning && h('small.clamp', { title: s.warning }, `Warning: ${s.warning}`),
   s.last_error && h('small.clamp', { title: s.last_error }, time(s.last_error_at), `: ${s.last_error}`),
 ];
 
