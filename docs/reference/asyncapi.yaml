@@ -78,6 +78,20 @@ channels:
       define: {$ref: "#/components/messages/define"}
       defineReply: {$ref: "#/components/messages/defineReply"}
       error: {$ref: "#/components/messages/error"}
+  messageStatus:
+    address: wb.v1.message.status
+    description: Returns the status of a message. To wait for it, set wait_ms and renew the request.
+    messages:
+      request: {$ref: "#/components/messages/messageStatusRequest"}
+      status: {$ref: "#/components/messages/messageStatus"}
+      error: {$ref: "#/components/messages/error"}
+  messageCancel:
+    address: wb.v1.message.cancel
+    description: Deletes a message that has not finished.
+    messages:
+      request: {$ref: "#/components/messages/messageCancelRequest"}
+      status: {$ref: "#/components/messages/messageStatus"}
+      error: {$ref: "#/components/messages/error"}
   executionStatus:
     address: wb.v1.execution.status.{execution}
     description: Returns the status of an execution. To wait for it, set wait_ms and renew the request.
@@ -233,6 +247,24 @@ operations:
       channel: {$ref: "#/channels/shardInfo"}
       messages:
         - {$ref: "#/channels/shardInfo/messages/info"}
+  messageStatus:
+    action: send
+    channel: {$ref: "#/channels/messageStatus"}
+    messages: [{$ref: "#/channels/messageStatus/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/messageStatus"}
+      messages:
+        - {$ref: "#/channels/messageStatus/messages/status"}
+        - {$ref: "#/channels/messageStatus/messages/error"}
+  messageCancel:
+    action: send
+    channel: {$ref: "#/channels/messageCancel"}
+    messages: [{$ref: "#/channels/messageCancel/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/messageCancel"}
+      messages:
+        - {$ref: "#/channels/messageCancel/messages/status"}
+        - {$ref: "#/channels/messageCancel/messages/error"}
   executionStatus:
     action: send
     channel: {$ref: "#/channels/executionStatus"}
@@ -395,6 +427,12 @@ components:
       payload: {}
     shardInfo:
       payload: {$ref: "#/components/schemas/ShardInfo"}
+    messageStatusRequest:
+      payload: {$ref: "#/components/schemas/MessageStatusRequest"}
+    messageCancelRequest:
+      payload: {$ref: "#/components/schemas/MessageCancelRequest"}
+    messageStatus:
+      payload: {$ref: "#/components/schemas/MessageStatus"}
     executionStatus:
       payload: {$ref: "#/components/schemas/ExecutionStatus"}
     executionStatusRequest:
@@ -533,6 +571,7 @@ components:
         key_held: {type: boolean, default: false, description: "Nothing was stored, because the pending message message_id holds the unique key."}
         replaced: {type: string, description: "The id of the pending message that held the unique key and was replaced."}
         message_id: {type: string, description: "The message id. For a duplicate, the id of the original message."}
+        handle: {type: string, description: "Added by SDKs and the HTTP API. The mesh does not send it."}
         broker: {type: string}
         durability: {type: string, description: "fsync, interval, replicated, memory or none."}
         listeners: {type: integer, minimum: 0}
@@ -580,6 +619,8 @@ components:
         backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
         backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
         backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
+        result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
+        result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
         timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Handler timeout; 0 selects the default, which is 30000 for observers."}
         type: {type: string, description: "concurrent, standard or fifo. Omitted keeps the queue's value."}
         on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
@@ -631,6 +672,8 @@ components:
         backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
         backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
         backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
+        result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
+        result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
         timeout_ms: {type: integer, minimum: 1, default: 1800000}
         max_priority: {type: integer, minimum: 0, maximum: 255, description: "The highest priority; 0 disables priorities. It cannot be changed."}
         priority_field: {type: string, description: "The payload field that holds the priority."}
@@ -760,6 +803,41 @@ components:
         data: {type: string, description: "The payload in base64."}
         headers: {type: object, additionalProperties: {type: string}}
         always: {type: boolean, description: "Also publishes the message if the execution fails and, for a job, if it is cancelled."}
+
+    MessageStatusRequest:
+      type: object
+      required: [handle]
+      properties:
+        handle: {type: string, description: "job.<named queue>.<message id> or queue.<execution>.<route>.<message id>"}
+        wait_ms: {type: integer, description: "Delays the reply until the message has finished, for at most 10000 ms."}
+
+    MessageCancelRequest:
+      type: object
+      required: [handle]
+      properties:
+        handle: {type: string}
+        actor: {type: string, description: "Who cancels. The authenticated user replaces it."}
+
+    MessageStatus:
+      type: object
+      required: [handle, message_id, queue, state, finished]
+      properties:
+        handle: {type: string}
+        message_id: {type: string}
+        queue: {type: string}
+        state: {type: string, description: "ready, delayed, running, pending, unknown, succeeded, dead or cancelled."}
+        finished: {type: boolean}
+        attempt: {type: integer}
+        due: {type: string, format: date-time}
+        started_at: {type: string, format: date-time}
+        progress: {description: "The running handler's latest report."}
+        finished_at: {type: string, format: date-time}
+        kept_until: {type: string, format: date-time}
+        result: {type: string, description: "The handler's output, in base64."}
+        result_error: {type: string, description: "Why the output of a handler that succeeded was not kept."}
+        reason: {type: string, description: "The dead-letter reason, or expired."}
+        error: {type: string, description: "The error of the last attempt."}
+        stack: {type: string, description: "The stack and cause chain of that error."}
 
     ExecutionCancelRequest:
       type: object

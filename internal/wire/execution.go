@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // ExecutionsRequest lists the executions that have started, including the summaries of those that have ended.
@@ -123,4 +124,12 @@ type ExecutionRecord struct {
 	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
 	// discarded counts by route, and their totals under "".
 	Summary map[string][4]int64 `json:"summary,omitempty"`
+}
+
+// CheckWait returns INVALID_ARGS unless a router may hold back a status for waitMs milliseconds.
+func CheckWait(waitMs int64) error {
+	if limit := clientwire.MaxExecutionWait.Milliseconds(); waitMs < 0 || waitMs > limit {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", waitMs, limit)
+	}
+	return nil
 }

@@ -16,6 +16,8 @@ type OperationInfo struct {
 	Subject string
 	// Role is the least role that may send the request.
 	Role Role
+	// Viewers allows viewers to send the request too, although they do not include Role.
+	Viewers bool
 	// Action names the operation in the audit log, which records the fields of Q and R that have an audit tag. It is
 	// empty if requests are not recorded.
 	Action string
@@ -108,6 +110,14 @@ var (
 	OpQueueResume = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.resume", RoleOperator, "queue.resume")
 	OpQueues      = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"router.queues", RoleViewer)
 	OpShardInfo   = broadcast[protocol.Empty, clientwire.ShardInfo](clientwire.SubjectShardInfo, RoleProducer)
+)
+
+// Operations of the router on one message, which its producer may request.
+var (
+	OpMessageCancel = change[clientwire.MessageCancelRequest, protocol.MessageStatus](clientwire.SubjectMessageCancel, RoleProducer, "message.cancel")
+	OpMessageStatus = declare[clientwire.MessageStatusRequest, protocol.MessageStatus](OperationInfo{
+		Subject: clientwire.SubjectMessageStatus, Role: RoleProducer, Viewers: true, Idempotent: true,
+	})
 )
 
 // Operations of the retry service.

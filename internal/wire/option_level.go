@@ -17,6 +17,7 @@ var optionFeatures = []optionFeature{
 		return o.GroupConcurrency > 0 || o.Type != protocol.TypeFIFO && o.GroupRateLimit.IsLimited()
 	}},
 	{format.RateBursts, func(o *protocol.QueueOptions) bool { return o.RateLimit.Burst() > 1 || o.GroupRateLimit.Burst() > 1 }},
+	{format.Results, func(o *protocol.QueueOptions) bool { return o.ResultTTLMs+o.ResultMaxBytes != 0 }},
 }
 
 // RequireOptions returns UNSUPPORTED if o needs a higher format level than the mesh has. Every request that stores

@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
-// ErrMessageCancelled is wrapped by the context.Cause of a handler's context when an operator cancels
-// the message with `waybill message cancel`. The message is then neither retried nor dead-lettered, whatever the
+// ErrMessageCancelled is wrapped by the context.Cause of a handler's context when the message is cancelled
+// with CancelMessage or `waybill message cancel`. The message is then neither retried nor dead-lettered, whatever the
 // handler returns.
 var ErrMessageCancelled = errors.New("the message was cancelled")
 

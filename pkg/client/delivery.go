@@ -25,7 +25,7 @@ import (
 // returns ctx's error during shutdown, the message is requeued without consuming an attempt.
 //
 // ctx is also canceled when the delivery is revoked, for example because it was reassigned while
-// this process was paused. The handler's result is then ignored. The same applies when an operator
+// this process was paused. The handler's result is then ignored. The same applies when a producer or operator
 // cancels the message, in which case context.Cause(ctx) wraps ErrMessageCancelled.
 type Handler func(ctx context.Context, d *Delivery) error
 
@@ -59,6 +59,7 @@ type Delivery struct {
 
 	handlerCtx deliveryContext // set when the handler starts
 	emitted    followUpBuffer
+	report     handlerReport
 }
 
 // newDelivery builds a Delivery from its wire form f.
@@ -81,6 +82,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		record:     j,
 		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
+		report:     handlerReport{keepsResult: f.KeepsResult},
 	}
 }
 
@@ -164,6 +166,9 @@ type settlement struct {
 	text      string
 	after     time.Duration // minimum delay before the next attempt
 	followUps []byte        // a frame; only an acknowledgment has one
+
+	result     []byte // see frame.Outcome
+	resultSize int
 }
 
 func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }

@@ -39,8 +39,8 @@ func (c *Client) ExecutionStatus(ctx context.Context, execution string) (Executi
 func (c *Client) fetchStatus(ctx context.Context, execution string, wait time.Duration) (ExecutionStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	return c.requestExecution(ctx, execution, executionRequest{
-		verb: "read the status of", subject: clientwire.SubjectExecutionStatus, wait: wait, failsFast: !c.clustered,
+	return c.requestExecution(ctx, execution, statusRequest{
+		action: "read the status of", subject: clientwire.SubjectExecutionStatus, wait: wait, failsFast: !c.clustered,
 		body: clientwire.ExecutionStatusRequest{WaitMs: wait.Milliseconds()},
 	})
 }
@@ -103,7 +103,7 @@ func (c *Client) CloseExecution(ctx context.Context, execution string, opts ...C
 			return status, err
 		}
 	}
-	return c.requestExecution(ctx, execution, executionRequest{verb: "close", subject: clientwire.SubjectExecutionClose, body: q})
+	return c.requestExecution(ctx, execution, statusRequest{action: "close", subject: clientwire.SubjectExecutionClose, body: q})
 }
 
 // CancelExecution ends an execution for good. It discards all messages, including dead letters, and cancels the
@@ -112,41 +112,48 @@ func (c *Client) CloseExecution(ctx context.Context, execution string, opts ...C
 // CancelExecution is idempotent, and retries during an outage as Publish does. It returns CONFLICT if the execution
 // has succeeded.
 func (c *Client) CancelExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
-	return c.requestExecution(ctx, execution, executionRequest{
-		verb: "cancel", subject: clientwire.SubjectExecutionCancel, wait: cancelWait, body: clientwire.ExecutionCancelRequest{Actor: c.name},
+	return c.requestExecution(ctx, execution, statusRequest{
+		action: "cancel", subject: clientwire.SubjectExecutionCancel, wait: cancelWait, body: clientwire.ExecutionCancelRequest{Actor: c.name},
 	})
 }
 
-// executionRequest is an idempotent request whose reply is an ExecutionStatus.
-type executionRequest struct {
-	verb      string // describes the request in a FORBIDDEN error
-	subject   string // without the execution id
+// statusRequest is an idempotent request whose reply is an ExecutionStatus or a MessageStatus.
+type statusRequest struct {
+	action    string // describes the request in a FORBIDDEN error
+	subject   string
 	body      any
 	wait      time.Duration // how long the router may hold its reply
 	failsFast bool          // UNAVAILABLE and TIMEOUT are not retried
 }
 
-func (c *Client) requestExecution(ctx context.Context, execution string, q executionRequest) (status ExecutionStatus, _ error) {
+func (c *Client) requestExecution(ctx context.Context, execution string, q statusRequest) (status ExecutionStatus, _ error) {
 	if err := scope.CheckExecution(execution); err != nil {
 		return status, err
 	}
+	q.action, q.subject = q.action+" execution "+execution, q.subject+execution
+	err := c.requestStatus(ctx, q, &status)
+	return status, err
+}
+
+// requestStatus sends q and decodes the reply into status.
+func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any) error {
 	body, err := json.Marshal(q.body)
 	if err != nil {
-		return status, protocol.AsError(err)
+		return protocol.AsError(err)
 	}
 	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
 	retries := func(err error) bool { return !q.failsFast && isTransient(err) }
 	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
-		return c.requestOnce(ctx, q.verb+" execution "+execution, &nats.Msg{Subject: q.subject + execution, Data: body})
+		return c.requestOnce(ctx, q.action, &nats.Msg{Subject: q.subject, Data: body})
 	})
 	if err != nil {
-		return status, c.withOutageCause(err)
+		return c.withOutageCause(err)
 	}
-	if err := json.Unmarshal(reply.Data, &status); err != nil {
-		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInternal, "invalid status of execution %s: %v", execution, err)
+	if err := json.Unmarshal(reply.Data, status); err != nil {
+		return protocol.Errorf(protocol.CodeInternal, "failed to %s: invalid reply: %v", q.action, err)
 	}
-	return status, nil
+	return nil
 }
 
 // WaitExecution returns when a closed execution has ended, or when an open one has no ready, running or delayed

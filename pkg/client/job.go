@@ -66,7 +66,7 @@ func JobFromContext(ctx context.Context) *Delivery {
 type jobKey struct{}
 
 // initJobWorker creates the worker that runs the function's handler for jobs. The handler's error
-// settles the job, and its output is discarded.
+// settles the job, and its output is the job's result.
 func (f *Function) initJobWorker(concurrency int) {
 	spec := clientwire.SubscriptionSpec{
 		Concurrency: &concurrency,
@@ -74,7 +74,10 @@ func (f *Function) initJobWorker(concurrency int) {
 		QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO},
 	}
 	f.jobs = f.c.newWorker(spec, func(ctx context.Context, d *Delivery) error {
-		_, err := f.handler(context.WithValue(ctx, jobKey{}, d), d.Data)
+		output, err := f.handler(context.WithValue(ctx, jobKey{}, d), d.Data)
+		if output != nil {
+			d.SetResult(output)
+		}
 		return err
 	})
 	f.jobs.function, f.jobs.destination = f.spec.ID, tracing.NewDestination(f.spec.ID)

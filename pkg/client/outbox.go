@@ -55,7 +55,7 @@ func (o *outbox) append(shard string, outcome *frame.Outcome) bool {
 	}
 	if len(x.frame) == 0 {
 		o.pending = append(o.pending, x)
-	} else if len(x.frame)+len(outcome.Text)+len(outcome.FollowUps) > outboxBytes {
+	} else if len(x.frame)+len(outcome.Text)+len(outcome.FollowUps)+len(outcome.Result) > outboxBytes {
 		return false
 	}
 	x.frame = frame.AppendOutcome(x.frame, outcome)

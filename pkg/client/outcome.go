@@ -23,7 +23,7 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 // sendOutcome queues a delivery's outcome for the next batch to its shard.
 func (p *session) sendOutcome(j *deliveryRecord) {
 	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
-	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(), FollowUps: j.followUps})
+	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(), FollowUps: j.followUps, Result: j.result, ResultSize: j.resultSize})
 }
 
 // signal queues a signal about a delivery. Unlike an outcome, it is never sent again.

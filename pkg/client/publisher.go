@@ -14,6 +14,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -467,6 +468,7 @@ func (p *Publisher) complete(requestID string, msg *nats.Msg) {
 	receipt, err := parseReceipt(msg, &p.lastReceipt)
 	if err == nil {
 		receipt.Duplicate = receipt.Duplicate && publishSlot.Number == 0 || receipt.KeyHeld
+		receipt.Handle = scope.Handle(c.destination, receipt.MessageID)
 		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
 		p.c.shards.invalidate() // the cached router clock or shard count may be wrong

@@ -13,7 +13,7 @@ import (
 const (
 	outcomeRetention    = time.Minute
 	maxRetainedOutcomes = 65536
-	maxRetainedBytes    = 16 << 20 // total size of keys, error texts and follow-ups
+	maxRetainedBytes    = 16 << 20 // total size of keys, error texts, follow-ups and results
 )
 
 // deliveryTracker records the running deliveries and the outcomes of the last minute. The key is a
@@ -47,7 +47,9 @@ type deliveryRecord struct {
 }
 
 // size returns the bytes that count toward maxRetainedBytes.
-func (j *deliveryRecord) size() int { return len(j.key) + len(j.text) + len(j.followUps) }
+func (j *deliveryRecord) size() int {
+	return len(j.key) + len(j.text) + len(j.followUps) + len(j.result)
+}
 
 // afterMs returns the minimum retry delay, rounded up to milliseconds.
 func (j *deliveryRecord) afterMs() int64 {
@@ -224,7 +226,7 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 		token := j.key[len(prefix):]
 		text, _, _ := strings.Cut(j.text, protocol.StackSeparator) // stacks would displace other outcomes
 		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
-			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps) > 0,
+			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps)+j.resultSize > 0,
 		})
 		limit -= len(token) + 2*len(text) + 64
 	}

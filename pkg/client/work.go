@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
@@ -209,6 +210,7 @@ func (w *Worker) run(d *Delivery) {
 			end.outcome = protocol.Timeout
 		}
 		end.followUps = d.emitted.seal(end.outcome)
+		d.report.seal(&end, func() int { return frame.MaxFollowUpsSize(w.c.nc.MaxPayload()) - len(end.followUps) })
 		if d.assignment.ended.Swap(true) {
 			w.c.session.revalidator.discard(d)
 			return

@@ -60,6 +60,11 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// BackoffJitter shortens each delay at random. The default is JitterNone.
 	BackoffJitter Jitter `json:"backoff_jitter,omitempty"`
 
+	// ResultTTLMs is how long the result or error of a finished message is kept. By default, none is kept.
+	ResultTTLMs int64 `json:"result_ttl_ms,omitempty"`
+	// ResultMaxBytes limits the total size of the kept results. The default is DefaultResultMaxBytes.
+	ResultMaxBytes int64 `json:"result_max_bytes,omitempty"`
+
 	// Retention is how long an offline observer's queue keeps receiving its topic. The default is the mesh's
 	// subscriber_retention_ms on the builtin broker, and RetentionForever on other durable brokers.
 	Retention Retention `json:"retention,omitempty"`
@@ -85,6 +90,8 @@ func (o *QueueOptions) fields() []optionField {
 		enumField("backoff_type", &o.BackoffType, BackoffExponential, BackoffLinear, BackoffFixed),
 		numberField("backoff_max_ms", &o.BackoffMaxMs, 1, MaxDurationMs),
 		enumField("backoff_jitter", &o.BackoffJitter, JitterNone, JitterEqual, JitterFull),
+		numberField("result_ttl_ms", &o.ResultTTLMs, 1, MaxDurationMs),
+		numberField("result_max_bytes", &o.ResultMaxBytes, MinResultMaxBytes, 1<<50),
 		{"retention", &o.Retention, `a duration from 0s to 8760h, or "forever"`, func() bool { return o.Retention.isValid() }},
 	}
 }
@@ -108,6 +115,8 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.BackoffType = cmp.Or(other.BackoffType, o.BackoffType)
 	o.BackoffMaxMs = cmp.Or(other.BackoffMaxMs, o.BackoffMaxMs)
 	o.BackoffJitter = cmp.Or(other.BackoffJitter, o.BackoffJitter)
+	o.ResultTTLMs = cmp.Or(other.ResultTTLMs, o.ResultTTLMs)
+	o.ResultMaxBytes = cmp.Or(other.ResultMaxBytes, o.ResultMaxBytes)
 	o.Retention = cmp.Or(other.Retention, o.Retention)
 	return o
 }
@@ -141,6 +150,10 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "retention applies only to an observer of a topic: omit it")
 	case kind == KindObserve && o.PriorityField != "":
 		return Errorf(CodeInvalidArgs, "priority_field does not apply to an observer, because all subscribers of a topic share a message's priority: set the priority when publishing")
+	case kind == KindObserve && o.ResultTTLMs != 0:
+		return Errorf(CodeInvalidArgs, "result_ttl_ms does not apply to an observer, because a topic message has no single result: omit it")
+	case o.ResultMaxBytes != 0 && o.ResultTTLMs == 0:
+		return Errorf(CodeInvalidArgs, "result_max_bytes requires result_ttl_ms: set or reset both")
 	case kind == KindObserve && o.TimeoutMs > MaxObserverTimeoutMs:
 		return Errorf(CodeInvalidArgs, "invalid timeout_ms %d: must be from 1 to %d for an observer", o.TimeoutMs, MaxObserverTimeoutMs)
 	case o.BackoffMaxMs != 0 && o.BackoffMaxMs < o.BackoffMs:

@@ -30,6 +30,9 @@ type PublishAck struct {
 	// Replaced is the ID of the pending message whose unique key this one has taken over. It is absent
 	// from the receipt of a repeated publish, such as a retry after a lost reply.
 	Replaced string `json:"replaced,omitempty"`
+	// Handle identifies the message in requests for its status, result or cancellation. It is empty for a topic. The
+	// mesh does not send it: clients derive it with scope.Handle.
+	Handle string `json:"handle,omitempty"`
 }
 
 // Values of PublishAck.Durability.

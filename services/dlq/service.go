@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/task"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
@@ -82,7 +83,7 @@ func (s *Service) Start(ctx context.Context) error {
 // requests returns the requests that the owner of a shard serves. Those of tasks are sent only to the first shard.
 func (s *Service) requests() []shardhost.Endpoint[*dlqShard] {
 	return []shardhost.Endpoint[*dlqShard]{
-		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC,
+		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC, shardhost.FindEndpoint[*dlqShard](protocol.MessageDead),
 		locateRPC, editRPC, storeRPC, expireRPC,
 		holdingsRPC, moveCountRPC, s.moveRPC(),
 		s.tasks.add, s.tasks.list, s.tasks.show, s.tasks.pause, s.tasks.resume, s.tasks.cancel,

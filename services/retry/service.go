@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
@@ -65,7 +66,7 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (*Service) requests() []shardhost.Endpoint[*delayQueue] {
-	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC, countRPC}
+	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC, countRPC, shardhost.FindEndpoint[*delayQueue](protocol.MessageDelayed)}
 }
 
 // Stop finishes pending requests, commits outstanding writes and releases the shards to other

@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -89,6 +90,14 @@ func (h *host) owned(yield func(*ownedShard) bool) {
 func (h *host) executions(index int) *execution.Table {
 	if sh := h.allSlots()[index].Load(); sh != nil {
 		return sh.Executions()
+	}
+	return nil
+}
+
+// finder returns the finder of a shard, or nil unless this router owns it.
+func (h *host) finder(index int) *result.Finder {
+	if sh := h.allSlots()[index].Load(); sh != nil {
+		return sh.Finder()
 	}
 	return nil
 }

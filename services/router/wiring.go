@@ -34,6 +34,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -208,7 +209,7 @@ func (s *Service) serve(ctx context.Context) error {
 		}
 		s.lifecycle.Add(e.Name, sub.Drain) // after this subscription is drained at shutdown, the other routers receive the publishes
 	}
-	reports := s.host.reports
+	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount, Gate: s.gate}
 	err := errors.Join(
 		mesh.Handle(s.mesh, wire.OpShardInfo, reports.ShardInfo),
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
@@ -222,7 +223,8 @@ func (s *Service) serve(ctx context.Context) error {
 			report.ShardCoverage = s.host.env.Leases.Coverage()
 			return report, nil
 		}),
-		(&control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount, Gate: s.gate}).Serve(s.mesh),
+		coordinator.Serve(s.mesh),
+		(&result.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.finder, Cancel: coordinator.Cancel}).Serve(s.mesh),
 	)
 	if err != nil {
 		return err

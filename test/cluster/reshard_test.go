@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -27,6 +28,22 @@ func TestRestore_ReshardsUnderSurvivingClient(t *testing.T) {
 		}
 	}
 	publish("first")
+	var handles []string
+	for i := range executions {
+		harness.Work(t, c, fmt.Sprint("run-", i), "echo", func(_ context.Context, d *client.Delivery) error {
+			d.SetResult(d.Data)
+			return nil
+		}, client.ResultTTL(time.Hour))
+		handles = append(handles, harness.Publish(t, c, client.Queue(fmt.Sprint("run-", i), "echo"), fmt.Sprint(i)).Handle)
+	}
+	wantResults := func() {
+		for i, handle := range handles {
+			if got, err := c.WaitResult(t.Context(), handle); string(got) != fmt.Sprint(i) || err != nil {
+				t.Errorf("got the result %q, %v, want %d", got, err, i)
+			}
+		}
+	}
+	wantResults()
 	importDeadLetters(t, m, "/queue/run-0/dead", 3)
 	for _, shards := range []string{"2", "16"} {
 		runOK(t, m, "backup", file, "--overwrite")
@@ -37,6 +54,7 @@ func TestRestore_ReshardsUnderSurvivingClient(t *testing.T) {
 		runOK(t, m, "restore", file, "--data", m.Data, "--shards", shards)
 		m.RestartWith("--shards", shards)
 		publish(shards)
+		wantResults()
 		runOK(t, m, "mesh", "reconcile")
 	}
 	wantOutput(t, runOK(t, m, "dlq", "redrive", "run-0/dead"), "redrove 3")

@@ -145,6 +145,7 @@ var operationAccess = map[string]string{
 	"enqueue-job": "producer", "call-function": "producer",
 
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
+	"show-message-status": "any", "cancel-by-handle": "producer",
 
 	"define-job-queue": "worker",
 	"define-queue":     "worker",
@@ -180,7 +181,7 @@ func TestAccess_EveryRoleAgainstEveryOperation(t *testing.T) {
 		t.Errorf("got security %s, want %s", got, want)
 	}
 	names := strings.NewReplacer("{execution}", "A", "{route}", "r", "{topic}", "a", "{queue}/jobs", "a/jobs?function=f&namespace=a", "{queue}", "a",
-		"{namespace}", "a", "{function}", "f", "{name}", "w", "{id}", "019ce6d1-0000-7000-8000-000000000000")
+		"{namespace}", "a", "{function}", "f", "{name}", "w", "{handle}", "job.a.019ce6d1-0000-7000-8000-000000000000", "{id}", "019ce6d1-0000-7000-8000-000000000000")
 	bodies := map[string]string{"publish-batch": `{"messages": [{"topic": "a"}]}`, "define-job-queue": `{}`, "define-queue": `{}`}
 	found := 0
 	for path, operations := range document.Paths {

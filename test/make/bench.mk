@@ -9,7 +9,7 @@ DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
 # The number of messages in each measurement of `make bench-sdks`.
 SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 
-.PHONY: bin/bench-peers bench bench-peers bench-incident bench-recovery bench-sdks
+.PHONY: bin/bench-peers bench bench-peers bench-incident bench-results bench-recovery bench-sdks
 
 # With these flags, `make bench` runs only bin/bench.
 BENCH_ALONE = $(filter --help -h --workloads% --only% --peers%,$(BENCH))
@@ -19,6 +19,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(if $(BROKER),,$(MAKE) -s bin/bench-peers)
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-results >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
 	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
 
@@ -30,6 +31,9 @@ bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both 
 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
 	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
+
+bench-results: ## Measure only the cost of keeping and looking up results
+	@$(GOTEST) -tags integration -bench Results -benchtime 1x ./test/bench/results -results $(if $(filter --quick,$(BENCH)),100000,1000000)
 
 bench-recovery: ## Measure only the recovery times, a cluster's longest stalls and the cost of scrubbing
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery

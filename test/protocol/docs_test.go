@@ -43,6 +43,7 @@ var internalSubjects = map[string]bool{
 // wireTypes lists the messages that clients exchange with the mesh. Each has a schema of the same
 // name.
 var wireTypes = []any{
+	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{},
 	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{}, clientwire.CancelSignal{}, protocol.ExecutionStatus{},
 	protocol.RouteStatus{}, clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
 	clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, clientwire.CompletedDelivery{}, clientwire.FunctionSpec{},
@@ -147,6 +148,7 @@ func TestDocs_MatchSubjects(t *testing.T) {
 		"SubjectShard", "SubjectShardInfo",
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectRegister", "SubjectDeregister",
 		"SubjectRevalidate", "SubjectExecutionStatus", "SubjectExecutionClose", "SubjectExecutionCancel",
+		"SubjectMessageStatus", "SubjectMessageCancel",
 	}
 	used := map[string]bool{}
 	for _, channel := range object(t, asyncAPI(t), "channels") {

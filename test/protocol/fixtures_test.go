@@ -56,6 +56,7 @@ var documents = []any{
 	wire.Task{}, wire.TaskStartRequest{}, wire.TaskRequest{}, wire.TaskResumeRequest{}, wire.TasksRequest{}, wire.TasksPage{}, wire.BrokerMoveRequest{},
 	wire.ScheduleSpec{}, wire.Schedule{}, wire.ScheduleAddRequest{}, wire.ScheduleAddReply{}, wire.ScheduleRemoveRequest{}, wire.SchedulesRequest{}, wire.SchedulesPage{},
 	wire.AuditLogRequest{}, wire.AuditLogPage{}, wire.AuditLogEntry{},
+	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{}, clientwire.Progress{},
 	protocol.ExecutionStatus{}, protocol.RouteStatus{}, protocol.ExecutionCounts{},
 	wire.UpgradeStatus{}, wire.UpgradeInstance{}, wire.UpgradeFeature{}, wire.FinalizeRequest{}, wire.FinalizeReply{},
 	wire.BackupRequest{}, wire.VerifyRequest{}, wire.VerifyReply{}, wire.NodeFault{},

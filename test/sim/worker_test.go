@@ -78,15 +78,15 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		return k.handle(ctx, scope.ScopedName(d.Execution, d.Route), d)
 	}
 	step(func() (any, error) { return c.Work(ctx, mainExecution, "fifo", handleRoute, options(client.FIFO())...) })
-	for _, name := range []string{"standard", "scratch"} {
-		step(func() (any, error) { return c.Work(ctx, mainExecution, name, handleRoute, options()...) })
-	}
+	step(func() (any, error) {
+		return c.Work(ctx, mainExecution, "standard", handleRoute, options(keepResults)...)
+	})
+	step(func() (any, error) { return c.Work(ctx, mainExecution, "scratch", handleRoute, options()...) })
+	step(func() (any, error) { return c.WorkAll(ctx, stages[0], handleRoute, options(keepResults)...) })
+	step(func() (any, error) { return c.WorkAll(ctx, stages[1], handleRoute, options()...) })
 	step(func() (any, error) {
 		return c.Work(ctx, mainExecution, "tenants", handleRoute, options(client.Concurrent(), client.GroupField("tenant"), client.GroupConcurrency(tenantLimit))...)
 	})
-	for _, name := range stages {
-		step(func() (any, error) { return c.WorkAll(ctx, name, handleRoute, options()...) })
-	}
 	step(func() (any, error) { return c.WorkAll(ctx, fifoStage, handleRoute, options(client.FIFO())...) })
 	for _, group := range consumerGroups {
 		handle := func(ctx context.Context, d *client.Delivery) error { return k.handle(ctx, groupQueue(group), d) }
@@ -119,6 +119,7 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	if s.Publishes {
 		k.l.publishFrom(ctx, k.client, message, route(d.Execution, stages[1]), script{Failures: 1})
 	}
+	d.SetResult(d.Data)
 	outcome, err := s.outcome(d)
 	select {
 	case <-time.After(s.Duration):

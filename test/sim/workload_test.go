@@ -152,7 +152,7 @@ func startWorkload(w *world, workers int) *workload {
 	}
 	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
 	w.Cleanup(l.pending.Wait)
-	_, err := l.producer.Define(w.Context(), jobQueue, client.GroupField("group"), client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
+	_, err := l.producer.Define(w.Context(), jobQueue, keepResults, client.GroupField("group"), client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
 	w.must(err)
 	for range workers {
 		l.deploy()
@@ -217,7 +217,11 @@ func (l *workload) publishFrom(ctx context.Context, c *client.Client, parent *mo
 		l.Errorf("publishing to %s: %v", d.queues, err)
 	}
 	for _, queue := range d.queues {
-		l.update(queue, []byte(m.Payload), func(m *model.Message) { m.Publish.End, m.ID, m.Code = time.Now(), id, code })
+		l.update(queue, []byte(m.Payload), func(m *model.Message) {
+			if m.Publish.End, m.ID, m.Code = time.Now(), id, code; id != "" && parent == nil && keepsResults(queue) {
+				l.pending.Go(func() { l.follow(m, id) })
+			}
+		})
 	}
 	return id
 }
@@ -300,6 +304,7 @@ func (l *workload) finish() (violations []model.Violation) {
 		violations = append(violations, model.Violation{Rule: unbalanced, Detail: err.Error()})
 	}
 	l.collectDeadLetters()
+	l.collectResults()
 	l.locked(func() { violations = append(violations, l.history.Check()...) })
 	return violations
 }

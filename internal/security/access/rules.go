@@ -59,7 +59,7 @@ var rules = append(operationRules(), patternRules...)
 func operationRules() (all []Rule) {
 	for _, op := range wire.Operations() {
 		if op.Role != wire.RoleService {
-			all = append(all, Rule{Subject: op.Subject, Role: op.Role, Action: op.Action})
+			all = append(all, Rule{Subject: op.Subject, Role: op.Role, Viewers: op.Viewers, Action: op.Action})
 		}
 	}
 	return all

@@ -164,3 +164,11 @@ func withWildcards(check func(string) error) func(string) error {
 		return check(pattern) // quotes the pattern as it was written
 	}
 }
+
+// RestrictionOf returns the name that restrictions check for a named queue or a route, given its full name.
+func RestrictionOf(queue string) (kind Kind, name string) {
+	if name, isNamed := scope.NamedQueue(queue); isNamed {
+		return Queue, name
+	}
+	return Execution, scope.ExecutionOf(queue)
+}

@@ -79,6 +79,11 @@ func NewTracker(memoryLimit int64) *Tracker {
 // SetStorage sets the number of bytes that the logs may occupy in total.
 func (t *Tracker) SetStorage(capacity int64) { t.storage.limit.Store(max(1, capacity/storageDivisor)) }
 
+// Quotas returns the memory quota and the storage quota of the mesh, in bytes. Zero means unknown.
+func (t *Tracker) Quotas() wire.Usage {
+	return wire.Usage{Memory: t.memory.limit.Load(), Storage: t.storage.limit.Load()}
+}
+
 // Own returns the usage record of a shard that this process has taken over.
 func (t *Tracker) Own(name string) *Shard {
 	t.mu.Lock()

@@ -44,7 +44,9 @@ func (a *applier) onAccepted(r *stagedRecord) {
 	for _, replaced := range r.entries {
 		a.bodies.detach(replaced)
 	}
-	a.bodies.attach(r.message, r.Size, overhead, a.state.touched)
+	if !a.state.touched[0].IsResult() {
+		a.bodies.attach(r.message, r.Size, overhead, a.state.touched)
+	}
 	a.notifyOwner(Commit{
 		Kind: KindAccept, Entries: a.state.touched, Message: r.message, ID: r.ID,
 		Seq: a.state.seq, Peer: sender, Tag: r.tag,

@@ -128,6 +128,7 @@ const (
 	flagRemoved                         // finished or transferred, and no longer in the ledger
 	flagMetaInMemory                    // the complete Meta is available without a read
 	flagGroupOverride                   // Group comes from Meta.Group
+	flagResult                          // see results.go
 	flagSharedBody                      // Entries in other queues may share the message.
 )
 

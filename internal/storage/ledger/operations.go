@@ -123,15 +123,20 @@ func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {
 	if !e.isMutable() {
 		return false
 	}
+	l.stageRemoval(e, finalState, tag).count(e.Queue, finalState)
+	return true
+}
+
+// stageRemoval adds e to a settle record, and returns the batch of that record.
+func (l *Ledger) stageRemoval(e *Entry, finalState Counter, tag any) *batch {
 	e.flags |= flagRemoving
 	b := l.stage.lazyBatch()
 	s := &b.settled[slices.Index(settleCounters[:], finalState)]
 	s.entries = append(s.entries, e)
 	s.tags = append(s.tags, tag)
 	s.workers = append(s.workers, settledBy{})
-	b.count(e.Queue, finalState)
 	b.eager = b.eager || tag != nil || b.keys() >= maxLazySettlements
-	return true
+	return b
 }
 
 // CountWith increments a queue's counter atomically with the most recently staged record. If no

@@ -97,6 +97,10 @@ func (s *search) record(h *header, ordinal uint64, r *record) error {
 		if err != nil {
 			return err
 		}
+		if r.to[0].meta.FinalState != 0 {
+			s.recordResult(h, m, &r.to[0].meta)
+			return nil
+		}
 		for i := range r.to {
 			s.recordEntry(h, ordinal+uint64(i), r, &r.to[i], m)
 		}
@@ -140,6 +144,21 @@ func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient
 	if to.dest != "" {
 		t.Dest = to.dest
 	}
+}
+
+// recordResult derives a history from the result of a message whose own records are no longer in the log.
+func (s *search) recordResult(h *header, m *message.Message, meta *message.Meta) {
+	if Counter(meta.FinalState) == DeadLettered || slices.ContainsFunc(s.histories, func(t *EntryHistory) bool { return t.Meta.Queue == meta.Queue && t.Dest == "" }) {
+		return
+	}
+	t := &EntryHistory{
+		Ledger: h.ledger, Message: &message.Message{ID: m.ID, PublishedAt: time.Unix(m.ID.Time().UnixTime()).UnixNano()},
+		Meta: message.Meta{Queue: meta.Queue, Generation: meta.Generation, Attempt: meta.Attempt}, EndedAt: m.PublishedAt, FinalState: Discarded,
+	}
+	if Counter(meta.FinalState) == Acknowledged {
+		t.FinalState, t.SettledBy.Name = Acknowledged, meta.Source
+	}
+	s.histories = append(s.histories, t)
 }
 
 func (s *search) find(ledger string, k Key) *EntryHistory {

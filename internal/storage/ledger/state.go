@@ -26,6 +26,8 @@ type state struct {
 	seq         uint64 // sequence of the newest frame
 	time        int64  // time of the newest frame
 	entries     entryIndex
+	byID        idIndex
+	results     results
 	extras      map[Key][]byte     // Meta.Extra of entries that have it
 	histories   map[Key][]byte     // Meta.History of undecided entries
 	traced      map[Key]traceState // entries that have Meta.Spans
@@ -74,6 +76,7 @@ const (
 func newState() *state {
 	return &state{
 		entries:     newEntryIndex(),
+		results:     results{entries: newEntryIndex(), queues: map[string]*Queue{}},
 		extras:      map[Key][]byte{},
 		histories:   map[Key][]byte{},
 		traced:      map[Key]traceState{},
@@ -169,7 +172,7 @@ func (s *state) accept(r *record) {
 		s.add(e, &r.to[i].meta, r)
 		s.setDetailSize(e, &r.Summary, &r.to[i].meta)
 		s.setExpiry(e, &r.Summary)
-		if r.key != 0 {
+		if r.key != 0 || e.IsResult() {
 			continue
 		}
 		if r.origin == nil {
@@ -203,6 +206,10 @@ func newEntry(k Key, m *message.Summary) *Entry {
 
 // add inserts a new entry for one of the recipients of r.
 func (s *state) add(e *Entry, meta *message.Meta, r *record) {
+	if meta.FinalState != 0 {
+		s.addResult(e, meta)
+		return
+	}
 	s.entries.put(e)
 	s.messages++
 	s.weight += weightEntry
@@ -268,11 +275,14 @@ func (s *state) liveSize(now int64) uint64 {
 func (s *state) applyRewrite(r *record) {
 	for i := range r.to {
 		to := &r.to[i]
-		e := s.entries.get(to.key)
-		if e == nil {
+		e := s.entryOrResult(to.key)
+		switch {
+		case e == nil:
 			e = newEntry(to.key, &r.Summary)
 			s.add(e, &to.meta, r)
-		} else {
+		case e.IsResult():
+			s.pinEntry(e)
+		default:
 			s.setMeta(e, &to.meta)
 			s.removeSize(e)
 			s.pinEntry(e)
@@ -344,7 +354,7 @@ func (s *state) receiver(name string, low uint64) *receiver {
 // be absent because the record that stored it was purged, and the counters must not depend on that.
 func (s *state) settle(r *record) {
 	for _, k := range r.keys {
-		e := s.entries.get(k)
+		e := s.entryOrResult(k)
 		if e == nil {
 			continue
 		}
@@ -354,11 +364,21 @@ func (s *state) settle(r *record) {
 }
 
 func (s *state) remove(e *Entry) {
-	s.removeSize(e)
+	if e.IsResult() {
+		s.removeResult(e)
+	} else {
+		s.removeMessage(e)
+	}
 	e.at.unpin()
 	e.at = nil
-	e.unpinMeta()
 	e.flags |= flagRemoved
+	s.details -= int64(e.detailSize)
+}
+
+func (s *state) removeMessage(e *Entry) {
+	s.removeSize(e)
+	e.unpinMeta()
+	s.byID.remove(e)
 	s.publishers.removeEntry(e)
 	e.setFunction("")
 	e.Queue.Live--
@@ -372,7 +392,6 @@ func (s *state) remove(e *Entry) {
 	s.untrace(e)
 	s.messages--
 	s.weight -= weightEntry
-	s.details -= int64(e.detailSize)
 }
 
 func (s *state) putMetadata(r *record) {
@@ -458,11 +477,13 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 		if q != nil {
 			q.Live--
 			q.Bytes -= int64(e.Size)
+			s.byID.remove(e)
 		}
 		function := e.Function()
 		e.setFunction("")
 		e.Queue = s.queue(m.Queue)
 		e.setFunction(function)
+		s.byID.add(e)
 		e.Queue.Live++
 		e.Queue.Bytes += int64(e.Size)
 	}

@@ -46,7 +46,10 @@ type Meta struct {
 	// Group, if not 0, replaces GroupHash(Message.Group) as the message's FIFO ordering key in this
 	// queue. It is set when the message is stored and cannot change.
 	Group uint64
-	Extra []byte
+	// FinalState is 0 for a message. For the result of a finished message, it is the ledger.Counter that gives the
+	// cause, and Due is when the result expires.
+	FinalState uint8
+	Extra      []byte
 }
 
 // Size returns the bytes of the headers, the body and the original body, which is the size that

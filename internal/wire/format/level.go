@@ -21,6 +21,7 @@ const (
 	FunctionCauses Feature = "function-causes"
 	StandardCron   Feature = "standard-cron"
 	SkipIfPending  Feature = "skip-if-pending"
+	Results        Feature = "results"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -31,4 +32,5 @@ var features = []Requirement{
 	{FunctionCauses, 5, "Group new dead letters by function and regardless of their stacks"},
 	{StandardCron, 5, "Cron expressions with L, the weekday 7, or a step such as */2 in one of two day fields"},
 	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
+	{Results, 5, "Message status and results"},
 }

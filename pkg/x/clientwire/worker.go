@@ -180,8 +180,8 @@ type CompletedDelivery struct {
 	Error   string           `json:"error,omitempty"`
 	// RetryAfterMs is the minimum retry delay that the handler requested after a failure.
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
-	// FollowUps marks an acknowledgment that had follow-ups. The router never applies it without them, and sends
-	// a ResendRequest if it needs them.
+	// FollowUps marks an acknowledgment that had follow-ups or a result. The router never applies it without them, and
+	// sends a ResendRequest if it needs them.
 	FollowUps bool `json:"follow_ups,omitempty"`
 }
 

@@ -23,6 +23,7 @@ type Delivery struct {
 	Traced       bool // the traceparent header names the mesh's span for this delivery
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
+	KeepsResult  bool // the queue keeps results, so the acknowledgment should include the handler's output
 	// Execution is set only for a subscription to all executions.
 	Execution string
 	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.
@@ -39,6 +40,9 @@ const (
 
 // flagPayloadLimit means that the payload limit follows the fields of the lower flags.
 const flagPayloadLimit = 32
+
+// flagKeepsResult is the bit of Delivery.KeepsResult.
+const flagKeepsResult = 16
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
 // to one shard, which the frame's reply subject names. The epoch is that of the shard's owner.
@@ -79,6 +83,9 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	}
 	if d.Traced {
 		flags |= flagTraced
+	}
+	if d.KeepsResult {
+		flags |= flagKeepsResult
 	}
 	if d.Execution != "" {
 		flags |= flagExecution
@@ -167,6 +174,7 @@ func (d *Delivery) read(r *reader) error {
 	if len(r.rest) > 0 {
 		flags := r.number()
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
+		d.KeepsResult = flags&flagKeepsResult != 0
 		if flags&flagExecution != 0 {
 			d.Execution = string(r.bytes())
 		}

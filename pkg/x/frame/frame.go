@@ -128,6 +128,10 @@ type Outcome struct {
 	// FollowUps is a frame of follow-ups, or empty. Only an acknowledgment has them. After decoding, it aliases the
 	// outcome frame.
 	FollowUps []byte
+	// Result is the output of the handler, and ResultSize its length, which exceeds len(Result) if the output is
+	// omitted. Only an acknowledgment has them, in the place of Text and RetryAfterMs. Result aliases the frame.
+	Result     []byte
+	ResultSize int
 }
 
 // AppendOutcome appends an outcome to the frame b. It starts a new frame if b is empty.
@@ -135,10 +139,14 @@ func AppendOutcome(b []byte, o *Outcome) []byte {
 	w := resume(b)
 	start := w.beginItem()
 	w.text(o.Token)
-	if o.Outcome != protocol.Acknowledged || len(o.FollowUps) > 0 {
+	if o.Outcome != protocol.Acknowledged {
 		w.text(string(o.Outcome))
 		w.text(o.Text)
 		w.number(uint64(max(o.RetryAfterMs, 0)))
+	} else if len(o.FollowUps)+o.ResultSize > 0 {
+		w.text(string(o.Outcome))
+		w.bytes(o.Result)
+		w.number(uint64(o.ResultSize))
 	}
 	if len(o.FollowUps) > 0 {
 		w.bytes(o.FollowUps)
@@ -154,8 +162,13 @@ func Outcomes(b []byte) iter.Seq2[Outcome, error] { return decodeItems(b, (*read
 func (r *reader) outcome() Outcome {
 	o := Outcome{Token: string(r.bytes()), Outcome: protocol.Acknowledged}
 	if len(r.rest) > 0 {
-		o.Outcome, o.Text = cmp.Or(protocol.Outcome(r.bytes()), protocol.Acknowledged), string(r.bytes())
-		o.RetryAfterMs = int64(min(r.number(), math.MaxInt64))
+		o.Outcome = cmp.Or(protocol.Outcome(r.bytes()), protocol.Acknowledged)
+		switch text, number := r.bytes(), r.number(); {
+		case o.Outcome != protocol.Acknowledged:
+			o.Text, o.RetryAfterMs = string(text), int64(min(number, math.MaxInt64))
+		case number > 0:
+			o.Result, o.ResultSize = text, int(min(number, math.MaxInt32))
+		}
 	}
 	if len(r.rest) > 0 {
 		o.FollowUps = r.bytes()

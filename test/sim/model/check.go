@@ -73,6 +73,8 @@ func (h *History) Check() (all []Violation) {
 		{DroppedButStored, isDroppedButStored},
 		{RefusedHandler, h.refusesHandler},
 		{FalseCompletion, h.isFalseCompletion},
+		{FalseStatus, h.hasFalseStatus},
+		{LostResult, h.hasLostResult},
 	}
 	report := func(rule Rule, messages ...*Message) {
 		all = append(all, Violation{Rule: rule, Messages: messages})

@@ -78,8 +78,9 @@ type Message struct {
 	ID      string        // from the receipt; empty if the publish failed
 	Code    protocol.Code // of a failed publish
 
-	Runs        []*Run                // in order of their start
-	DeadLetters []protocol.DeadLetter // those that remain at the end
+	Runs         []*Run                // in order of their start
+	DeadLetters  []protocol.DeadLetter // those that remain at the end
+	Observations []Observation
 }
 
 func (m *Message) String() string {
@@ -87,6 +88,9 @@ func (m *Message) String() string {
 	fmt.Fprintf(&text, "%s in %s, published %v as %s%s", m.Payload, m.Queue, m.Publish, m.ID, m.Code)
 	for _, r := range m.Runs {
 		fmt.Fprintf(&text, "\n\t%v %s: generation %d, attempt %d %s", r.Interval, r.Worker, r.Generation, r.Attempt, r.Outcome)
+	}
+	for _, o := range m.Observations {
+		fmt.Fprintf(&text, "\n\t%v status %q %s", o.Interval, o.State, o.Result)
 	}
 	return text.String()
 }

@@ -35,6 +35,7 @@ func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
 		return
 	}
 	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, queue, c.Function, r.Durability)
+	a.hintf("handle: %s", r.Handle)
 	c.reportDelay(a, "message delayed ls /jobs/"+queue)
 	if r.Listeners == 0 {
 		serve := "work --function " + c.Function

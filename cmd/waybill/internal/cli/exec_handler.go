@@ -39,9 +39,15 @@ type execHandler struct {
 // handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
+	result := &tailBuffer{limit: protocol.MaxResultBytes + 1} // a result of this size is reported as oversized
+	var stdout io.Writer = &lockedWriter{mu: &c.mu, w: c.stdout}
+	if d.KeepsResult() {
+		stdout = io.MultiWriter(result, stdout)
+	}
 	err := withEmitFile(d, func(path string) error {
-		return c.run(ctx, d.Data, append(environment(d), "WAYBILL_EMIT="+path), &lockedWriter{mu: &c.mu, w: c.stdout})
+		return c.run(ctx, d.Data, append(environment(d), "WAYBILL_EMIT="+path), stdout)
 	})
+	d.SetResult(result.b)
 	c.report(d, began, err)
 	return err
 }

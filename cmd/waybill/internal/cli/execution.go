@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -94,17 +93,12 @@ func (c *executionShowCmd) print(a *app) error {
 	if err != nil {
 		return err
 	}
-	printTime := func(label string, t time.Time) {
-		if !t.IsZero() {
-			a.printField(label, t.Local().Format(time.DateTime))
-		}
-	}
 	return a.show(s, func() {
 		a.printField("execution", s.Execution)
 		a.printField("state", describeExecutionState(&s))
-		printTime("started", s.StartedAt)
-		printTime("closed", s.ClosedAt)
-		printTime("ended", s.EndedAt)
+		a.printTime("started", s.StartedAt)
+		a.printTime("closed", s.ClosedAt)
+		a.printTime("ended", s.EndedAt)
 		a.printField("messages", fmt.Sprintf("%v published, %v acknowledged, %v discarded", count(s.Published), count(s.Acknowledged), count(s.Discarded)))
 		if s.CompletionPending {
 			a.printField("completion", "not published yet")

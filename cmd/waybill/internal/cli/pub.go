@@ -163,6 +163,7 @@ func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt)
 		return
 	}
 	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
+	a.hintf("handle: %s", r.Handle)
 	c.reportDelay(a, "message delayed ls "+execution+"/"+route)
 	if r.Listeners == 0 {
 		a.hintf("no worker consumes this queue yet; start one with %s", a.workerCommand("work "+execution+"/"+route))

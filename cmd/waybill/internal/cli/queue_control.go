@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -192,11 +193,14 @@ func printReadyMessage(a *app, m *wire.ReadyMessage) {
 }
 
 type cancelCmd struct {
-	ID    string `arg:"" help:"Message id."`
+	ID    string `arg:"" help:"Message id, or the handle from a publish, which needs only the role producer."`
 	Queue string `help:"Cancel the message only in this queue, such as that of one topic subscriber. Default all queues." placeholder:"QUEUE"`
 }
 
 func (c *cancelCmd) Run(a *app) error {
+	if strings.Contains(c.ID, ".") {
+		return c.cancelByHandle(a)
+	}
 	queue, err := parseQueueFlag(c.Queue)
 	if err != nil {
 		return err

@@ -33,8 +33,8 @@ const (
 	ExitInconclusive = 8 // waybill mesh reconcile: a difference is neither proven to be a loss nor ruled out
 	ExitUnhealthy    = 9 // waybill cluster status: the cluster is degraded or unavailable
 
-	ExitFailed    = 10 // waybill execution wait: the execution has failed, or is idle with dead letters
-	ExitCancelled = 11 // waybill execution wait: the execution was cancelled
+	ExitFailed    = 10 // waybill execution wait: the execution has failed, or is idle with dead letters; waybill message wait: the message is dead
+	ExitCancelled = 11 // waybill execution wait and message wait: the execution or message was cancelled
 )
 
 type globals struct {
@@ -62,7 +62,7 @@ type commands struct {
 	Relay   relayCmd   `cmd:"" group:"messages" help:"Publish the rows of a PostgreSQL outbox table."`
 
 	Queue     queueCmd     `cmd:"" group:"manage" help:"Inspect, configure, pause and purge queues."`
-	Message   messageCmd   `cmd:"" group:"manage" help:"Trace, cancel and release messages."`
+	Message   messageCmd   `cmd:"" group:"manage" help:"Follow, trace, cancel and release messages."`
 	DLQ       dlqCmd       `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
 	Task      taskCmd      `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
 	Execution executionCmd `cmd:"" group:"manage" help:"Inspect, await and end executions (pipeline runs)."`
@@ -81,10 +81,12 @@ type commands struct {
 }
 
 type messageCmd struct {
-	Ls      messageLsCmd `cmd:"" help:"List the running, ready, delayed or dead messages."`
-	History historyCmd   `cmd:"" help:"Show a message's history and current state."`
-	Cancel  cancelCmd    `cmd:"" help:"Delete a message and stop its running handler."`
-	Delayed delayedCmd   `cmd:"" help:"Inspect, release and cancel delayed messages."`
+	Ls      messageLsCmd     `cmd:"" help:"List the running, ready, delayed or dead messages."`
+	Status  messageStatusCmd `cmd:"" help:"Show a message's state, progress and result."`
+	Wait    messageWaitCmd   `cmd:"" help:"Wait until a message has finished and print its result."`
+	History historyCmd       `cmd:"" help:"Show a message's history and current state."`
+	Cancel  cancelCmd        `cmd:"" help:"Delete a message and stop its running handler."`
+	Delayed delayedCmd       `cmd:"" help:"Inspect, release and cancel delayed messages."`
 }
 
 type meshCmd struct {
@@ -197,10 +199,10 @@ func exitCode(err error) int {
 	if errors.Is(err, admin.ErrInconclusive) {
 		return ExitInconclusive
 	}
-	if errors.Is(err, errExecutionFailed) {
+	if errors.Is(err, errExecutionFailed) || errors.Is(err, errMessageDead) {
 		return ExitFailed
 	}
-	if errors.Is(err, errExecutionCancelled) {
+	if errors.Is(err, errExecutionCancelled) || errors.Is(err, errMessageCancelled) {
 		return ExitCancelled
 	}
 	if errors.Is(err, errUnhealthy) {

@@ -99,24 +99,31 @@ func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[prot
 	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
 		return nil, err
 	}
-	end := time.Now().Add(time.Duration(in.WaitMs) * time.Millisecond)
+	return respond(longPoll(ctx, s.onShutdown, in.WaitMs, func(ctx context.Context, waitMs int64) (protocol.ExecutionStatus, bool, error) {
+		status, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, clientwire.ExecutionStatusRequest{WaitMs: waitMs})
+		return status, status.Finished, err
+	}))
+}
+
+// longPoll calls fetch until it returns a finished status, waitMs has passed or the server shuts down.
+func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, waitMs int64, fetch func(ctx context.Context, waitMs int64) (_ S, isFinished bool, _ error)) (S, error) {
+	end := time.Now().Add(time.Duration(waitMs) * time.Millisecond)
 	// The first request does not wait, so that there is a status to return if the wait is interrupted.
-	status, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, clientwire.ExecutionStatusRequest{})
+	status, isFinished, err := fetch(ctx, 0)
 	if err != nil {
-		return nil, err
+		return status, err
 	}
 	ctx, cancel := context.WithDeadline(ctx, end.Add(statusGrace))
 	defer cancel()
-	defer s.onShutdown(cancel)()
-	for left := time.Until(end); !status.Finished && left >= time.Millisecond; left = time.Until(end) {
-		q := clientwire.ExecutionStatusRequest{WaitMs: min(left, clientwire.MaxExecutionWait).Milliseconds()}
-		next, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, q)
-		if err != nil {
+	defer onShutdown(cancel)()
+	for left := time.Until(end); !isFinished && left >= time.Millisecond; left = time.Until(end) {
+		var next S
+		if next, isFinished, err = fetch(ctx, min(left, clientwire.MaxExecutionWait).Milliseconds()); err != nil {
 			break // a lasting error is returned by the caller's next request
 		}
 		status = next
 	}
-	return respond(status, nil)
+	return status, nil
 }
 
 func (s executionAPI) close(ctx context.Context, in *closeInput) (*response[protocol.ExecutionStatus], error) {

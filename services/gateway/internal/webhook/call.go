@@ -93,11 +93,26 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	if hasFollowUps(resp) {
 		return c.emitFollowUps(ctx, d.Name, resp, m.Delivery)
 	}
+	if m.Delivery.KeepsResult() && outcomeOf(resp.StatusCode) == protocol.Acknowledged {
+		return c.readResult(ctx, d.Name, resp, m.Delivery)
+	}
 	c.onCall(d.Name, outcomeOf(resp.StatusCode))
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
 	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
+}
+
+// readResult makes the body of a successful response the result of d. An incomplete body fails the attempt.
+func (c *caller) readResult(ctx context.Context, name string, resp *http.Response, d *client.Delivery) error {
+	body, err := io.ReadAll(io.LimitReader(resp.Body, protocol.MaxResultBytes+1))
+	if err != nil {
+		c.count(ctx, name, protocol.Failed)
+		return fmt.Errorf("webhook %s: failed to read the result: %w", name, maskError(err, resp.Request.URL))
+	}
+	c.count(ctx, name, protocol.Acknowledged)
+	d.SetResult(body)
+	return nil
 }
 
 // emitFollowUps adds the follow-ups in resp to d and returns a client.Handler result. An error drops all of them.

@@ -11,7 +11,7 @@ var coreCases = []string{
 	// Publishing and encoding.
 	"PublishAck", "PipelinedOrder", "Dedup", "Headers", "Names", "TopicNames", "LongNames", "Largest", "ExternalMessages",
 	// Delivery and outcomes.
-	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "JobRuns",
+	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "JobRuns", "Result_Job",
 	// Retries and delays.
 	"Failed", "RetryLimit", "Backoff", "ShortDelayOvertakesLong", "Scheduled", "DelayedAdmin",
 	// Dead letters.

@@ -118,6 +118,7 @@ func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.Store
 	return s.err
 }
 func (s *fakeShard) Abandon(context.Context, string) error             { return s.abandonErr }
+func (*fakeShard) Redriving(string, protocol.MessageID)                {}
 func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)   {}
 func (*fakeShard) Name() string                                        { return "router-00" }
 func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)  { return s.totals, s.err }

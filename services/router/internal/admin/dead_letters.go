@@ -167,6 +167,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		if abandonErr != nil {
 			return driver.Stop
 		}
+		if action == driver.Redrive {
+			a.Shard.Redriving(rq.QueueName, m.Message.ID)
+		}
 		if action == driver.Discard || action == driver.Redrive {
 			removed = append(removed, m.Message.ID)
 		}

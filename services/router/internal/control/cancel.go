@@ -120,10 +120,15 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	return result, nil
 }
 
-// find returns the shard's entries of a message. Entries are not indexed by ID, because an index would
-// slow down every publish.
+// find returns the shard's entries of a message. Without a queue, it scans all entries.
 func (c *Canceler) find(step *CancelStep) (all []*broker.Entry) {
-	for e := range c.Stores.EntriesIn(func(q *ledger.Queue) bool { return step.Queue == "" || q.Name == step.Queue }) {
+	if step.Queue != "" {
+		if e := c.Stores.Find(step.Queue, step.ID); e != nil {
+			return []*broker.Entry{e}
+		}
+		return nil
+	}
+	for e := range c.Stores.EntriesIn(func(*ledger.Queue) bool { return true }) {
 		if e.ID == step.ID {
 			all = append(all, e)
 		}

@@ -45,7 +45,7 @@ func (c *Coordinator) Serve(s *mesh.Service) error {
 		mesh.Handle(s, wire.OpQueuePurge, c.purge),
 		mesh.Handle(s, wire.OpQueuePeek, c.peek),
 		mesh.Handle(s, wire.OpMessages, c.list),
-		mesh.Handle(s, wire.OpCancel, c.cancel),
+		mesh.Handle(s, wire.OpCancel, c.Cancel),
 	)
 }
 
@@ -146,7 +146,8 @@ func (c *Coordinator) peek(ctx context.Context, r wire.PeekRequest) (wire.PeekPa
 	return pages[0], err
 }
 
-func (c *Coordinator) cancel(ctx context.Context, r wire.CancelRequest) (wire.CancelReply, error) {
+// Cancel deletes the copies of a message that are ready, delayed or running.
+func (c *Coordinator) Cancel(ctx context.Context, r wire.CancelRequest) (wire.CancelReply, error) {
 	if err := shardhost.CheckActor(r.Actor); err != nil {
 		return wire.CancelReply{}, err
 	}

@@ -7,18 +7,23 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Ack is an accepted acknowledgment whose follow-ups are not stored yet. Its message has left the worker, but stays in
+// Ack is an accepted acknowledgment whose follow-ups and result are not stored yet. Its message has left the worker, but stays in
 // flight without a timeout until one of Settle, Reject, Requeue and Discard is called.
 type Ack struct {
 	Entry  *broker.Entry
 	Queue  *queue.Queue
 	Worker *workers.Worker // nil if unknown
+	// Result is the handler's output. ResultSize exceeds its length if it was omitted.
+	Result     []byte
+	ResultSize int
 
-	outcomes *Outcomes
-	duration time.Duration
+	isResultStored bool
+	outcomes       *Outcomes
+	duration       time.Duration
 }
 
 // acceptAck ends the delivery of e, which w has acknowledged. w is nil if unknown.
@@ -38,10 +43,12 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 	return a
 }
 
-// acknowledge settles e, after its follow-ups if it has any.
+// acknowledge settles e with its follow-ups and result. On a remote broker, they must be committed first.
 func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
+	err := oc.awaitOptions(oc.Queues.Of(e))
 	a := oc.acceptAck(e, result.worker)
-	if len(result.followUps) == 0 {
+	a.Result, a.ResultSize = result.output, result.outputSize
+	if err == nil && len(result.followUps) == 0 && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
 		a.Settle()
 		return
 	}
@@ -60,8 +67,31 @@ func (a *Ack) IsValid() bool {
 	return IsRecording(a.Entry) && a.outcomes.Stores.Entry(a.Entry.Key) == a.Entry
 }
 
-// Settle removes the message as acknowledged.
+// AwaitOptions returns UNAVAILABLE while it is unknown whether the queue keeps results. A router that has just
+// started can receive an acknowledgment before the definitions of the named queues.
+func (a *Ack) AwaitOptions() error { return a.outcomes.awaitOptions(a.Queue) }
+
+func (oc *Outcomes) awaitOptions(q *queue.Queue) error {
+	if q.Jobs == nil || q.Jobs.Definition != nil {
+		return nil
+	}
+	if err := oc.EnsureDefined(q); protocol.CodeOf(err) == protocol.CodeUnavailable {
+		return err
+	}
+	return nil
+}
+
+// StoreResult stages the result if the queue keeps results, unless that was already done.
+func (a *Ack) StoreResult() {
+	if !a.isResultStored && a.Queue.KeepsResults() {
+		a.isResultStored = true
+		a.outcomes.StoreResult(*a)
+	}
+}
+
+// Settle stores the result, and removes the message as acknowledged.
 func (a *Ack) Settle() {
+	a.StoreResult()
 	oc, e := a.outcomes, a.Entry
 	if d, ok := DeliveryOf(e); ok {
 		d.endSpan(protocol.Acknowledged, "")

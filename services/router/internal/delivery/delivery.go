@@ -27,6 +27,7 @@ type Delivery struct {
 	Entry    *broker.Entry
 	Queue    *queue.Queue
 	Consumer *queue.Consumer // nil if the consumer is unknown
+	Progress []byte          // the handler's latest report, a JSON value
 
 	token     token.Token // zero without a consumer
 	stage     Stage

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"encoding/json"
 	"log/slog"
 	"math/bits"
 	"sync/atomic"
@@ -35,8 +36,12 @@ type Outcomes struct {
 	Tracker    *Tracker
 	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
 	UpdateDemand func(q *queue.Queue)
-	// Emit receives each acknowledgment that has a frame of follow-ups.
+	// Emit receives each acknowledgment that cannot be settled at once, with its frame of follow-ups if it has any.
 	Emit func(a Ack, followUps []byte)
+	// StoreResult stages the result of an acknowledgment.
+	StoreResult func(a Ack)
+	// EnsureDefined is queue.JobRouter.EnsureDefined.
+	EnsureDefined func(q *queue.Queue) error
 
 	malformedFrames uint64
 }
@@ -45,8 +50,12 @@ type Outcomes struct {
 // message), or the "no responders" reply of NATS.
 func (oc *Outcomes) Handle(m *nats.Msg) {
 	last := m.Subject[len(oc.OutcomePrefix):]
-	if last == clientwire.OutcomeFrame {
+	switch last {
+	case clientwire.OutcomeFrame:
 		oc.applyFrame(m.Data)
+		return
+	case clientwire.OutcomeProgress:
+		oc.applyProgress(m.Data)
 		return
 	}
 	t, ok := oc.Tracker.signer.Verify(last)
@@ -72,7 +81,20 @@ func (oc *Outcomes) applyFrame(b []byte) {
 			return
 		}
 		if t, ok := oc.Tracker.signer.Verify(o.Token); ok {
-			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs, followUps: o.FollowUps})
+			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs, followUps: o.FollowUps, output: o.Result, outputSize: o.ResultSize})
+		}
+	}
+}
+
+// applyProgress records the progress of a running delivery. It ignores an invalid or stale report.
+func (oc *Outcomes) applyProgress(data []byte) {
+	var p clientwire.Progress
+	if len(data) > 2*protocol.MaxProgressBytes || json.Unmarshal(data, &p) != nil || len(p.Value) > protocol.MaxProgressBytes {
+		return
+	}
+	if t, ok := oc.Tracker.signer.Verify(p.Token); ok && !t.IsFrame() {
+		for _, d := range oc.runningDeliveries(t) {
+			d.Progress = p.Value
 		}
 	}
 }

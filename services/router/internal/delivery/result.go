@@ -16,26 +16,24 @@ import (
 // deliveryResult is a parsed outcome from a worker.
 type deliveryResult struct {
 	outcome      protocol.Outcome
-	errorText    string          // set for a failure
-	retryAfterMs int64           // minimum delay before a retry
-	followUps    []byte          // a frame, or nil; used only with an acknowledgment
+	errorText    string // set for a failure
+	retryAfterMs int64  // minimum delay before a retry
+	followUps    []byte // a frame, or nil; used only with an acknowledgment
+	output       []byte // see frame.Outcome.Result
+	outputSize   int
 	worker       *workers.Worker // the reporting worker; nil if unknown
 }
 
 // parseOutcome parses a worker's reply. A reply without an outcome or error header is an
-// acknowledgement.
+// acknowledgement, whose body holds the follow-ups or else the result.
 func parseOutcome(m *nats.Msg) deliveryResult {
-	if len(m.Header) == 0 {
-		return deliveryResult{outcome: protocol.Acknowledged}
-	}
 	outcome := sanitizeOutcome(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
 	failure := cmp.Or(m.Header.Get(protocol.HeaderServiceError), m.Header.Get(protocol.HeaderServiceErrorCode))
 	if outcome == protocol.Acknowledged || outcome == "" && failure == "" {
-		result := deliveryResult{outcome: protocol.Acknowledged}
 		if m.Header.Get(clientwire.HeaderFollowUps) != "" {
-			result.followUps = m.Data
+			return deliveryResult{outcome: protocol.Acknowledged, followUps: m.Data}
 		}
-		return result
+		return deliveryResult{outcome: protocol.Acknowledged, output: m.Data}
 	}
 	return deliveryResult{
 		outcome: cmp.Or(outcome, protocol.Failed), errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),

@@ -105,8 +105,8 @@ func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.Execu
 	if err := a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, q.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	if limit := clientwire.MaxExecutionWait.Milliseconds(); q.WaitMs < 0 || q.WaitMs > limit {
-		return protocol.ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", q.WaitMs, limit)
+	if err := wire.CheckWait(q.WaitMs); err != nil {
+		return protocol.ExecutionStatus{}, err
 	}
 	index := shardmap.ExecutionIndex(q.Execution, a.Leases.Total())
 	shard := shardmap.Name("router", index)

@@ -128,7 +128,7 @@ func (x *Expirer) discard(e *broker.Entry) {
 		x.storeHistory(e)
 	}
 	q := x.Queues.Of(e)
-	x.Backlog.Settle(e, q, ledger.Discarded)
+	x.Backlog.Settle(e, q, ledger.ExpiredUnstarted)
 	q.MarkFinished(e)
 	if stores.IsRemote(e) {
 		x.Queues.Count(q, ledger.ExpiredUnstarted)

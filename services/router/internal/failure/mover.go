@@ -28,6 +28,8 @@ type Mover struct {
 	Tracer *tracing.Tracer
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
+	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter.
+	OnDeadLettered func(e *broker.Entry, meta *broker.Meta)
 
 	handedOver bool // the entries that waited for the retry service were handed over
 }
@@ -42,7 +44,11 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if isStaged {
 		mv.traceRemoteDeadLetter(e, &meta)
 	}
-	return mv.countIf(isStaged || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
+	isStaged = mv.countIf(isStaged || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
+	if isStaged && mv.OnDeadLettered != nil {
+		mv.OnDeadLettered(e, &meta)
+	}
+	return isStaged
 }
 
 // RejectNonJob dead-letters a message in a job queue that names no function to run. Such a message

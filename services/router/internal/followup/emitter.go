@@ -1,7 +1,8 @@
 // Package followup stores the messages that a handler emits, together with its acknowledgment.
 //
 // Follow-ups for remote brokers are written first. Once those are confirmed, the others are staged in one ledger
-// commit. That commit also settles the handler's message, or precedes its settlement on a remote broker.
+// commit. That commit also settles the handler's message, or precedes its settlement on a remote broker. An
+// acknowledgment without follow-ups takes the same path if its result must be committed before such a settlement.
 package followup
 
 import (
@@ -107,7 +108,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
 		}
 	} else {
-		b.memory = b.Bytes + b.Count*messageOverhead
+		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result))
 	}
 	l.batches, em.waitingBytes = append(l.batches, b), em.waitingBytes+b.memory
 	if err != nil {
@@ -117,6 +118,9 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 
 func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	b := &batch{Ack: a, FollowUps: staging.FollowUps{Parent: a.Entry, Targets: map[string]int64{}}}
+	if len(frame) == 0 {
+		return b, nil
+	}
 	requests, err := em.Parse(scope.ExecutionOf(a.Queue.Name), frame)
 	if a.Worker != nil {
 		if user, _ := clientwire.SplitWorker(a.Worker.ID); user != protocol.LocalUser {
@@ -187,7 +191,10 @@ func isInvalid(err error) bool {
 
 // store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
-	if !b.hasStarted {
+	if err := b.AwaitOptions(); err != nil {
+		return false, err
+	}
+	if !b.hasStarted && b.Count > 0 {
 		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.Stager.AdmitFollowUps(&b.FollowUps)); err != nil {
 			return false, err
 		}
@@ -203,7 +210,9 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
+	if b.Count > 0 {
+		em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
+	}
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
 	}
@@ -293,7 +302,11 @@ func (em *Emitter) confirmed(b *batch) {
 // storeInLedger stages b's remaining follow-ups, and reports whether it has settled b's message with them.
 func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 	isDone = !stores.IsRemote(b.Entry)
-	em.Ledger.Atomically(size, func() {
+	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
+		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
+	}
+	em.Ledger.Atomically(size+len(b.Result), func() {
+		b.StoreResult()
 		if isDone {
 			b.Settle() // first, which frees the message's unique key for a follow-up
 		}

@@ -33,8 +33,8 @@ type Backlog struct {
 	Queues *Table
 	// OnUniqueAcknowledged is called when a worker has acknowledged an entry that has a unique key.
 	OnUniqueAcknowledged func(e *broker.Entry)
-	// OnSettling, unless nil, is called for each settlement in the named queue.
-	OnSettling func(queue string)
+	// OnSettling, unless nil, is called with the arguments of Settle before it stages the settlement.
+	OnSettling func(e *broker.Entry, q *Queue, counter ledger.Counter)
 
 	paused          ready.Heap // entries that are not due, by due time
 	prefetchedBytes int        // size of the bodies loaded ahead of delivery
@@ -271,7 +271,10 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	SetState(e, StateSettled)
 	if bl.OnSettling != nil {
-		bl.OnSettling(q.Name)
+		bl.OnSettling(e, q, counter)
+	}
+	if counter == ledger.ExpiredUnstarted { // the caller counts the cause
+		counter = ledger.Discarded
 	}
 	if e.Unique && counter == ledger.Acknowledged {
 		bl.OnUniqueAcknowledged(e)

@@ -160,6 +160,9 @@ func (q *Queue) TimeoutMs(p Policy) int64 {
 	return cmp.Or(p.TimeoutMs, protocol.DefaultTimeoutMs)
 }
 
+// KeepsResults reports whether the queue has the option result_ttl_ms.
+func (q *Queue) KeepsResults() bool { return q.Policy.ResultTTLMs > 0 }
+
 // atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
 func (q *Queue) atConcurrencyLimit() bool {
 	return q.Policy.QueueConcurrency > 0 && q.InFlight() >= q.Policy.QueueConcurrency

@@ -159,6 +159,7 @@ func (sh executionShard) PublishCompletion(name string, m *message.Message) erro
 // the component that holds it.
 func (sh executionShard) Purge(id, actor string) {
 	prefix := scope.ScopedName(id, "")
+	sh.results.MarkAllUncertain()
 	for e := range sh.stores.EntriesIn(func(q *ledger.Queue) bool { return strings.HasPrefix(q.Name, prefix) }) {
 		if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
 			signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}

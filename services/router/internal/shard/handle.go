@@ -434,8 +434,8 @@ func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.Val
 	return reply, nil
 }
 
-// result is the value and error of an operation on the shard's goroutine.
-type result[R any] struct {
+// callResult is the value and error of an operation on the shard's goroutine.
+type callResult[R any] struct {
 	value R
 	err   error
 }
@@ -444,8 +444,8 @@ type result[R any] struct {
 // done.
 func callShard[R any](ctx context.Context, o *Handle, start func(sh *shard, done func(R, error))) (R, error) {
 	var zero R
-	results := make(chan result[R], 1)
-	if !o.send(funcEvent(func(sh *shard) { start(sh, func(value R, err error) { results <- result[R]{value, err} }) })) {
+	results := make(chan callResult[R], 1)
+	if !o.send(funcEvent(func(sh *shard) { start(sh, func(value R, err error) { results <- callResult[R]{value, err} }) })) {
 		return zero, publish.ErrShardMoving
 	}
 	select {

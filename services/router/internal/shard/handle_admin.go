@@ -105,6 +105,9 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 				sh.ledger.Count(queue, counter, uint64(n))
 			}
 			resume(uncertain)
+			if uncertain || n > 0 && counter == ledger.Discarded {
+				sh.results.MarkUncertain(queue)
+			}
 			if n > 0 || uncertain {
 				sh.executions.Track(queue)
 				sh.executions.Touch(queue)
@@ -174,7 +177,10 @@ func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (wire.LedgerAudit,
 // AcceptLoss writes off the messages that are known or suspected to be lost from remote brokers. It
 // returns once that is committed.
 func (o *Handle) AcceptLoss(ctx context.Context, q wire.AcceptLossRequest) (wire.AcceptLossReply, error) {
-	return callShard(ctx, o, func(sh *shard, done func(wire.AcceptLossReply, error)) { sh.accounts.AcceptLosses(q, done) })
+	return callShard(ctx, o, func(sh *shard, done func(wire.AcceptLossReply, error)) {
+		sh.results.MarkAllUncertain()
+		sh.accounts.AcceptLosses(q, done)
+	})
 }
 
 // EntryState returns the delivery state of a message.
@@ -198,6 +204,9 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 		return shardhost.AdminBatchResult{}, err
 	}
 	n, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
+		if step.Action == shardhost.OpCancel && (step.Queue == "" || step.ID == protocol.MessageID{}) { // the retry service stores no results
+			sh.results.MarkAllUncertain()
+		}
 		if err := sh.pausedAdmin.Apply(&step, func(n int64) { done(n, nil) }); err != nil {
 			done(0, err)
 		}

@@ -51,6 +51,7 @@ func (sh *shard) wireControls() {
 			OnRemoved: func(queueName string, id protocol.MessageID) {
 				sh.executions.UnmarkDeadLetter(queueName, id)
 				sh.blocks.Recheck(queueName, true, id)
+				sh.results.Cancelled(queueName, id)
 			},
 		},
 

@@ -20,6 +20,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	}
 	sh.backlog.Open()
 	sh.keys.Open()
+	sh.results.Open(led.Results())
 	sh.jobs.Open()
 	sh.tracker.Open(led.Secret())
 	sh.sender.Open()
@@ -52,6 +53,9 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.expirer.Track(e, nil)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
+	if !e.Decided {
+		sh.results.Resumed(q.Name, e.ID)
+	}
 	if e.Unique && !e.Decided {
 		sh.keys.Add(e)
 	}
@@ -98,6 +102,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.queues.Routes.TrimIdle()
 	sh.expirer.Tick()
 	sh.keys.Tick()
+	sh.results.Tick()
 	sh.queues.Routes.ServeNewQueues()
 	more := sh.dispatch()
 	sh.queues.Routes.ReleaseUnusedSlots(more)
@@ -129,7 +134,7 @@ func (sh *shard) nextTick() int64 {
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
-		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(),
+		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -59,6 +59,7 @@ func (sh *shard) countOrPurgeJobs(q *wire.ShardDefineRequest) (reply wire.ShardD
 
 // purgeRemoteQueue discards a queue's remote messages and deletes the remote queue.
 func (sh *shard) purgeRemoteQueue(name string) {
+	sh.results.MarkUncertain(name)
 	for _, r := range sh.stores.Remotes {
 		for e := range r.Store.Entries() {
 			if e.Queue.Name == name {

@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -40,6 +41,8 @@ type shard struct {
 	clock        clock.Tick
 	executions   execution.Table
 	emitter      followup.Emitter
+	results      result.Table
+	finder       result.Finder
 
 	stores stores.Set
 
@@ -125,6 +128,10 @@ func (sh *shard) Handle(events []event) {
 // Committed passes a completed ledger commit to the component that requested it. The builtin store
 // translates message commits into the broker.Shard callbacks that all stores use.
 func (sh *shard) Committed(c *ledger.Commit) {
+	if len(c.Entries) > 0 && c.Entries[0].IsResult() {
+		sh.results.Committed(c)
+		return
+	}
 	sh.queues.Delayed.Committed(c)
 	if len(c.Entries) > 0 && c.Entries[0].Unique {
 		sh.keys.Committed(c)
@@ -162,6 +169,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	}
 	sh.executions.Start(q.Name)
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
+	sh.results.Resumed(q.Name, e.ID)
 	sh.expirer.Track(e, m)
 	sh.blocks.SetLocation(e, true, false)
 	switch {
@@ -267,13 +275,19 @@ func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) 
 // Loaded passes a loaded body to the peeks and moves that wait for it, or else to the builtin store. If the
 // entry is also being loaded for delivery, that load has a result of its own.
 func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-	if !sh.reader.Deliver(e, m, meta, err) {
+	if !sh.reader.Deliver(e, m, meta, err) && !e.IsResult() {
 		sh.builtinStore.Loaded(e, m, err)
 	}
 }
 
 // Read receives a body that dispatch has requested.
 func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
+
+// onSettling (step 6) runs before a settlement is staged.
+func (sh *shard) onSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
+	sh.executions.Touch(q.Name)
+	sh.results.Settling(e, q, cause)
+}
 
 // Settled (step 6) advances e's group after e's settlement is committed.
 func (sh *shard) Settled(e *broker.Entry) {

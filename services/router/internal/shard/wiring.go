@@ -38,6 +38,7 @@ func (sh *shard) wire() {
 	sh.wireRequests()
 	sh.wireControls()
 	sh.wireExecutions()
+	sh.wireResults()
 }
 
 func (sh *shard) wireQueues() {
@@ -52,7 +53,7 @@ func (sh *shard) wireQueues() {
 		Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
 	}
 	sh.backlog = queue.Backlog{
-		Clock: &sh.clock, OnSettling: sh.executions.Touch, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
+		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
 	}
 	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive}
 	sh.consumers = queue.Consumers{
@@ -84,6 +85,7 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
+		StoreResult: sh.results.Succeeded, EnsureDefined: sh.jobs.EnsureDefined,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
@@ -121,7 +123,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Tracer: sh.env.Tracer, TargetsKnown: sh.env.HandoverTargets.Known,
+		Tracer: sh.env.Tracer, TargetsKnown: sh.env.HandoverTargets.Known, OnDeadLettered: sh.results.DeadLettered,
 	}
 	sh.blocks = failure.Blocks{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,

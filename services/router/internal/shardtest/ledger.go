@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -162,3 +163,13 @@ func (*Ledger) SetSettledBy(*ledger.Entry, *ledger.Worker, time.Duration) {}
 
 // WorkerEpoch returns l.Owner.
 func (l *Ledger) WorkerEpoch() uint64 { return l.Owner }
+
+// Find returns the entry of a message in a queue, or nil.
+func (l *Ledger) Find(queue string, id protocol.MessageID) *ledger.Entry {
+	for e := range l.EntriesIn(func(q *ledger.Queue) bool { return q.Name == queue }) {
+		if e.ID == id {
+			return e
+		}
+	}
+	return nil
+}

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -16,6 +17,7 @@ import (
 type Ledger interface {
 	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
+	Find(queue string, id protocol.MessageID) *ledger.Entry
 	ReturnedAt(e *ledger.Entry) int64
 	TraceState(e *ledger.Entry) (spans string, lastFailure int64)
 }

@@ -1,0 +1,64 @@
+package ledger_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire/format"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	gate := format.NewGate(format.Current())
+	withGate := func(o *ledger.Options) { o.Gate = gate }
+	l := openLedger(t, nc, "test-00", withGate)
+	entries := l.publish(3, "q")
+	l.do(func(led *ledger.Ledger) {
+		meta := &message.Meta{Queue: "q", FinalState: uint8(ledger.Acknowledged), Due: 7}
+		if err := led.StoreResult(&message.Message{}, meta); protocol.CodeOf(err) != protocol.CodeUnsupported {
+			t.Errorf("before finalizing: got %v, want UNSUPPORTED", err)
+		}
+		gate.Set(format.Newest)
+		for _, e := range entries[:2] {
+			if got := led.Find("q", e.ID); got != e {
+				t.Errorf("got entry %+v, want %+v", got, e)
+			}
+			if err := led.StoreResult(&message.Message{ID: e.ID, Body: []byte("output")}, meta); err != nil {
+				t.Error(err)
+			}
+			led.Settle(e, ledger.Acknowledged, nil)
+		}
+	})
+	l.until(t, "the settlements", func() bool { return l.commits(ledger.KindSettle) == 2 })
+	l.do(func(led *ledger.Ledger) {
+		if got := led.Find("q", entries[0].ID); got != nil {
+			t.Errorf("got the settled entry %+v, want none", got)
+		}
+		led.DeleteResult(slices.Collect(led.Results())[0])
+	})
+	l.publish(1, "other")
+	newest, err := jslog.New(nc, jslogtest.StreamName, "test-00", nil).Newest(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.Compact(newest.Seq + 1)
+	for watermark := uint64(0); watermark <= newest.Seq; l.publish(1, "other") {
+		l.do(func(led *ledger.Ledger) { watermark = led.Audit().LowWatermark })
+	}
+	l.stop()
+	openLedger(t, nc, "test-00", withGate).do(func(led *ledger.Ledger) {
+		all := slices.Collect(led.Results())
+		if len(all) != 1 || all[0].ID != entries[1].ID || all[0].FinalState() != ledger.Acknowledged || all[0].Due != 7 || all[0].Size != 6 {
+			t.Errorf("got the results %+v, want only that of the second message", all)
+		}
+		if q := led.Queue("q"); q.Live != 1 || q.Counters[ledger.Published] != 3 || q.Counters[ledger.Discarded] != 0 || led.Find("q", entries[2].ID) == nil {
+			t.Errorf("got %+v, want one of three published messages", q)
+		}
+	})
+}

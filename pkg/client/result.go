@@ -1,0 +1,178 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// MessageStatus holds the state of a message and, once it has finished, its result or error.
+type MessageStatus = protocol.MessageStatus
+
+// ResultTTL makes the queue keep the result or error of each finished message for d, which WaitResult requires. The
+// resolution and minimum are one millisecond. By default, a queue keeps no results. Observers cannot have this option.
+func ResultTTL(d time.Duration) QueueOption { return option("result_ttl_ms", d.Milliseconds()) }
+
+// ResultMaxBytes limits the total size of the queue's kept results, counting protocol.ResultOverhead for each. Those
+// that expire first are evicted. The minimum is 1 MiB, and the default is 256 MiB. It requires ResultTTL.
+func ResultMaxBytes(n int64) QueueOption { return option("result_max_bytes", n) }
+
+// MessageStatus returns the status of the message with the given Receipt.Handle. Any client whose user may publish to
+// the message's queue can use the handle. MessageStatus returns NOT_FOUND if the message has finished and its result is
+// not kept (see ResultTTL).
+func (c *Client) MessageStatus(ctx context.Context, handle string) (MessageStatus, error) {
+	return c.fetchMessage(ctx, handle, 0)
+}
+
+func (c *Client) fetchMessage(ctx context.Context, handle string, wait time.Duration) (MessageStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	return c.requestMessage(ctx, handle, statusRequest{
+		action: "read the status of", subject: clientwire.SubjectMessageStatus, wait: wait, failsFast: !c.clustered,
+		body: clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()},
+	})
+}
+
+func (c *Client) requestMessage(ctx context.Context, handle string, q statusRequest) (status MessageStatus, _ error) {
+	if _, _, err := scope.ParseHandle(handle); err != nil {
+		return status, err
+	}
+	q.action += " message " + handle
+	err := c.requestStatus(ctx, q, &status)
+	return status, err
+}
+
+// WaitMessage returns when the message with the given Receipt.Handle has finished. A dead or cancelled message is not an
+// error: check the State. WaitMessage outlasts outages. If the deadline of ctx passes, it returns the latest status and
+// TIMEOUT. It returns UNSUPPORTED if the queue keeps no results, and the other errors of MessageStatus.
+func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus, error) {
+	var latest MessageStatus
+	cause := "there was no reply"
+	for wait := time.Millisecond; ctx.Err() == nil; wait = maxWait { // the first reply provides a status for the timeout
+		next := time.Now().Add(min(wait, repeatDelay))
+		switch status, err := c.fetchMessage(ctx, handle, wait); {
+		case err == nil && status.Finished:
+			return status, nil
+		case err == nil:
+			latest, cause = status, "its state is "+string(status.State)
+		case ctx.Err() != nil:
+		case !isTransient(err), errors.Is(err, errClosed()):
+			return latest, err
+		default:
+			cause = protocol.AsError(err).Message
+		}
+		waitFor(ctx, nil, time.Until(next))
+	}
+	return latest, contextError(ctx, fmt.Sprintf("timed out waiting for message %s: %s", handle, cause))
+}
+
+// WaitResult is like WaitMessage, but returns the output of the handler. If there is none, it returns the error of
+// MessageStatus.Err, such as FUNCTION_FAILED with the last error of a message that was dead-lettered.
+func (c *Client) WaitResult(ctx context.Context, handle string) ([]byte, error) {
+	status, err := c.WaitMessage(ctx, handle)
+	if err != nil {
+		return nil, err
+	}
+	return status.Result, status.Err()
+}
+
+// CancelMessage deletes the message with the given Receipt.Handle, and cancels the context of its running handler. It
+// retries during an outage as Publish does, and is idempotent while the queue keeps the result.
+//
+// CancelMessage returns CONFLICT if the message has succeeded or is dead, UNSUPPORTED if it is inside a remote broker that
+// cannot remove it, and the errors of MessageStatus.
+func (c *Client) CancelMessage(ctx context.Context, handle string) (MessageStatus, error) {
+	return c.requestMessage(ctx, handle, statusRequest{
+		action: "cancel", subject: clientwire.SubjectMessageCancel, wait: cancelWait, body: clientwire.MessageCancelRequest{Handle: handle, Actor: c.name},
+	})
+}
+
+// progressInterval is the least time between two progress reports of a delivery.
+const progressInterval = 100 * time.Millisecond
+
+// handlerReport collects the result and the progress of one running handler.
+type handlerReport struct {
+	keepsResult bool // see frame.Delivery
+
+	mu         sync.Mutex
+	isSealed   bool
+	result     []byte
+	resultSize int
+	progress   []byte      // a report that waits for throttle
+	throttle   *time.Timer // runs for progressInterval after each report
+}
+
+// KeepsResult reports whether the queue has a ResultTTL, without which the handler's result is discarded.
+func (d *Delivery) KeepsResult() bool { return d.report.keepsResult }
+
+// SetResult sets the result of the delivery, which is stored with its acknowledgment if the queue has a ResultTTL. The
+// result of a job is the output of its function. SetResult copies data, and has no effect after the handler has returned.
+//
+// A result above protocol.MaxResultBytes is not stored. The message still succeeds, and its status has a ResultError.
+func (d *Delivery) SetResult(data []byte) {
+	r := &d.report
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.result, r.resultSize = nil, len(data); r.keepsResult && len(data) <= protocol.MaxResultBytes {
+		r.result = bytes.Clone(data)
+	}
+}
+
+// SetProgress makes the JSON encoding of v the MessageStatus.Progress of the running attempt. It does not wait for the
+// mesh, and sends at most ten values a second, including the latest. It returns INVALID_ARGS if v has no JSON encoding,
+// and PAYLOAD_TOO_LARGE above protocol.MaxProgressBytes. It has no effect after the handler has returned.
+func (d *Delivery) SetProgress(v any) error {
+	value, err := json.Marshal(v)
+	if err != nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid progress: %v", err)
+	}
+	if len(value) > protocol.MaxProgressBytes {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the progress of %d bytes exceeds the limit of %d: report a summary", len(value), protocol.MaxProgressBytes)
+	}
+	r := &d.report
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.progress = value; r.throttle == nil && d.handlerCtx.Context != nil {
+		d.sendProgressLocked()
+	}
+	return nil
+}
+
+// sendProgressLocked sends the latest progress, unless that was already done.
+func (d *Delivery) sendProgressLocked() {
+	r := &d.report
+	if r.throttle = nil; r.progress == nil || r.isSealed {
+		return
+	}
+	body, _ := json.Marshal(clientwire.Progress{Token: lastToken(d.record.key), Value: r.progress}) //nolint:errchkjson // the value is valid JSON
+	// Progress is advisory, so a report that is lost with the connection is not repeated.
+	_ = d.assignment.worker.c.nc.Publish(clientwire.SubjectOutcome+d.record.shard+"."+clientwire.OutcomeProgress, body)
+	r.progress, r.throttle = nil, time.AfterFunc(progressInterval, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		d.sendProgressLocked()
+	})
+}
+
+// seal ends the reports. If end is an acknowledgment, seal adds the result, or only its size if that exceeds room bytes.
+func (r *handlerReport) seal(end *settlement, room func() int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.isSealed = true; r.throttle != nil {
+		r.throttle.Stop()
+	}
+	if end.outcome != protocol.Acknowledged {
+		return
+	}
+	if end.resultSize = r.resultSize; len(r.result) > 0 && len(r.result) <= room() {
+		end.result = r.result
+	}
+}

@@ -1,0 +1,258 @@
+package result
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// VerbStatus is served by the owner of a router shard: Request → protocol.MessageStatus.
+const VerbStatus = "status"
+
+// Request requests the status of a message from its router shard.
+type Request struct {
+	shardhost.FindRequest
+	WaitMs int64 `json:"wait_ms,omitempty"` // see clientwire.MessageStatusRequest
+	// Cancelled reports that the caller has deleted the message. The shard stores that, unless it has a result.
+	Cancelled bool `json:"cancelled,omitempty"`
+}
+
+// Finder determines the status of the messages of one shard.
+//
+// A message that is not in the shard may be in the retry service, in the dlq service or inside a remote broker. It can
+// move between those only through the shard. The finder therefore watches for its arrival while it queries the services,
+// and starts again if it arrives.
+type Finder struct {
+	Table  *Table
+	Stores *stores.Set
+	Ledger *ledger.Ledger
+	Reader *shardhost.Reader
+	// Call runs f on the shard's goroutine, and waits until f or a later event calls done.
+	Call func(ctx context.Context, f func(done func())) error
+	// Post runs f on the shard's goroutine without waiting.
+	Post func(f func()) bool
+	// Closed returns a channel that is closed when the shard has closed.
+	Closed func() <-chan struct{}
+	// FindElsewhere queries the shard's dlq shard or else its retry shard.
+	FindElsewhere func(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error)
+}
+
+// lookup is the state of one Request.
+type lookup struct {
+	*Finder
+	Request
+
+	changed chan struct{} // see Table.watch
+}
+
+// Status serves a Request. It must not be called on the shard's goroutine.
+func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
+	l := &lookup{f, q, make(chan struct{}, 1)}
+	defer f.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
+	s, err := l.resolve(ctx)
+	if err != nil || s.Finished || q.WaitMs == 0 {
+		return s, err
+	}
+	parked, done := mesh.Park(ctx)
+	defer done()
+	parked, cancel := context.WithTimeout(parked, time.Duration(q.WaitMs)*time.Millisecond)
+	defer cancel()
+	for err == nil && !s.Finished && parked.Err() == nil {
+		select {
+		case <-l.changed:
+		case <-parked.Done():
+		case <-f.Closed():
+			return s, publish.ErrShardMoving
+		}
+		s, err = l.resolve(ctx)
+	}
+	return s, err
+}
+
+// resolve returns the current status.
+func (l *lookup) resolve(ctx context.Context) (protocol.MessageStatus, error) {
+	for {
+		s, isCertain, err := l.search(ctx)
+		if err != nil {
+			return protocol.MessageStatus{}, err
+		}
+		if !isCertain {
+			continue
+		}
+		s.MessageID, s.Queue = l.MessageID.String(), l.Queue
+		s.Handle = scope.Handle(l.Queue, s.MessageID)
+		s.Finished = s.State == protocol.MessageSucceeded || s.State == protocol.MessageDead || s.State == protocol.MessageCancelled
+		return s, nil
+	}
+}
+
+// search queries the shard and, if necessary, the other services. isCertain is false if the message has moved meanwhile.
+func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertain bool, _ error) {
+	var local protocol.MessageStatus
+	var refusal error
+	err := l.Call(ctx, func(done func()) {
+		l.inspect(func(s protocol.MessageStatus, err error) {
+			local, refusal = s, err
+			done()
+		})
+	})
+	switch {
+	case err != nil:
+		return protocol.MessageStatus{}, false, err
+	case refusal != nil:
+		return local, false, refusal
+	case local.State == protocol.MessageDead: // a redrive is confirmed before the message reaches the shard
+		if s, err := l.FindElsewhere(ctx, true, l.FindRequest); err == nil && s.State == protocol.MessageReady {
+			return s, true, nil
+		}
+	case local.State != "":
+		return local, true, nil
+	default:
+		for _, inDLQ := range []bool{false, true} {
+			if s, err := l.FindElsewhere(ctx, inDLQ, l.FindRequest); err != nil || s.State != "" {
+				return s, true, err
+			}
+		}
+	}
+	return l.confirm(ctx, local)
+}
+
+// confirm completes a search that has found the message in no other service. local is its status in the shard.
+func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ protocol.MessageStatus, isCertain bool, _ error) {
+	absent := make(chan protocol.MessageState, 1)
+	err := l.Call(ctx, func(done func()) {
+		if l.Cancelled && local.State == "" && len(l.changed) == 0 {
+			l.Table.Cancelled(l.Queue, l.MessageID)
+		}
+		absent <- l.stateIfAbsent()
+		if local.State != "" || l.Table.uncommitted == 0 || stores.AfterCommit(l.Ledger, done) != nil {
+			done()
+		}
+	})
+	if err != nil {
+		return local, false, err
+	}
+	if l.Cancelled && local.State == "" {
+		return protocol.MessageStatus{State: protocol.MessageCancelled}, true, nil
+	}
+	if len(l.changed) > 0 || local.State != "" {
+		return local, len(l.changed) == 0, nil
+	}
+	if local.State = <-absent; local.State != "" {
+		return local, true, nil
+	}
+	return local, true, protocol.Errorf(protocol.CodeNotFound, "message %s is not in queue %s, and no result of it is kept: "+
+		"it was never published there or was purged, or its result has expired (see the queue option result_ttl_ms)", l.MessageID, l.Queue)
+}
+
+// stateIfAbsent returns the state of a message that no ledger holds, or "" if it does not exist.
+func (l *lookup) stateIfAbsent() protocol.MessageState {
+	switch {
+	case !l.Stores.IsOnRemote(l.Queue):
+		return ""
+	case l.Table.horizons.precedes(l.Queue, l.MessageID):
+		return protocol.MessagePending
+	default:
+		return protocol.MessageUnknown
+	}
+}
+
+// inspect calls done with the status of the message in the shard, which has no State if there is none.
+func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
+	l.Table.watch(l.MessageID, l.changed)
+	select {
+	case <-l.changed:
+	default:
+	}
+	result := l.Table.find(l.Queue, l.MessageID)
+	var e *broker.Entry
+	if result == nil || result.FinalState() != ledger.Acknowledged {
+		e = l.Stores.Find(l.Queue, l.MessageID)
+	}
+	switch {
+	case result != nil && (e == nil || isLeaving(e)):
+		l.load(result, done)
+	case l.WaitMs > 0 && discardsResults(l.Table.Queues.Lookup(l.Queue)):
+		done(protocol.MessageStatus{}, protocol.Errorf(protocol.CodeUnsupported,
+			"cannot wait for message %s, because queue %s keeps no results: set its option result_ttl_ms (`waybill queue define --result-ttl`)", l.MessageID, l.Queue))
+	case e == nil:
+		done(protocol.MessageStatus{}, nil)
+	default:
+		l.describe(e, func(s protocol.MessageStatus) { done(s, nil) })
+	}
+}
+
+// discardsResults reports whether q is known to keep no results. The first worker of a route can still set the option.
+func discardsResults(q *queue.Queue) bool {
+	return q != nil && !q.KeepsResults() && (q.Jobs != nil && q.Jobs.Definition != nil || q.Jobs == nil && q.ConsumerCount() > 0)
+}
+
+func isLeaving(e *broker.Entry) bool {
+	return e.Decided || queue.StateOf(e) == queue.StateSettled || delivery.IsRecording(e)
+}
+
+// load reads a result from the log.
+func (l *lookup) load(result *ledger.Entry, done func(protocol.MessageStatus, error)) {
+	l.Reader.Load(l.Ledger, []*ledger.Entry{result}, func(_ int, _ *ledger.Entry, m *message.Message, meta message.Meta, err error) {
+		switch {
+		case err != nil:
+			done(protocol.MessageStatus{}, err)
+		case m == nil: // it was deleted during the read
+			l.inspect(done)
+		default:
+			done(statusOf(m, &meta), nil)
+		}
+	}, func() {})
+}
+
+func statusOf(m *message.Message, meta *message.Meta) protocol.MessageStatus {
+	s := protocol.MessageStatus{
+		State: protocol.MessageCancelled, Attempt: meta.Attempt, FinishedAt: shardhost.TimeOf(m.PublishedAt), KeptUntil: shardhost.TimeOf(meta.Due),
+	}
+	switch ledger.Counter(meta.FinalState) { //nolint:exhaustive // any other cause is a cancellation
+	case ledger.Acknowledged:
+		s.State, s.Result, s.ResultError = protocol.MessageSucceeded, m.Body, meta.Error
+	case ledger.DeadLettered:
+		s.State, s.Reason = protocol.MessageDead, meta.Reason
+		s.Error, s.Stack = message.SplitError(meta.Error)
+	case ledger.ExpiredUnstarted:
+		s.Reason = protocol.ReasonExpired
+	}
+	return s
+}
+
+// describe calls done with the status of an entry of the shard.
+func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
+	s, now := protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt}, l.Table.Clock
+	switch d, isInFlight := delivery.DeliveryOf(e); {
+	case isInFlight:
+		s.State, s.Progress = protocol.MessageRunning, d.Progress
+		if d.Consumer != nil {
+			s.StartedAt = shardhost.TimeOf(now.Wall - (now.Now - d.Started))
+		}
+	case e.Due > now.Wall && !stores.IsRemote(e):
+		l.Reader.LoadMeta(l.Ledger, e, func(meta *message.Meta) { done(shardhost.StatusOf(protocol.MessageDelayed, e, meta)) })
+		return
+	case e.Due > now.Wall:
+		s = shardhost.StatusOf(protocol.MessageDelayed, e, new(l.Stores.Of(e).Meta(e)))
+	case isLeaving(e): // it has finished, but that is not committed
+		s.State = protocol.MessageRunning
+	case queue.StateOf(e) == queue.StateRecovering:
+		s.State = protocol.MessagePending
+	}
+	if isLeaving(e) {
+		l.Ledger.Flush()
+	}
+	done(s)
+}

@@ -1,0 +1,348 @@
+// Package result keeps the results of finished messages, and reports the status of any message
+// (docs/decisions/0057-results.md).
+package result
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+)
+
+const (
+	// sweepInterval is the least time between two scans of the queues for expired results.
+	sweepInterval = time.Second
+	// maxPerSweep limits the deletions of one sweep, so that deliveries are not delayed.
+	maxPerSweep = 16384
+	// quotaDivisor limits the results of all shards to a quarter of the memory quota and of the storage quota.
+	quotaDivisor = 4
+)
+
+// Ledger is the part of ledger.Ledger that a Table uses.
+type Ledger interface {
+	StoreResult(m *message.Message, meta *message.Meta) error
+	DeleteResult(e *ledger.Entry)
+	Flush()
+}
+
+// Table indexes the results in one shard's ledger, and deletes them when they expire or exceed a limit. It must be used
+// on the shard's goroutine.
+type Table struct {
+	Clock  *clock.Tick
+	Ledger Ledger
+	Queues *queue.Table
+	// Quota returns the shard's part of the mesh's quotas. Zero means unknown.
+	Quota func() wire.Usage
+
+	byQueue     map[string]*queueResults
+	usage       wire.Usage
+	uncommitted int   // results that are staged
+	nextSweep   int64 // Unix nanoseconds; 0 if there is no result
+	lastSweep   int64
+	horizons    horizons
+	watches     map[protocol.MessageID][]chan struct{}
+}
+
+// queueResults holds the results of one queue.
+type queueResults struct {
+	byID     map[protocol.MessageID]*ledger.Entry
+	byExpiry ready.Heap // also holds deleted results until they are first
+	bytes    int64
+}
+
+// Open prepares the table for use, and indexes the results that the ledger holds.
+func (t *Table) Open(stored iter.Seq[*ledger.Entry]) {
+	t.byQueue, t.watches = make(map[string]*queueResults), make(map[protocol.MessageID][]chan struct{})
+	t.MarkAllUncertain()
+	for e := range stored {
+		t.add(e)
+	}
+}
+
+// Succeeded stages the result of an acknowledgment, in a queue that keeps results.
+func (t *Table) Succeeded(a delivery.Ack) {
+	meta := t.metaOf(a.Entry, a.Queue, ledger.Acknowledged)
+	if a.Worker != nil {
+		meta.Source = a.Worker.Name
+	}
+	size := max(a.ResultSize, len(a.Result))
+	if size == len(a.Result) && size <= protocol.MaxResultBytes && t.stage(a.Entry.ID, a.Result, &meta) {
+		return
+	}
+	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", protocol.MaxResultBytes)
+	if size <= protocol.MaxResultBytes {
+		meta.Error = fmt.Sprintf("its result of %d bytes was not kept: it did not fit into the acknowledgment, or result_ttl_ms was set after the attempt started", size)
+	}
+	t.Queues.EntryLogger(a.Entry).Warn("result was not kept", "error", meta.Error)
+	t.stage(a.Entry.ID, nil, &meta)
+}
+
+// Settling must be called before each settlement, with the counter that gives its cause.
+func (t *Table) Settling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
+	if cause != ledger.Acknowledged || !q.KeepsResults() {
+		t.finish(e.ID, q, t.metaOf(e, q, cause))
+	}
+}
+
+// DeadLettered must be called when a message is dead-lettered with the given state.
+func (t *Table) DeadLettered(e *broker.Entry, dead *broker.Meta) {
+	q := t.Queues.Of(e)
+	meta := t.metaOf(e, q, ledger.DeadLettered)
+	meta.Attempt, meta.Reason, meta.Error = dead.Attempt, dead.Reason, message.Truncate(dead.Error, protocol.MaxErrorText)
+	t.finish(e.ID, q, meta)
+}
+
+// Cancelled records that a message was deleted inside a remote broker or the retry service.
+func (t *Table) Cancelled(name string, id protocol.MessageID) {
+	q := t.Queues.GetOrTemporary(name)
+	t.finish(id, q, t.metaOf(&broker.Entry{}, q, ledger.Discarded))
+}
+
+func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) message.Meta {
+	return message.Meta{
+		Queue: q.Name, Generation: e.Generation, Attempt: e.Attempt, FinalState: uint8(state),
+		Due: t.Clock.Wall + q.Policy.ResultTTLMs*int64(time.Millisecond),
+	}
+}
+
+// finish stages a result without output, or records that the message has finished without a result.
+func (t *Table) finish(id protocol.MessageID, q *queue.Queue, meta message.Meta) {
+	if !q.KeepsResults() || !t.stage(id, nil, &meta) {
+		t.horizons.raise(q.Name, min(publishTime(id), t.Clock.Wall))
+		t.notify(id)
+	}
+}
+
+// stage reports whether the ledger has accepted the result.
+func (t *Table) stage(id protocol.MessageID, output []byte, meta *message.Meta) bool {
+	if t.Ledger.StoreResult(&message.Message{ID: id, PublishedAt: t.Clock.Wall, Body: output}, meta) != nil {
+		return false
+	}
+	if t.uncommitted++; len(t.watches[id]) > 0 {
+		t.Ledger.Flush()
+	}
+	return true
+}
+
+// Committed must be called for each commit that concerns a result.
+func (t *Table) Committed(c *ledger.Commit) {
+	if c.Kind != ledger.KindAccept {
+		return
+	}
+	t.uncommitted--
+	e := c.Entries[0]
+	r := t.add(e)
+	t.notify(e.ID)
+	if q := t.Queues.Lookup(e.Queue.Name); q != nil && q.KeepsResults() {
+		for limit := cmp.Or(q.Policy.ResultMaxBytes, protocol.DefaultResultMaxBytes); r.bytes > limit; {
+			t.deleteFirst(r)
+		}
+	}
+}
+
+// add indexes a stored result, and returns the results of its queue. A success is final, even if the message runs again.
+// Any other result yields to a later one.
+func (t *Table) add(e *ledger.Entry) *queueResults {
+	r := t.byQueue[e.Queue.Name]
+	if r == nil {
+		r = &queueResults{byID: make(map[protocol.MessageID]*ledger.Entry), byExpiry: ready.NewDueHeap()}
+		t.byQueue[e.Queue.Name] = r
+	}
+	if old := r.byID[e.ID]; old != nil && old.FinalState() == ledger.Acknowledged {
+		t.Ledger.DeleteResult(e)
+		return r
+	} else if old != nil {
+		t.delete(r, old)
+	}
+	r.byID[e.ID] = e
+	r.byExpiry.Add(e)
+	t.count(r, e, 1)
+	t.planSweep(e.Due)
+	if t.exceedsQuota() {
+		t.planSweep(t.Clock.Wall)
+	}
+	return r
+}
+
+// Resumed must be called when a message joins the shard or is about to be redriven. It deletes an earlier result other
+// than a success.
+func (t *Table) Resumed(name string, id protocol.MessageID) {
+	if r := t.byQueue[name]; r != nil {
+		if e := r.byID[id]; e != nil && e.FinalState() != ledger.Acknowledged {
+			t.delete(r, e)
+		}
+	}
+	t.notify(id)
+}
+
+// find returns the unexpired result of a message, or nil.
+func (t *Table) find(name string, id protocol.MessageID) *ledger.Entry {
+	r := t.byQueue[name]
+	if r == nil || r.byID[id] == nil {
+		return nil
+	}
+	e := r.byID[id]
+	if e.Due <= t.Clock.Wall {
+		t.evict(r, e)
+		return nil
+	}
+	return e
+}
+
+func (t *Table) count(r *queueResults, e *ledger.Entry, sign int64) {
+	r.bytes += sign * e.ResultSize()
+	t.usage = t.usage.Add(wire.Usage{Memory: sign * protocol.ResultOverhead, Storage: sign * e.ResultSize()})
+}
+
+func (t *Table) delete(r *queueResults, e *ledger.Entry) {
+	delete(r.byID, e.ID)
+	t.count(r, e, -1)
+	t.Ledger.DeleteResult(e)
+}
+
+// evict deletes a result that nothing replaces.
+func (t *Table) evict(r *queueResults, e *ledger.Entry) {
+	t.delete(r, e)
+	t.horizons.raise(e.Queue.Name, min(publishTime(e.ID), t.Clock.Wall))
+}
+
+// deleteFirst evicts the result that expires first.
+func (t *Table) deleteFirst(r *queueResults) {
+	e := r.byExpiry.First()
+	r.byExpiry.RemoveFirst()
+	if r.byID[e.ID] == e {
+		t.evict(r, e)
+	}
+}
+
+// exceedsQuota reports whether the results exceed their share of the memory quota or of the storage quota.
+func (t *Table) exceedsQuota() bool {
+	quota := t.Quota()
+	return quota.Memory > 0 && t.usage.Memory*quotaDivisor > quota.Memory || quota.Storage > 0 && t.usage.Storage*quotaDivisor > quota.Storage
+}
+
+func (t *Table) planSweep(at int64) {
+	at = max(at, t.lastSweep+int64(sweepInterval))
+	t.nextSweep = min(cmp.Or(t.nextSweep, at), at)
+}
+
+// Tick deletes the expired results, and those that exceed the shard's share of a quota.
+func (t *Table) Tick() {
+	if t.NextDeadline() > t.Clock.Now {
+		return
+	}
+	t.lastSweep, t.nextSweep = t.Clock.Wall, 0
+	t.evictExcess()
+	left := maxPerSweep
+	for name, r := range t.byQueue {
+		for ; left > 0 && len(r.byID) > 0 && r.byExpiry.First().Due <= t.Clock.Wall; left-- {
+			t.deleteFirst(r)
+		}
+		if len(r.byID) == 0 {
+			delete(t.byQueue, name)
+		} else {
+			t.planSweep(r.byExpiry.First().Due)
+		}
+	}
+	if left == 0 {
+		t.nextSweep = t.Clock.Wall
+	}
+}
+
+// evictExcess shrinks the largest queues until the results fit the quotas. Among equals, the oldest results go first.
+func (t *Table) evictExcess() {
+	if !t.exceedsQuota() {
+		return
+	}
+	all := slices.DeleteFunc(slices.Collect(maps.Values(t.byQueue)), func(r *queueResults) bool { return r.bytes == 0 })
+	slices.SortFunc(all, func(a, b *queueResults) int {
+		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.byExpiry.First().Due, b.byExpiry.First().Due))
+	})
+	for limit := all[0].bytes; t.exceedsQuota(); {
+		limit = limit / 16 * 15
+		for _, r := range all {
+			for r.bytes > limit && t.exceedsQuota() {
+				t.deleteFirst(r)
+			}
+		}
+	}
+}
+
+// NextDeadline returns when Tick must run next.
+func (t *Table) NextDeadline() int64 {
+	if t.nextSweep == 0 || t.Queues.Draining {
+		return clock.Never
+	}
+	return t.Clock.Now + t.nextSweep - t.Clock.Wall
+}
+
+// watch makes the table signal c whenever a message joins the shard or finishes, until unwatch is called.
+func (t *Table) watch(id protocol.MessageID, c chan struct{}) {
+	if !slices.Contains(t.watches[id], c) {
+		t.watches[id] = append(t.watches[id], c)
+	}
+}
+
+func (t *Table) unwatch(id protocol.MessageID, c chan struct{}) {
+	if t.watches[id] = slices.DeleteFunc(t.watches[id], func(x chan struct{}) bool { return x == c }); len(t.watches[id]) == 0 {
+		delete(t.watches, id)
+	}
+}
+
+func (t *Table) notify(id protocol.MessageID) {
+	for _, c := range t.watches[id] {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// MarkUncertain records that messages of a queue were deleted without a result.
+func (t *Table) MarkUncertain(name string) { t.horizons.raise(name, t.Clock.Wall) }
+
+// MarkAllUncertain is like MarkUncertain for all queues.
+func (t *Table) MarkAllUncertain() { t.horizons.all = t.Clock.Wall }
+
+// horizons holds, for each queue, the latest publish time of a message that may have finished without a kept result. A
+// remote broker cannot look up a message, but one that is newer than the horizon and has no result must be pending.
+// Queues can share a slot, which only makes the horizon later.
+type horizons struct {
+	all     int64
+	byQueue [1024]int64
+}
+
+func (h *horizons) slot(name string) *int64 {
+	return &h.byQueue[xxhash.Sum64String(name)%uint64(len(h.byQueue))]
+}
+
+func (h *horizons) raise(name string, at int64) {
+	slot := h.slot(name)
+	*slot = max(*slot, at)
+}
+
+func (h *horizons) precedes(name string, id protocol.MessageID) bool {
+	return max(h.all, *h.slot(name)) < publishTime(id)
+}
+
+// publishTime returns the time in a message ID in Unix nanoseconds, or 0 if another program has published the message.
+func publishTime(id protocol.MessageID) int64 {
+	if id.Version() != 7 {
+		return 0
+	}
+	return time.Unix(id.Time().UnixTime()).UnixNano()
+}

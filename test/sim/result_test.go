@@ -1,0 +1,141 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
+	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/sim/model"
+)
+
+// keepResults outlasts any run.
+var keepResults = client.ResultTTL(30 * 24 * time.Hour)
+
+// keepsResults reports whether the workload gives a queue the option keepResults.
+func keepsResults(queue string) bool {
+	return slices.Contains(slices.Concat(standardQueue.queues, namedQueue.queues), queue) || queue == scope.ScopedName(scope.ExecutionOf(queue), stages[0])
+}
+
+// observeMessage requests the status of a message, and records the reply. It returns a transient error.
+func (l *workload) observeMessage(m *model.Message, id string, isLast bool) error {
+	start := time.Now()
+	s, err := l.producer.MessageStatus(l.Context(), scope.Handle(m.Queue, id))
+	if isTransient(err) {
+		return err
+	}
+	if err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
+		l.Errorf("status of %s: %v", id, err)
+	}
+	o := model.Observation{Interval: model.Interval{Start: start, End: time.Now()}, State: s.State, Result: string(s.Result), IsLast: isLast}
+	l.locked(func() { m.Observations = append(m.Observations, o) })
+	return nil
+}
+
+// follow observes a message at times that coincide with its deliveries and retries.
+func (l *workload) follow(m *model.Message, id string) {
+	for _, pause := range []time.Duration{0, 10 * time.Millisecond, backoff, 2 * backoff} {
+		time.Sleep(pause)
+		l.observeMessage(m, id, false) // a failed request has no effect
+	}
+}
+
+// collectResults observes each confirmed message after the queues have drained.
+func (l *workload) collectResults() {
+	for _, m := range l.history.Messages {
+		if m.ID != "" && keepsResults(m.Queue) {
+			l.must(poll(func() error { return l.observeMessage(m, m.ID, true) }))
+		}
+	}
+}
+
+// A restarted router can receive the acknowledgment before the queue's definition.
+func TestResult_WaitsForQueueDefinition(t *testing.T) {
+	simulate(t, testseed.Seed(t), builtinBroker, func(w *world) {
+		c, started, release := w.connect(w.newHost("client")), make(chan struct{}, 2), make(chan struct{})
+		_, err := c.Define(w.Context(), jobQueue, keepResults)
+		w.must(err)
+		_, err = c.Handle(w.Context(), protocol.DefaultNamespace, "f", func(context.Context, []byte) ([]byte, error) {
+			started <- struct{}{}
+			<-release
+			return []byte("output"), nil
+		})
+		w.must(err)
+		handle := harness.Publish(w, c, client.Job(jobQueue, protocol.DefaultNamespace, "f"), "1").Handle
+		harness.Receive(w, "the job", started)
+		w.crash()
+		close(release)
+		w.start()
+		if got, err := c.WaitResult(w.Context(), handle); string(got) != "output" || err != nil || len(started) > 0 {
+			w.Errorf("got %q, %v and %d more runs, want the output of one run", got, err, len(started))
+		}
+	})
+}
+
+func TestResult_EndsWaitImmediatelyAndExpires(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work(client.ResultTTL(time.Minute))
+		id := f.publish()
+		end, handle := k.next(id, 1), scope.Handle(fixtureQueue, id)
+		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+		defer cancel()
+		if s, err := f.producer.WaitMessage(ctx, handle); protocol.CodeOf(err) != protocol.CodeTimeout || s.State != protocol.MessageRunning {
+			f.Errorf("got %+v, %v, want a running message and TIMEOUT", s, err)
+		}
+		const handlerTime = 42 * time.Second
+		began := time.Now()
+		time.AfterFunc(handlerTime, func() { end <- nil })
+		if _, err := f.producer.WaitResult(f.Context(), handle); err != nil || time.Since(began) > handlerTime+30*time.Millisecond {
+			f.Errorf("got %v after %v, want success after %v", err, time.Since(began), handlerTime)
+		}
+		time.Sleep(time.Minute)
+		if s, err := f.producer.MessageStatus(f.Context(), handle); protocol.CodeOf(err) != protocol.CodeNotFound {
+			f.Errorf("got %+v, %v after the expiry, want NOT_FOUND", s, err)
+		}
+	})
+}
+
+func TestResult_ReportsEachCause(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		_, err := f.producer.Define(f.Context(), "e/r", keepResults, client.Backoff(time.Hour))
+		f.must(err)
+		publish := func(data string, opts ...client.PublishOption) string {
+			return harness.Publish(f, f.producer, client.Queue("e", "r"), data, opts...).Handle
+		}
+		want := map[string]string{
+			publish("", client.TTL(time.Second)):        "cancelled expired  ",
+			publish("", client.UniqueKey("k")):          "cancelled   ",
+			publish("fail"):                             "delayed  failure ",
+			publish("large"):                            "succeeded   its result exceeds the limit of 262144 bytes: store it elsewhere and return a reference",
+			publish("", client.Delay(24*time.Hour)):     "delayed   ",
+			publish("", client.UniqueKey("k"), replace): "succeeded   ",
+		}
+		time.Sleep(2 * time.Second)
+		harness.Work(f, f.producer, "e", "r", func(_ context.Context, d *client.Delivery) error {
+			if string(d.Data) == "fail" {
+				return errors.New("failure")
+			}
+			d.SetResult(make([]byte, len(d.Data)<<20))
+			return nil
+		})
+		time.Sleep(time.Second)
+		f.crashAndRestart()
+		for handle, want := range want {
+			s, err := f.producer.MessageStatus(f.Context(), handle)
+			if got := fmt.Sprint(s.State, " ", s.Reason, " ", s.Error, " ", s.ResultError); got != want || err != nil {
+				f.Errorf("got %q, %v, want %q", got, err, want)
+			}
+		}
+	})
+}
+
+func replace(m *client.Message) { m.Replace = true }
