@@ -23,14 +23,14 @@ VALUES ($1, NULLIF($2, ''), NULLIF($3, ''), $4, NULLIF($5, ''), $6, $7::text::js
 //
 // exec is the transaction's method: tx.ExecContext for database/sql, or tx.Exec for pgx. The message
 // continues the trace of ctx, and its Delay and TTL count from the insert. PublishTx returns the message's
-// deduplication id, which is a random UUID unless the option DedupID sets it.
+// handle (see MessageStatus), which is empty for a topic and with the option DedupID.
 //
 // An invalid name, option or job input returns the same error as Publish and leaves the transaction unchanged.
 // Headers, the group and the deduplication id must also be valid UTF-8. An error of exec is wrapped. Errors
 // that only the mesh can detect, such as an undefined queue, are later stored in the row.
 func PublishTx[R any](
 	ctx context.Context, exec func(context.Context, string, ...any) (R, error), to Destination, data []byte, opts ...PublishOption,
-) (dedupID string, err error) {
+) (handle string, err error) {
 	m := newMessage(to, data, opts)
 	msg, err := m.encode(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func PublishTx[R any](
 	if to.function != "" && len(data) > 0 && (!json.Valid(data) || !utf8.Valid(data)) {
 		return "", protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", to.shardKey)
 	}
-	headers, group := make(map[string]string, len(msg.Header)), ""
+	headers, group, dedupID := make(map[string]string, len(msg.Header)), "", ""
 	for name, values := range msg.Header {
 		switch value := values[0]; {
 		case !utf8.ValidString(value):
@@ -53,7 +53,8 @@ func PublishTx[R any](
 		}
 	}
 	if dedupID == "" {
-		dedupID = uuid.NewString()
+		id := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
+		handle, dedupID = scope.Handle(to.shardKey, id), protocol.DedupMessageID+id
 	}
 	encoded, err := json.Marshal(headers)
 	if err != nil {
@@ -69,5 +70,5 @@ func PublishTx[R any](
 	if _, err := exec(ctx, insertOutboxRow, destination, to.namespace, to.function, data, group, dedupID, string(encoded)); err != nil {
 		return "", fmt.Errorf("failed to insert the message into waybill_outbox: %w", err)
 	}
-	return dedupID, nil
+	return handle, nil
 }

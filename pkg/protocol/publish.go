@@ -9,6 +9,10 @@ type Empty struct{}
 // Its text form has 36 characters.
 type MessageID = uuid.UUID
 
+// DedupMessageID, followed by a UUIDv7, is a deduplication ID that also makes that UUID the ID of the message. The
+// producer then knows the message's handle before the publish. Never use one UUID for two different messages.
+const DedupMessageID = "waybill-id:"
+
 // PublishAck is the reply to a committed publish. It is a superset of a JetStream PubAck, so
 // JetStream client libraries can publish to the mesh.
 type PublishAck struct {

@@ -36,7 +36,7 @@ func bind[R any](exec func(context.Context, string, ...any) (R, error)) publishF
 	}
 }
 
-// runGo runs the two transactions and returns the deduplication id of the job.
+// runGo runs the two transactions and returns the handle of the job.
 func runGo(t *testing.T, driver string, inTransaction func(func(publishFunc) error) error) (id string) {
 	t.Helper()
 	ctx := propagation.TraceContext{}.Extract(t.Context(), propagation.MapCarrier{"traceparent": traceparent})
@@ -122,8 +122,13 @@ func TestSDKs_PublishOnlyOnCommit(t *testing.T) {
 		"psycopg": s.runPython, "psycopg2": s.runPython, "django": s.runPython, "psycopg-async": s.runPython, "asyncpg": s.runPython,
 	} {
 		t.Run(driver, func(t *testing.T) {
-			id := run(t, driver)
-			checkMessages(t, driver, harness.Receive(t, "the job", jobs), harness.Receive(t, "the message", queue), harness.Receive(t, "the event", events))
+			handle := run(t, driver)
+			job := harness.Receive(t, "the job", jobs)
+			if want := "job.default." + job.ID; handle != want {
+				t.Errorf("got the handle %q, want %q", handle, want)
+			}
+			id := protocol.DedupMessageID + job.ID
+			checkMessages(t, driver, job, harness.Receive(t, "the message", queue), harness.Receive(t, "the event", events))
 			for to, id := range map[client.Destination]string{client.Job("default", "shop", "mail::send"): id, client.Topic("orders.created"): driver} {
 				if receipt, err := c.Publish(t.Context(), to, nil, client.DedupID(id)); err != nil || !receipt.Duplicate {
 					t.Errorf("publishing with the id %q: got %+v and %v, want a duplicate", id, receipt, err)

@@ -21,6 +21,7 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"move_result":         MoveResult{},
 		"dlq_move_request":    DLQMoveRequest{},
 		"dlq_move_reply":      DLQMoveReply{},
+		"find_request":        FindRequest{},
 		"paused_page":         PausedPage{},
 	})
 }

@@ -19,7 +19,7 @@ const insert =
 /**
  * Inserts a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits. No
  * connection to the mesh is needed. The message continues the current trace, and its `delayMs` and `ttlMs` count from
- * the insert. Resolves with the deduplication id, which is a random UUID unless `dedupId` is set.
+ * the insert. Resolves with the message's handle, which is empty for a topic and if `dedupId` is set.
  *
  * The driver's errors pass through. Errors that only the mesh can detect are later stored in the row.
  *
@@ -34,10 +34,11 @@ export async function publishTx(
   withMethods("query")(tx, "transaction");
   destinationRule(to, "destination");
   checkOptions("publishTx", options, messageRules);
+  const messageId = newMessageId();
   const {
     "Waybill-Function": functionId = null,
     "Waybill-Group": group = null,
-    "Nats-Msg-Id": dedupId = randomUUID(),
+    "Nats-Msg-Id": dedupId = `waybill-id:${messageId}`,
     ...headers
   } = headerRecord(to, options);
   if (Object.values(headers).some((value) => /\p{Surrogate}/u.test(value))) {
@@ -47,7 +48,18 @@ export async function publishTx(
   const payload = Buffer.from(encodePayload(data));
   if (functionId && payload.length > 0) checkJson(payload);
   await tx.query(insert, [to.name, namespace, functionId, payload, group, dedupId, JSON.stringify(headers)]);
-  return dedupId;
+  return dedupId.endsWith(messageId) ? handleOf(to, messageId) : "";
+}
+
+/** Returns a UUID of version 7. */
+function newMessageId(): string {
+  const milliseconds = Date.now().toString(16).padStart(12, "0");
+  return `${milliseconds.slice(0, 8)}-${milliseconds.slice(8)}-7${randomUUID().slice(15)}`;
+}
+
+function handleOf(to: Destination, messageId: string): string {
+  const [, kind, ...names] = to.name.split("/");
+  return kind === "topic" ? "" : [kind === "jobs" ? "job" : kind, ...names, messageId].join(".");
 }
 
 function checkJson(payload: Uint8Array): void {

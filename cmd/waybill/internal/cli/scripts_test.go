@@ -6,9 +6,8 @@ package cli_test
 // starts a process, so `make test` has no time for all scripts. bench and exec also depend on the speed
 // of the machine.
 var excludedScripts = []string{
-	"results",
 	"all_executions", "audit", "bench", "completion", "confirm", "cron", "demo", "diagnose", "dlq_edit", "exec",
 	"execution", "execution_wait", "expiry", "filtered", "init", "json", "login", "message_ls", "names", "nats", "options",
-	"order", "queue_control", "queue_names", "rate-limit", "revoked_worker", "routes", "schedule", "secrets",
+	"order", "queue_control", "queue_names", "rate-limit", "results", "revoked_worker", "routes", "schedule", "secrets",
 	"subscriptions", "tasks", "triage", "unique", "users", "watch",
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import time
 import uuid
 from typing import Any, Protocol
 
@@ -32,41 +33,56 @@ def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: 
 
     `cursor` is a DB-API cursor with `%s` placeholders, such as that of psycopg or Django. No connection to the mesh is
     needed. The message continues the current trace, and its `delay` and `ttl` count from the insert. Returns the
-    deduplication id, which is a random UUID unless `dedup_id` is set.
+    message's handle, which is empty for a topic and if `dedup_id` is set.
 
     An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
     unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
     """
-    dedup_id, values = _row(Message(to, data, **options))
+    handle, values = _row(Message(to, data, **options))
     result = cursor.execute(_INSERT, values)
     if inspect.isawaitable(result):
         if inspect.iscoroutine(result):
             result.close()
         raise invalid("the cursor is asynchronous, so the message was not inserted: await publish_tx_async instead")
-    return dedup_id
+    return handle
 
 
 async def publish_tx_async(
     cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]
 ) -> str:
     """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
-    dedup_id, values = _row(Message(to, data, **options))
+    handle, values = _row(Message(to, data, **options))
     is_asyncpg = hasattr(cursor, "fetchval")
     result = cursor.execute(*((_INSERT_NUMBERED, *values) if is_asyncpg else (_INSERT, values)))
     if inspect.isawaitable(result):
         await result
-    return dedup_id
+    return handle
 
 
 def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
-    """Return the deduplication id of a message, and the values for `_INSERT`."""
+    """Return the handle of a message, and the values for `_INSERT`."""
     headers = dict(_tracing.propagate(message._headers))
     function, group = headers.pop("Waybill-Function", None), headers.pop("Waybill-Group", None)
-    dedup_id = headers.pop("Nats-Msg-Id", None) or str(uuid.uuid4())
+    handle, dedup_id = "", headers.pop("Nats-Msg-Id", None)
+    if not dedup_id:
+        message_id = _new_message_id()
+        handle, dedup_id = _handle_of(message.to, message_id), "waybill-id:" + message_id
     if function and message.data:
         _check_json(message.data)
     namespace = message.to._subject.split(".")[1] if function else None
-    return dedup_id, (message.to.name, namespace, function, message.data, group, dedup_id, json.dumps(headers))
+    return handle, (message.to.name, namespace, function, message.data, group, dedup_id, json.dumps(headers))
+
+
+def _new_message_id() -> str:
+    """Return a UUID of version 7."""
+    random = str(uuid.uuid4())
+    milliseconds = f"{time.time_ns() // 1_000_000:012x}"
+    return f"{milliseconds[:8]}-{milliseconds[8:]}-7{random[15:]}"
+
+
+def _handle_of(to: Destination, message_id: str) -> str:
+    _, kind, *names = to.name.split("/")
+    return "" if kind == "topic" else ".".join(("job" if kind == "jobs" else kind, *names, message_id))
 
 
 def _check_json(data: bytes) -> None:

@@ -2,16 +2,19 @@ package brokertest
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 const keepResults = `{"result_ttl_ms": 3600000}`
@@ -37,7 +40,7 @@ func (s *suite) awaitMessage(handle string) (status protocol.MessageStatus) {
 func (s *suite) wantState(handle string, want protocol.MessageState) {
 	s.Helper()
 	permitted := []protocol.MessageState{want}
-	if s.Capabilities.ExternalProducers {
+	if s.Broker != builtin.Name {
 		permitted = append(permitted, protocol.MessagePending, protocol.MessageUnknown)
 	}
 	if got := s.messageStatus(handle); got.Finished || !slices.Contains(permitted, got.State) {
@@ -139,11 +142,29 @@ func (s *suite) resultNotKept() {
 	s.jobWorker("f").next().endWith(protocol.Acknowledged, "ignored")
 	s.awaitDone(0)
 	status, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: handle})
-	if s.Capabilities.ExternalProducers {
+	if s.Broker != builtin.Name {
 		equal(s, "state", status.State, protocol.MessageUnknown)
 	} else {
 		equal(s, "status", protocol.CodeOf(err), protocol.CodeNotFound)
 	}
+}
+
+// resultOfChosenID waits for a job before it is published with an ID that its producer has chosen.
+func (s *suite) resultOfChosenID() {
+	s.define(keepResults)
+	now := fmt.Sprintf("%012x", time.Now().UnixMilli()) // uuid.NewV7 never goes back, so it can be ahead of fake time
+	id, headers := now[:8]+"-"+now[8:]+"-7"+uuid.NewString()[15:], jobHeader("f")
+	_, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: s.jobHandle(id), WaitMs: 1})
+	equal(s, "wait before the publish", err, nil)
+	for dedup, want := range map[string]string{id: id, uuid.NewString(): "", "x": ""} {
+		headers.Set(protocol.HeaderDedup, protocol.DedupMessageID+dedup)
+		ack, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(`1`), headers)
+		if ack.MessageID != want || want == "" && refused.Code != protocol.CodeInvalidArgs {
+			s.Errorf("publishing with the ID %s: got %+v, %v; want the ID %q", dedup, ack, refused, want)
+		}
+	}
+	s.jobWorker("f").next().endWith(protocol.Acknowledged, "done")
+	equal(s, "result", string(s.awaitMessage(s.jobHandle(id)).Result), "done")
 }
 
 // resultOverRestart checks that a restart loses neither a stored result nor that of a running job.

@@ -237,6 +237,7 @@ var parallelCases = []testCase{
 	{"Result_Oversized", (*suite).resultOversized},
 	{"Result_AfterRedrive", (*suite).resultAfterRedrive},
 	{"Result_Cancellation", (*suite).resultOfCancellation},
+	{"Result_ChosenID", (*suite).resultOfChosenID},
 	{"Result_NotKept", (*suite).resultNotKept},
 	{"Wait_HoldsReply", (*suite).waitHoldsReply},
 	{"AllExecutions_Served", (*suite).allExecutionsServed},

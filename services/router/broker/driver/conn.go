@@ -188,6 +188,7 @@ type Delivery struct {
 type CopyID struct {
 	Queue      string
 	ID         protocol.MessageID
+	Published  int64 // distinguishes two publishes for which a producer has chosen the same ID
 	Generation uint32
 	Copy       uint32 // the number of earlier copies since the publish or the last redrive
 }

@@ -226,7 +226,7 @@ func (s *suite) delayedAdmin() {
 			s.Fatalf("ApplyDelayedOp with Redrive = %v: got %d, %v, want 1, nil", op.Redrive, n, err)
 		}
 	}
-	want := []driver.CopyID{{Queue: q.name, ID: discarded.Message.ID, Generation: discarded.Meta.Generation, Copy: discarded.Copy}}
+	want := []driver.CopyID{{Queue: q.name, ID: discarded.Message.ID, Published: discarded.Message.PublishedAt, Generation: discarded.Meta.Generation, Copy: discarded.Copy}}
 	if s.driver.Info().MaxTransit > 0 && !slices.Equal(reported, want) {
 		s.Errorf("got discarded copies %v, want %v", reported, want)
 	}

@@ -94,7 +94,7 @@ func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
 	}
 	r.unsettled -= int64(len(all))
 	for i := 0; i < len(all) && r.discarded != nil; i++ {
-		r.discarded(driver.CopyID{Queue: r.n.ledger, ID: all[i].Message.ID, Generation: all[i].Meta.Generation, Copy: all[i].Copy})
+		r.discarded(driver.CopyID{Queue: r.n.ledger, ID: all[i].Message.ID, Published: all[i].Message.PublishedAt, Generation: all[i].Meta.Generation, Copy: all[i].Copy})
 	}
 	return nil
 }

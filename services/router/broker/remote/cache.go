@@ -55,6 +55,7 @@ type settledCache struct {
 type copyKey struct {
 	queue            uint64
 	id               protocol.MessageID
+	published        int64
 	generation, copy uint32
 }
 
@@ -90,7 +91,7 @@ func (m *settledCache) Has(i driver.CopyID) bool {
 }
 
 func keyOf(i driver.CopyID) copyKey {
-	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Generation, i.Copy}
+	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Published, i.Generation, i.Copy}
 }
 
 // dedupCache holds the results of recent publishes by deduplication ID or publish slot. A slot keeps only its latest

@@ -114,7 +114,7 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 	m, meta := d.Message, d.Meta
 	meta.Queue = p.queue
 	v := &liveMessage{message: m, meta: meta, queue: p, own: d.Own, batched: d.Batched, session: session, tag: d.Tag, brokerID: d.BrokerID, segment: ledger.Key(d.Segment), redelivered: d.Redelivered}
-	v.copyID = driver.CopyID{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: d.Copy}
+	v.copyID = driver.CopyID{Queue: meta.Queue, ID: m.ID, Published: m.PublishedAt, Generation: meta.Generation, Copy: d.Copy}
 	if v.own && s.live.handleDuplicate(v) {
 		return
 	}

@@ -56,13 +56,26 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 	if p.jobHeaders != nil {
 		p.Message.Headers = p.addTo(p.Message.Headers)
 	}
-	id, err := uuid.NewV7()
+	id, err := newMessageID(p.Dedup)
 	if err != nil {
 		return err
 	}
 	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
 	p.Message.Publisher = clientwire.PublisherOf(m.Reply)
 	return nil
+}
+
+// newMessageID returns the ID that a deduplication ID contains, or else a new one.
+func newMessageID(dedup string) (protocol.MessageID, error) {
+	text, isChosen := strings.CutPrefix(dedup, protocol.DedupMessageID)
+	if !isChosen {
+		return uuid.NewV7()
+	}
+	id, err := uuid.Parse(text)
+	if err != nil || id.Version() != 7 {
+		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: a UUID of version 7 must follow %s", dedup, protocol.DedupMessageID)
+	}
+	return id, nil
 }
 
 // computeSize sets p.Size to the size of the body and headers.

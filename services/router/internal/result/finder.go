@@ -20,6 +20,10 @@ import (
 // VerbStatus is served by the owner of a router shard: Request → protocol.MessageStatus.
 const VerbStatus = "status"
 
+// publishWait is the age of a message ID up to which a wait outlasts the absence of its message. The producer may have
+// chosen the ID for a publish that is still to come, as from an outbox table.
+const publishWait = time.Minute
+
 // Request requests the status of a message from its router shard.
 type Request struct {
 	shardhost.FindRequest
@@ -158,10 +162,12 @@ func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ p
 
 // stateIfAbsent returns the state of a message that no ledger holds, or "" if it does not exist.
 func (l *lookup) stateIfAbsent() protocol.MessageState {
-	switch {
-	case !l.Stores.IsOnRemote(l.Queue):
+	switch isRemote := l.Stores.IsOnRemote(l.Queue); {
+	case !isRemote && l.WaitMs > 0 && time.Duration(l.Table.Clock.Wall-publishTime(l.MessageID)).Abs() < publishWait:
+		return protocol.MessageUnknown
+	case !isRemote:
 		return ""
-	case l.Table.horizons.precedes(l.Queue, l.MessageID):
+	case l.Table.horizons.precedes(l.Queue, l.MessageID) && publishTime(l.MessageID) <= l.Table.Clock.Wall+clockSkew:
 		return protocol.MessagePending
 	default:
 		return protocol.MessageUnknown

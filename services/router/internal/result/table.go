@@ -30,6 +30,8 @@ const (
 	maxPerSweep = 16384
 	// quotaDivisor limits the results of all shards to a quarter of the memory quota and of the storage quota.
 	quotaDivisor = 4
+	// clockSkew is how far the clock that has created a message ID may be ahead of the shard's.
+	clockSkew = int64(time.Second)
 )
 
 // Ledger is the part of ledger.Ledger that a Table uses.
@@ -122,7 +124,7 @@ func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) me
 // finish stages a result without output, or records that the message has finished without a result.
 func (t *Table) finish(id protocol.MessageID, q *queue.Queue, meta message.Meta) {
 	if !q.KeepsResults() || !t.stage(id, nil, &meta) {
-		t.horizons.raise(q.Name, min(publishTime(id), t.Clock.Wall))
+		t.horizons.raise(q.Name, publishTime(id))
 		t.notify(id)
 	}
 }
@@ -217,7 +219,7 @@ func (t *Table) delete(r *queueResults, e *ledger.Entry) {
 // evict deletes a result that nothing replaces.
 func (t *Table) evict(r *queueResults, e *ledger.Entry) {
 	t.delete(r, e)
-	t.horizons.raise(e.Queue.Name, min(publishTime(e.ID), t.Clock.Wall))
+	t.horizons.raise(e.Queue.Name, publishTime(e.ID))
 }
 
 // deleteFirst evicts the result that expires first.
@@ -313,10 +315,10 @@ func (t *Table) notify(id protocol.MessageID) {
 }
 
 // MarkUncertain records that messages of a queue were deleted without a result.
-func (t *Table) MarkUncertain(name string) { t.horizons.raise(name, t.Clock.Wall) }
+func (t *Table) MarkUncertain(name string) { t.horizons.raise(name, t.Clock.Wall+clockSkew) }
 
 // MarkAllUncertain is like MarkUncertain for all queues.
-func (t *Table) MarkAllUncertain() { t.horizons.all = t.Clock.Wall }
+func (t *Table) MarkAllUncertain() { t.horizons.all = t.Clock.Wall + clockSkew }
 
 // horizons holds, for each queue, the latest publish time of a message that may have finished without a kept result. A
 // remote broker cannot look up a message, but one that is newer than the horizon and has no result must be pending.

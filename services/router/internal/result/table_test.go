@@ -102,6 +102,7 @@ func TestTable_DeletesExpiredResultsWithoutLookups(t *testing.T) {
 func TestTable_ByteLimitEvictsOldestResults(t *testing.T) {
 	f := newFixture(t)
 	q := f.define("r", time.Hour, 3*(1000+protocol.ResultOverhead))
+	f.Advance(time.Duration(clockSkew))
 	waiting := f.newID()
 	var ids []protocol.MessageID
 	for range 5 {
