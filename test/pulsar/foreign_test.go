@@ -3,11 +3,13 @@
 package pulsar_test
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -17,9 +19,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -27,7 +33,13 @@ import (
 // payloads. testdata/producer.py lists the kinds.
 func (p *fixture) putFromPython(execution, kind string, count, size int, args ...string) []string {
 	p.Helper()
-	args = append([]string{"testdata/producer.py", p.server.URL(), p.topic("queue:" + execution + ":tasks"), kind, strconv.Itoa(count), strconv.Itoa(size)}, args...)
+	return p.runProducer("queue:"+execution+":tasks", kind, count, size, args...)
+}
+
+// runProducer is like putFromPython for any topic.
+func (p *fixture) runProducer(topic, kind string, count, size int, args ...string) []string {
+	p.Helper()
+	args = append([]string{"testdata/producer.py", p.server.URL(), p.topic(topic), kind, strconv.Itoa(count), strconv.Itoa(size)}, args...)
 	cmd := exec.CommandContext(p.Context(), harness.Python(p, "pulsar-client==3.13.0"), args...)
 	cmd.Stderr = p.Output()
 	out, err := cmd.Output()
@@ -74,7 +86,7 @@ func TestForeign_UnreadableMessagesAreKeptAndNamed(t *testing.T) {
 	for _, c := range []struct {
 		kind                 string
 		count, size, entries int
-	}{{"chunked", 1, 6 << 20, 2}, {"encrypted", 30, 10, 30}} {
+	}{{"chunked", 1, 6 << 20, 2}, {"encrypted", 30, 10, 30}, {"empty", 30, 0, 30}} {
 		topic := "queue:" + c.kind + ":tasks"
 		p.putFromPython(c.kind, c.kind, c.count, c.size, key)
 		ordinary := p.putFromPython(c.kind, "plain", 20, 10)
@@ -84,8 +96,84 @@ func TestForeign_UnreadableMessagesAreKeptAndNamed(t *testing.T) {
 		awaitWarning(t, p.mesh, "pulsar", warning, true)
 		harness.Await(t, "only the unreadable messages to remain", func() bool { return p.backlog(topic, "waybill") == int64(c.entries) })
 
-		p.server.Admin(t, http.MethodPost, "persistent/"+live.Tenant+"/"+p.namespace+"/"+topic+"/subscription/waybill/skip_all", nil, nil)
+		p.skip(topic, "waybill", c.entries)
 		awaitWarning(t, p.mesh, "pulsar", warning, false)
+	}
+}
+
+// skip removes the oldest entries of a subscription, as pulsar-admin topics skip does.
+func (p *fixture) skip(topic, subscription string, entries int) {
+	p.Helper()
+	p.server.Admin(p, http.MethodPost, fmt.Sprintf("persistent/%s/%s/%s/subscription/%s/skip/%d", live.Tenant, p.namespace, topic, subscription, entries), nil, nil)
+}
+
+// A FIFO observer reads its own Pulsar topic first. An unreadable message there must not hide the shared topic.
+func TestForeign_UnreadableMessageDoesNotBlockFIFOObserver(t *testing.T) {
+	t.Parallel()
+	p := newFixture(t, live.SharedPulsar(t), delayMs)
+	const own = "observer:orders@audit"
+	p.runProducer(own, "chunked", 1, 6<<20)
+	want := p.runProducer(own, "plain", 5, 10)
+	received := make(chan string, 10)
+	if _, err := p.client.Observe(t.Context(), "orders", func(_ context.Context, d *client.Delivery) error {
+		received <- fmt.Sprintf("%x", sha256.Sum256(d.Data))
+		return nil
+	}, client.ObserverID("audit"), client.FIFO()); err != nil {
+		t.Fatal(err)
+	}
+	p.publish(client.Topic("orders"), "new")
+	for i, hash := range append(want, fmt.Sprintf("%x", sha256.Sum256([]byte("new")))) {
+		if got := harness.Receive(t, "the observer's next message", received); got != hash {
+			t.Fatalf("message %d: got the hash %s, want %s", i, got, hash)
+		}
+	}
+	awaitWarning(t, p.mesh, "pulsar", p.topic(own)+" is chunked", true)
+}
+
+// Publishes to a topic wait for each attempt to unbind a queue from it, so an attempt that cannot succeed must be short.
+func TestForeign_UnbindKeepsUnreadableMessages(t *testing.T) {
+	t.Parallel()
+	server := live.SharedPulsar(t)
+	p := &fixture{T: t, server: server, namespace: server.Namespace(t)}
+	options := fmt.Appendf(nil, `{"url": %q, "admin_url": %q, "tenant": %q, "namespace": %q}`, server.URL(), server.AdminURL(), live.Tenant, p.namespace)
+	d, err := adapter.New(driver.Config{ID: adapter.Name, Options: options})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := d.Close(context.WithoutCancel(t.Context())); err != nil {
+			t.Error(err)
+		}
+	})
+	name, err := scope.Ledger{}.Format(scope.GroupName("orders", "audit"))
+	if err := errors.Join(err, d.Open(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	q, err := d.Connect(t.Context()).Queue(name)
+	if err == nil {
+		err = q.Declare(t.Context(), driver.QueueSpec{}, "orders")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.runProducer("topic:orders", "chunked", 1, 6<<20)
+	p.runProducer("topic:orders", "empty", 1, 0)
+	p.runProducer("topic:orders", "plain", 5, 10)
+	harness.Await(t, "the readable messages to be moved", func() bool {
+		start := time.Now()
+		if err := q.Unbind(t.Context(), "orders"); err == nil || time.Since(start) > 15*time.Second {
+			t.Fatalf("got %v after %v, want an error well before the timeout of 30 s", err, time.Since(start))
+		}
+		return p.backlog("group:orders@audit", "waybill") == 5 && p.backlog("topic:orders", "@audit") == 3
+	})
+	if got := strings.Join(d.Health().Warnings, "\n"); !strings.Contains(got, "subscription @audit cannot be deleted") {
+		t.Errorf("got the warnings %q, want the subscription named", got)
+	}
+
+	p.runProducer("topic:orders", "plain", 1, 10) // skipping must not remove this one
+	p.skip("topic:orders", "@audit", 3)
+	if err := q.Unbind(t.Context(), "orders"); err != nil || len(d.Health().Warnings) > 0 || p.backlog("group:orders@audit", "waybill") != 6 {
+		t.Errorf("after skipping: got %v, the warnings %q and %d moved messages, want 6", err, d.Health().Warnings, p.backlog("group:orders@audit", "waybill"))
 	}
 }
 

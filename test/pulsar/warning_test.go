@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -59,28 +57,4 @@ func TestWarnings_FollowRuntimeSettingChanges(t *testing.T) {
 	awaitWarning(t, m, "pulsar", "queue:set:tasks", false)
 	harness.Publish(t, c, client.Queue("set", "tasks"), "x")
 	harness.Receive(t, "a delivery", taken).End <- nil
-}
-
-// The Pulsar client drops a message with an empty payload as corrupt. The drop must raise a warning
-// and must not block the queue.
-func TestWarnings_ReportMessagesDroppedByClient(t *testing.T) {
-	t.Parallel()
-	p := newFixture(t, live.SharedPulsar(t), delayMs)
-	taken, _ := p.work("empty", "tasks")
-	producer, err := p.externalClient().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:empty:tasks"), SendTimeout: -1, DisableBatching: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer producer.Close()
-	for _, payload := range []string{"", "next"} {
-		if _, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	d := harness.Receive(t, "a delivery", taken)
-	d.End <- nil
-	if string(d.Data) != "next" {
-		t.Fatalf("got %q: the Pulsar client no longer drops empty messages; update the guide", d.Data)
-	}
-	awaitWarning(t, p.mesh, "pulsar", "most recently from "+p.topic("queue:empty:tasks"), true)
 }

@@ -14,6 +14,7 @@ url, topic, kind, count, size, *key = sys.argv[1:]
 batches = {"batching_enabled": True, "batching_max_messages": 100, "batching_max_publish_delay_ms": 10_000}
 options = {
     "plain": {},
+    "empty": {},
     "headers": {},
     "batched": batches,
     "lz4": {"compression_type": pulsar.CompressionType.LZ4},

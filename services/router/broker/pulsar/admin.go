@@ -230,8 +230,9 @@ func (a *adminClient) unsubscribe(ctx context.Context, topic, subscription strin
 //
 //nolint:tagliatelle // Pulsar's own names
 type subscriptionStats struct {
-	Backlog int64 `json:"msgBacklog"` // unacknowledged messages
-	Delayed int64 `json:"msgDelayed"` // the part of Backlog that the broker knows to be delayed
+	Backlog int64 `json:"msgBacklog"`      // unacknowledged messages
+	Delayed int64 `json:"msgDelayed"`      // the part of Backlog that the broker knows to be delayed
+	Unacked int64 `json:"unackedMessages"` // sent to consumers; unlike Backlog, it counts each message of a batch
 	// Consumers is empty if the request excluded consumers.
 	Consumers []struct{} `json:"consumers"`
 }

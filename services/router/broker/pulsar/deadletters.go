@@ -3,8 +3,8 @@
 package pulsar
 
 import (
-	"cmp"
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -83,6 +83,9 @@ type backlogReader struct {
 	held      int64                       // messages read but not settled
 	ids       map[string]pulsar.MessageID // IDs of the unsettled messages, by tag
 	last      protocol.MessageID          // the read ends with this message
+	isMove    bool                        // publishes to the topic wait for the reader
+	// unreadable describes the first message that the reader has left on the broker.
+	unreadable atomic.Pointer[error]
 }
 
 // openDeadLetters returns a reader of a queue's dead letters. If id is not zero, the reader ends
@@ -114,7 +117,7 @@ func (r *backlogReader) Unread(ctx context.Context) (int64, error) {
 // Close closes the consumer, which requeues its unsettled messages.
 func (r *backlogReader) Close(context.Context) error {
 	if r.consumer != nil {
-		r.consumer.Close()
+		r.b.closeConsumer(r.consumer)
 	}
 	return nil
 }
@@ -122,22 +125,28 @@ func (r *backlogReader) Close(context.Context) error {
 // subscribe creates the consumer. It does not reconnect, because its unsettled messages would be
 // redelivered and counted twice.
 func (r *backlogReader) subscribe() error {
-	consumer, err := r.b.client().Subscribe(pulsar.ConsumerOptions{
+	consumer, err := r.b.subscribe(pulsar.ConsumerOptions{
 		Topic: r.from.topic, SubscriptionName: r.from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)), Decryption: passEncrypted(),
 		BackOffPolicyFunc: func() backoff.Policy {
 			r.lost.Store(true)
 			return newReconnectBackoff()
 		},
-	})
+	}, r.keep)
 	if err == nil {
 		r.consumer = consumer
 	}
 	return err
 }
 
+// keep records a message that the reader leaves on the broker.
+func (r *backlogReader) keep(err error) { r.unreadable.CompareAndSwap(nil, &err) }
+
 // deliveryWait is how long to wait for a message before checking the backlog.
 const deliveryWait = time.Second
+
+// moveWait and moveTimeout replace deliveryWait and confirmTimeout in a move, which is retried if it fails.
+const moveWait, moveTimeout = 200 * time.Millisecond, 3 * time.Second
 
 // receive returns the next message, or nil at the end.
 func (r *backlogReader) receive(ctx context.Context) (pulsar.Message, error) {
@@ -149,9 +158,13 @@ func (r *backlogReader) receive(ctx context.Context) (pulsar.Message, error) {
 			return nil, r.b.Wrap("failed to read messages in "+r.from.topic, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	wait, timeout := deliveryWait, confirmTimeout
+	if r.isMove {
+		wait, timeout = moveWait, moveTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	m, received, err := driverutil.ReceiveExpected(ctx, r.consumer.Chan(), deliveryWait, r.confirmDrained)
+	m, received, err := driverutil.ReceiveExpected(ctx, r.consumer.Chan(), wait, r.confirmDrained)
 	if !received {
 		r.remaining = 0
 		return nil, r.b.Wrap("failed to read messages in "+r.from.topic, err)
@@ -161,8 +174,12 @@ func (r *backlogReader) receive(ctx context.Context) (pulsar.Message, error) {
 	return m.Message, nil
 }
 
-// confirmDrained reports whether the reader holds the subscription's entire backlog.
+// confirmDrained reports whether the reader holds the subscription's entire backlog. That is unknown after an
+// unreadable message, which can occupy several entries.
 func (r *backlogReader) confirmDrained(ctx context.Context) (bool, error) {
+	if err := r.unreadable.Load(); err != nil {
+		return false, *err
+	}
 	stats, err := r.b.admin.count(ctx, r.from.topic, r.from.subscription)
 	switch {
 	case err != nil || stats.Backlog <= r.held:
@@ -246,7 +263,7 @@ func (b *Broker) move(ctx context.Context, from source, to string) error {
 
 // moveBatch transfers n messages. It leaves unreadable ones in place, and returns an error after it has moved the others.
 func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64) error {
-	r := &backlogReader{b: b, from: from, remaining: n}
+	r := &backlogReader{b: b, from: from, remaining: n, isMove: true}
 	defer r.Close(ctx) //nolint:errcheck // always nil
 	var failure error
 	for isLast := false; !isLast; {
@@ -254,15 +271,14 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 		var ids []pulsar.MessageID
 		for len(all) < driverutil.AdminBatchSize {
 			m, err := r.receive(ctx)
-			if isLast = m == nil; !isLast {
-				err = checkReadable(m)
-			}
-			if failure = cmp.Or(failure, err); isLast {
+			if failure, isLast = err, m == nil; isLast {
 				break
 			}
-			if err == nil {
-				all, ids = append(all, copyMessage(m)), append(ids, m.ID())
+			if err := checkReadable(m); err != nil {
+				r.keep(err)
+				continue
 			}
+			all, ids = append(all, copyMessage(m)), append(ids, m.ID())
 		}
 		if len(all) == 0 {
 			break
@@ -274,9 +290,17 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 			return err
 		}
 	}
+	if err := r.unreadable.Load(); err != nil {
+		b.SetWarnings(b.Log, unreadableSource(from.String()), fmt.Sprintf("subscription %s cannot be deleted: %v", from.subscription, *err))
+		return *err
+	}
 	return failure
 }
 
 func copyMessage(m pulsar.Message) *pulsar.ProducerMessage {
-	return &pulsar.ProducerMessage{Payload: m.Payload(), Key: m.Key(), OrderingKey: m.OrderingKey(), Properties: m.Properties(), EventTime: m.EventTime()}
+	properties := m.Properties()
+	if len(properties)+len(m.Payload()) == 0 { // the client could not decode the copy; see discardLog
+		properties = map[string]string{protocol.HeaderAttempt: "1"}
+	}
+	return &pulsar.ProducerMessage{Payload: m.Payload(), Key: m.Key(), OrderingKey: m.OrderingKey(), Properties: properties, EventTime: m.EventTime()}
 }

@@ -72,17 +72,3 @@ func (l clientLog) Warnf(format string, args ...any) { l.warn(fmt.Sprintf(format
 
 // Errorf logs at debug level and calls onWarning.
 func (l clientLog) Errorf(format string, args ...any) { l.warn(fmt.Sprintf(format, args...)) }
-
-// corruptMessageLog is the client's log message when it acknowledges a message that it cannot
-// decode.
-const corruptMessageLog = "Discarding corrupted message"
-
-// reportDiscarded sets a warning when the client discards a message. The warning stays until the
-// router stops, because the loss is recorded nowhere else.
-func (b *Broker) reportDiscarded(text string, fields log.Fields) {
-	if text != corruptMessageLog {
-		return
-	}
-	b.SetWarnings(b.Log, corruptMessageLog, fmt.Sprintf("the Pulsar client discarded messages that it considers corrupt (%d), most recently from %v (%v, %v); "+
-		"if a producer sends messages with neither payload nor properties, make it add a property", b.discarded.Add(1), fields["topic"], fields["msgID"], fields["validationError"]))
-}

@@ -21,7 +21,7 @@ func (b *Broker) clientOptions(ctx context.Context, address string) (pulsar.Clie
 	o := pulsar.ClientOptions{
 		ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: keepaliveInterval,
 		MemoryLimitBytes: -1, // no limit, because the router already limits its unconfirmed publishes
-		Logger:           clientLog{log: b.Log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
+		Logger:           clientLog{log: b.Log, onWarning: b.preventDiscard}, MetricsRegisterer: prometheus.NewRegistry(),
 		Authentication: b.authentication(),
 	}
 	dial := new(net.Dialer).DialContext

@@ -45,10 +45,10 @@ type Broker struct {
 	delayed        delayedTracker
 	declaring      driverutil.KeyedMutex // serializes the creation of a topic and its subscription
 	knownTopics    sync.Map              // set of topics known to exist
+	reporters      sync.Map              // by consumer name, the func(error) that reports a message that the client cannot decode
 	receiving      driverutil.KeyedMutex // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
-	discarded  atomic.Int64  // messages that the client discarded as corrupt
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
 }
 

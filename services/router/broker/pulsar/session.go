@@ -106,7 +106,7 @@ func (x *session) open(ctx context.Context, fifo bool) error {
 }
 
 func (x *session) consume(at source, fifo bool) error {
-	consumer, err := x.c.b.client().Subscribe(x.options(at, fifo))
+	consumer, err := x.c.b.subscribe(x.options(at, fifo), x.keep)
 	if err != nil {
 		return err
 	}
@@ -120,11 +120,15 @@ func (x *session) consume(at source, fifo bool) error {
 const joinPollInterval = 50 * time.Millisecond
 
 // join starts consuming the bound topic once the session holds the whole backlog of the queue's own
-// topic.
+// topic. Unreadable messages occupy an unknown part of that backlog, so with them it waits until the broker has sent
+// everything and nothing more arrives.
 func (x *session) join(ctx context.Context) {
-	for {
+	for seq, quietSince := x.lastSeq(), time.Now(); ; {
 		stats, err := x.c.b.admin.count(ctx, x.c.handle.topic, subscription)
-		if err == nil && stats.Backlog <= x.ownTopicCount() {
+		if last := x.lastSeq(); err != nil || last != seq || !x.hasOnlyUnreadable(ctx, stats) {
+			seq, quietSince = last, time.Now()
+		}
+		if err == nil && stats.Backlog <= x.ownTopicCount() || time.Since(quietSince) > deliveryWait {
 			err = x.consume(x.c.handle.from, true)
 			if err != nil {
 				x.finish(err)
@@ -139,6 +143,16 @@ func (x *session) join(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// hasOnlyUnreadable reports whether the session has met an unreadable message and waits for more messages, although the
+// broker has sent it the whole backlog of the queue's own topic.
+func (x *session) hasOnlyUnreadable(ctx context.Context, stats subscriptionStats) bool {
+	if x.unreadable.Load() == nil || x.capacity() <= 0 || stats.Unacked < stats.Backlog {
+		return false
+	}
+	n, err := x.c.b.admin.consumers(ctx, x.c.handle.topic, subscription)
+	return err == nil && n == 1
 }
 
 // ownTopicCount returns the number of held deliveries from the queue's own topic.
@@ -330,7 +344,7 @@ func (x *session) close() {
 
 func (x *session) closeConsumers() {
 	for consumer := range x.consumers {
-		consumer.Close()
+		x.c.b.closeConsumer(consumer)
 	}
 }
 

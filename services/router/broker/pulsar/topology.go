@@ -28,6 +28,8 @@ type queueHandle struct {
 // source identifies a subscription on a topic.
 type source struct{ topic, subscription string }
 
+func (s source) String() string { return s.topic + " " + s.subscription }
+
 func (s source) isSet() bool { return s.topic != "" }
 
 var _ driver.Queue = (*queueHandle)(nil)
@@ -92,7 +94,7 @@ func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 // messages and drop them. Calls are serialized, because concurrent creation of a subscription
 // resets its position.
 func (b *Broker) declare(ctx context.Context, at source, from position) error {
-	defer b.declaring.Lock(at.topic + " " + at.subscription)()
+	defer b.declaring.Lock(at.String())()
 	err := b.admin.checkUnpartitioned(ctx, at.topic)
 	if err == nil {
 		err = b.createSubscription(ctx, at, from)
@@ -126,6 +128,7 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	defer s.b.receiving.Lock(s.topic)() // wait until the subscription has no consumer
 	err := s.b.move(ctx, s.from, s.topic)
 	if err == nil {
+		s.b.SetWarnings(s.b.Log, unreadableSource(s.from.String()))
 		err = s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription)
 	}
 	return s.b.Wrap("failed to drain and delete subscription "+s.from.subscription+" of "+s.from.topic, err)
@@ -139,6 +142,7 @@ func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 
 func (s *queueHandle) remove(ctx context.Context) error {
 	if s.from.isSet() {
+		s.b.SetWarnings(s.b.Log, unreadableSource(s.from.String()))
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {
 			return s.b.Wrap("failed to delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 		}

@@ -3,11 +3,16 @@
 package pulsar
 
 import (
+	"crypto/rand"
+	"encoding/json"
 	"fmt"
+	"math"
 	"strings"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
+	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
 // passEncrypted makes a consumer receive encrypted messages as they are. By default, the client rejects them forever and
@@ -31,8 +36,64 @@ func checkReadable(m pulsar.Message) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("message %s in topic %s is %s, so it stays on the broker with all others of its kind; read them with a Pulsar client, and remove them with pulsar-admin topics clear-backlog once the queue is drained",
-		m.ID(), m.Topic(), reason)
+	return unreadableError(m.ID().String(), m.Topic(), reason)
+}
+
+func unreadableError(id, topic, reason string) error {
+	return fmt.Errorf("message %s in topic %s is %s, so it stays on the broker with all others of its kind; "+
+		"read them with a Pulsar client, and remove them with pulsar-admin topics skip once they are the oldest of the subscription", id, topic, reason)
+}
+
+// chunkExpiry is the time after which the client acknowledges the chunks of an incomplete message. Its default is a
+// minute. It is finite because each chunked message occupies a goroutine for that long.
+const chunkExpiry = 24 * time.Hour
+
+// subscribe creates a consumer that leaves the messages on the broker that the client cannot decode, and reports each
+// to keep. keep must not block.
+func (b *Broker) subscribe(o pulsar.ConsumerOptions, keep func(error)) (pulsar.Consumer, error) {
+	o.Name = "waybill-" + rand.Text()
+	if o.Type != pulsar.Exclusive { // a session, whose flow permits can run out between two chunks
+		o.ExpireTimeOfIncompleteChunk = chunkExpiry
+	}
+	b.reporters.Store(o.Name, keep)
+	consumer, err := b.client().Subscribe(o)
+	if err != nil {
+		b.reporters.Delete(o.Name)
+	}
+	return consumer, err
+}
+
+// closeConsumer closes a consumer that subscribe has created.
+func (b *Broker) closeConsumer(c pulsar.Consumer) {
+	c.Close()
+	b.reporters.Delete(c.Name())
+}
+
+// discardLog is what the client logs just before it acknowledges a message that it cannot decode. That includes an
+// unbatched message with neither payload nor properties.
+const discardLog = "Discarding corrupted message"
+
+// preventDiscard receives the client's warnings, and keeps the client from acknowledging a message that it cannot
+// decode. The client has no option for that, but it logs the ID that it is about to send. Replacing it with the
+// position before the first message makes the broker ignore the acknowledgment. See decision 52.
+func (b *Broker) preventDiscard(text string, fields log.Fields) {
+	id, ok := fields["msgID"].(interface {
+		GetLedgerId() uint64
+		GetEntryId() uint64
+	})
+	if text != discardLog || !ok {
+		return
+	}
+	reason := fmt.Sprintf("empty and without properties, or corrupt (%v)", fields["validationError"])
+	report := unreadableError(fmt.Sprintf("%d:%d", id.GetLedgerId(), id.GetEntryId()), fmt.Sprint(fields["topic"]), reason)
+	const first uint64 = math.MaxUint64                                                                       // the broker reads it as -1
+	if err := json.Unmarshal(fmt.Appendf(nil, `{"ledgerId": %d, "entryId": %[1]d}`, first), id); err != nil { // the ID's type is internal
+		b.Log.Error("failed to keep a message that the Pulsar client discards", "error", err, "topic", fields["topic"])
+	}
+	reporter, _ := b.reporters.Load(fields["name"])
+	if keep, ok := reporter.(func(error)); ok {
+		keep(report)
+	}
 }
 
 // keep reports a message that the session leaves unacknowledged. Only the first one is named.
