@@ -43,7 +43,7 @@ func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilit
 	target := startInProcess(t, strings.Replace(server.URL(), server.Address(), proxy.Address(), 1), delay).Target(artemis.Name, capabilities)
 	target.Disconnect = func(*testing.T) { proxy.Cut() }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
-		putSTOMP(t, server.URL(), queue, headers, body)
+		putSTOMP(t, server.URL(), destinationOf(t, queue), headers, body)
 	}
 	return target
 }
@@ -53,8 +53,8 @@ func startInProcess(t *testing.T, address, delay string) *conformance.Mesh {
 	return conformance.Start(t, conformance.Options{Config: conformance.Adapter(artemis.Name, map[string]any{"url": address, "delay": delay})})
 }
 
-// putSTOMP publishes directly over STOMP, as an external producer does.
-func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body []byte) {
+// destinationOf returns the STOMP destination of a queue.
+func destinationOf(t *testing.T, queue string) string {
 	t.Helper()
 	name, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
@@ -64,6 +64,12 @@ func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body 
 	if err != nil {
 		t.Fatal(err)
 	}
+	return destination
+}
+
+// putSTOMP publishes directly over STOMP, as an external producer does.
+func putSTOMP(t *testing.T, address, destination string, headers map[string]any, body []byte) {
+	t.Helper()
 	at, err := url.Parse(address)
 	if err != nil {
 		t.Fatal(err)

@@ -45,7 +45,7 @@ func TestOpen_RejectsUnsafeAddressSettings(t *testing.T) {
 		`{"expiryDelay":60000}`:                                                  "expiry-delay",
 		`{"maxExpiryDelay":60000}`:                                               "max-expiry-delay",
 		`{"defaultRingSize":10}`:                                                 "default-ring-size",
-		`{"autoCreateQueues":false}`:                                             "auto-create-queues",
+		`{"autoCreateQueues":false}`:                                             "",
 		`{"slowConsumerThreshold":1,"slowConsumerPolicy":"KILL"}`:                "slow-consumer-policy",
 		`{"maxDeliveryAttempts":-1,"addressFullMessagePolicy":"FAIL"}`:           "",
 		`{"slowConsumerThreshold":1,"slowConsumerPolicy":"NOTIFY"}`:              "",

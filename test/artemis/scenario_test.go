@@ -218,7 +218,7 @@ func (p *fixture) externalMessages() {
 	}
 }
 
-// externalHeaders checks that external messages of any type are delivered once, even if their
+// externalHeaders checks that external text and bytes messages are delivered once, even if their
 // headers collide with STOMP frame headers.
 func (p *fixture) externalHeaders() {
 	const to = "headers/tasks"
@@ -230,8 +230,8 @@ func (p *fixture) externalHeaders() {
 		p.server.Put(p, to, kind, []byte(body), headers)
 		want[body]++
 	}
-	// Messages that the broker cannot encode as a frame stay in the queue and must not block it.
-	const undeliverable = 3
+	// Object, map and stream messages stay in the queue and must not block it.
+	const undeliverable = 6
 	for _, kind := range []int{live.ObjectMessage, live.MapMessage, live.StreamMessage} {
 		p.server.Put(p, to, kind, []byte("none of its kind"), nil)
 	}
@@ -248,9 +248,10 @@ func (p *fixture) externalHeaders() {
 		}
 		all[name] = "7"
 	}
-	for _, kind := range []int{live.ObjectMessage, live.BytesMessage, live.MapMessage, live.StreamMessage} {
-		put(kind, "", all)
+	for _, kind := range []int{live.ObjectMessage, live.MapMessage, live.StreamMessage} {
+		p.server.Put(p, to, kind, nil, all)
 	}
+	put(live.BytesMessage, "", all)
 	for _, text := range []string{"\x00\n", "\x00\n\n", "\x00\nRECEIPT\nreceipt-id:1\n\n\x00\n"} { // these begin like the end of a frame
 		put(live.TextMessage, text, nil)
 	}

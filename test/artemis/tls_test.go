@@ -5,6 +5,7 @@ package artemis_test
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -20,15 +21,9 @@ func TestTLS_ConnectsAndExplainsFailures(t *testing.T) { //nolint:tparallel // t
 	t.Parallel()
 	cert, other := harness.NewCertificate(t), harness.NewCertificate(t)
 	port, mutualPort := porttest.Port(t), porttest.Port(t)
-	const acceptor, mutual = "acceptorConfigurations.tls.", "acceptorConfigurations.mutual."
-	server := live.StartArtemis(t,
-		acceptor+"factoryClassName=org.apache.activemq.artemis.core.remoting.impl.netty.NettyAcceptorFactory",
-		acceptor+"params.host=127.0.0.1", fmt.Sprintf(acceptor+"params.port=%d", port), acceptor+"params.protocols=STOMP",
-		acceptor+"params.sslEnabled=true", acceptor+"params.keyStoreType=PEM", acceptor+"params.keyStorePath="+cert.Both,
-		mutual+"factoryClassName=org.apache.activemq.artemis.core.remoting.impl.netty.NettyAcceptorFactory",
-		mutual+"params.host=127.0.0.1", fmt.Sprintf(mutual+"params.port=%d", mutualPort), mutual+"params.protocols=STOMP",
-		mutual+"params.sslEnabled=true", mutual+"params.keyStoreType=PEM", mutual+"params.keyStorePath="+cert.Both,
-		mutual+"params.needClientAuth=true", mutual+"params.trustStoreType=PEM", mutual+"params.trustStorePath="+cert.CA, mutual+"params.securityDomain=certificates")
+	secure := []string{"protocols=STOMP", "sslEnabled=true", "keyStoreType=PEM", "keyStorePath=" + cert.Both}
+	mutual := []string{"needClientAuth=true", "trustStoreType=PEM", "trustStorePath=" + cert.CA, "securityDomain=certificates"}
+	server := live.StartArtemis(t, slices.Concat(acceptor("tls", port, secure...), acceptor("mutual", mutualPort, slices.Concat(secure, mutual)...))...)
 	at, err := url.Parse(server.URL())
 	if err != nil {
 		t.Fatal(err)

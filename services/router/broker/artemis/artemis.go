@@ -26,7 +26,8 @@ type Broker struct {
 	uncounted  uncounted
 	limits     addressLimits
 	sessions   driverutil.Sessions[*session]
-	used       sync.Map     // set of declared queues
+	used       sync.Map     // declared queues; the value is true for an exclusive one
+	manual     sync.Map     // set of the queues without auto-create-queues
 	lastLoss   atomic.Int64 // time of the last lost connection, in Unix nanoseconds
 
 	node string // the broker's node ID
@@ -150,6 +151,9 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 	}
 	err := b.management.open(ctx, conn)
 	if err == nil {
+		err = b.checkPermissions(ctx, conn)
+	}
+	if err == nil {
 		err = b.findNode(ctx, conn)
 	}
 	if err == nil {
@@ -162,7 +166,7 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 		return b.diskFullError()
 	}
 	if _, coded := errors.AsType[*protocol.Error](err); err != nil && !coded {
-		return b.Errorf(protocol.CodeUnavailable, "cannot be managed over STOMP; grant the user the manage permission and the permissions to create and delete queues and addresses (%v)", err)
+		return b.Errorf(protocol.CodeUnavailable, "cannot be managed over STOMP: %v", err)
 	}
 	return err
 }

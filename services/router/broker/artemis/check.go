@@ -125,6 +125,9 @@ func (b *Broker) callChecked(ctx context.Context, conn *connection, all ...reque
 		replies, err = b.callJolokia(ctx, all...)
 	} else {
 		replies, err = b.management.callOn(ctx, conn, all...)
+		if denied := b.checkReplies(all, replies); denied != nil {
+			return nil, denied
+		}
 	}
 	for _, a := range replies {
 		err = errors.Join(err, a.err)
@@ -255,6 +258,11 @@ func (b *Broker) updateSettings(queue string, reply response) settings {
 		return nil
 	}
 	b.limits.set(queue, s.limit())
+	if s["autoCreateQueues"] == false {
+		b.manual.Store(queue, true)
+	} else {
+		b.manual.Delete(queue)
+	}
 	problem := s.problem()
 	if problem == "" {
 		b.SetWarnings(b.Log, queue)
@@ -278,8 +286,6 @@ func (s settings) problem() string {
 		return "max-delivery-attempts is limited and there is no dead-letter-address: set one, or set max-delivery-attempts to -1"
 	case s.limit().policy == policyDrop:
 		return s.limit().setting + " is DROP: set it to FAIL, or let the address page without a limit"
-	case s["autoCreateQueues"] == false:
-		return "auto-create-queues is false: set it to true, because messages published to a deleted queue would be confirmed and dropped"
 	case s.number("slowConsumerThreshold", -1) >= 0 && s["slowConsumerPolicy"] == "KILL":
 		return "slow-consumer-policy is KILL: set it to NOTIFY, or slow-consumer-threshold to -1"
 	}

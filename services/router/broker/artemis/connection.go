@@ -49,8 +49,9 @@ var (
 type connection struct {
 	nc      net.Conn
 	in      *reader
-	secret  string // begins every subscription and receipt ID; see reader.frameStarts
-	server  string // the server header of the CONNECTED frame
+	secret  string                                // begins every subscription and receipt ID; see reader.frameStarts
+	server  string                                // the server header of the CONNECTED frame
+	prelude func(destination string) *frame.Frame // see Broker.recreation
 	running sync.WaitGroup
 	done    chan struct{} // closed when the connection ends
 	wake    chan struct{}
@@ -91,7 +92,7 @@ func (b *Broker) dialAddress(ctx context.Context, at *url.URL, role string) (*co
 		return nil, err
 	}
 	c := &connection{
-		nc: nc, secret: rand.Text()[:10], done: make(chan struct{}), wake: make(chan struct{}, 1),
+		nc: nc, prelude: b.recreation, secret: rand.Text()[:10], done: make(chan struct{}), wake: make(chan struct{}, 1),
 		pending: make(map[string]*outgoing), handlers: make(map[string]func(f *frame.Frame)),
 	}
 	c.in = newReader(deadlineReader{nc}, c.secret, c.requestReceipt)
@@ -154,6 +155,9 @@ type handshakeError struct{ error }
 func frameError(f *frame.Frame) error {
 	if f == nil {
 		return errors.New("the broker does not speak STOMP")
+	}
+	if err := parseClosed(f); err != nil {
+		return err
 	}
 	result, _, _ := strings.Cut(f.Header.Get(frame.Message), "CoreMessage[")
 	if result == "" {
@@ -252,11 +256,29 @@ func (c *connection) write() {
 
 func (c *connection) writeAll(out *frame.Writer) error {
 	for all := c.next(); len(all) > 0; all = c.next() {
+		seen := make(map[string]bool)
 		for _, o := range all {
+			if err := c.writePrelude(out, o.frame, seen); err != nil {
+				return err
+			}
 			if err := out.Write(o.frame); err != nil {
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+// writePrelude writes the frame that must precede f, if f is the first message of a batch for its destination. seen
+// holds the batch's earlier destinations.
+func (c *connection) writePrelude(out *frame.Writer, f *frame.Frame, seen map[string]bool) error {
+	to := f.Header.Get(frame.Destination)
+	if f.Command != frame.SEND || seen[to] {
+		return nil
+	}
+	seen[to] = true
+	if prelude := c.prelude(to); prelude != nil {
+		return out.Write(prelude)
 	}
 	return nil
 }

@@ -19,13 +19,17 @@ type consumer struct {
 	handle    *queueHandle
 	sink      driver.Sink
 	unsettled []*heldDelivery // deliveries left over from the previous session
+	isolated  bool            // see runIsolated
 }
 
 // Err returns the reason that the shard has no inbound connection or that the latest session ended, or
-// nil.
+// else that a message is not delivered. It is nil if there is none.
 func (c *consumer) Err() error {
 	if _, err := c.shard.in.Current(); err != nil {
 		return cmp.Or(c.ConsumeLoop.Err(), fmt.Errorf("failed to open a connection for consumers: %w", err))
+	}
+	if x := c.shard.b.sessions.Get(c.handle.address); x != nil {
+		return cmp.Or(c.ConsumeLoop.Err(), x.screenErr())
 	}
 	return c.ConsumeLoop.Err()
 }
@@ -38,10 +42,18 @@ func (c *consumer) runSession(ctx context.Context) error {
 	if err := c.handle.Declare(ctx, spec, topic); err != nil && !errors.Is(err, driver.ErrFull) {
 		return err
 	}
+	if c.isolated {
+		return c.runIsolated(ctx, func(conn *connection) error { return c.consume(ctx, conn, spec) })
+	}
 	conn, err := c.shard.in.connection(ctx)
 	if err != nil {
 		return err
 	}
+	return c.consume(ctx, conn, spec)
+}
+
+// consume runs a session on conn.
+func (c *consumer) consume(ctx context.Context, conn *connection, spec driver.QueueSpec) error {
 	x := newSession(c, conn, spec.FIFO)
 	if spec.MaxPriority > 0 {
 		x.initialBatch = c.availableCount(ctx)
@@ -51,12 +63,14 @@ func (c *consumer) runSession(ctx context.Context) error {
 	c.Attach(x)
 	waitCtx, stopWaiting := context.WithCancel(ctx)
 	x.background.Go(func() { x.awaitRedeliveries(waitCtx) })
-	err = x.run(ctx)
+	x.background.Go(func() { x.screenArrivals(waitCtx) })
+	err := x.run(ctx)
 	stopWaiting()
 	c.Detach()
 	c.shard.b.sessions.End(c.handle.address, x)
 	x.close()
 	x.background.Wait()
+	c.isolated = c.isolated || x.endedConnection()
 	c.unsettled = x.unsettled(err != nil)
 	c.sink.Lost(x)
 	return err

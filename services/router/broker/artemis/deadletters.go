@@ -74,8 +74,9 @@ type deadLetterReader struct {
 	subs      []string
 	remaining int64 // dead letters not yet read
 	credit    int64
-	size      int64            // unsettled bytes
-	sizes     map[string]int64 // size of each unsettled dead letter, by tag
+	size      int64             // unsettled bytes
+	sizes     map[string]int64  // size of each unsettled dead letter, by tag
+	types     map[string]string // the last result of bodyTypes
 }
 
 // openDeadLetters returns a reader of a queue's dead letters. If id belongs to a message written by
@@ -127,10 +128,10 @@ func (r *deadLetterReader) connect(ctx context.Context) (err error) {
 	return r.b.Wrap("failed to open "+r.s.deadletter, err)
 }
 
-// deadLetter is a delivery and the number of bytes that it occupies in the consumer window.
+// deadLetter is a delivery and its frame.
 type deadLetter struct {
 	driver.Delivery
-	size int64
+	frame *frame.Frame
 }
 
 // subscription returns a SUBSCRIBE frame that extends the window by bytes.
@@ -140,7 +141,7 @@ func (r *deadLetterReader) subscription(bytes int64) *frame.Frame {
 	r.credit += bytes
 	r.conn.setHandler(id, func(f *frame.Frame) {
 		select {
-		case r.arrived <- deadLetter{decode(f), sizeOf(f)}:
+		case r.arrived <- deadLetter{decode(f), f}:
 		case <-r.conn.done:
 		}
 	})
@@ -175,9 +176,30 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 		return nil, r.b.Wrap("failed to read dead letters in "+r.s.deadletter, cmp.Or(err, r.checkNoneWithheld(ctx)))
 	}
 	r.remaining--
-	r.size += d.size
-	r.sizes[d.Tag] = d.size
+	r.sizes[d.Tag] = sizeOf(d.frame)
+	r.size += r.sizes[d.Tag]
+	if err := r.checkReadable(ctx, &d); err != nil {
+		return nil, r.b.Wrap("failed to read a dead letter", err)
+	}
 	return &d.Delivery, nil
+}
+
+// checkReadable returns an error if the body of a dead letter may differ from what its producer sent.
+func (r *deadLetterReader) checkReadable(ctx context.Context, d *deadLetter) (err error) {
+	if d.Own {
+		return nil
+	}
+	reason, needsType := inspectFrame(d.frame)
+	if needsType {
+		if _, isListed := r.types[d.BrokerID]; !isListed {
+			r.types, err = r.b.bodyTypes(ctx, r.s.deadletter)
+		}
+		reason = inspectType(d.frame, r.types[d.BrokerID])
+	}
+	if err == nil && reason != "" {
+		return unreadableError(r.s.deadletter, d.BrokerID, reason)
+	}
+	return err
 }
 
 // checkNoneWithheld ends a read that has received fewer dead letters than it counted. It returns an

@@ -138,7 +138,10 @@ func (b *Broker) numbers(ctx context.Context, first []request, all ...request) (
 // request scans the whole queue, so it is used only below maxFlushDepth. In larger queues a small
 // error matters little, and barrierRequest covers nearly all messages.
 func flushRequest(queue string) request {
-	return request{resource: onQueue(queue), operation: "removeMessages", arguments: []any{"AMQDurable='NEITHER'"}}
+	return request{resource: onQueue(queue), operation: "removeMessages", arguments: []any{matchNothing}}
 }
+
+// matchNothing is a filter that no message matches.
+const matchNothing = "AMQDurable='NEITHER'"
 
 const maxFlushDepth = 1000

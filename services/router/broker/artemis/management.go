@@ -85,18 +85,30 @@ func (d *managementClient) open(ctx context.Context, conn *connection) error {
 	if err != nil {
 		return err
 	}
-	if err := conn.do(ctx, create); err != nil {
+	b := d.link.b
+	if err := conn.do(ctx, create); hasCode(err, codeSendRefused) && !isDiskFull(err) {
+		return b.forbidden("manage on " + manageAddress)
+	} else if err != nil {
 		return err
 	}
 	id := conn.nextID()
 	conn.setHandler(id, d.handleReply)
-	if err := conn.do(ctx, frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, reply, frame.Ack, "auto", "subscription-type", anycast)); err != nil {
+	switch err := conn.do(ctx, frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, reply, frame.Ack, "auto", "subscription-type", anycast)); {
+	case hasCode(err, codeSubscribeRefused):
+		return b.forbidden("consume on " + temporaryPrefix + "# and on Waybill's queues")
+	case hasCode(err, codeNoDestination), hasCode(err, codeDenied): // the reply queue was not created
+		return b.forbidden("edit on mops.broker." + opCreateQueue)
+	case err != nil:
 		return err
 	}
 	d.mu.Lock()
 	d.replyQueue = reply
 	d.mu.Unlock()
-	return d.link.b.readDurability(ctx, conn)
+	err = b.readDurability(ctx, conn)
+	if hasCode(err, codeSendRefused) && !isDiskFull(err) { // the broker sends replies with the user's permissions
+		return b.forbidden("send on " + temporaryPrefix + "# and on Waybill's queues and topics")
+	}
+	return err
 }
 
 // requestFrame encodes a request, without reply headers.

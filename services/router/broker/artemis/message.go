@@ -4,6 +4,8 @@ package artemis
 
 import (
 	"fmt"
+	"maps"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -180,6 +182,9 @@ func headersOf(f *frame.Frame) map[string]string {
 	return all
 }
 
+// javaArray matches what the broker sends instead of the value of a property that is a byte array.
+var javaArray = regexp.MustCompile(`^\[B@[0-9a-f]{1,8}$`)
+
 // decodeExternal fills in d from a message written by an external producer.
 func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
 	m := d.Message
@@ -191,12 +196,20 @@ func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
 	if n := driverutil.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
 		m.Priority = uint8(n)
 	}
+	for _, name := range []string{"type", "version", "message", "host", "server"} { // in a MESSAGE frame, these are the producer's
+		for i := f.Header.Len() - 1; i >= 0; i-- {
+			if key, value := f.Header.GetAt(i); strings.EqualFold(key, name) {
+				all[key] = value
+			}
+		}
+	}
 	m.Headers = driverutil.PublisherHeaders(all, false)
 	for from, to := range map[string]string{frame.ContentType: "Content-Type", "correlation-id": protocol.HeaderCorrelation} {
 		if value := f.Header.Get(from); value != "" && m.Headers[to] == nil && driverutil.IsValidHeader(to, value) {
 			driverutil.AddHeader(m, to, value)
 		}
 	}
+	maps.DeleteFunc(m.Headers, func(_ string, values []string) bool { return javaArray.MatchString(values[0]) })
 	clientwire.SanitizeTrace(m.Headers)
 }
 

@@ -110,7 +110,7 @@ func withIDs(all []*heldDelivery) string {
 func (x *session) accounted() (messages, subscriptions int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return int64(len(x.deliveries)), int64(len(x.subs))
+	return int64(len(x.deliveries) + len(x.screen.waiting) + len(x.screen.kept)), int64(len(x.subs))
 }
 
 // stopExpecting removes messages from the expected set.

@@ -50,6 +50,7 @@ type session struct {
 	lastSeq       uint64
 	wake          chan struct{}
 
+	screen   screen
 	expected map[string]*heldDelivery // the previous session's deliveries that have not been redelivered
 }
 
@@ -66,7 +67,10 @@ var (
 )
 
 func newSession(c *consumer, conn *connection, fifo bool) *session {
-	return &session{c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), deliveries: make(map[string]*heldDelivery), wake: make(chan struct{}, 1)}
+	return &session{
+		c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), deliveries: make(map[string]*heldDelivery), wake: make(chan struct{}, 1),
+		screen: screen{wake: make(chan struct{}, 1)},
+	}
 }
 
 // run blocks until the session ends. It returns nil if the session ended because the prefetch
@@ -172,7 +176,7 @@ func (x *session) counts() (dispatched, buffered int64) {
 		return 0, 0
 	}
 	buffered = int64(len(x.requeueBuffer) + len(x.batch))
-	return int64(len(x.deliveries)-x.dispatching) - buffered, buffered
+	return int64(len(x.deliveries)-x.dispatching) - buffered, buffered + int64(len(x.screen.waiting))
 }
 
 // adjust adds a subscription if more messages are needed, or ends an idle session. x.mu must be
@@ -228,16 +232,25 @@ func (x *session) close() {
 
 // deliver handles a MESSAGE frame.
 func (x *session) deliver(f *frame.Frame) {
-	d := decode(f)
+	a := arrival{held: &heldDelivery{delivery: decode(f), size: sizeOf(f)}, frame: f}
+	if !a.held.delivery.Own { // the checksum of Waybill's own message proves that its body is unchanged
+		a.reason, a.needsType = inspectFrame(f)
+	}
 	x.mu.Lock()
-	if x.closed {
+	if x.closed || x.screen.hold(a) {
 		x.mu.Unlock()
 		return
 	}
-	x.trackLocked(&heldDelivery{delivery: d, size: sizeOf(f)})
-	x.enqueueLocked(d)
+	x.acceptLocked(a.held)
 	x.adjust()
 	x.dispatchAndUnlock(x.takeBatchLocked())
+}
+
+// acceptLocked makes a delivery ready for the shard. x.mu must be held.
+func (x *session) acceptLocked(h *heldDelivery) {
+	delete(x.screen.kept, messageNumber(h.delivery.Tag)) // an audit may have missed a slow frame
+	x.trackLocked(h)
+	x.enqueueLocked(h.delivery)
 }
 
 // trackLocked holds a delivery until it is settled. A redelivery replaces the earlier delivery of

@@ -57,12 +57,21 @@ func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 
 // physical returns the broker's address for a STOMP destination.
 func (b *Broker) physical(destination string) (string, error) {
-	for prefix, off := range map[string]string{scope.QueuePrefix: b.queuePrefix, scope.TopicPrefix: b.topicPrefix} {
-		if strings.HasPrefix(destination, prefix) {
-			return strings.TrimPrefix(destination, off), nil
-		}
+	if address, ok := b.stripPrefix(destination); ok {
+		return address, nil
 	}
 	return "", protocol.Errorf(protocol.CodeInvalidName, "%s is not a STOMP queue or topic destination", destination)
+}
+
+// stripPrefix is like physical, but reports an invalid destination with false.
+func (b *Broker) stripPrefix(destination string) (address string, ok bool) {
+	switch {
+	case strings.HasPrefix(destination, scope.QueuePrefix):
+		return strings.TrimPrefix(destination, b.queuePrefix), true
+	case strings.HasPrefix(destination, scope.TopicPrefix):
+		return strings.TrimPrefix(destination, b.topicPrefix), true
+	}
+	return "", false
 }
 
 // topicOf returns a topic's STOMP destination and its address on the broker.
@@ -93,6 +102,7 @@ func temporaryQueue(name, routing string) queueConfig {
 	return queueConfig{
 		"name": name, addressAttribute: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
 		"last-value": false, "non-destructive": false, "purge-on-no-consumers": false, "consumers-before-dispatch": 0, "group-buckets": -1,
+		"auto-create-address": true,
 	}
 }
 
@@ -108,7 +118,7 @@ func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic 
 }
 
 // Verify reports whether the queue and its binding to topic still exist. A queue without a topic is
-// not checked, because a direct publish makes the broker recreate it.
+// not checked, because a direct publish recreates it.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
 		return true, nil
@@ -164,7 +174,7 @@ func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) e
 	if at != name {
 		return s.b.Errorf(protocol.CodeConflict, "has a queue %s that is bound to address %s, so messages sent to %s do not reach it; delete or rename it on the broker", name, at, name)
 	}
-	s.b.used.Store(name, true)
+	s.b.used.Store(name, exclusive || string(replies[2].value) == "true")
 	s.b.updateSettings(name, replies[3])
 	if exclusive && string(replies[2].value) != "true" {
 		return s.makeExclusive(ctx, name)
@@ -252,9 +262,12 @@ func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 func (s *queueHandle) remove(ctx context.Context) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)
+		s.b.manual.Delete(queue)
+		s.b.reportUnreadable(queue, nil)
 		s.b.limits.set(queue, addressLimit{})
 		s.b.SetWarnings(s.b.Log, queue)
 		s.b.SetWarnings(s.b.Log, strandedSourcePrefix+queue)
+		s.b.SetWarnings(s.b.Log, isolatedSourcePrefix+queue)
 	}
 	s.b.uncounted.deleteQueue(s.address)
 	s.b.uncounted.deleteQueue(s.deadletter)

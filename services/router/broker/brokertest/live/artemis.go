@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -67,4 +68,15 @@ func (a *Artemis) PlainURL() string { return a.addresses[1] }
 func (a *Artemis) AdminURL() string {
 	_, host, _ := strings.Cut(a.addresses[2], "@")
 	return "http://" + host
+}
+
+// ClassPath returns the Java class path of the broker's installation, which includes its JMS clients.
+func (a *Artemis) ClassPath(t testing.TB) string {
+	t.Helper()
+	profile, err := os.ReadFile(filepath.Join(a.dir, "instance", "etc", "artemis.profile"))
+	home := regexp.MustCompile(`(?m)^ARTEMIS_HOME='(.*)'`).FindSubmatch(profile)
+	if home == nil {
+		t.Fatalf("failed to read ARTEMIS_HOME from the broker's profile: %v", err)
+	}
+	return filepath.Join(string(home[1]), "lib", "*")
 }

@@ -1,0 +1,52 @@
+//go:build !no_artemis
+
+package artemis
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+
+	"github.com/go-stomp/stomp/v3/frame"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// recordingSink records the broker IDs of the dispatched messages.
+type recordingSink struct {
+	driver.Sink
+	got []string
+}
+
+func (s *recordingSink) Arrived(_ driver.Session, all []driver.Delivery) {
+	for _, d := range all {
+		s.got = append(s.got, d.BrokerID)
+	}
+}
+
+func TestScreen_KeepsOrderAcrossFailedListing(t *testing.T) {
+	t.Parallel()
+	for fifo, want := range map[bool][2][]string{
+		true:  {{"1"}, {"1", "2", "4"}},
+		false: {{"1", "4"}, {"1", "4", "2"}},
+	} {
+		b, sink := &Broker{}, &recordingSink{}
+		b.Log = slog.New(slog.DiscardHandler)
+		x := newSession(&consumer{shard: &shardConn{b: b}, handle: &queueHandle{address: "q"}, sink: sink}, nil, fifo)
+		x.window, x.credit = 10, 1<<20
+		x.deliver(frame.New(frame.MESSAGE, frame.ContentLength, "0", frame.MessageId, "c,1"))
+		x.deliver(frame.New(frame.MESSAGE, frame.MessageId, "c,2"))
+		x.deliver(frame.New(frame.MESSAGE, frame.MessageId, "c,3"))
+		x.deliver(frame.New(frame.MESSAGE, frame.ContentLength, "0", frame.MessageId, "c,4"))
+
+		failure := errors.New("no listing")
+		if x.release(3, nil, failure); !slices.Equal(sink.got, want[0]) || !errors.Is(x.screenErr(), failure) {
+			t.Errorf("FIFO %v, after a failure: got %v and the error %v, want %v", fifo, sink.got, x.screenErr(), want[0])
+		}
+		x.release(len(x.screen.waiting), map[string]string{"2": typeText, "3": typeMap, "4": typeBytes}, nil)
+		if warning := unreadableError("q", "3", reasonMap).Error(); !slices.Equal(sink.got, want[1]) || !slices.Equal(b.Warnings(), []string{warning}) {
+			t.Errorf("FIFO %v: got %v and the warnings %q, want %v and %q", fifo, sink.got, b.Warnings(), want[1], warning)
+		}
+	}
+}
