@@ -47,3 +47,13 @@ class TrackerTest(unittest.IsolatedAsyncioTestCase):
         tracker.flush()
         self.assertEqual(sent, [b"\x01\x13\x01t\x0cacknowledged\x00\x00\x01F"] * 4)
         self.assertTrue(tracker.report(shard)["completed"][0]["follow_ups"])
+
+    async def test_result_is_reported_and_resent(self):
+        sent = []
+        tracker = Tracker(SimpleNamespace(max_payload=1024, flushed_at=0, send=lambda _, frame: sent.append(frame)))
+        shard = tracker.shard("s")
+        tracker.answer(shard, b"t", Outcome("acknowledged", result=b"42", result_size=2))
+        tracker.flush()
+        tracker.resend_requested(shard, [b"t"])
+        self.assertEqual(sent, [b"\x01\x13\x01t\x0cacknowledged\x0242\x02"] * 2)
+        self.assertEqual(tracker.report(shard)["completed"], [{"token": "t", "outcome": "acknowledged", "follow_ups": True}])

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from waybill import Delivery
+from waybill._concurrency import Mailbox
 from waybill._consumer import Consumer, Runtime
 from waybill._executor import BoundHandler
 from waybill._tracker import Tracker
@@ -63,6 +64,22 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.deliver("b")
         self.handle("b")
         await self.expect("acknowledged:b")
+
+    async def test_progress_is_throttled_and_ends_with_latest_value(self):
+        self.subscribe(1)
+        self.deliver("a")
+        (run := self.runs["a"]).begin()
+        self.consumer.runtime.executor.io = Mailbox.current()
+        run.delivery.set_progress(1)
+        await self.expect('"token":"a","value":1}')
+        for value in 2, 3:
+            run.delivery.set_progress(value)
+            await self.expect("", after=0.04)
+        await self.expect('"token":"a","value":3}', after=0.03)
+        await self.expect("", after=0.2)
+        self.handle("a")
+        run.delivery.set_progress(4)
+        await self.expect("acknowledged:a")
 
     async def test_fast_handlers_need_no_signals(self):
         self.subscribe(1)

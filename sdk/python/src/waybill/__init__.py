@@ -9,6 +9,9 @@ from ._client import Client, Scoped, Worker, connect
 from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
 from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, WaybillError
 from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
+from ._handle import (
+    Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
+)  # fmt: skip
 from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
 from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
@@ -29,16 +32,24 @@ __all__ = [
     "ExecutionState",
     "ExecutionStatus",
     "FunctionHandler",
+    "Handle",
     "Handler",
     "Job",
     "ListenOptions",
     "Message",
+    "MessageCancelled",
+    "MessageDead",
+    "MessageState",
+    "MessageStatus",
     "ObserveOptions",
     "PublishOptions",
     "Queue",
     "QueueOptions",
     "Receipt",
     "Reject",
+    "ResultError",
+    "ResultNotKept",
+    "ResultTimeout",
     "RetryAfter",
     "RouteStatus",
     "Scoped",

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
 
-from . import _execution, _follow_ups, _function, _names, _options, _tracing
+from . import _execution, _follow_ups, _function, _handle, _names, _options, _tracing
 from ._concurrency import log
 from ._consumer import Consumer
 from ._core import Core, Waiter
@@ -18,6 +18,7 @@ from ._delivery import FunctionHandler, Handler
 from ._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
 from ._execution import ExecutionStatus
 from ._executor import BoundHandler
+from ._handle import Handle
 from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
 from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 from ._publisher import Batch, Outgoing
@@ -122,8 +123,14 @@ class Client:
             raise
         finally:
             for item in items:
+                if isinstance(item.result, Receipt):
+                    item.result._origin = self._core, item.message.to
                 if item.span:
                     _tracing.end_request(item.span, item.result or interruption)
+
+    def message(self, handle: str) -> Handle[bytes]:
+        """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
+        return _handle.bind(handle, self._core)
 
     async def enqueue(
         self,

@@ -18,15 +18,19 @@ from ._delivery import Call, Delivery
 from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, milliseconds
 from ._failure import failure_text
 from ._executor import BoundHandler, Executor, Run
-from ._follow_ups import FollowUps
+from ._follow_ups import FollowUps, acknowledgment_limit
 from ._frames import (
-    ACKNOWLEDGED, DECLINED, FLAG_EXECUTION, FLAG_FIFO, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED, TIMEOUT, Item, Outcome,
+    ACKNOWLEDGED, DECLINED, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED,
+    TIMEOUT, Item, Outcome,
 )  # fmt: skip
 from ._limiter import Limiter
 from ._line import Line
+from ._message import payload
 from ._options import MAX_CONCURRENCY
-from ._tracker import Shard, Tracker
+from ._tracker import OUTCOME_PREFIX, Shard, Tracker
 
+_MAX_RESULT_BYTES = 256 << 10
+_PROGRESS_INTERVAL = 0.1
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
 _INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
 
@@ -99,7 +103,7 @@ class Attempt(Run):
 
     __slots__ = (
         "consumer", "shard", "token", "delivery", "term", "valid_until", "checked_at", "is_parked",
-        "arrived_at", "began_at", "was_blocked", "_flags", "_span", "_outcome",
+        "arrived_at", "began_at", "was_blocked", "_flags", "_span", "_outcome", "_progress", "_is_throttled",
     )  # fmt: skip
 
     def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
@@ -123,6 +127,8 @@ class Attempt(Run):
         """Whether the handler waits for a revalidation."""
         self._span: Span | None = None
         self._outcome = _INTERNAL_FAILURE
+        self._progress = ""
+        self._is_throttled = False
 
     def is_assigned(self, now: float) -> bool:
         """Report whether the delivery is certain not to have been reassigned."""
@@ -138,6 +144,7 @@ class Attempt(Run):
         if self.timeout:
             self.deadline = now + self.timeout
         consumer = self.consumer
+        self.delivery._on_progress = self._set_progress
         if self.delivery.route:
             max_payload = consumer.runtime.connection.max_payload
             self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
@@ -152,11 +159,51 @@ class Attempt(Run):
 
     def end(self, result: object, error: BaseException | None) -> None:
         self.ended_at = monotonic()
+        self.delivery._on_progress = None
         follow_ups = self.delivery._follow_ups
         acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
-        self._outcome = acknowledgment if error is None else self._outcome_of(error)
+        if error is not None:
+            self._outcome = self._outcome_of(error)
+        else:
+            self._outcome = acknowledgment if result is None else self._with_result(acknowledgment, result)
         if self._span:
             _tracing.end_process(self._span, self._outcome)
+
+    def _with_result(self, acknowledgment: Outcome, result: object) -> Outcome:
+        """Add the handler's output to an acknowledgment. The handler has succeeded, so no output may fail it."""
+        is_kept = self._flags & FLAG_KEEPS_RESULTS
+        if not is_kept and not isinstance(result, (bytes, str)):
+            return acknowledgment
+        try:
+            data = payload(result)
+        except WaybillError as error:
+            if not is_kept:
+                return acknowledgment
+            source, id = self.consumer.source, self.delivery.id
+            log.error("the handler's result is not kept: queue=%s message_id=%s error=%s", source, id, error)
+            return acknowledgment._replace(result_size=1)  # without a size, the status would show an empty result
+        room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
+        fits = is_kept and len(data) <= min(room, _MAX_RESULT_BYTES)
+        return acknowledgment._replace(result=data if fits else b"", result_size=len(data))
+
+    def _set_progress(self, value: str) -> None:
+        """Record a report on the handler's thread. Only one that ends a quiet period wakes the I/O thread."""
+        self._progress = value
+        if not self._is_throttled:
+            self._is_throttled = True
+            self.consumer.runtime.executor.io.post(self._send_progress, "")
+
+    def _send_progress(self, previous: str) -> None:
+        if self._progress is previous:
+            self._is_throttled = False
+            if self._progress is previous or self._is_throttled:  # the handler may have reported in between
+                return
+            self._is_throttled = True
+        if self.shard.running.get(self.token) is self:
+            value = self._progress
+            body = f'{{"token":"{self.token.decode()}","value":{value}}}'.encode()
+            self.consumer.runtime.connection.send(f"{OUTCOME_PREFIX}{self.shard.name}.progress", body)
+            asyncio.get_running_loop().call_later(_PROGRESS_INTERVAL, self._send_progress, value)
 
     def _outcome_of(self, error: BaseException) -> Outcome:
         reason = self.argument._reason

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from typing_extensions import Unpack
 
-from ._errors import Cancelled, Code, WaybillError
+from ._errors import Cancelled, Code, WaybillError, invalid
 
 if TYPE_CHECKING:
     from ._follow_ups import FollowUps
@@ -22,6 +22,7 @@ CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 operator cancelled its message."""
 
 _EVENT_LOCK = threading.Lock()
+_MAX_PROGRESS_BYTES = 4096
 
 
 class Input:
@@ -65,7 +66,7 @@ class Delivery(Input):
 
     __slots__ = (
         "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
-        "expires_at", "_follow_ups", "_payload_limit",
+        "expires_at", "_follow_ups", "_payload_limit", "_on_progress",
     )  # fmt: skip
 
     def __init__(
@@ -104,6 +105,7 @@ class Delivery(Input):
         """Set instead of `route` for a topic message."""
         self._follow_ups: FollowUps | None = None
         self._payload_limit = 1 << 20  # a frame omits the default
+        self._on_progress: Callable[[str], None] | None = None
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         """Add a follow-up: a message to a route of this execution that is stored only if this attempt succeeds.
@@ -117,6 +119,25 @@ class Delivery(Input):
                 Code.UNSUPPORTED, "the message is not from a route of an execution: publish instead of emitting"
             )
         self._follow_ups.add(route, data, options, self._payload_limit)
+
+    def set_progress(self, value: object) -> None:
+        """Make a JSON value the `progress` in the message's status. It never blocks, and any thread can call it.
+
+        At most ten values a second are sent, including the latest. Raises INVALID_ARGS if the value has no JSON
+        encoding, and PAYLOAD_TOO_LARGE above 4 KiB. It has no effect after the handler has ended.
+        """
+        try:
+            encoded = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+            size = len(encoded.encode())
+        except (TypeError, ValueError) as error:
+            raise invalid(f"invalid progress: {error}") from None
+        if size > _MAX_PROGRESS_BYTES:
+            raise WaybillError(
+                Code.PAYLOAD_TOO_LARGE,
+                f"the progress of {size} bytes exceeds the limit of {_MAX_PROGRESS_BYTES}: report a summary",
+            )
+        if report := self._on_progress:
+            report(encoded)
 
     @property
     def id(self) -> str:
@@ -151,7 +172,8 @@ class Call(Input):
 
 
 Handler = Callable[[Delivery], object]
-"""A `def` or `async def` function that processes a delivery. Its return value is ignored."""
+"""A `def` or `async def` function that processes a delivery. If the queue keeps results, it returns the result as
+`bytes` or `str`, or None."""
 
 FunctionHandler = Callable[[Call], bytes | str | None | Awaitable[bytes | str | None]]
-"""A `def` or `async def` function that returns a call's output. The output of a job is discarded."""
+"""A `def` or `async def` function that returns the output of a call or the result of a job."""

@@ -81,7 +81,7 @@ def _counts(reply: dict[str, Any]) -> dict[str, int]:
     return {field.name: reply[field.name] for field in dataclasses.fields(ExecutionCounts)}
 
 
-def _time(text: str) -> datetime:
+def parse_time(text: str) -> datetime:
     # Python 3.10 accepts neither the suffix Z nor a fraction of arbitrary length.
     text = re.sub(r"\.\d+", lambda fraction: fraction[0].ljust(7, "0")[:7], text)
     return datetime.fromisoformat(text.replace("Z", "+00:00"))
@@ -97,9 +97,9 @@ def _decode(reply: dict[str, Any]) -> ExecutionStatus:
         abandoned=reply.get("abandoned", False),
         completion_pending=reply.get("completion_pending", False),
         deletion_pending=reply.get("deletion_pending", False),
-        started_at=_time(reply["started_at"]),
-        closed_at=_time(reply["closed_at"]) if "closed_at" in reply else None,
-        ended_at=_time(reply["ended_at"]) if "ended_at" in reply else None,
+        started_at=parse_time(reply["started_at"]),
+        closed_at=parse_time(reply["closed_at"]) if "closed_at" in reply else None,
+        ended_at=parse_time(reply["ended_at"]) if "ended_at" in reply else None,
         routes={r["route"]: RouteStatus(**_counts(r), next=tuple(r.get("next", ()))) for r in reply.get("routes", ())},
         partial_reason=reply.get("partial_reason", ""),
         warnings=tuple(reply.get("warnings", ())),

@@ -18,6 +18,11 @@ _CURRENT: contextvars.ContextVar[FollowUps] = contextvars.ContextVar("waybill.fo
 _LOCK = threading.RLock()  # a handler can emit from several threads, and the garbage collector can call `end`
 
 
+def acknowledgment_limit(max_payload: int) -> int:
+    """Return the bytes that the follow-ups and the result of one acknowledgment may take together."""
+    return min(max_payload, _MAX_COMMIT_BYTES) // 16 * 15
+
+
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
@@ -26,7 +31,7 @@ class FollowUps:
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution
         self._token = token
-        self._limit = min(max_payload, _MAX_COMMIT_BYTES) // 16 * 15
+        self._limit = acknowledgment_limit(max_payload)
         self._size = 0
         self._items: list[bytes] | None = []  # None once the handler has ended
         self._entered = _CURRENT.set(self)

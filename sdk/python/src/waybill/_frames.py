@@ -11,6 +11,7 @@ FLAG_UNSAMPLED = 1
 FLAG_FIFO = 2
 FLAG_TRACED = 4
 FLAG_EXECUTION = 8
+FLAG_KEEPS_RESULTS = 16
 FLAG_PAYLOAD_LIMIT = 32
 
 
@@ -22,6 +23,10 @@ class Outcome(NamedTuple):
     retry_after_ms: int = 0
     follow_ups: bytes = b""
     """The frame of follow-ups of an acknowledgment, which must never be sent without it."""
+    result: bytes = b""
+    """The handler's output, which an acknowledgment must never be sent without either."""
+    result_size: int = 0
+    """The size of the output, even if `result` omits it."""
 
 
 ACKNOWLEDGED = Outcome("acknowledged")
@@ -155,8 +160,8 @@ def encode_outcome(token: bytes, outcome: Outcome) -> bytes:
     """Return one item of an outcome frame."""
     if outcome is ACKNOWLEDGED and len(token) < 0x7F:
         return b"%c%c%b" % (len(token) + 1, len(token), token)
-    fields = (token, outcome.name.encode(), outcome.error.encode())
-    item = b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.retry_after_ms)
+    fields = (token, outcome.name.encode(), outcome.result or outcome.error.encode())
+    item = b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.result_size or outcome.retry_after_ms)
     return _encode_bytes(item + _encode_bytes(outcome.follow_ups) if outcome.follow_ups else item)
 
 

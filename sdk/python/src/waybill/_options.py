@@ -92,6 +92,11 @@ class QueueOptions(_DeliveryOptions, total=False):
     retention: float | Literal["forever"]
     """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
     the broker, and is 30 on builtin."""
+    result_ttl: float
+    """The seconds for which the result or error of a finished message is kept, which `Handle.result` requires. By
+    default, none is kept. Observers cannot have it."""
+    result_max_bytes: int
+    """Limits the total size of the kept results, from 1 MiB. The default is 256 MiB. It requires `result_ttl`."""
 
 
 class _SubscriptionOptions(TypedDict, total=False):
@@ -202,9 +207,11 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:
                 fields[option] = integer(option, value, 1, MAX_CONCURRENCY)
             case "max_retries":
                 fields[option] = integer(option, value, 1, 1_000_000)
+            case "result_max_bytes":
+                fields[option] = integer(option, value, 1 << 20, (1 << 53) - 1)
             case "max_priority":
                 fields[option] = integer(option, value, 1, 255)
-            case "backoff" | "backoff_max" | "timeout":
+            case "backoff" | "backoff_max" | "timeout" | "result_ttl":
                 fields[f"{option}_ms"] = milliseconds(option, value)
             case "on_dead_letter":
                 fields[option] = _choice(option, value, "continue", "block", "divert")
@@ -249,5 +256,5 @@ def subscription_spec(kind: str, options: Mapping[str, object], **source: object
 def option_patch(options: Mapping[str, object], reset: Collection[str]) -> dict[str, Any]:
     """Return the `options` of a request that defines a queue."""
     check_known("define", {**options, **dict.fromkeys(reset)}, QueueOptions.__optional_keys__)
-    durations = "backoff", "backoff_max", "timeout", "delay"
+    durations = "backoff", "backoff_max", "timeout", "delay", "result_ttl"
     return {f"{option}_ms" if option in durations else option: None for option in reset} | _encode(options)

@@ -11,6 +11,7 @@ from typing_extensions import Self, Unpack
 from ._client import DEFAULT_URL, Client, Scoped, Worker, open_client
 from ._concurrency import run_inline
 from ._core import BlockingWaiter, Core, Waiter
+from ._handle import Handle
 from ._options import ConnectOptions
 
 P = ParamSpec("P")
@@ -89,6 +90,10 @@ class SyncClient:
     def scoped(self, execution: str) -> SyncScoped:
         """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""
         return SyncScoped(self._wrapped.scoped(execution))
+
+    def message(self, handle: str) -> Handle[bytes]:
+        """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
+        return self._wrapped.message(handle)
 
     publish = _blocking(Client.publish)
     publish_many = _blocking(Client.publish_many)

@@ -99,7 +99,7 @@ class Tracker:
                 self._write(shard, {t: outcome for t, outcome in outcomes.items() if shard.finished.get(t) is outcome})
 
     def resend_requested(self, shard: Shard, tokens: list[bytes]) -> None:
-        """Send the retained outcomes again whose follow-ups a router has requested."""
+        """Send the retained outcomes again whose follow-ups or results a router has requested."""
         self._write(shard, {token: shard.finished[token] for token in tokens if token in shard.finished})
 
     def report(self, shard: Shard) -> dict[str, object]:
@@ -113,7 +113,7 @@ class Tracker:
                 entry["error"] = error
             if outcome.retry_after_ms:
                 entry["retry_after_ms"] = outcome.retry_after_ms
-            if outcome.follow_ups:
+            if outcome.follow_ups or outcome.result_size:
                 entry["follow_ups"] = True
             space -= len(token) + 3 * len(error.encode()) + 80  # allows for JSON escapes
             if space < 0:

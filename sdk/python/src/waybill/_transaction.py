@@ -12,7 +12,7 @@ from typing_extensions import Unpack
 
 from . import _tracing
 from ._errors import invalid
-from ._message import Destination, Message, PublishOptions
+from ._message import Destination, Message, PublishOptions, handle_of
 
 # The headers are passed as text, which drivers do not encode as JSON a second time.
 _INSERT = (
@@ -66,7 +66,7 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
     handle, dedup_id = "", headers.pop("Nats-Msg-Id", None)
     if not dedup_id:
         message_id = _new_message_id()
-        handle, dedup_id = _handle_of(message.to, message_id), "waybill-id:" + message_id
+        handle, dedup_id = handle_of(message.to, message_id), "waybill-id:" + message_id
     if function and message.data:
         _check_json(message.data)
     namespace = message.to._subject.split(".")[1] if function else None
@@ -78,11 +78,6 @@ def _new_message_id() -> str:
     random = str(uuid.uuid4())
     milliseconds = f"{time.time_ns() // 1_000_000:012x}"
     return f"{milliseconds[:8]}-{milliseconds[8:]}-7{random[15:]}"
-
-
-def _handle_of(to: Destination, message_id: str) -> str:
-    _, kind, *names = to.name.split("/")
-    return "" if kind == "topic" else ".".join(("job" if kind == "jobs" else kind, *names, message_id))
 
 
 def _check_json(data: bytes) -> None:
