@@ -45,7 +45,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"error":   {protocol.Failed, "no disk"},
 		"reject":  {protocol.Rejected, "parse: no Go"},
 		"reject0": {protocol.Rejected, "rejected"},
-		"panic":   {protocol.Failed, "panic: boom\ngoroutine"},
+		"panic":   {protocol.Failed, "panic: boom" + protocol.StackSeparator + "goroutine"},
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
 		"late":    {protocol.Timeout, "timeout_ms"},

@@ -17,7 +17,7 @@ const (
 	RateBursts  Feature = "rate-bursts"
 	// MessageList covers the requests of a message list that older shards would refuse or only partly apply.
 	MessageList Feature = "message-list"
-	// FunctionCauses allows message.MarkError, which changes the cause id of a dead letter.
+	// FunctionCauses allows stacks in stored errors, and message.MarkError, which changes the cause id of a dead letter.
 	FunctionCauses Feature = "function-causes"
 	StandardCron   Feature = "standard-cron"
 	SkipIfPending  Feature = "skip-if-pending"
@@ -29,7 +29,7 @@ var features = []Requirement{
 	{GroupLimits, 5, "group_concurrency, and group_rate_limit on concurrent queues"},
 	{RateBursts, 5, "Rate limits with a burst"},
 	{MessageList, 5, "List running messages, list messages by function, and page through ready messages"},
-	{FunctionCauses, 5, "Group new dead letters by function and regardless of their stacks"},
+	{FunctionCauses, 5, "Store the stacks of failures, and group new dead letters by function"},
 	{StandardCron, 5, "Cron expressions with L, the weekday 7, or a step such as */2 in one of two day fields"},
 	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
 	{Results, 5, "Message status and results"},

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"iter"
 	"math"
+	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -122,7 +123,9 @@ func begin(b []byte) (*reader, error) {
 type Outcome struct {
 	Token   string // last token of the delivery's reply subject
 	Outcome protocol.Outcome
-	Text    string // error text
+	// Text is the error text. A stack after protocol.StackSeparator is encoded in the place of FollowUps, where a
+	// router that does not store stacks ignores it.
+	Text string
 	// RetryAfterMs is the minimum retry delay that the worker requests after a failure.
 	RetryAfterMs int64
 	// FollowUps is a frame of follow-ups, or empty. Only an acknowledgment has them. After decoding, it aliases the
@@ -138,10 +141,11 @@ type Outcome struct {
 func AppendOutcome(b []byte, o *Outcome) []byte {
 	w := resume(b)
 	start := w.beginItem()
+	text, stack, _ := strings.Cut(o.Text, protocol.StackSeparator)
 	w.text(o.Token)
 	if o.Outcome != protocol.Acknowledged {
 		w.text(string(o.Outcome))
-		w.text(o.Text)
+		w.text(text)
 		w.number(uint64(max(o.RetryAfterMs, 0)))
 	} else if len(o.FollowUps)+o.ResultSize > 0 {
 		w.text(string(o.Outcome))
@@ -150,6 +154,8 @@ func AppendOutcome(b []byte, o *Outcome) []byte {
 	}
 	if len(o.FollowUps) > 0 {
 		w.bytes(o.FollowUps)
+	} else if stack != "" && o.Outcome != protocol.Acknowledged {
+		w.text(stack)
 	}
 	w.endItem(start)
 	return w
@@ -172,6 +178,9 @@ func (r *reader) outcome() Outcome {
 	}
 	if len(r.rest) > 0 {
 		o.FollowUps = r.bytes()
+	}
+	if o.Outcome != protocol.Acknowledged && len(o.FollowUps) > 0 {
+		o.Text, o.FollowUps = o.Text+protocol.StackSeparator+string(o.FollowUps), nil
 	}
 	return o
 }

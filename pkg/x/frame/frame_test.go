@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -164,6 +165,20 @@ func TestDeliveries_TruncatedFrame(t *testing.T) {
 		whole := len(all) == len(deliveries)
 		if whole || len(all) > 0 && !cmp.Equal(all, deliveries[:len(all)]) {
 			t.Fatalf("first %d of %d bytes decoded to %d deliveries (error %v), want a proper prefix", n, len(b), len(all), err)
+		}
+	}
+}
+
+// A router of version 0.2.0 stores the error text, and ignores the last field unless the outcome is an acknowledgment.
+func TestOutcome_EncodesStackAfterErrorText(t *testing.T) {
+	want := frame.Outcome{Token: "t", Outcome: protocol.Failed, Text: "bad" + protocol.StackSeparator + "at f"}
+	b := frame.AppendOutcome(nil, &want)
+	if suffix := "\x06failed\x03bad\x00\x04at f"; !strings.HasSuffix(string(b), suffix) {
+		t.Errorf("got %q, want it to end with %q", b, suffix)
+	}
+	for got, err := range frame.Outcomes(b) {
+		if err != nil || got.Text != want.Text || got.FollowUps != nil {
+			t.Errorf("got %+v and %v, want %+v", got, err, want)
 		}
 	}
 }

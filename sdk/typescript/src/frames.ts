@@ -1,5 +1,7 @@
 // Frames batch many deliveries or outcomes into one NATS message. See "Frames" in docs/reference/protocol.md.
 
+import { splitStack } from "./failure.js";
+
 const version = 1;
 const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, payloadLimit: 32 };
 const noHeaders = Object.freeze({});
@@ -146,9 +148,11 @@ export class OutcomeFrame {
 
   /** The token must be ASCII, as every subject token of the mesh is. */
   add(token: string, { outcome, text, retryAfterMs = 0, followUps }: Settlement): void {
+    const { error, stack } = splitStack(text);
     let item = sized(token);
-    if (outcome !== "acknowledged" || followUps) item += sized(outcome) + field(text) + varint(retryAfterMs);
+    if (outcome !== "acknowledged" || followUps) item += sized(outcome) + field(error) + varint(retryAfterMs);
     if (followUps) item += sized(followUps);
+    else if (stack) item += field(stack);
     this.#bytes += sized(item);
   }
 

@@ -6,7 +6,7 @@ import traceback
 
 from ._errors import MAX_ERROR_BYTES, Reject, RetryAfter, error_text
 
-_SEPARATOR = "\n\n--- stack ---\n"
+STACK_SEPARATOR = "\n\n--- stack ---\n"
 _MAX_STACK_BYTES = 4096
 _MAX_CAUSES = 8
 _GAP = b"\n[...]\n"
@@ -17,7 +17,7 @@ def failure_text(error: BaseException) -> str:
     # The text of a Reject or RetryAfter is the handler's own choice.
     text = error_text(error) if isinstance(error, (Reject, RetryAfter)) else _summary(error)
     head = text.encode()[:MAX_ERROR_BYTES]
-    room = min(_MAX_STACK_BYTES, MAX_ERROR_BYTES - len(head) - len(_SEPARATOR))
+    room = min(_MAX_STACK_BYTES, MAX_ERROR_BYTES - len(head) - len(STACK_SEPARATOR))
     if room <= 2 * len(_GAP):
         return head.decode(errors="ignore")
     try:
@@ -27,12 +27,12 @@ def failure_text(error: BaseException) -> str:
     if len(stack) > room:  # the root cause is at the start, and the handler's own exception at the end
         half = (room - len(_GAP)) // 2
         stack = stack[:half] + _GAP + stack[-half:]
-    return text + _SEPARATOR + stack.decode(errors="ignore")
+    return text + STACK_SEPARATOR + stack.decode(errors="ignore")
 
 
 def without_stack(text: str) -> str:
     """Return the summary in a result of `failure_text`."""
-    return text.partition(_SEPARATOR)[0]
+    return text.partition(STACK_SEPARATOR)[0]
 
 
 def _summary(error: BaseException) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ._delivery import Delivery
+from ._failure import STACK_SEPARATOR
 
 VERSION = b"\x01"
 FLAG_UNSAMPLED = 1
@@ -160,9 +161,11 @@ def encode_outcome(token: bytes, outcome: Outcome) -> bytes:
     """Return one item of an outcome frame."""
     if outcome is ACKNOWLEDGED and len(token) < 0x7F:
         return b"%c%c%b" % (len(token) + 1, len(token), token)
-    fields = (token, outcome.name.encode(), outcome.result or outcome.error.encode())
+    error, _, stack = outcome.error.partition(STACK_SEPARATOR)
+    fields = (token, outcome.name.encode(), outcome.result or error.encode())
     item = b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.result_size or outcome.retry_after_ms)
-    return _encode_bytes(item + _encode_bytes(outcome.follow_ups) if outcome.follow_ups else item)
+    last = outcome.follow_ups or stack.encode()
+    return _encode_bytes(item + _encode_bytes(last) if last else item)
 
 
 def encode_follow_up(route: str, headers: dict[str, str], data: bytes) -> bytes:

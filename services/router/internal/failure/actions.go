@@ -1,8 +1,6 @@
 package failure
 
 import (
-	"strings"
-
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -87,11 +85,16 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	ac.Queues.MarkDispatchable(q)
 }
 
-// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark.
+// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark. It omits the
+// stack while an older version may read the error.
 func (ac *Actions) recordFailure(d *delivery.Delivery, meta *broker.Meta) {
 	d.RecordFailure(meta)
-	if (d.Queue.Jobs != nil || strings.Contains(meta.Error, protocol.StackSeparator)) && ac.Gate.Require(format.FunctionCauses) == nil {
+	switch summary, stack := message.SplitError(meta.Error); {
+	case d.Queue.Jobs == nil && stack == "":
+	case ac.Gate.Require(format.FunctionCauses) == nil:
 		meta.Error = message.MarkError(meta.Error)
+	default:
+		meta.Error = summary
 	}
 }
 
