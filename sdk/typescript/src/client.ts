@@ -17,6 +17,7 @@ import {
   FunctionServer,
   type ServedFunction,
 } from "./functions.js";
+import { checkHandle, MessageHandle } from "./handle.js";
 import { defaultLogger } from "./logger.js";
 import { type Destination, destinationRule, encodeHeaders, encodeJson, encodePayload, job } from "./message.js";
 import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
@@ -112,6 +113,7 @@ export class Client {
   readonly #name: string;
   readonly #namespace: string;
   readonly #tracing: Tracing;
+  readonly #newHandle: (id: string) => MessageHandle;
   readonly #publisher: Publisher;
   readonly #session: Session;
   readonly #closed = deferred<WaybillError | undefined>();
@@ -123,7 +125,9 @@ export class Client {
     this.#name = name;
     this.#namespace = options.namespace ?? "default";
     this.#tracing = new Tracing(options.tracerProvider);
-    this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name);
+    const getConnection = () => connection;
+    this.#newHandle = (id) => new MessageHandle(id, getConnection, name, (result) => result);
+    this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name, this.#newHandle);
     this.#session = new Session(connection, this.#tracing, options.drainTimeoutMs ?? 25_000, {
       name,
       namespace: this.#namespace,
@@ -187,6 +191,15 @@ export class Client {
     checkOptions("enqueue", options, rules.enqueue);
     const to = job(queue, options.namespace ?? this.#namespace, functionId);
     return this.#publish(to, encodeJson("the job's input", input), options, options);
+  }
+
+  /**
+   * Returns the handle whose `id` was obtained elsewhere, for example by another process or from `publishTx`.
+   *
+   * @throws INVALID_ARGS if it is malformed.
+   */
+  message(handle: string): MessageHandle {
+    return this.#newHandle(checkHandle(handle));
   }
 
   /**

@@ -1,22 +1,24 @@
 import type { Connection } from "./connection.js";
 import {
-  acknowledged,
+  acknowledgmentOf,
   declined,
   type Handler,
   type Origin,
   ReceivedDelivery,
+  resultOmitted,
   revoked,
   settlementOf,
   shuttingDown,
   timedOut,
 } from "./delivery.js";
-import { WaybillError } from "./errors.js";
+import { errorText, WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
-import { FollowUps } from "./follow-ups.js";
+import { FollowUps, maxAttachedBytes } from "./follow-ups.js";
 import type { Settlement } from "./frames.js";
 import { Running } from "./limiter.js";
 import { Line } from "./line.js";
 import { queuePrefix } from "./names.js";
+import { Progress } from "./progress.js";
 import { revalidateIntervalMs, type Revalidator } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
 import { endProcess, type Subscriber, type Tracing, withContext } from "./tracing.js";
@@ -42,6 +44,8 @@ export interface ConsumerOptions {
   /** If it is unset, only the router limits the concurrency. */
   concurrency: number | undefined;
   isFifo: boolean;
+  /** Whether a returned string is a JSON value, as the output of a function is, rather than the result itself. */
+  returnsJson?: boolean;
 }
 
 /** Runs a handler for the deliveries of one subscription, or for the jobs of one function. */
@@ -128,7 +132,9 @@ export class Consumer {
     const source = execution ? `${queuePrefix}${execution}/${options.origin.route}` : options.source;
     const { ctx, span } = runtime.tracing.startProcess(source, options.origin, attempt.wire);
     const emitted = this.#newFollowUps(attempt);
-    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt, emitted);
+    let progress: Progress | undefined;
+    const report = (json: string) => (progress ??= new Progress(runtime.connection, attempt)).report(json);
+    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt, emitted, report);
     attempt.start(now);
     this.#running.add(attempt);
     attempt.checkAt = now + revalidateIntervalMs;
@@ -136,8 +142,6 @@ export class Consumer {
     const finish = (settlement: Settlement) => {
       const endedAt = performance.now();
       if (!attempt.isOverdue) this.#line.finish(attempt, endedAt);
-      const followUps = emitted?.end();
-      if (followUps && settlement === acknowledged) settlement = { ...acknowledged, followUps };
       clearTimeout(attempt.timer);
       attempt.isRunning = false;
       const isLate = endedAt >= attempt.deadline && settlement !== revoked;
@@ -155,13 +159,27 @@ export class Consumer {
     }
     // The consumer owns this promise: drain waits until finish has been called.
     Promise.resolve(result).then(
-      () => finish(acknowledged),
+      (output) => finish(this.#acknowledge(attempt, output, emitted?.end())),
       (error: unknown) => {
+        emitted?.end();
         const settlement = settlementOf(error, attempt);
         finish(settlement);
         this.#logFailure(attempt, settlement, error);
       },
     );
+  }
+
+  #acknowledge(attempt: Attempt, output: unknown, followUps = ""): Settlement {
+    const { log, maxPayload } = this.runtime.connection;
+    const room = maxAttachedBytes(maxPayload) - followUps.length;
+    let settlement = resultOmitted;
+    try {
+      settlement = acknowledgmentOf(output, attempt.wire.keepsResult === true, room, this.options.returnsJson === true);
+    } catch (error) {
+      // The handler has succeeded, so it must not run again.
+      log.warn("failed to encode the result; not keeping it", { ...this.#logFields(attempt), error: errorText(error) });
+    }
+    return followUps ? { ...settlement, followUps } : settlement;
   }
 
   #newFollowUps({ wire }: Attempt): FollowUps | undefined {

@@ -2,7 +2,8 @@ import { errorText, HandlerAbortError, RejectError, RetryAfterError, WaybillErro
 import { failureText } from "./failure.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
-import type { MessageOptions, Payload } from "./message.js";
+import { encodeJson, type MessageOptions, type Payload } from "./message.js";
+import { encodeProgress } from "./progress.js";
 import { maxScheduleMs } from "./validate.js";
 
 /** One attempt to process a message. */
@@ -35,6 +36,8 @@ export interface Delivery {
   readonly data: Uint8Array;
   /** Aborts with a {@link HandlerAbortError} on timeout, shutdown, revocation or cancellation. */
   readonly signal: AbortSignal;
+  /** Whether the queue has a `resultTtlMs`, without which the handler's return value is discarded. */
+  readonly keepsResult: boolean;
   /** Returns the payload decoded as UTF-8. */
   text(): string;
   /**
@@ -51,12 +54,22 @@ export interface Delivery {
    * message, and INVALID_ARGS after the handler has ended.
    */
   emit(route: string, data: Payload, options?: MessageOptions): void;
+  /**
+   * Makes a JSON value the `progress` in the message's status. It does not wait for the mesh, and sends at most ten
+   * values a second, including the latest. It has no effect after the handler has ended.
+   *
+   * @throws INVALID_ARGS if the value has no JSON encoding, and PAYLOAD_TOO_LARGE above 4 KiB.
+   */
+  setProgress(value: unknown): void;
 }
 
 /**
  * Processes one delivery. Returning acknowledges the message. Throwing a {@link RejectError} dead-letters it. Throwing
  * anything else fails the attempt, so that the message is retried with backoff until its attempts are exhausted.
  * Throwing the signal's abort error during a shutdown requeues the message without consuming an attempt.
+ *
+ * If the queue keeps results, the return value is the result: a string as UTF-8, a Uint8Array as it is, and any other
+ * value as JSON. The message succeeds even if the value exceeds 256 KiB or cannot be encoded.
  */
 export type Handler = (delivery: Delivery) => unknown;
 
@@ -107,12 +120,20 @@ export class ReceivedDelivery implements Delivery {
   readonly priority: number;
   readonly jobReceipt: string | undefined;
   readonly data: Buffer;
+  readonly keepsResult: boolean;
   readonly #wireHeaders: Readonly<Record<string, string>>;
   #headers: Readonly<Record<string, string>> | undefined;
   readonly #abort: LazyAbort;
   readonly #followUps: FollowUps | undefined;
+  readonly #reportProgress: (json: string) => void;
 
-  constructor(origin: Origin, wire: WireDelivery, abort: LazyAbort, followUps: FollowUps | undefined) {
+  constructor(
+    origin: Origin,
+    wire: WireDelivery,
+    abort: LazyAbort,
+    followUps: FollowUps | undefined,
+    reportProgress: (json: string) => void,
+  ) {
     this.id = wire.id;
     this.execution = wire.execution ?? origin.execution;
     this.route = origin.route;
@@ -127,6 +148,8 @@ export class ReceivedDelivery implements Delivery {
     this.#wireHeaders = wire.headers;
     this.#abort = abort;
     this.#followUps = followUps;
+    this.keepsResult = wire.keepsResult === true;
+    this.#reportProgress = reportProgress;
   }
 
   get expiresAt(): Date | undefined {
@@ -152,6 +175,10 @@ export class ReceivedDelivery implements Delivery {
     this.#followUps.add(route, data, options);
   }
 
+  setProgress(value: unknown): void {
+    this.#reportProgress(encodeProgress(value));
+  }
+
   text(): string {
     return this.data.toString();
   }
@@ -173,6 +200,27 @@ export const revoked: Settlement = { outcome: "revoked", text: "" };
 export const declined: Settlement = { outcome: "declined", text: "" };
 export const timedOut: Settlement = { outcome: "timeout", text: "" };
 export const shuttingDown: Settlement = { outcome: "cancelled", text: "the worker is shutting down" };
+
+const maxResultBytes = 256 << 10;
+
+/** Acknowledges a delivery whose handler had an output that is not sent, and whose size is unknown. */
+export const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
+
+/**
+ * Returns the acknowledgment for a handler's return value. It has only the size of a result that exceeds room bytes.
+ *
+ * @throws INVALID_ARGS if the value cannot be encoded.
+ */
+export function acknowledgmentOf(output: unknown, keepsResult: boolean, room: number, isJson: boolean): Settlement {
+  if (output === undefined) return acknowledged;
+  const isPayload = output instanceof Uint8Array || (typeof output === "string" && !isJson);
+  // The queue may start to keep results while the handler runs. The size then shows that an output is missing.
+  if (!keepsResult && !isPayload) return resultOmitted;
+  const data = isPayload ? (output as Payload) : encodeJson("the handler's result", output);
+  const resultSize = Buffer.byteLength(data);
+  if (!keepsResult || resultSize > Math.min(room, maxResultBytes)) return { ...acknowledged, resultSize };
+  return { ...acknowledged, resultSize, result: Buffer.from(data).toString("latin1") };
+}
 
 /** Converts the error that a handler threw to its delivery's result. */
 export function settlementOf(error: unknown, abort: LazyAbort): Settlement {

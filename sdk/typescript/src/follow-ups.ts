@@ -13,6 +13,11 @@ const maxCommitBytes = 4 << 20;
 const messageOverhead = 128;
 const headerOverhead = 16;
 
+/** Returns the bytes that the follow-ups and the result of one acknowledgment may have together. */
+export function maxAttachedBytes(maxPayload: number): number {
+  return Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
+}
+
 const current = new AsyncLocalStorage<FollowUps>();
 
 /** Buffers the messages that one attempt emits, and links its immediate publishes to its delivery. */
@@ -29,7 +34,7 @@ export class FollowUps {
     maxPayload: number,
     private readonly payloadLimit = defaultPayloadLimit,
   ) {
-    this.#limit = Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
+    this.#limit = maxAttachedBytes(maxPayload);
   }
 
   /** Returns the token of the calling handler's delivery, if it is running and to is a route of its execution. */

@@ -3,7 +3,7 @@
 import { splitStack } from "./failure.js";
 
 const version = 1;
-const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, payloadLimit: 32 };
+const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, keepsResult: 16, payloadLimit: 32 };
 const noHeaders = Object.freeze({});
 
 export interface WireDelivery {
@@ -22,6 +22,7 @@ export interface WireDelivery {
   readonly isFifo: boolean;
   /** The traceparent header names the router's span for this delivery. */
   readonly isTraced: boolean;
+  readonly keepsResult?: boolean;
   /** Set only for a subscription to all executions. */
   readonly execution?: string | undefined;
   /** The maximum payload size of a follow-up in bytes, unless it is the default. */
@@ -35,6 +36,10 @@ export interface Settlement {
   readonly retryAfterMs?: number;
   /** The follow-up frame of an acknowledgment, which must never be sent without it. Each character is one byte. */
   readonly followUps?: string;
+  /** The handler's output, unless it is omitted. Each character is one byte. */
+  readonly result?: string;
+  /** The size of the handler's output in bytes, even if it is omitted. */
+  readonly resultSize?: number;
 }
 
 /** A signal is encoded like an outcome, but does not end its delivery. */
@@ -114,6 +119,7 @@ class Reader {
       isUnsampled: (bits & flags.unsampled) !== 0,
       isFifo: (bits & flags.fifo) !== 0,
       isTraced: (bits & flags.traced) !== 0,
+      keepsResult: (bits & flags.keepsResult) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
     };
@@ -147,10 +153,11 @@ export class OutcomeFrame {
   }
 
   /** The token must be ASCII, as every subject token of the mesh is. */
-  add(token: string, { outcome, text, retryAfterMs = 0, followUps }: Settlement): void {
+  add(token: string, { outcome, text, retryAfterMs = 0, followUps, result = "", resultSize = 0 }: Settlement): void {
     const { error, stack } = splitStack(text);
     let item = sized(token);
-    if (outcome !== "acknowledged" || followUps) item += sized(outcome) + field(error) + varint(retryAfterMs);
+    if (outcome !== "acknowledged") item += sized(outcome) + field(error) + varint(retryAfterMs);
+    else if (followUps || resultSize) item += sized(outcome) + sized(result) + varint(resultSize);
     if (followUps) item += sized(followUps);
     else if (stack) item += field(stack);
     this.#bytes += sized(item);

@@ -24,7 +24,7 @@ export interface FunctionContext {
 /**
  * Handles a function's calls and jobs. The input and output are JSON values, and the input is not checked against I.
  * For a call, a thrown WaybillError keeps its code, and any other error is reported as FUNCTION_FAILED. For a job,
- * the output is discarded, and a thrown error has the same effect as in a Handler.
+ * the output is the result, as JSON unless it is a Uint8Array, and a thrown error has the same effect as in a Handler.
  */
 export type FunctionHandler<I = unknown, O = unknown> = (input: I, context: FunctionContext) => O | Promise<O>;
 
@@ -171,9 +171,8 @@ export class FunctionServer implements ServedFunction, Member {
   ) {
     this.key = `${name.namespace}.${name.id}`;
     // A job may come from a FIFO queue, so it must never run twice concurrently.
-    this.consumer = new Consumer(session, { source: name.id, origin: {}, concurrency, isFifo: true }, (job) =>
-      this.runJob(job),
-    );
+    const options = { source: name.id, origin: {}, concurrency, isFifo: true, returnsJson: true };
+    this.consumer = new Consumer(session, options, (job) => this.runJob(job));
     this.#calls = new Limiter(concurrency, (call) => this.#startCall(call));
     this.#route = session.connection.subscribe(`wb.v1.fn.${this.key}`, (msg) => this.#receive(msg), "fn");
   }

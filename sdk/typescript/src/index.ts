@@ -4,6 +4,7 @@ export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
 export { type ErrorCode, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
+export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./handle.js";
 export type { Logger } from "./logger.js";
 export { job, queue, topic } from "./message.js";
 export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";

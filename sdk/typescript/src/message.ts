@@ -1,5 +1,6 @@
 import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
 import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import type { MessageHandle } from "./handle.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
@@ -100,6 +101,8 @@ export interface Message extends MessageOptions {
 export interface Receipt {
   /** The message's id. For a duplicate, it is the id of the original. */
   readonly messageId: string;
+  /** Reads the message's status, waits for its result and cancels it. */
+  readonly handle: MessageHandle;
   /** Whether nothing new was stored, because the `dedupId` was already known or the `uniqueKey` is held. */
   readonly duplicate: boolean;
   /** Whether nothing was stored because the pending message `messageId` holds the `uniqueKey`. */
@@ -114,6 +117,13 @@ export interface Receipt {
   readonly durability: "fsync" | "replicated" | "interval" | "memory" | "none";
   /** The number of the queue's consumers or the topic's subscribers. */
   readonly listeners: number;
+}
+
+/** Returns the handle of a message as a string, which is empty for a topic. */
+export function handleOf(to: Destination, messageId: string): string {
+  const { path } = to;
+  if (path.startsWith("topic.")) return "";
+  return `${to.functionId ? `job${path.slice(path.indexOf(".", "job.".length))}` : path}.${messageId}`;
 }
 
 export const messageRules: is.Rules<MessageOptions> = {

@@ -126,6 +126,13 @@ export interface QueueOptions {
    * Infinity. The default is 30 s on the builtin broker, and unlimited on other durable brokers.
    */
   retentionMs?: number | undefined;
+  /**
+   * Keeps the result or error of each finished message for this many milliseconds, which waiting for a result
+   * requires. By default none is kept. Observers cannot have this option.
+   */
+  resultTtlMs?: number | undefined;
+  /** Limits the total size of the kept results, from 1 MiB. It requires `resultTtlMs`. The default is 256 MiB. */
+  resultMaxBytes?: number | undefined;
 }
 
 export interface DefineOptions extends RequestOptions {
@@ -202,6 +209,8 @@ const queue: is.Rules<QueueOptions> = {
   backoffMaxMs: is.duration,
   backoffJitter: is.oneOf("none", "equal", "full"),
   retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
+  resultTtlMs: is.duration,
+  resultMaxBytes: is.integer(1 << 20, 2 ** 50),
 };
 const queueOptionNames = Object.keys(queue) as (keyof QueueOptions)[];
 const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...delivery, ...abort };

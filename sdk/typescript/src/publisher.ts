@@ -10,7 +10,8 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { completes, deferred, type Deferred, Queue } from "./async.js";
 import type { Connection } from "./connection.js";
 import { clientClosed, isTransient, WaybillError } from "./errors.js";
-import type { Destination, Receipt } from "./message.js";
+import type { MessageHandle } from "./handle.js";
+import { type Destination, handleOf, type Receipt } from "./message.js";
 import { decodeReply } from "./request.js";
 import { ShardInfo, shardOf } from "./shards.js";
 
@@ -115,7 +116,7 @@ class Call {
 }
 
 /** The reply to a publish. */
-interface PublishAck extends Omit<Receipt, "messageId" | "duplicate" | "keyHeld"> {
+interface PublishAck extends Omit<Receipt, "messageId" | "handle" | "duplicate" | "keyHeld"> {
   message_id: string;
   duplicate?: boolean;
   key_held?: boolean;
@@ -144,6 +145,7 @@ export class Publisher {
     private readonly connection: Connection,
     private readonly maxPending: number,
     name: string | undefined,
+    private readonly newHandle: (id: string) => MessageHandle,
   ) {
     this.#inbox = connection.newInbox() + (name ? `.by=${encodePublisher(name)}` : "");
     this.#shards = new ShardInfo(connection);
@@ -269,10 +271,11 @@ export class Publisher {
       const ack = decodeReply<PublishAck>(msg, call.subject);
       const keyHeld = ack.key_held === true;
       const duplicate = keyHeld || (ack.duplicate === true && call.message.hasDedupId);
-      const { replaced, seq, broker, durability, listeners } = ack;
+      const { message_id: messageId, replaced, seq, broker, durability, listeners } = ack;
       pipeline.lastStoredId = Math.max(pipeline.lastStoredId, call.id);
       this.#remove(call);
-      call.resolve({ messageId: ack.message_id, duplicate, keyHeld, replaced, seq, broker, durability, listeners });
+      const handle = this.newHandle(handleOf(call.message.to, messageId));
+      call.resolve({ messageId, handle, duplicate, keyHeld, replaced, seq, broker, durability, listeners });
     } catch (error) {
       this.#onRefusal(call, pipeline, subject, error as WaybillError);
     }

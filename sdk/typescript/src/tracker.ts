@@ -4,7 +4,7 @@ import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from ".
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
-const entryBytes = 256; // an estimate, without the error text and the follow-ups
+const entryBytes = 256; // an estimate, without the error text, follow-ups and result
 const maxFrameBytes = 64 << 10;
 
 /** A delivery that this client holds, from its arrival to its outcome. */
@@ -122,7 +122,7 @@ export class Tracker {
     }
   }
 
-  /** Sends the retained outcomes again whose follow-ups a router has requested. */
+  /** Sends the retained outcomes again whose follow-ups or results a router has requested. */
   resend(shard: string, tokens: readonly string[]): void {
     for (const token of tokens) {
       const key = `${shard}.${token}`;
@@ -140,7 +140,7 @@ export class Tracker {
     for (const generation of [this.#recent, this.#older]) {
       for (const key of [...generation.keys()].reverse()) {
         if (!key.startsWith(prefix)) continue;
-        const { outcome, text: withStack, retryAfterMs, followUps } = generation.get(key) as Settlement;
+        const { outcome, text: withStack, retryAfterMs, followUps, resultSize } = generation.get(key) as Settlement;
         const text = splitStack(withStack).error; // stacks would displace other outcomes
         room -= key.length + 96 + (text ? Buffer.byteLength(JSON.stringify(text)) : 0);
         if (room < 0) return { running, completed };
@@ -149,7 +149,7 @@ export class Tracker {
           outcome,
           error: text || undefined,
           retry_after_ms: retryAfterMs,
-          follow_ups: followUps ? true : undefined,
+          follow_ups: followUps || resultSize ? true : undefined,
         });
       }
     }
@@ -167,9 +167,9 @@ export class Tracker {
   }
 
   #send(shard: string, token: string, settlement: Settlement): void {
-    // Large follow-ups are certain to fit within max_payload only in a frame of their own.
-    const { followUps } = settlement;
-    if (followUps && followUps.length + (this.#outbox.get(shard)?.size ?? 0) > maxFrameBytes) this.flush();
+    // A large outcome is certain to fit within max_payload only in a frame of its own.
+    const size = attachedBytes(settlement);
+    if (size > 0 && size + (this.#outbox.get(shard)?.size ?? 0) > maxFrameBytes) this.flush();
     let frame = this.#outbox.get(shard);
     if (!frame) this.#outbox.set(shard, (frame = new OutcomeFrame()));
     frame.add(token, settlement);
@@ -180,7 +180,7 @@ export class Tracker {
   #retain(key: string, settlement: Settlement): void {
     if (this.#recentBytes >= maxGenerationBytes) this.#rotate();
     this.#recent.set(key, settlement);
-    this.#recentBytes += entryBytes + settlement.text.length + (settlement.followUps?.length ?? 0);
+    this.#recentBytes += entryBytes + settlement.text.length + attachedBytes(settlement);
     this.settled++;
   }
 
@@ -190,4 +190,8 @@ export class Tracker {
     this.#recentBytes = 0;
     this.#rotatedAt = performance.now();
   }
+}
+
+function attachedBytes({ followUps = "", result = "" }: Settlement): number {
+  return followUps.length + result.length;
 }

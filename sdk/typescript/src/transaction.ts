@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { invalidArgs } from "./errors.js";
-import { destinationRule, encodePayload, headerRecord, messageRules } from "./message.js";
+import { destinationRule, encodePayload, handleOf, headerRecord, messageRules } from "./message.js";
 import type { Destination, MessageOptions, Payload } from "./message.js";
 import { checkOptions, withMethods } from "./validate.js";
 
@@ -55,11 +55,6 @@ export async function publishTx(
 function newMessageId(): string {
   const milliseconds = Date.now().toString(16).padStart(12, "0");
   return `${milliseconds.slice(0, 8)}-${milliseconds.slice(8)}-7${randomUUID().slice(15)}`;
-}
-
-function handleOf(to: Destination, messageId: string): string {
-  const [, kind, ...names] = to.name.split("/");
-  return kind === "topic" ? "" : [kind === "jobs" ? "job" : kind, ...names, messageId].join(".");
 }
 
 function checkJson(payload: Uint8Array): void {

@@ -44,7 +44,8 @@ function setUp(handler: Handler, concurrency = 1) {
   const runtime = { connection, tracker, revalidator, scheduler, tracing: new Tracing(), drainTimeoutMs: 0 };
   const origin = { execution: "E", route: "q" };
   const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, handler);
-  const deliver = (token: string, timeoutMs = 0) => consumer.receive(tracker.begin("s0", wire(token, timeoutMs))!);
+  const deliver = (token: string, timeoutMs = 0, keepsResult = false) =>
+    consumer.receive(tracker.begin("s0", { ...wire(token, timeoutMs), keepsResult })!);
   const outcomes = () =>
     Object.fromEntries(tracker.report("s0", 1e6).completed.map(({ token, ...rest }) => [token, rest]));
   return { fake, lease, tracker, revalidator, consumer, deliver, outcomes, frames };
@@ -157,6 +158,49 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
   tracker.flush();
   const item = "\x1d\x01t\x0cacknowledged\x00\x00\x0b\x01\x09\x01r\x01\x01h\x01v\x01x";
   assert.deepEqual(frames, [`\x01${item}`, `\x01${item.repeat(3)}`]);
+});
+
+test("every copy of an acknowledgment has the result, or its size", async () => {
+  const item = (rest: string) => `\x01t\x0cacknowledged${rest}`;
+  const untouchable = { toJSON: () => assert.fail("the value was encoded") };
+  for (const [output, keepsResult, want] of [
+    ["ab", true, item("\x02ab\x02")],
+    [Buffer.from("ab"), true, item("\x02ab\x02")],
+    [[1], true, item("\x03[1]\x03")],
+    [1n, true, item("\x00\x01")],
+    ["x".repeat(1024), true, item("\x00\ufffd\x08")],
+    ["ab", false, item("\x00\x02")],
+    [untouchable, false, item("\x00\x01")],
+  ] as const) {
+    const { tracker, deliver, outcomes, frames } = setUp(() => output);
+    deliver("t", 0, keepsResult);
+    await setImmediate();
+    tracker.flush();
+    tracker.resend("s0", ["t"]);
+    tracker.flush();
+    assert.deepEqual([outcomes().t?.follow_ups, ...frames.map((frame) => frame.slice(2))], [true, want, want]);
+  }
+});
+
+test("progress is throttled, includes the latest value, and ends with the handler", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const [started, end] = [deferred<Delivery>(), deferred()];
+  const { fake, deliver } = setUp((delivery) => (started.resolve(delivery), end.promise));
+  const sentAfter = async (ms: number) => {
+    now += ms;
+    t.mock.timers.tick(ms);
+    return (await fake.take()).map(({ data }) => data);
+  };
+  deliver("t");
+  const delivery = await started.promise;
+  for (const value of [1, 2, 3]) delivery.setProgress(value);
+  assert.throws(() => delivery.setProgress("x".repeat(4096)), /PAYLOAD_TOO_LARGE/);
+  assert.deepEqual(await sentAfter(99), ['{"token":"t","value":1}']);
+  assert.deepEqual(await sentAfter(1), ['{"token":"t","value":3}']);
+  delivery.setProgress(4);
+  end.resolve();
+  await setImmediate();
+  assert.deepEqual(await sentAfter(100), []);
 });
 
 /** Like setUp, with fake timers. The tokens must be single letters. */

@@ -13,7 +13,7 @@ function setUp(t: TestContext, maxPending = 100) {
   t.mock.method(performance, "now", () => now);
   t.mock.timers.enable({ apis: ["setInterval"] });
   const fake = new FakeConnection();
-  const publisher = new Publisher(fake.connection, maxPending, undefined);
+  const publisher = new Publisher(fake.connection, maxPending, undefined, () => undefined as never);
   return {
     fake,
     publisher,

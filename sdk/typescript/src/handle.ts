@@ -1,0 +1,202 @@
+// See "Status and results" in docs/reference/protocol.md.
+
+import { limitOf, sleep } from "./async.js";
+import type { Connection } from "./connection.js";
+import { invalidArgs, isTransient, quote, WaybillError } from "./errors.js";
+import { type RequestOptions, rules } from "./options.js";
+import { requestService } from "./request.js";
+import { checkOptions } from "./validate.js";
+
+const requestTimeoutMs = 25_000;
+const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
+const replyMarginMs = 1000; // lets the status that is due at the deadline arrive
+const pauseMs = 50;
+
+/** The state of a message. docs/how-to/results.md describes each state. */
+export type MessageState = "ready" | "delayed" | "running" | "succeeded" | "dead" | "cancelled" | "pending" | "unknown";
+
+/** The state of a message and, once it has finished, its result or error. */
+export interface MessageStatus {
+  readonly handle: string;
+  readonly messageId: string;
+  /** The full name, such as `/jobs/emails`. */
+  readonly queue: string;
+  readonly state: MessageState;
+  /** Whether the state is `succeeded`, `dead` or `cancelled`. */
+  readonly finished: boolean;
+  /** The number of the running, next or last attempt, from 1. It is 0 if unknown. */
+  readonly attempt: number;
+  /** When a delayed message becomes ready. */
+  readonly due: Date | undefined;
+  /** The start of the running attempt. A failover resets it. */
+  readonly startedAt: Date | undefined;
+  /** The latest JSON value that the running handler has reported. A failover resets it. */
+  readonly progress: unknown;
+  readonly finishedAt: Date | undefined;
+  /** When the result expires, unless a byte limit evicts it first. */
+  readonly keptUntil: Date | undefined;
+  /** The output of the handler that succeeded. It is empty if there is none. */
+  readonly result: Uint8Array;
+  /** Why the output of a handler that succeeded was not kept. */
+  readonly resultError: string | undefined;
+  /** The dead-letter reason of a dead message, or `expired`. */
+  readonly reason: string | undefined;
+  /** The error of the last attempt of a delayed or dead message. */
+  readonly error: string | undefined;
+  readonly stack: string | undefined;
+}
+
+type WireStatus = Pick<MessageStatus, "handle" | "queue" | "state" | "finished" | "progress"> &
+  Partial<Record<"due" | "started_at" | "finished_at" | "kept_until" | "result" | "result_error", string>> &
+  Partial<Record<"reason" | "error" | "stack", string>> & { message_id: string; attempt?: number };
+
+/**
+ * The error of a wait that ended without a result. Its code is FUNCTION_FAILED for a dead message, CONFLICT for a
+ * cancelled or expired one, PAYLOAD_TOO_LARGE if the result was not kept, and TIMEOUT if the message has not finished.
+ */
+export class ResultError extends WaybillError {
+  constructor(
+    code: "FUNCTION_FAILED" | "CONFLICT" | "PAYLOAD_TOO_LARGE" | "TIMEOUT",
+    detail: string,
+    /** The latest status. It is undefined only after a TIMEOUT without any reply. */
+    readonly status: MessageStatus | undefined,
+  ) {
+    super(code, detail);
+  }
+}
+
+/**
+ * Follows one message of a named queue or a route. Any client whose user may publish to that queue can use its `id`.
+ * Every method rejects with NOT_FOUND if the message has finished and its result is not kept (see `resultTtlMs`), and
+ * with INVALID_ARGS for a topic message.
+ */
+export class MessageHandle<R = Uint8Array> {
+  readonly #connection: () => Connection | Promise<Connection>;
+  readonly #actor: string;
+  readonly #decode: (result: Uint8Array) => R;
+
+  /** @internal */
+  constructor(
+    /** The handle as a string, such as `job.reports.01a22903-…`. It is empty for a topic message. */
+    readonly id: string,
+    connection: () => Connection | Promise<Connection>,
+    actor: string,
+    decode: (result: Uint8Array) => R,
+  ) {
+    this.#connection = connection;
+    this.#actor = actor;
+    this.#decode = decode;
+  }
+
+  /** Resolves with the current status. The default timeout is 25 s. */
+  async status(options: RequestOptions = {}): Promise<MessageStatus> {
+    checkOptions("status", options, rules.request);
+    return this.#request("status", {}, options);
+  }
+
+  /**
+   * Deletes the message, and aborts the signal of its running handler. It is idempotent while the queue keeps the
+   * result. The default timeout is 25 s.
+   *
+   * @throws CONFLICT if the message has succeeded or is dead, and UNSUPPORTED if a remote broker cannot remove it.
+   */
+  async cancel(options: RequestOptions = {}): Promise<MessageStatus> {
+    checkOptions("cancel", options, rules.request);
+    return this.#request("cancel", { actor: this.#actor }, options);
+  }
+
+  /**
+   * Resolves when the message has finished. Check `state`: a dead or cancelled message does not reject. It outlasts
+   * outages, and has no default timeout.
+   *
+   * @throws a {@link ResultError} with the code TIMEOUT, and UNSUPPORTED if the queue keeps no results.
+   */
+  async wait(options: RequestOptions = {}): Promise<MessageStatus> {
+    checkOptions("wait", options, rules.request);
+    const { deadline, signal } = limitOf(options.timeoutMs ?? Infinity, options.signal);
+    const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);
+    const connection = await this.#connection();
+    let latest: MessageStatus | undefined;
+    for (;;) {
+      let cause: string;
+      try {
+        const body = { wait_ms: Math.max(Math.min(maxHoldMs, remainingMs()), 1) };
+        const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
+        latest = await this.#request("status", body, { timeoutMs, signal });
+        if (latest.finished) return latest;
+        cause = `its state is ${latest.state}`;
+      } catch (error) {
+        if (connection.endError || !isTransient(error)) throw error;
+        cause = (latest ? `its last known state is ${latest.state}; ` : "") + (error as WaybillError).detail;
+      }
+      await sleep(Math.min(pauseMs, remainingMs()), signal);
+      signal?.throwIfAborted();
+      if (remainingMs() > 0) continue;
+      throw new ResultError("TIMEOUT", `timed out waiting for message ${this.id}: ${cause}`, latest);
+    }
+  }
+
+  /**
+   * Like `wait`, but resolves with the output of the handler.
+   *
+   * @throws a {@link ResultError} if there is none, and the errors of `wait`.
+   */
+  async result(options: RequestOptions = {}): Promise<R> {
+    const status = await this.wait(options);
+    const { state, reason, error = "", resultError } = status;
+    const name = `message ${status.messageId}`;
+    if (state === "dead") {
+      throw new ResultError("FUNCTION_FAILED", `${name} was dead-lettered (${reason}): ${error}`, status);
+    }
+    if (state === "cancelled") {
+      const event = reason === "expired" ? "expired before its first attempt" : "was cancelled";
+      throw new ResultError("CONFLICT", `${name} ${event}`, status);
+    }
+    if (resultError) throw new ResultError("PAYLOAD_TOO_LARGE", `${name} succeeded, but ${resultError}`, status);
+    return this.#decode(status.result);
+  }
+
+  toString(): string {
+    return this.id;
+  }
+
+  toJSON(): string {
+    return this.id;
+  }
+
+  async #request(
+    verb: "status" | "cancel",
+    body: { wait_ms?: number; actor?: string },
+    { timeoutMs = requestTimeoutMs, signal }: RequestOptions,
+  ): Promise<MessageStatus> {
+    const handle = checkHandle(this.id);
+    const action = `${verb === "status" ? "read the status of" : verb} message ${handle}`;
+    const policy = { repeats: true, holdMs: verb === "cancel" ? maxHoldMs : (body.wait_ms ?? 0) };
+    const limit = limitOf(timeoutMs, signal);
+    const connection = await this.#connection();
+    return decodeStatus(await requestService(connection, `message.${verb}`, { handle, ...body }, action, limit, policy));
+  }
+}
+
+/** Returns handle, or throws INVALID_ARGS if it does not have the form of one. The mesh validates the names in it. */
+export function checkHandle(handle: unknown): string {
+  if (typeof handle === "string" && /^(job|queue\.[\w-]+)\.[\w.-]+\.[\da-f-]{36}$/i.test(handle)) return handle;
+  throw invalidArgs(
+    `invalid handle ${quote(handle)}: use the handle from a publish, which is job.QUEUE.MESSAGE_ID or ` +
+      "queue.EXECUTION.ROUTE.MESSAGE_ID; topic messages have none",
+  );
+}
+
+function decodeStatus(wire: WireStatus): MessageStatus {
+  const { handle, queue, state, finished, attempt = 0, progress, reason, error, stack } = wire;
+  const date = (text: string | undefined) => (text ? new Date(text) : undefined);
+  return {
+    ...{ handle, messageId: wire.message_id, queue, state, finished, attempt, progress, reason, error, stack },
+    due: date(wire.due),
+    startedAt: date(wire.started_at),
+    finishedAt: date(wire.finished_at),
+    keptUntil: date(wire.kept_until),
+    result: Buffer.from(wire.result ?? "", "base64"),
+    resultError: wire.result_error,
+  };
+}
