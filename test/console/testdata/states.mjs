@@ -20,8 +20,12 @@ await run(async (page) => {
   await see(page, 'The filter is not valid');
 
   const broker = { id: '1', name: 'rabbit', kind: 'rabbitmq', address: 'amqp://mq:5672', state: 'active', counted: false, unavailable_reason: 'connection refused' };
-  await page.route('**/api/v1/brokers', (route) => route.fulfill({ json: { brokers: [broker] } }));
+  broker.warnings = ['queue queue:shop:orders has reached max-length'];
+  await page.route(/\/api\/v1\/brokers(\?|$)/, (route) => route.fulfill({ json: { brokers: [broker] } }));
+  await open(page, '');
+  await see(page, broker.warnings[0]);
   await open(page, 'cluster');
+  await see(page, broker.warnings[0]);
   await see(page, 'Broker rabbit is unavailable');
   await see(page.getByRole('row', { name: 'rabbit' }), 'Unknown');
   await inspect(page, 'state-broker-unavailable');

@@ -17,6 +17,8 @@ const upgradeNotice = ({ level, target_level: target, pending, blockers, next })
   `An upgrade from format level ${level} to ${target} is not finalized`,
   pending?.length > 0 && `Unavailable until then: ${pending.map((f) => f.summary).join('; ')}.`, blockers, `Next step: ${next}`);
 
+export const brokerWarnings = (b) => b.warnings && notice('warn', `Broker ${b.name} needs attention`, b.warnings);
+
 function brokers({ brokers: all }) {
   // Only remote brokers, which have an address, are counted. Counts of an unavailable one are unknown, not zero.
   const counted = (name, field, tone) => all.some((b) => b.address) && {
@@ -27,7 +29,7 @@ function brokers({ brokers: all }) {
   return [
     h('div.notices', all.map((b) => [
       b.unavailable_reason && notice('bad', `Broker ${b.name} is unavailable`, b.unavailable_reason, b.since && `The outage began ${relativeTime(b.since)}.`),
-      b.warnings && notice('warn', `Broker ${b.name} needs attention`, b.warnings),
+      brokerWarnings(b),
     ])),
     card({ title: 'Brokers' }, table({
       rows: all,

@@ -8,6 +8,7 @@ import { href } from '../lib/route.js';
 import { isCurrent, samples } from '../lib/stats.js';
 import { table } from '../lib/table.js';
 import { badge, card, count, deadLetterCount, errorNotice, incompleteNotice, notice, pageHeader, queueLink, tiles } from '../lib/ui.js';
+import { brokerWarnings } from './cluster.js';
 import { noDeadLetters } from './dead-letters.js';
 import { loadQueues, noQueues, queueBadges } from './queues.js';
 import { isActive, taskTable } from './tasks.js';
@@ -43,6 +44,8 @@ export function overviewPage({ signal }) {
   return [
     pageHeader({ title: 'Overview', description: 'Live totals of all queues and brokers.', actions: health }),
     readiness,
+    // The readiness reports unavailable brokers, and the errors that also affect this request.
+    live(signal, { load: () => get('/brokers', { count: 'false' }, signal), render: ({ brokers }) => brokers.map(brokerWarnings), renderError: () => null, interval: 10_000, quiet: true }),
     totals,
     charts,
     // The card of causes reports the errors that also affect tasks.
