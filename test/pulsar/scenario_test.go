@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -361,7 +360,7 @@ func (p *fixture) partitioned() {
 }
 
 // largeMessages checks that an external message of the maximum size is retried although a copy with
-// headers would not fit, and that its dead letter is truncated.
+// headers would not fit, and that it stays on the broker and is reported instead of being dead-lettered.
 func (p *fixture) largeMessages() {
 	const maxSize = 5<<20 - 200 // just below the broker's default limit
 	producer, err := p.externalClient().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:large:tasks"), SendTimeout: -1, DisableBatching: true})
@@ -369,7 +368,7 @@ func (p *fixture) largeMessages() {
 		p.Fatal(err)
 	}
 	defer producer.Close()
-	taken, _ := p.work("large", "tasks", client.MaxRetries(2))
+	taken, _ := p.work("large", "tasks", client.MaxRetries(2), client.Concurrency(1))
 	if _, err := producer.Send(p.Context(), &pulsar.ProducerMessage{Payload: make([]byte, maxSize)}); err != nil {
 		p.Fatal(err)
 	}
@@ -382,11 +381,22 @@ func (p *fixture) largeMessages() {
 		failed = time.Now()
 		d.End <- errFails
 	}
-	p.awaitSettled("large", "tasks", 1)
-	l := p.mesh.DeadLetters("/queue/large/tasks")[0]
-	if l.Reason != protocol.ReasonFailed || l.SizeBytes != 512<<10 || !strings.HasPrefix(l.Error, "the message of "+strconv.Itoa(maxSize)+" ") {
-		p.Errorf("unexpected dead letter of %d bytes with reason %s and error %s", l.SizeBytes, l.Reason, l.Error)
+	isReported := func() bool {
+		return strings.Contains(p.mesh.Run("broker", "ls").Stdout, "of /queue/large/tasks is too large for a dead letter")
 	}
+	harness.Await(p, "a warning about the message", isReported)
+	p.publish(client.Queue("large", "tasks"), "next")
+	harness.Receive(p, "the next message", taken).End <- nil
+	if got := p.mesh.Run("message", "delayed", "release", "large/tasks"); got.Code != 0 {
+		p.Fatalf("message delayed release: %+v", got)
+	}
+	d := harness.Receive(p, "the released message", taken)
+	if len(d.Data) != maxSize {
+		p.Errorf("got %d bytes after the release, want %d", len(d.Data), maxSize)
+	}
+	d.End <- nil
+	p.awaitSettled("large", "tasks", 0)
+	harness.Await(p, "the warning to end", func() bool { return !isReported() })
 	if n := p.backlog("queue:large:tasks", "waybill"); n != 0 {
 		p.Errorf("got a backlog of %d, want 0", n)
 	}

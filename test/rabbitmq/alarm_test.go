@@ -3,6 +3,7 @@
 package rabbitmq_test
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -72,5 +73,47 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	p.mesh.Terminate()
 	if code := p.mesh.Exit(harness.Timeout); code != 0 {
 		t.Errorf("got exit code %d, want 0", code)
+	}
+}
+
+// RabbitMQ reports an alarm only after a write, and leaves that write unconfirmed until the alarm ends.
+func TestSoakAlarm_UnconfirmedCopiesDoNotStopQueue(t *testing.T) {
+	t.Parallel()
+	const failing, total = 20, 100
+	p := startOn(t, live.StartRabbitMQ(t))
+	setLimit := func(bytes string) {
+		p.server.Control(t, "eval", "rabbit_disk_monitor:set_disk_free_limit("+bytes+"), rabbit_alarm:get_alarms().")
+	}
+	taken := p.work("alarm", "r", client.Concurrency(10), client.Backoff(time.Millisecond))
+	for i := range total {
+		p.publish("alarm", "r", strconv.Itoa(i))
+	}
+	setLimit("1 bsl 60")
+	handle := func() (isFresh bool) {
+		d := harness.Receive(t, "a delivery", taken)
+		switch n, _ := strconv.Atoi(string(d.Data)); {
+		case n >= failing || d.Attempt > 1:
+			d.End <- nil
+			return n >= failing
+		case n%2 == 0:
+			d.End <- client.Reject(errFails)
+		default:
+			d.End <- errFails
+		}
+		return false
+	}
+	deliveries := 0
+	for fresh := 0; fresh < total-failing; deliveries++ {
+		if handle() {
+			fresh++
+		}
+	}
+	setLimit("1")
+	for ; deliveries < total+failing/2; deliveries++ {
+		handle()
+	}
+	p.mesh.AwaitDead("alarm", "r", failing/2)
+	if got := p.mesh.Queue("alarm", "r").Counters[wire.CountAcknowledged]; got != total-failing/2 {
+		t.Errorf("got %d acknowledged messages, want %d", got, total-failing/2)
 	}
 }

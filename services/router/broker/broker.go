@@ -66,6 +66,10 @@ type Publish struct {
 	Tag any
 }
 
+// TailSegment is the Publish.Segment and Meta.Segment of a message in the ledger that has no position in its remote
+// FIFO queue yet. The tags of migration segments include RemoteKey, so they never equal it.
+const TailSegment ledger.Key = 1
+
 // IsDeduplicated reports whether p has a deduplication ID or a publish slot.
 func (p *Publish) IsDeduplicated() bool { return p.Dedup != "" || p.Slot.IsSlot() }
 
@@ -97,6 +101,10 @@ type Import struct {
 	// called if the store is closed first.
 	Done func(err error)
 }
+
+// DueKept is the due time of a message that stays unsettled on its broker because no store can hold its dead letter.
+// It is the year 2200 in Unix nanoseconds, so the message waits until an operator releases or cancels it.
+const DueKept int64 = 7_258_118_400 * int64(time.Second)
 
 // MinImportCopy is the lowest Import.Copy. It exceeds the copy numbers that retries produce.
 const MinImportCopy = 1 << 20

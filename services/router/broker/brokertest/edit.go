@@ -327,3 +327,15 @@ func (s *suite) deadLetterRetention() {
 	}
 	configure(`null`)
 }
+
+// importJoinsEnd checks that an imported dead letter joins the end of its FIFO group when it is redriven.
+func (s *suite) importJoinsEnd() {
+	l := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "r"), Payload: []byte("imported"), LastFailure: time.Now()}
+	s.publish("r", []byte("A"))
+	s.wantImport([]protocol.DeadLetter{l}, 1, 0)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
+	s.awaitJoined("r", 2)
+	s.publish("r", []byte("B"))
+	s.worker(s.fifo("r")).expectInOrder("A", "imported", "B")
+	s.wantCounted(s.awaitEmpty("r", 0), 0)
+}

@@ -612,8 +612,7 @@ func (s *suite) priorityAfterBacklog() {
 		equal(s, "first message", string(s.worker(spec).next().Data), "urgent")
 		return
 	}
-	// The request goes to the shard, because the registry accepts a subscription unchecked if the shard
-	// is slow to reply. The shard counts a publish before it confirms it, so broker counts may lag.
+	// The shard counts a publish before it confirms it, so broker counts may lag.
 	nc, subject := s.serviceConn(), s.shardSubject("r", wire.VerbValidate)
 	q := wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: scope.ScopedName(s.execution, "r"), QueueOptions: protocol.QueueOptions{MaxPriority: spec.MaxPriority}}}}
 	var err error

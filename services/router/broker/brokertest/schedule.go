@@ -131,3 +131,54 @@ func (s *suite) scheduledOverRestart() {
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 }
+
+// publishAroundScheduled publishes a backlog and two scheduled messages to a route without a worker, and one more
+// message when those are due. It returns the payloads in the order in which a FIFO queue must deliver them.
+func (s *suite) publishAroundScheduled(backlog int) (want []string) {
+	for i := range backlog {
+		want = append(want, strconv.Itoa(i))
+		s.publish("r", []byte(want[i]))
+	}
+	s.publish("r", []byte("S1"), protocol.HeaderDelayMs, "200")
+	s.publish("r", []byte("S2"), protocol.HeaderDelayMs, "200")
+	s.awaitJoined("r", backlog+2)
+	s.publish("r", []byte("last"))
+	return append(want, "S1", "S2", "last")
+}
+
+// awaitJoined waits until a route has the given number of ready messages, and all have their positions. On a remote
+// broker, that is when the mesh stores none of their bytes.
+func (s *suite) awaitJoined(route string, ready int) {
+	s.await(route, "the messages to join their group", func(q wire.QueueInfo) bool {
+		return q.Ready == int64(ready) && q.Delayed+q.InHandover == 0 && (s.Broker == "builtin" || q.Bytes == 0)
+	})
+}
+
+// scheduledJoinsEnd checks that scheduled messages join the end of their FIFO group when they are due.
+func (s *suite) scheduledJoinsEnd() {
+	want := s.publishAroundScheduled(3)
+	s.worker(s.fifo("r")).expectInOrder(want...)
+	equal(s, "acknowledged", s.awaitEmpty("r", 0).Counters[wire.CountAcknowledged], uint64(len(want)))
+}
+
+// scheduledPositionOverRestart is like scheduledJoinsEnd, with a restart and a backlog that exceeds the prefetch window.
+func (s *suite) scheduledPositionOverRestart() {
+	want := s.publishAroundScheduled(520)
+	s.Restart(s.T)
+	s.worker(s.fifo("r")).expectInOrder(want...)
+	s.awaitEmpty("r", 0)
+}
+
+// scheduledNotDiverted checks that a diversion spares a message that joins the group later.
+func (s *suite) scheduledNotDiverted() {
+	spec := s.fifo("r")
+	spec.OnDeadLetter = protocol.DeadLetterDivert
+	w := s.worker(spec)
+	id := s.publish("r", []byte("S"), protocol.HeaderDelayMs, "3600000").MessageID
+	s.publish("r", []byte("A"))
+	w.next().end(protocol.Rejected)
+	s.await("r", "a dead letter and a scheduled message", func(q wire.QueueInfo) bool { return q.Dead == 1 && q.Delayed == 1 && q.InHandover == 0 })
+	equal(s, "released", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id}).Count, 1)
+	w.expectInOrder("S")
+	s.awaitEmpty("r", 1)
+}

@@ -50,6 +50,9 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 	for _, to := range p.To {
 		s.metas = append(s.metas, message.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Spans: p.Spans})
 	}
+	for i := 0; i < len(s.metas) && p.Segment == broker.TailSegment; i++ {
+		s.metas[i].SetSegment(uint64(p.Segment))
+	}
 	if p.UniqueKey != nil {
 		s.metas[0].SetUniqueKey(*p.UniqueKey)
 	}

@@ -22,7 +22,7 @@ func (s *topology) Activity(queue string) broker.Activity {
 		Receiving:     time.Since(p.lastArrival) < receivingFor,
 		Unconfirmed:   time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
 		Transit:       s.owner.inTransit.transit(queue, p.inheritedDelays),
-		PendingCopies: p.pendingCopies, CopyErr: p.copyErr,
+		PendingCopies: len(p.stuck.copies), CopyErr: p.copyErr,
 	}
 	if p.consumer != nil && p.demand.Window > 0 {
 		a.ConsumeErr = p.consumer.Err()

@@ -3,7 +3,6 @@ package remote
 import (
 	"context"
 	"errors"
-	"maps"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -65,11 +64,11 @@ func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool
 		c.out.Delay = v.queue.holdingDelay(&meta, time.Now())
 	}
 	if err := s.encode(c); err != nil {
-		s.log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
+		s.log.Warn("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
 		return false
 	}
-	v.leaving, v.copying = true, true
-	v.queue.pendingCopies++
+	v.leaving = true
+	s.watchCopy(v)
 	if v.lost { // write the copy only after the broker has redelivered the original
 		s.post(func() { s.resumeCopy(c) })
 		return true
@@ -79,36 +78,14 @@ func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool
 }
 
 // encode encodes the copy. A message that another program wrote to the broker may be near its size
-// limit, so that Waybill's headers no longer fit. In that case encode first drops the error,
-// history and spans, and then as many publisher headers as necessary, largest first.
+// limit, so that Waybill's headers no longer fit. In that case encode omits the error,
+// history and spans. It never changes the payload or the publisher's headers.
 func (s *copier) encode(c *pendingCopy) error {
-	err := s.conn.Encode(&c.out)
-	if err == nil {
+	if s.conn.Encode(&c.out) == nil {
 		return nil
 	}
 	c.meta.Error, c.meta.History, c.meta.Spans = "", nil, ""
-	var dropped []string
-	for err = s.conn.Encode(&c.out); err != nil && len(c.out.Message.Headers) > 0; err = s.conn.Encode(&c.out) {
-		name := largestHeader(c.out.Message)
-		trimmed := *c.out.Message
-		trimmed.Headers = maps.Clone(trimmed.Headers)
-		delete(trimmed.Headers, name)
-		c.out.Message, dropped = &trimmed, append(dropped, name)
-	}
-	if len(dropped) > 0 && err == nil {
-		s.log.Warn("dropped headers from a message copy to fit the broker's limit", "queue", c.out.Queue, "message_id", c.original.entry.ID, "headers", dropped)
-	}
-	return err
-}
-
-func largestHeader(m *message.Message) (largest string) {
-	maxSize := -1
-	for name, values := range m.Headers {
-		if n := len(name) + len(values[0]); n > maxSize {
-			largest, maxSize = name, n
-		}
-	}
-	return largest
+	return s.conn.Encode(&c.out)
 }
 
 // Transfer moves a message to another store by calling persist, and acknowledges the original once

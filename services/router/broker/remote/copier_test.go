@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -178,17 +179,56 @@ func TestCopy_IsInTransitUntilItArrives(t *testing.T) {
 	}, func(i *driver.Info) { i.MaxTransit = time.Minute })
 }
 
-func TestCopy_DropsLargestHeadersToFit(t *testing.T) {
+func TestCopy_FailsInsteadOfDroppingHeaders(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		d := own(1)
 		d.Message.Headers = map[string][]string{"small": {"1"}, "large": {"1234"}}
 		f.conn.maxHeaders = 1
-		f.deliver(d)
-		f.Retry(f.shard.entry, message.Meta{Error: "failed"})
-		w := f.conn.written[0]
-		if len(w.Message.Headers) != 1 || w.Message.Headers["small"] == nil || w.Meta.Error != "" || len(d.Message.Headers) != 2 {
-			f.t.Errorf("got headers %v and error %q, want only the small header and an unchanged original", w.Message.Headers, w.Meta.Error)
+		session := f.deliver(d)
+		want(f, "retry accepted", f.Retry(f.shard.entry, message.Meta{}), false)
+		want(f, "dead letter accepted", f.DeadLetter(f.shard.entry, message.Meta{}), false)
+		f.advance(0)
+		f.wantCopies(session, 0, 0)
+	})
+}
+
+func TestCopy_WidensWindowWhileOverdue(t *testing.T) {
+	forEachCopy(t, own(1), func(f *fixture, session *fakeSession) {
+		f.Demand("q", broker.Demand{Window: 10})
+		q := f.conn.queues["q"]
+		f.advance(overdueCheckDelay)
+		want(f, "window while the copy is recent", q.window, 10)
+		f.advance(overdueCheckDelay)
+		want(f, "window while the copy is overdue", q.window, 11)
+		f.Demand("q", broker.Demand{Window: 10, FIFO: true})
+		want(f, "window of a FIFO queue", q.window, 10)
+		f.Demand("q", broker.Demand{Window: 10})
+		f.finish(0, nil)
+		f.advance(overdueCheckDelay)
+		want(f, "window after the confirmation", q.window, 10)
+		f.wantCopies(session, 1, 1)
+	})
+}
+
+func TestKeptMessage_IsReportedUntilSettled(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		wantState := func(when string, warnings int) {
+			t.Helper()
+			f.Demand("q", broker.Demand{Window: 1})
+			want(f, "warnings "+when, len(f.broker.Health().Warnings), warnings)
+			want(f, "window "+when, f.conn.queues["q"].window, 1+warnings)
 		}
+		f.deliver(own(1))
+		f.Return(f.shard.entry, message.Meta{Attempt: 1, Due: broker.DueKept})
+		f.advance(0)
+		wantState("while it is kept", 1)
+		f.failOver()
+		wantState("before the redelivery", 0)
+		f.deliver(own(1))
+		wantState("after the redelivery", 1)
+		f.Settle(f.shard.entry, ledger.Discarded)
+		wantState("after it is discarded", 0)
 	})
 }

@@ -40,7 +40,6 @@ type liveMessage struct {
 	segment  ledger.Key // the result of Segment
 
 	leaving     bool // the message is being rewritten for a retry, as a dead letter or to another store
-	copying     bool // it is counted in queueState.pendingCopies
 	lost        bool // the broker has requeued it
 	redelivered bool // the broker has delivered it before
 	expired     bool // a session has expired during its current attempt

@@ -82,6 +82,7 @@ func (s *liveSet) untrackRequeued(v *liveMessage) {
 func (s *liveSet) track(v *liveMessage) {
 	s.byKey[v.entry.Key] = v
 	v.queue.live++
+	s.updateKept(v, true)
 	if v.own {
 		s.byCopyID[v.copyID] = v
 	}
@@ -97,10 +98,8 @@ func (s *liveSet) untrack(v *liveMessage) {
 	}
 	delete(s.byKey, v.entry.Key)
 	v.queue.live--
-	if v.copying {
-		v.copying = false
-		v.queue.pendingCopies--
-	}
+	delete(v.queue.stuck.copies, v)
+	s.updateKept(v, false)
 	if s.byCopyID[v.copyID] == v {
 		delete(s.byCopyID, v.copyID)
 	}
@@ -219,5 +218,6 @@ func (r *returnTag) Committed() {
 	}
 	v.meta, v.expired = r.meta, false
 	v.syncEntry()
+	r.s.updateKept(v, true)
 	r.s.shard.Returned(&v.entry)
 }

@@ -43,7 +43,8 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
 		p.consumer.SetTopic(p.topic)
 	}
-	p.consumer.SetPrefetch(d.Window, s.topology.resolveSpec(p), driver.QueueSpec{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
+	p.consumerSpec = s.topology.resolveSpec(p)
+	p.applyPrefetch()
 }
 
 // consumeAfterRemoval starts a queue's consumer once the earlier queue of the same name is deleted. The
@@ -129,9 +130,8 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 	v.syncEntry()
 	s.live.track(v)
 	keepsPosition := v.hasRetryState || p.demand.Move || p.demand.FIFO && d.Copy >= broker.MinImportCopy
-	if !keepsPosition && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
-		s.copier.Retry(&v.entry, v.meta) // not yet due: the broker's clock is ahead or its maximum delay is too short
-		return
+	if !keepsPosition && v.meta.Due > time.Now().Add(time.Second).UnixNano() && s.copier.Retry(&v.entry, v.meta) {
+		return // not yet due: the broker's clock is ahead or its maximum delay is too short
 	}
 	if !s.copier.resumeInterruptedCopy(v) {
 		s.shard.Arrived(&v.entry, m)

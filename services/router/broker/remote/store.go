@@ -156,4 +156,12 @@ func newQueueStore(env *shardEnv) *queueStore {
 }
 
 // Close abandons the unsettled messages.
-func (s *queueStore) Close() { s.stop() }
+func (s *queueStore) Close() {
+	s.stop()
+	for _, p := range s.queues {
+		if len(p.stuck.kept) > 0 { // the shard's next owner reports these messages
+			p.stuck.kept = nil
+			s.topology.warnAboutKept(p)
+		}
+	}
+}

@@ -44,17 +44,18 @@ type queueState struct {
 
 	verification verification
 
-	demand   broker.Demand
-	spec     driver.QueueSpec
-	consumer driver.Consumer
-	arrivals int // deliveries received by this shard owner
+	demand       broker.Demand
+	spec         driver.QueueSpec
+	consumer     driver.Consumer
+	consumerSpec driver.QueueSpec // the specification at the latest change of demand
+	arrivals     int              // deliveries received by this shard owner
 	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
 	followsRemoval bool
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
 	deleted bool
 
-	pendingCopies int   // unsettled messages whose retry or dead letter is being written
-	copyErr       error // the result of the latest such write
+	stuck   stuckMessages
+	copyErr error // the result of the latest write of a retry or dead letter
 
 	lastArrival     time.Time
 	lastUnconfirmed time.Time // of the last publish with an unknown result

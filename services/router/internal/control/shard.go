@@ -71,7 +71,7 @@ func (s *Shard) selectQueues(r wire.QueuesRequest) []*queue.Queue {
 // isReady reports whether e is waiting for delivery.
 func (s *Shard) isReady(e *broker.Entry) bool {
 	switch queue.StateOf(e) {
-	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateRecovering, queue.StateUnreadable, queue.StateAwaitingKey:
+	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateRecovering, queue.StateUnreadable, queue.StateAwaitingKey, queue.StateJoining:
 		return !e.Decided && e.Due <= s.Clock.Wall
 	default:
 		return false

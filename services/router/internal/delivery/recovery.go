@@ -29,6 +29,8 @@ type Recovery struct {
 	IsConnected func() bool
 	// Load reads the messages of entries. It passes each to got, and then calls done.
 	Load func(entries []*broker.Entry, got func(m *broker.Message, err error), done func())
+	// OnFinishing, unless nil, is called just before the replayed entries of q become deliverable.
+	OnFinishing func(q *queue.Queue)
 
 	began        int64
 	waitingSince int64 // start of the period in which workers could report
@@ -60,11 +62,14 @@ func (rec *Recovery) Tick() {
 	}
 	kept := rec.pending[:0]
 	for _, q := range rec.pending {
-		if rec.pollWorkers(q) {
-			q.FinishRecovery()
+		if !rec.pollWorkers(q) {
+			kept = append(kept, q)
 			continue
 		}
-		kept = append(kept, q)
+		if rec.OnFinishing != nil {
+			rec.OnFinishing(q)
+		}
+		q.FinishRecovery()
 	}
 	rec.pending = kept
 	if len(kept) == 0 {

@@ -112,7 +112,7 @@ func (x *Expirer) Tick() {
 // running, and a move may fail.
 func (x *Expirer) isRemovable(e *broker.Entry) bool {
 	switch q := x.Queues.Of(e); queue.StateOf(e) {
-	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateAwaitingKey:
+	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateAwaitingKey, queue.StateJoining:
 		return e.Due <= x.Clock.Wall && !q.IsHeld()
 	default:
 		return false

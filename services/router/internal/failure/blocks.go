@@ -131,6 +131,9 @@ func (b *Blocks) blockFor(e *broker.Entry) *groupBlock {
 	return nil
 }
 
+// IsBlocker reports whether e is the dead letter that blocks its group.
+func (b *Blocks) IsBlocker(e *broker.Entry) bool { return b.blockFor(e) != nil }
+
 // SetLocation records where e is, if e blocks its group.
 func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	if block := b.blockFor(e); block != nil {

@@ -92,13 +92,13 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 	dv.until[groupKey{q.Name, q.GroupID(e)}] = dv.Clock.Wall
 }
 
-// ShouldDivert reports whether a remote entry was published before its group was diverted, and so
+// ShouldDivert reports whether a remote entry joined its group before the group was diverted, and so
 // must be dead-lettered.
 func (dv *Diversions) ShouldDivert(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
 	if len(dv.until) == 0 || !stores.IsRemote(e) || !q.IsFIFO() || e.Generation > 0 {
 		return false
 	}
-	return m.PublishedAt <= dv.until[groupKey{q.Name, q.GroupID(e)}]
+	return max(m.PublishedAt, e.Due) <= dv.until[groupKey{q.Name, q.GroupID(e)}]
 }
 
 // DeadLetterSuccessors dead-letters entries because an earlier message of their group was

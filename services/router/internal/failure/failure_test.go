@@ -268,7 +268,7 @@ func TestMover_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
 	b.Config.Capabilities.Delay = driver.DelayExact
 	f.UseBroker(b)
 	e, other := f.NewEntry(b.Store, "q", 0, "m"), f.NewEntry(b.Store, "q", 0, "other")
-	shardtest.Equal(t, "transferred", f.mover.TransferIntact(e, f.Stores.Of(e).Meta(e)), true)
+	shardtest.Equal(t, "transferred", f.mover.TransferRefused(e, f.Stores.Of(e).Meta(e)), true)
 	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters[ledger.HandoversReceived]++ // as the commit does
 	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
 	shardtest.Equal(t, "another message is recognized", f.mover.SettleIfTransferred(other), false)

@@ -35,7 +35,8 @@ type Mover struct {
 }
 
 // DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
-// letter. It returns false if the shard no longer holds e or the DLQ shards are unknown.
+// letter. If neither can, e stays in its remote queue. It returns false if the shard no longer holds
+// e or the DLQ shards are unknown.
 func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // DeadLetterSuccessors records its own event
 		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: mv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
@@ -48,7 +49,16 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if isStaged && mv.OnDeadLettered != nil {
 		mv.OnDeadLettered(e, &meta)
 	}
-	return isStaged
+	return isStaged || mv.keep(e, meta)
+}
+
+// keep leaves a remote message that is too large for a dead letter unsettled, and delays it until an operator
+// releases or cancels it.
+func (mv *Mover) keep(e *broker.Entry, meta broker.Meta) bool {
+	meta.Error = "too large to be dead-lettered as " + string(meta.Reason) + ": " + meta.Error
+	meta.Reason, meta.Due, meta.History = "", broker.DueKept, mv.Stores.Of(e).Meta(e).History
+	meta.Attempt++ // a worker would repeat its outcome for the same attempt, without running the handler
+	return stores.IsRemote(e) && mv.Stores.Of(e).Return(e, meta)
 }
 
 // RejectNonJob dead-letters a message in a job queue that names no function to run. Such a message

@@ -21,6 +21,9 @@ func (mv *Mover) TraceRemoteDelay(e *broker.Entry) {
 	spans, lastFailure := mv.Stores.TraceState(e)
 	since, until := time.Unix(0, lastFailure), time.Unix(0, e.Due)
 	if lastFailure == 0 {
+		if id, _ := mv.Stores.RemoteOf(e).Store.CopyID(e); id.Copy >= broker.MinImportCopy {
+			return // the message has waited in the mesh, which has recorded the span
+		}
 		since = time.Unix(e.ID.Time().UnixTime())
 	}
 	if spans != "" && since.Before(until) {

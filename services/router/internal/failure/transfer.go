@@ -21,40 +21,32 @@ type Transfer struct {
 	OnStored func() // settles the remote message
 }
 
+// TransferRefused is like transferToLedger for a message whose copy a full broker has refused. It also
+// returns false if the shards of the retry and DLQ services are unknown.
+func (mv *Mover) TransferRefused(e *broker.Entry, meta broker.Meta) bool {
+	return mv.TargetsKnown() && mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta)
+}
+
 // transferToLedger moves a message from the remote broker r into the shard's ledger, to be delayed
 // or, if meta has a reason, dead-lettered. It returns false if r is nil, the shard no longer holds
-// e, or e cannot be stored.
+// e, or the ledger cannot store the whole message.
 func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker.Meta) bool {
-	return mv.transfer(r, e, meta, meta.Reason != "") // a truncated dead letter is better than none
-}
-
-// TransferIntact moves a remote message into the shard's ledger, to be delayed or, if meta has a
-// reason, dead-lettered. It returns false if the ledger cannot store the whole message.
-func (mv *Mover) TransferIntact(e *broker.Entry, meta broker.Meta) bool {
-	return mv.TargetsKnown() && mv.transfer(mv.Stores.RemoteOf(e), e, meta, false)
-}
-
-func (mv *Mover) transfer(r *stores.Remote, e *broker.Entry, meta broker.Meta, mayTruncate bool) bool {
 	if r == nil || r.Store.Message(e) == nil {
 		return false
 	}
 	m, key := r.Store.Message(e), transferDedupKey(r, e)
-	staged, err := mv.Queues.StageTransfer(r, e, key, func(settle func()) error { return mv.adopt(m, meta, key, mayTruncate, settle) })
+	staged, err := mv.Queues.StageTransfer(r, e, key, func(settle func()) error { return mv.adopt(m, meta, key, settle) })
 	if err != nil {
 		mv.Queues.EntryLogger(e).Warn("failed to transfer remote message to the ledger", "error", err)
 	}
 	return staged
 }
 
-// adopt stages m in the ledger, and omits the parts that exceed its limits.
-func (mv *Mover) adopt(m *broker.Message, meta broker.Meta, dedupKey ledger.DedupKey, mayTruncate bool, onStored func()) error {
+// adopt stages m in the ledger, without its error, history and spans if they exceed the size limit.
+func (mv *Mover) adopt(m *broker.Message, meta broker.Meta, dedupKey ledger.DedupKey, onStored func()) error {
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that Waybill added
 		meta.Error, meta.History, meta.Spans = "", nil, ""
-		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
-	}
-	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge && mayTruncate {
-		m, meta.Error = truncateMessage(m)
 		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	}
 	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many deduplication keys; a crash now may duplicate the message
@@ -70,21 +62,6 @@ func (mv *Mover) FinishTransfer(t *Transfer, e *broker.Entry) {
 		return
 	}
 	mv.Backlog.Pause(e)
-}
-
-// truncatedBodySize is the number of bytes kept of a dead letter that is too large for the ledger.
-const truncatedBodySize = 512 << 10
-
-// headerTruncatedFrom holds the original size in bytes of a truncated body.
-const headerTruncatedFrom = "x-shortened-from"
-
-// truncateMessage returns a copy of m with a truncated body, and an error text that explains the
-// truncation.
-func truncateMessage(m *broker.Message) (*broker.Message, string) {
-	truncated := *m
-	truncated.Body = m.Body[:min(len(m.Body), truncatedBodySize)]
-	truncated.Headers = map[string][]string{headerTruncatedFrom: {strconv.Itoa(len(m.Body))}}
-	return &truncated, fmt.Sprintf("the message of %d bytes is too large for the dead-letter queue and was truncated to its first %d bytes", len(m.Body), len(truncated.Body))
 }
 
 // transferDedupKey returns the deduplication key for transferring one attempt of a message. The NUL

@@ -193,5 +193,5 @@ var entryStateNames = map[queue.State]string{
 	queue.StateReady: wire.StateReady, queue.StatePrefetched: wire.StateReady, queue.StateInFlight: wire.StateInFlight,
 	queue.StateLoading: wire.StateReady, queue.StateRecovering: wire.StateRecovering, queue.StatePaused: wire.StatePaused,
 	queue.StateSettled: wire.StateEnded, queue.StateUnreadable: wire.StateUnreadable, queue.StateOrphaned: wire.StateDeciding,
-	queue.StateAwaitingKey: wire.StateAwaitingKey,
+	queue.StateAwaitingKey: wire.StateAwaitingKey, queue.StateJoining: wire.StateReady,
 }

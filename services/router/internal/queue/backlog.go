@@ -35,6 +35,8 @@ type Backlog struct {
 	OnUniqueAcknowledged func(e *broker.Entry)
 	// OnSettling, unless nil, is called with the arguments of Settle before it stages the settlement.
 	OnSettling func(e *broker.Entry, q *Queue, counter ledger.Counter)
+	// Join adds a paused entry to its queue when it is due. The default is Queue.Add.
+	Join func(q *Queue, e *broker.Entry)
 
 	paused          ready.Heap // entries that are not due, by due time
 	prefetchedBytes int        // size of the bodies loaded ahead of delivery
@@ -43,7 +45,12 @@ type Backlog struct {
 }
 
 // Open prepares the backlog for use.
-func (bl *Backlog) Open() { bl.paused = ready.NewDueHeap() }
+func (bl *Backlog) Open() {
+	bl.paused = ready.NewDueHeap()
+	if bl.Join == nil {
+		bl.Join = (*Queue).Add
+	}
+}
 
 // popReady removes e, the queue's next entry, from the ready list.
 func (bl *Backlog) popReady(q *Queue, e *broker.Entry) {
@@ -189,7 +196,7 @@ func (bl *Backlog) ResumeDue() {
 		bl.countDelayed(e, -1)
 		SetState(e, StateReady)
 		bl.RecordDelaySpan(e)
-		bl.Queues.Of(e).Add(e)
+		bl.Join(bl.Queues.Of(e), e)
 	}
 }
 
@@ -260,7 +267,7 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 		bl.Unpause(e)
 	case StateAwaitingKey:
 		q.awaitingKey--
-	case StateInFlight, StateSettled, StateOrphaned:
+	case StateInFlight, StateSettled, StateOrphaned, StateJoining:
 	}
 	SetState(e, StateReady)
 }

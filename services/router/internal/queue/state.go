@@ -25,6 +25,7 @@ const (
 	StateUnreadable               // its body is corrupt; it stays in storage
 	StateOrphaned                 // its queue's subscriber has left for good, and it cannot be dead-lettered yet
 	StateAwaitingKey              // ready, but the message that it replaces may still be running
+	StateJoining                  // ready, but must first be written to the end of its FIFO queue on a remote broker
 )
 
 // InFlight is the record of an unfinished delivery, which an entry holds while it is in

@@ -104,6 +104,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.keys.Tick()
 	sh.results.Tick()
 	sh.queues.Routes.ServeNewQueues()
+	sh.appender.Tick()
 	more := sh.dispatch()
 	sh.queues.Routes.ReleaseUnusedSlots(more)
 	sh.spiller.Tick()
@@ -135,6 +136,7 @@ func (sh *shard) nextTick() int64 {
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
+		sh.appender.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

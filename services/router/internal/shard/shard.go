@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/tail"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
@@ -71,6 +72,7 @@ type shard struct {
 
 	transferrer spill.Transferrer
 	spiller     spill.Spiller
+	appender    tail.Appender
 
 	accounts reconcile.Accounts
 
@@ -191,7 +193,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	case e.Due != 0:
 		sh.mover.TraceRemoteDelay(e)
 	}
-	q.Add(e)
+	sh.appender.Join(q, e)
 }
 
 // onTransferred runs when a message from a remote broker has been committed to the ledger. It
@@ -337,7 +339,7 @@ func (sh *shard) HandoverAborted(e *broker.Entry) { sh.actions.AbortHandover(e) 
 
 // CopyRefused moves e to the retry or DLQ service because its broker has no space for a copy.
 func (sh *shard) CopyRefused(e *broker.Entry, meta broker.Meta) bool {
-	return sh.mover.TransferIntact(e, meta)
+	return sh.mover.TransferRefused(e, meta)
 }
 
 // Lost drops an entry that can no longer be settled on its broker.
@@ -363,6 +365,7 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 // apply only to new publishes.
 func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
 	sh.queues.RestoreGroup(m, meta)
+	sh.appender.Mark(meta)
 	return nil
 }
 

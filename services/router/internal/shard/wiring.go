@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/tail"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
@@ -54,6 +55,7 @@ func (sh *shard) wireQueues() {
 	}
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
+		Join: sh.appender.Join,
 	}
 	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive}
 	sh.consumers = queue.Consumers{
@@ -94,6 +96,7 @@ func (sh *shard) wireDelivery() {
 	}
 	sh.recovery = delivery.Recovery{
 		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, IsConnected: sh.env.Conn.IsConnected,
+		OnFinishing: sh.appender.TakeRecovered,
 		Load: func(entries []*broker.Entry, got func(*broker.Message, error), done func()) {
 			sh.reader.Load(sh.ledger, entries, func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) { got(m, err) }, done)
 		},
@@ -170,6 +173,12 @@ func (sh *shard) wirePlacement() {
 	sh.segments = migrate.Segments{
 		Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		OnCommitted: func() { sh.stager.ReleaseHeld() },
+	}
+	sh.appender = tail.Appender{
+		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Segments: &sh.segments, HoldsLease: sh.holdsLease, IsBlocker: sh.blocks.IsBlocker, Release: sh.Returned,
+		Reschedule: sh.mover.DeferUntilDue, BeginAdminOp: sh.accounts.BeginAdminOp,
+		IsClosed: func(q *queue.Queue) bool { return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q) },
 	}
 	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments}
 	sh.drains = migrate.DrainChecker{

@@ -229,13 +229,24 @@ func (st *Stager) prepare(p *Publication, q *queue.Queue) broker.Publish {
 	st.Queues.Routes.ServeNewQueues() // before the publish declares the queue on a remote broker
 	st.applyOptions(p, q)
 	st.applyPriorityField(p, q)
-	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.Segments.PublishTag(q)
+	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.segmentOf(p, q)
 	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Slot: p.Slot, Segment: p.segmentID, Tag: p}
 	if p.Unique != nil {
 		out.UniqueKey = &p.Unique.Key
 	}
 	p.currentStore = st.Stores.DedupStore(out, publishStore(st.Stores, q, p.Due))
 	return out
+}
+
+// segmentOf returns the broker.Publish.Segment of p for the given queues.
+func (st *Stager) segmentOf(p *Publication, queues ...*queue.Queue) (tag ledger.Key) {
+	for _, q := range queues {
+		if p.Due > 0 && q.IsRemote() && st.Segments.MayBeFIFO(q) {
+			return broker.TailSegment
+		}
+		tag = max(tag, st.Segments.PublishTag(q))
+	}
+	return tag
 }
 
 // store passes out, the result of prepare, to p's store.

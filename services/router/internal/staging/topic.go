@@ -40,10 +40,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 		return err
 	}
 	st.applyPriorityField(p, p.targets...)
-	p.stagedAt = st.Stores.LastKey()
-	for _, q := range p.targets {
-		p.segmentID = max(p.segmentID, st.Segments.PublishTag(q))
-	}
+	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.segmentOf(p, p.targets...)
 	err := st.publishTopic(p, copies)
 	if err == nil {
 		st.Admission.addStaged(p, 1, p.targets...)

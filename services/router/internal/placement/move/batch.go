@@ -166,7 +166,7 @@ func (m *queueMove) ledgerEntries() (entries []*broker.Entry) {
 	for ; scanned < len(s.keys) && len(entries) < maxScanned; scanned++ {
 		e := m.Stores.Entry(s.keys[scanned])
 		switch {
-		case e == nil, e.Decided, m.isDelayed(e), m.queue.BlocksGroup(e), queue.StateOf(e) == queue.StateOrphaned:
+		case e == nil, e.Decided, m.isDelayed(e), m.queue.BlocksGroup(e), queue.StateOf(e) == queue.StateOrphaned, queue.StateOf(e) == queue.StateJoining:
 		case e.Unique && queue.StateOf(e) == queue.StatePaused && queue.IsScheduled(e): // it has no position yet
 		case e.Unique, queue.StateOf(e) == queue.StateUnreadable: // a remote broker cannot hold a unique key
 			m.keep = m.keep || m.ordered // later messages must not overtake it

@@ -1,0 +1,315 @@
+// Package tail writes messages that return from the retry and DLQ services to the end of their FIFO queue on a remote
+// broker. Ledger entries are delivered before remote ones, so these messages would otherwise overtake the broker's
+// backlog (docs/decisions/0051-joining-a-remote-fifo-queue.md).
+package tail
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	// pollInterval is the time between two checks of a queue that cannot be written to or awaits a confirmation.
+	pollInterval = int64(100 * time.Millisecond)
+	retryDelay   = int64(time.Second) // after a failed write
+
+	// A batch is selected among a queue's first maxScanned waiting entries.
+	maxScanned    = 256
+	maxBatchBytes = 8 << 20
+)
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	stores.Metadata
+	shardhost.Loader
+}
+
+// Appender holds ledger entries that have no position in their remote FIFO queue yet, and writes them to the
+// queue's broker. It removes an entry from the ledger only after the broker has confirmed the message.
+type Appender struct {
+	Clock    *clock.Tick
+	Ledger   Ledger
+	Reader   *shardhost.Reader
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Backlog  *queue.Backlog
+	Segments *migrate.Segments
+	// HoldsLease reports whether this router holds the shard's lease.
+	HoldsLease func() bool
+	// IsClosed reports whether the messages of q are being discarded, because it was purged or has lost its subscriber.
+	IsClosed func(q *queue.Queue) bool
+	// IsBlocker reports whether e is the redriven dead letter for which its group is waiting.
+	IsBlocker func(e *broker.Entry) bool
+	// Release adds an entry to its queue, to be delivered from the ledger.
+	Release func(e *broker.Entry)
+	// Reschedule passes a due entry through the retry service, from which it returns with a new key.
+	Reschedule func(e *broker.Entry)
+	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called.
+	BeginAdminOp func(queueName string) (end func(uncertain bool))
+
+	lanes map[*queue.Queue]*lane
+}
+
+// lane holds the waiting entries of one queue.
+type lane struct {
+	waiting   []*broker.Entry // in key order; may include entries that were discarded meanwhile
+	batch     *batch          // nil unless messages are being written
+	nextCheck int64
+	isFailing bool // a failure was logged, and no write has succeeded since
+}
+
+// Mark sets broker.TailSegment in the metadata of a message that the retry or DLQ service is transferring to the
+// shard, if the message may have to be appended. The mark distinguishes it from spilled messages after a restart.
+func (a *Appender) Mark(meta *broker.Meta) {
+	if len(a.Stores.Remotes) == 0 || meta.FirstFailure != 0 || meta.Segment() != 0 {
+		return
+	}
+	if q := a.Queues.Lookup(meta.Queue); q == nil || a.isRemoteFIFO(q) {
+		meta.SetSegment(uint64(broker.TailSegment))
+	}
+}
+
+func (a *Appender) isRemoteFIFO(q *queue.Queue) bool {
+	return q.IsRemote() && !q.IsEphemeral() && a.Segments.MayBeFIFO(q)
+}
+
+func (a *Appender) mustAppend(q *queue.Queue, e *broker.Entry) bool {
+	if stores.IsRemote(e) || !a.isRemoteFIFO(q) || e.Unique || !queue.IsScheduled(e) || a.IsBlocker(e) {
+		return false
+	}
+	meta := a.Stores.Builtin.Meta(e)
+	return meta.Segment() == uint64(broker.TailSegment)
+}
+
+// Join adds a due entry to q, either directly or by way of the queue's broker.
+func (a *Appender) Join(q *queue.Queue, e *broker.Entry) {
+	if a.mustAppend(q, e) {
+		a.hold(q, e)
+	} else {
+		q.Add(e)
+	}
+}
+
+// TakeRecovered takes over the replayed entries of q that the shard's previous owner had not appended.
+func (a *Appender) TakeRecovered(q *queue.Queue) {
+	if !a.isRemoteFIFO(q) {
+		return
+	}
+	for _, e := range slices.Collect(q.RecoveringEntries()) {
+		if a.mustAppend(q, e) {
+			a.Backlog.Unlink(e)
+			q.MarkFinished(e)
+			a.hold(q, e)
+		}
+	}
+}
+
+func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
+	if a.lanes == nil {
+		a.lanes = make(map[*queue.Queue]*lane)
+	}
+	l := a.lanes[q]
+	if l == nil {
+		l = &lane{}
+		a.lanes[q] = l
+	}
+	queue.SetState(e, queue.StateJoining)
+	i, found := slices.BinarySearchFunc(l.waiting, e, func(x, y *broker.Entry) int { return cmp.Compare(x.Key, y.Key) })
+	if !found {
+		l.waiting = slices.Insert(l.waiting, i, e)
+	}
+}
+
+func (a *Appender) isWaiting(e *broker.Entry) bool {
+	return queue.StateOf(e) == queue.StateJoining && a.Stores.Entry(e.Key) == e
+}
+
+// NextDeadline returns when Tick must run next.
+func (a *Appender) NextDeadline() int64 {
+	next := clock.Never
+	for _, l := range a.lanes {
+		next = min(next, l.nextCheck)
+	}
+	return next
+}
+
+// Tick starts the next batch of each queue, and releases the entries that no longer need to be appended.
+func (a *Appender) Tick() {
+	for q, l := range a.lanes {
+		if a.Clock.Now < l.nextCheck {
+			continue
+		}
+		l.nextCheck = a.Clock.Now + pollInterval
+		switch {
+		case l.batch != nil:
+			l.batch.failIfDetached()
+		case len(l.waiting) == 0:
+			delete(a.lanes, q)
+		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
+			delete(a.lanes, q)
+			a.releaseAll(q, l.waiting)
+		case a.Queues.WorkersLoaded && !q.IsRecovering() && a.target(q) != nil:
+			a.start(q, l)
+		}
+	}
+}
+
+func (a *Appender) releaseAll(q *queue.Queue, entries []*broker.Entry) {
+	for _, e := range entries {
+		switch {
+		case !a.isWaiting(e):
+		case a.Segments.HasPending(q) && !a.IsClosed(q): // q has migrated to builtin, and e's key precedes the new segment
+			a.Reschedule(e)
+		default:
+			a.Release(e)
+		}
+	}
+}
+
+// target returns the broker of q if a message may be written to it now, and nil otherwise.
+func (a *Appender) target(q *queue.Queue) *stores.Remote {
+	if q.IsHeld() || a.Queues.Draining || !a.HoldsLease() { // a remote broker accepts the writes of a former owner
+		return nil
+	}
+	a.Segments.BeforePublish(cmp.Or(q.Topic, q.Name))
+	if a.Segments.HasUncommitted() {
+		return nil
+	}
+	return q.Remote()
+}
+
+// start reads and then writes the first waiting message of each group. A broker can refuse one message and store the
+// next, so a group never has two unconfirmed messages. A queue of unknown type may be serial, and counts as one group.
+func (a *Appender) start(q *queue.Queue, l *lane) {
+	var chosen, rest []*broker.Entry
+	groups, size, n := make(map[uint64]bool), 0, min(len(l.waiting), maxScanned)
+	for _, e := range l.waiting[:n] {
+		var group uint64
+		if q.IsFIFO() {
+			group = q.GroupID(e)
+		}
+		switch {
+		case !a.isWaiting(e):
+		case groups[group] || size >= maxBatchBytes:
+			rest = append(rest, e)
+		default:
+			chosen, groups[group], size = append(chosen, e), true, size+int(e.Size)
+			queue.SetState(e, queue.StateSettled)
+		}
+	}
+	l.waiting = l.waiting[n-len(rest):]
+	copy(l.waiting, rest)
+	l.batch = &batch{Appender: a, queue: q, lane: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.BeginAdminOp(q.Name)}
+	l.batch.run(chosen)
+}
+
+// batch is a set of messages of different groups that are written together.
+type batch struct {
+	*Appender
+	queue      *queue.Queue
+	lane       *lane
+	open       map[*broker.Entry]*stores.Remote // the unconfirmed messages and their brokers
+	stagedAt   map[*broker.Entry]ledger.Key     // see migrate.Segments.OnPublishFinished
+	isReading  bool
+	delay      int64 // before the next batch
+	endAdminOp func(uncertain bool)
+}
+
+func (b *batch) run(entries []*broker.Entry) {
+	b.isReading, b.stagedAt = true, make(map[*broker.Entry]ledger.Key)
+	b.Reader.Load(b.Ledger, entries, func(_ int, e *broker.Entry, m *broker.Message, meta broker.Meta, _ error) {
+		b.write(e, m, meta)
+	}, func() {
+		b.isReading = false
+		b.endIfComplete()
+	})
+}
+
+func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
+	q, r := b.queue, b.target(b.queue)
+	switch {
+	case b.Stores.Entry(e.Key) != e:
+		return
+	case m == nil, len(m.Original) > 0: // the queue reports an unreadable message, and no broker can store an edit's original
+		b.Release(e)
+		return
+	case r == nil:
+		b.hold(q, e)
+		b.delay = max(b.delay, pollInterval)
+		return
+	}
+	meta.Due = b.Stores.ReadySince(e, m) // a diversion applies only to the messages that had joined their group
+	b.open[e], b.stagedAt[e] = r, b.Stores.LastKey()
+	q.AddStaged(1, 0)
+	r.PendingPublishes++
+	err := r.Store.Import(broker.Import{
+		Message: m, Meta: meta, Segment: b.Segments.PublishTag(q), Done: func(err error) { b.finish(e, err) },
+		Copy: broker.MinImportCopy + uint32(e.Key%(1<<30)), // the same in a repeated write, which the store then drops
+	})
+	if err != nil {
+		b.finish(e, err)
+	}
+}
+
+var errDetached = protocol.Errorf(protocol.CodeUnavailable, "the connection to the broker was replaced")
+
+// failIfDetached ends the writes to a closed store, which reports no results.
+func (b *batch) failIfDetached() {
+	for e, r := range b.open {
+		if !slices.Contains(b.Stores.Remotes, r) {
+			b.finish(e, errDetached)
+		}
+	}
+}
+
+// finish applies the result of e's write.
+func (b *batch) finish(e *broker.Entry, err error) {
+	q, r := b.queue, b.open[e]
+	if r == nil {
+		return
+	}
+	delete(b.open, e)
+	q.AddStaged(-1, 0)
+	r.PendingPublishes--
+	b.Segments.OnPublishFinished(q, b.stagedAt[e])
+	switch code := protocol.CodeOf(err); {
+	case b.Stores.Entry(e.Key) != e:
+	case err == nil:
+		b.lane.isFailing = false
+		b.Backlog.Settle(e, q, ledger.Moved)
+		b.Queues.CountWith(e, ledger.HandoversSent)
+		b.Queues.CountWith(e, ledger.HandoversReceived)
+	case code == protocol.CodePayloadTooLarge, code == protocol.CodeLimitExceeded:
+		b.Queues.EntryLogger(e).Warn("message exceeds the broker's limits; delivering it from the mesh, ahead of its FIFO group", "error", err)
+		b.Release(e)
+	default:
+		if !b.lane.isFailing {
+			b.Queues.EntryLogger(e).Warn("failed to write a due message to its FIFO queue on the broker; retrying", "error", err)
+		}
+		b.lane.isFailing, b.delay = true, retryDelay
+		b.hold(q, e)
+	}
+	b.endIfComplete()
+}
+
+// endIfComplete allows the next batch once the results of this one are committed. After a crash, the next owner
+// therefore repeats only the latest message of a group.
+func (b *batch) endIfComplete() {
+	if b.isReading || len(b.open) > 0 {
+		return
+	}
+	_ = stores.AfterCommit(b.Ledger, func() { // the deletion that it stages cannot fail
+		b.endAdminOp(false)
+		b.lane.batch, b.lane.nextCheck = nil, b.Clock.Now+b.delay
+	})
+}
