@@ -119,7 +119,7 @@ func TestAppender_ReleasesMessagesOnceQueueIsNotFIFO(t *testing.T) {
 	f.wantWrites("a")[0].Done(nil)
 	f.Ledger.Commit()
 	f.Subscribe("w", wire.Subscription{Queue: name, Concurrency: 10})
-	f.join(0, "c")
+	f.join(2, "c")
 	f.wantWrites("")
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "b>w c>w")
 }
