@@ -163,7 +163,11 @@ func (s *suite) scheduledJoinsEnd() {
 
 // scheduledPositionOverRestart is like scheduledJoinsEnd, with a restart and a backlog that exceeds the prefetch window.
 func (s *suite) scheduledPositionOverRestart() {
-	want := s.publishAroundScheduled(520)
+	backlog := 520
+	if s.Broker == "builtin" { // it has no prefetch window
+		backlog = 3
+	}
+	want := s.publishAroundScheduled(backlog)
 	s.Restart(s.T)
 	s.worker(s.fifo("r")).expectInOrder(want...)
 	s.awaitEmpty("r", 0)

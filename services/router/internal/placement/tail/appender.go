@@ -57,11 +57,11 @@ type Appender struct {
 	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called.
 	BeginAdminOp func(queueName string) (end func(uncertain bool))
 
-	lanes map[*queue.Queue]*lane
+	lists map[*queue.Queue]*waitList
 }
 
-// lane holds the waiting entries of one queue.
-type lane struct {
+// waitList holds the waiting entries of one queue.
+type waitList struct {
 	waiting   []*broker.Entry // in key order; may include entries that were discarded meanwhile
 	batch     *batch          // nil unless messages are being written
 	nextCheck int64
@@ -115,13 +115,13 @@ func (a *Appender) TakeRecovered(q *queue.Queue) {
 }
 
 func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
-	if a.lanes == nil {
-		a.lanes = make(map[*queue.Queue]*lane)
+	if a.lists == nil {
+		a.lists = make(map[*queue.Queue]*waitList)
 	}
-	l := a.lanes[q]
+	l := a.lists[q]
 	if l == nil {
-		l = &lane{}
-		a.lanes[q] = l
+		l = &waitList{}
+		a.lists[q] = l
 	}
 	queue.SetState(e, queue.StateJoining)
 	i, found := slices.BinarySearchFunc(l.waiting, e, func(x, y *broker.Entry) int { return cmp.Compare(x.Key, y.Key) })
@@ -137,7 +137,7 @@ func (a *Appender) isWaiting(e *broker.Entry) bool {
 // NextDeadline returns when Tick must run next.
 func (a *Appender) NextDeadline() int64 {
 	next := clock.Never
-	for _, l := range a.lanes {
+	for _, l := range a.lists {
 		next = min(next, l.nextCheck)
 	}
 	return next
@@ -145,7 +145,7 @@ func (a *Appender) NextDeadline() int64 {
 
 // Tick starts the next batch of each queue, and releases the entries that no longer need to be appended.
 func (a *Appender) Tick() {
-	for q, l := range a.lanes {
+	for q, l := range a.lists {
 		if a.Clock.Now < l.nextCheck {
 			continue
 		}
@@ -154,9 +154,9 @@ func (a *Appender) Tick() {
 		case l.batch != nil:
 			l.batch.failIfDetached()
 		case len(l.waiting) == 0:
-			delete(a.lanes, q)
+			delete(a.lists, q)
 		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
-			delete(a.lanes, q)
+			delete(a.lists, q)
 			a.releaseAll(q, l.waiting)
 		case a.Queues.WorkersLoaded && !q.IsRecovering() && a.target(q) != nil:
 			a.start(q, l)
@@ -190,7 +190,7 @@ func (a *Appender) target(q *queue.Queue) *stores.Remote {
 
 // start reads and then writes the first waiting message of each group. A broker can refuse one message and store the
 // next, so a group never has two unconfirmed messages. A queue of unknown type may be serial, and counts as one group.
-func (a *Appender) start(q *queue.Queue, l *lane) {
+func (a *Appender) start(q *queue.Queue, l *waitList) {
 	var chosen, rest []*broker.Entry
 	groups, size, n := make(map[uint64]bool), 0, min(len(l.waiting), maxScanned)
 	for _, e := range l.waiting[:n] {
@@ -209,7 +209,7 @@ func (a *Appender) start(q *queue.Queue, l *lane) {
 	}
 	l.waiting = l.waiting[n-len(rest):]
 	copy(l.waiting, rest)
-	l.batch = &batch{Appender: a, queue: q, lane: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.BeginAdminOp(q.Name)}
+	l.batch = &batch{Appender: a, queue: q, list: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.BeginAdminOp(q.Name)}
 	l.batch.run(chosen)
 }
 
@@ -217,7 +217,7 @@ func (a *Appender) start(q *queue.Queue, l *lane) {
 type batch struct {
 	*Appender
 	queue      *queue.Queue
-	lane       *lane
+	list       *waitList
 	open       map[*broker.Entry]*stores.Remote // the unconfirmed messages and their brokers
 	stagedAt   map[*broker.Entry]ledger.Key     // see migrate.Segments.OnPublishFinished
 	isReading  bool
@@ -285,7 +285,7 @@ func (b *batch) finish(e *broker.Entry, err error) {
 	switch code := protocol.CodeOf(err); {
 	case b.Stores.Entry(e.Key) != e:
 	case err == nil:
-		b.lane.isFailing = false
+		b.list.isFailing = false
 		b.Backlog.Settle(e, q, ledger.Moved)
 		b.Queues.CountWith(e, ledger.HandoversSent)
 		b.Queues.CountWith(e, ledger.HandoversReceived)
@@ -293,10 +293,10 @@ func (b *batch) finish(e *broker.Entry, err error) {
 		b.Queues.EntryLogger(e).Warn("message exceeds the broker's limits; delivering it from the mesh, ahead of its FIFO group", "error", err)
 		b.Release(e)
 	default:
-		if !b.lane.isFailing {
+		if !b.list.isFailing {
 			b.Queues.EntryLogger(e).Warn("failed to write a due message to its FIFO queue on the broker; retrying", "error", err)
 		}
-		b.lane.isFailing, b.delay = true, retryDelay
+		b.list.isFailing, b.delay = true, retryDelay
 		b.hold(q, e)
 	}
 	b.endIfComplete()
@@ -310,6 +310,6 @@ func (b *batch) endIfComplete() {
 	}
 	_ = stores.AfterCommit(b.Ledger, func() { // the deletion that it stages cannot fail
 		b.endAdminOp(false)
-		b.lane.batch, b.lane.nextCheck = nil, b.Clock.Now+b.delay
+		b.list.batch, b.list.nextCheck = nil, b.Clock.Now+b.delay
 	})
 }
