@@ -288,7 +288,9 @@ func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlo
 // onSettling (step 6) runs before a settlement is staged.
 func (sh *shard) onSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	sh.executions.Touch(q.Name)
-	sh.results.Settling(e, q, cause)
+	if cause != ledger.Moved { // a moved message is still pending on its broker
+		sh.results.Settling(e, q, cause)
+	}
 }
 
 // Settled (step 6) advances e's group after e's settlement is committed.
