@@ -109,18 +109,21 @@ func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
 func TestQueuePage_FindsAndCancelsHungJob(t *testing.T) {
 	m := startMesh(t)
 	c := harness.Connect(t, m.NATS(), client.Name("billing-1"))
-	_, err := c.Define(t.Context(), "billing", client.MaxRetries(1))
+	_, err := c.Define(t.Context(), "billing", client.MaxRetries(1), client.ResultTTL(time.Hour))
 	must(t, err)
 	started, causes := make(chan struct{}, 3), make(chan error, 3)
 	for name, handler := range map[string]func(context.Context, []byte) ([]byte, error){
 		"export": func(ctx context.Context, _ []byte) ([]byte, error) {
+			if err := client.JobFromContext(ctx).SetProgress(map[string]int{"rows": 120}); err != nil {
+				return nil, err
+			}
 			started <- struct{}{}
 			<-ctx.Done()
 			causes <- context.Cause(ctx)
 			return nil, ctx.Err()
 		},
 		"charge": func(context.Context, []byte) ([]byte, error) { panic("no card") },
-		"notify": func(context.Context, []byte) ([]byte, error) { return nil, nil },
+		"notify": func(context.Context, []byte) ([]byte, error) { return []byte(`{"sent":true}`), nil },
 	} {
 		_, err = c.Handle(t.Context(), "default", name, handler, client.Concurrency(3))
 		must(t, err)
@@ -140,7 +143,10 @@ func TestQueuePage_FindsAndCancelsHungJob(t *testing.T) {
 		harness.Receive(t, "a hung job", started)
 	}
 	awaitDeadLetters(t, m.NATS(), 1)
-	browse(t, "jobs.mjs", m.HTTP())
+	finished := harness.Publish(t, c, client.Job("billing", "default", "notify"), "1").Handle
+	_, err = c.WaitResult(t.Context(), finished)
+	must(t, err)
+	browse(t, "jobs.mjs", m.HTTP(), "HANDLE="+finished)
 	if cause := harness.Receive(t, "the cancellation", causes); !errors.Is(cause, client.ErrMessageCancelled) {
 		t.Errorf("the handler ended with %v, want ErrMessageCancelled", cause)
 	}

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
@@ -16,6 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // MessageHistory is the retained history of one message in every queue that it reached.
@@ -42,6 +45,10 @@ type QueueHistory struct {
 	// State is the current state. It shadows the State field of the embedded history.
 	State string           `json:"state"`
 	Entry *wire.EntryState `json:"entry,omitempty"` // set while the message is in a router shard
+	// Progress, Result and ResultError are those of the message's protocol.MessageStatus, if that is available.
+	Progress    json.RawMessage `json:"progress,omitempty"`
+	Result      []byte          `json:"result,omitempty"`
+	ResultError string          `json:"result_error,omitempty"`
 }
 
 // logServices lists the services that store messages, each in its own append-only logs (ledgers).
@@ -77,7 +84,7 @@ func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, err
 	}
 	history.addFiltered(replies, best)
 	for _, t := range best {
-		history.Queues = append(history.Queues, newQueueHistory(ctx, nc, t))
+		history.Queues = append(history.Queues, newQueueHistory(ctx, nc, history.MessageID, t))
 	}
 	slices.SortFunc(history.Queues, func(a, b QueueHistory) int { return strings.Compare(a.Queue, b.Queue) })
 	if len(history.Queues) == 0 {
@@ -196,7 +203,7 @@ func lastChange(t wire.History) time.Time {
 	return slices.MaxFunc([]time.Time{t.EndedAt, t.DecidedAt, t.AcceptedAt}, time.Time.Compare)
 }
 
-func newQueueHistory(ctx context.Context, nc *nats.Conn, t wire.History) QueueHistory {
+func newQueueHistory(ctx context.Context, nc *nats.Conn, id string, t wire.History) QueueHistory {
 	l := QueueHistory{History: t}
 	switch service := serviceOf(t.Ledger); {
 	case t.State != "":
@@ -211,6 +218,10 @@ func newQueueHistory(ctx context.Context, nc *nats.Conn, t wire.History) QueueHi
 		l.State = wire.StateDead
 	default:
 		l.queryShardState(ctx, nc)
+	}
+	if handle := scope.Handle(t.Queue, id); handle != "" && (l.State == wire.StateInFlight || t.FinalState == wire.CountAcknowledged) {
+		s, _ := mesh.Call(ctx, nc, wire.OpMessageStatus, clientwire.MessageStatusRequest{Handle: handle}) // most queues keep no results
+		l.Progress, l.Result, l.ResultError = s.Progress, s.Result, s.ResultError
 	}
 	return l
 }

@@ -28,7 +28,7 @@ await run(async (page) => {
   await open(page, 'queues/%2Fjobs%2Fbilling');
   await see(page.locator('.chart', { hasText: 'Wait time' }).locator('li', { hasText: 'Median' }), /75.ms/);
   await see(page.locator('.chart', { hasText: 'Handler duration' }).locator('li', { hasText: 'Median' }), /1.75.s/);
-  assert.equal(handled, 1);
+  assert.equal(handled, 2);
 
   await rows(10);
   await inspect(page, 'jobs-ready');
@@ -44,6 +44,10 @@ await run(async (page) => {
   await rows(3);
   await see(messages.locator('tbody'), 'billing-1');
   await inspect(page, 'jobs-running');
+  await messages.locator('tbody a').first().click();
+  await see(page, 'progress {"rows":120}');
+  await page.goBack();
+  await rows(3);
   await messages.getByRole('button', { name: 'Cancel' }).first().click();
   await confirm(page, 'Cancel message');
   await rows(2);
@@ -63,4 +67,9 @@ await run(async (page) => {
   await inspect(page, 'jobs-dead-letter');
   await click(page, 'All with this cause', 'link');
   await see(page, '[charge] panic: no card');
+
+  await page.getByLabel('Find a message ID or queue').fill(process.env.HANDLE);
+  await page.keyboard.press('Enter');
+  await see(page.getByRole('group', { name: 'Result', exact: true }), '"sent"');
+  await inspect(page, 'jobs-result');
 });

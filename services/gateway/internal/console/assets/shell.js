@@ -43,7 +43,8 @@ function findForm() {
     event.preventDefault();
     const text = input.value.trim();
     input.value = '';
-    if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(text)) navigate('messages', {}, text);
+    const id = text.split('.').at(-1); // a handle ends with the message ID
+    if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(id)) navigate('messages', {}, id);
     else navigate('queues', { q: text });
   };
   return h('form.search', { role: 'search', 'aria-label': 'Mesh', onsubmit }, icon('search'), input);

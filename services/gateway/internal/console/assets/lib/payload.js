@@ -81,10 +81,11 @@ export function payloadSummary(base64) {
   return abbreviate(new TextDecoder().decode(data).replace(/\s+/g, ' '), 200);
 }
 
-/** Returns a card that shows the payload of a message as JSON, text or a hex dump. */
-export function payloadCard({ message_id: id, payload, size_bytes: size, truncated }) {
+/** Returns a card that shows the payload or the result of a message as JSON, text or a hex dump. */
+export function payloadCard({ message_id: id, payload, size_bytes: fullSize, truncated }, title = 'Payload') {
   const data = fromBase64(payload);
-  if (data.length === 0) return card({ title: 'Payload' }, emptyState('The payload is empty', '', 'info'));
+  const size = fullSize ?? data.length;
+  if (data.length === 0) return card({ title }, emptyState('The payload is empty', '', 'info'));
   const text = decodeText(data);
   const preview = data.subarray(0, previewSize);
   const views = {
@@ -93,12 +94,12 @@ export function payloadCard({ message_id: id, payload, size_bytes: size, truncat
     Hex: () => hexDump(preview),
   };
   const show = (element, name) => update(element,
-    h('header', h('h2', 'Payload'), h('span.muted', bytes(size), text === undefined && ', not valid UTF-8'),
+    h('header', h('h2', title), h('span.muted', bytes(size), text === undefined && ', not valid UTF-8'),
       h('div.actions',
-        h('div.segments', { role: 'group', 'aria-label': 'Payload format' }, Object.keys(views).map((view) =>
+        h('div.segments', { role: 'group', 'aria-label': `${title} format` }, Object.keys(views).map((view) =>
           h('button', { type: 'button', 'aria-pressed': String(view === name), onclick: (event) => show(event.currentTarget.closest('section'), view) }, view))),
-        button('', () => download(`${id}.bin`, data), { symbol: 'download', 'aria-label': 'Download payload', title: 'Download payload' }))),
-    h('pre.code', { 'data-key': name, class: name === 'Hex' && 'hex', tabindex: 0, role: 'group', 'aria-label': 'Payload' }, views[name]()),
+        button('', () => download(`${id}.bin`, data), { symbol: 'download', 'aria-label': `Download ${title.toLowerCase()}`, title: 'Download' }))),
+    h('pre.code', { 'data-key': name, class: name === 'Hex' && 'hex', tabindex: 0, role: 'group', 'aria-label': title }, views[name]()),
     preview.length < size && h('footer.muted', `Showing the first ${bytes(preview.length)} of ${bytes(size)}. `,
       truncated ? `The download has the first ${bytes(data.length)}.` : 'The download has the whole payload.'));
   const element = h('section.card');

@@ -4,6 +4,7 @@ import { h } from '../lib/dom.js';
 import { bytes, duration, label, localTime, plural, queueName, relativeTime } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
 import { live, refresh } from '../lib/live.js';
+import { payloadCard } from '../lib/payload.js';
 import { href } from '../lib/route.js';
 import { action, button, card, incompleteNotice, notice, pageHeader, queueLink, stateBadge, toneOf } from '../lib/ui.js';
 
@@ -38,6 +39,8 @@ function render(history) {
     unchecked.length > 0 && notice('warn', 'The history may be incomplete', `Not searched: ${unchecked.join(', ')}`),
     history.queues.map((q) => card({ title: queueLink(q.queue), note: stateBadge(q.final_state || q.state), actions: queueActions(history.message_id, q) },
       h('ol.timeline', [published(q), omitted(q), ...(q.events ?? []).map(pastEvent), lastEvent(q)].filter(Boolean).map(entry)))),
+    history.queues.map((q) => q.result && payloadCard({ message_id: history.message_id, payload: q.result }, 'Result')),
+    history.queues.map((q) => q.result_error && notice('warn', 'The result was not kept', `The message succeeded, but ${q.result_error}.`)),
     history.queues.map((q) => q.stack && card({ title: 'Stack of the last failure', note: queueName(q.queue) }, h('pre.code', { tabindex: 0, role: 'group', 'aria-label': 'Stack' }, q.stack))),
     history.filtered?.map((f) => notice('neutral', `Not delivered to ${f.queue}`, `The filter of ${f.worker} excluded the message: ${JSON.stringify(f.filters)}`)),
   ];
@@ -93,7 +96,8 @@ function lastEvent(q) {
     delayed: [`Delayed for attempt ${q.attempt}`, q.due && `due ${relativeTime(q.due)}`],
     ready: [`Ready for attempt ${q.attempt}`, q.entry && plural(q.entry.consumers, 'consumer')],
     awaiting_key: ['Waiting for the running message that it replaces'],
-    in_flight: [`Attempt ${q.attempt} is running`, q.entry?.worker && `worker ${q.entry.worker}`, q.entry?.since && `started ${relativeTime(q.entry.since)}`],
+    in_flight: [`Attempt ${q.attempt} is running`, q.entry?.worker && `worker ${q.entry.worker}`, q.entry?.since && `started ${relativeTime(q.entry.since)}`,
+      'progress' in q && `progress ${JSON.stringify(q.progress)}`],
   }[q.state] ?? [label(q.state)];
   return { tone: toneOf(q.state), title, at: q.ended_at, details: [...details, q.broker_queue && `in ${q.broker_queue}`] };
 }
