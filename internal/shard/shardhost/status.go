@@ -39,11 +39,12 @@ func (r *Reader) LoadMeta(l Loader, e *ledger.Entry, done func(meta *message.Met
 func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState) Endpoint[O] {
 	find := func(ctx context.Context, shard *Shard[O], q FindRequest) (protocol.MessageStatus, error) {
 		return Await(ctx, shard, func(owner O, reply func(protocol.MessageStatus)) {
-			e := owner.Ledger().Find(q.Queue, q.MessageID)
-			if e == nil {
+			all := owner.Ledger().Find(q.Queue, q.MessageID)
+			if len(all) == 0 {
 				reply(protocol.MessageStatus{})
 				return
 			}
+			e := all[len(all)-1]
 			owner.LoadMeta(owner.Ledger(), e, func(meta *message.Meta) {
 				if e.Decided { // it is returning to its queue
 					reply(protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt})

@@ -2,7 +2,8 @@ package ledger
 
 import "github.com/waybill-mq/waybill/pkg/protocol"
 
-var errDedupFull = protocol.Errorf(protocol.CodeLimitExceeded,
+// ErrDedupFull refuses a publish with a deduplication ID until earlier IDs have expired.
+var ErrDedupFull = protocol.Errorf(protocol.CodeLimitExceeded,
 	"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate", maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
 
 // ErrNoPublishSlot refuses a publish in a new slot because its publisher holds too many.
@@ -57,7 +58,7 @@ func (d *deduplicator) checkRoom(k DedupKey, now int64) error {
 	case k.IsSlot() && d.state.dedup.slotsOf(k.name.publisher(), now) >= maxSlots-slots:
 		return ErrNoPublishSlot
 	case !k.IsSlot() && ids+len(d.staged) >= maxDedup:
-		return errDedupFull
+		return ErrDedupFull
 	default:
 		return nil
 	}

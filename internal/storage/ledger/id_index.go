@@ -1,39 +1,68 @@
 package ledger
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"slices"
 
-// idIndex maps a queue and a message ID to the newest entry of that message. It is nil until the first lookup, because
-// it slows down every publish and adds about 50 bytes to each entry.
-type idIndex map[queuedID]*Entry
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// idIndex maps a queue and a message ID to the entries of that message. It is nil until the first lookup, because it
+// slows down every publish and adds about 50 bytes to each entry.
+type idIndex struct {
+	first      map[queuedID]*Entry
+	duplicates map[queuedID][]*Entry // the other entries, if a message was stored more than once
+}
 
 type queuedID struct {
 	queue *Queue
 	id    protocol.MessageID
 }
 
-func (x idIndex) add(e *Entry) {
-	if x != nil {
-		x[queuedID{e.Queue, e.ID}] = e
+func (x *idIndex) add(e *Entry) {
+	if x == nil {
+		return
+	}
+	if k := (queuedID{e.Queue, e.ID}); x.first[k] == nil {
+		x.first[k] = e
+	} else {
+		x.duplicates[k] = append(x.duplicates[k], e)
 	}
 }
 
-func (x idIndex) remove(e *Entry) {
-	if k := (queuedID{e.Queue, e.ID}); x[k] == e {
-		delete(x, k)
+func (x *idIndex) remove(e *Entry) {
+	if x == nil {
+		return
+	}
+	k := queuedID{e.Queue, e.ID}
+	others := x.duplicates[k]
+	if len(others) == 0 {
+		delete(x.first, k)
+		return
+	}
+	if x.first[k] == e {
+		x.first[k], others = others[0], others[1:]
+	} else {
+		others = slices.DeleteFunc(others, func(other *Entry) bool { return other == e })
+	}
+	if x.duplicates[k] = others; len(others) == 0 {
+		delete(x.duplicates, k)
 	}
 }
 
-// Find returns the live entry of a message in a queue, or nil. The first call indexes all entries.
-func (l *Ledger) Find(queue string, id protocol.MessageID) *Entry {
-	q := l.queues[queue]
-	if q == nil || q.Live == 0 {
+// Find returns the live entries of a message in a queue, oldest first. The first call indexes all entries.
+func (l *Ledger) Find(queue string, id protocol.MessageID) []*Entry {
+	k := queuedID{l.queues[queue], id}
+	if k.queue == nil || k.queue.Live == 0 {
 		return nil
 	}
 	if l.byID == nil {
-		l.byID = make(idIndex, l.messages)
+		l.byID = &idIndex{make(map[queuedID]*Entry, l.messages), map[queuedID][]*Entry{}}
 		for e := range l.entries.inOrder() {
 			l.byID.add(e)
 		}
 	}
-	return l.byID[queuedID{q, id}]
+	if e := l.byID.first[k]; e != nil {
+		return append([]*Entry{e}, l.byID.duplicates[k]...)
+	}
+	return nil
 }

@@ -64,7 +64,7 @@ func (s *state) addResult(e *Entry, meta *message.Meta) {
 		e.Queue = &Queue{Name: meta.Queue}
 		s.results.queues[meta.Queue] = e.Queue
 	}
-	e.flags, e.OwnerTag, e.Due = flagResult, meta.FinalState, meta.Due
+	e.flags, e.OwnerTag, e.Due, e.Generation = flagResult, meta.FinalState, meta.Due, meta.Generation
 	s.results.entries.put(e)
 	s.countResult(e, 1)
 	s.pinEntry(e)

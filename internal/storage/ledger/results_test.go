@@ -26,7 +26,7 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 		}
 		gate.Set(format.Newest)
 		for _, e := range entries[:2] {
-			if got := led.Find("q", e.ID); got != e {
+			if got := led.Find("q", e.ID); len(got) != 1 || got[0] != e {
 				t.Errorf("got entry %+v, want %+v", got, e)
 			}
 			if err := led.StoreResult(&message.Message{ID: e.ID, Body: []byte("output")}, meta); err != nil {
@@ -61,4 +61,28 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 			t.Errorf("got %+v, want one of three published messages", q)
 		}
 	})
+}
+
+func TestFind_ReturnsEveryCopy(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	m := newMessage("x")
+	l.do(func(led *ledger.Ledger) {
+		if err := led.Accept(m, []message.Meta{{Queue: "q"}, {Queue: "q"}, {Queue: "q"}, {Queue: "other"}}, nil, nil); err != nil {
+			t.Error(err)
+		}
+	})
+	l.until(t, "the publish", func() bool { return l.commits(ledger.KindAccept) == 1 })
+	for settled, next := range []int{1, 0, 0} {
+		l.do(func(led *ledger.Ledger) {
+			all := led.Find("q", m.ID)
+			if len(all) != 3-settled {
+				t.Errorf("got %d entries, want %d", len(all), 3-settled)
+				return
+			}
+			led.Settle(all[next], ledger.Discarded, true)
+		})
+		l.until(t, "the settlement", func() bool { return l.commits(ledger.KindSettle) == settled+1 })
+	}
 }

@@ -26,7 +26,7 @@ type state struct {
 	seq         uint64 // sequence of the newest frame
 	time        int64  // time of the newest frame
 	entries     entryIndex
-	byID        idIndex
+	byID        *idIndex
 	results     results
 	extras      map[Key][]byte     // Meta.Extra of entries that have it
 	histories   map[Key][]byte     // Meta.History of undecided entries

@@ -117,12 +117,12 @@ type fakeShard struct {
 func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
 	return s.err
 }
-func (s *fakeShard) Abandon(context.Context, string) error             { return s.abandonErr }
-func (*fakeShard) Redriving(string, protocol.MessageID)                {}
-func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)   {}
-func (*fakeShard) Name() string                                        { return "router-00" }
-func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)  { return s.totals, s.err }
-func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 1, s.err }
+func (s *fakeShard) Abandon(context.Context, string) error              { return s.abandonErr }
+func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool) {}
+func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)    {}
+func (*fakeShard) Name() string                                         { return "router-00" }
+func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)   { return s.totals, s.err }
+func (s *fakeShard) PendingOps(context.Context, string) (int64, error)  { return 1, s.err }
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
 }

@@ -156,6 +156,7 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		v.Decide = a.traceDecisions(request, rq.QueueName, v.Decide)
 	}
 	var removed []protocol.MessageID
+	redriven := make(map[protocol.MessageID]uint32)
 	// The queue's execution must not succeed after a discard, even if the router crashes during it.
 	var abandonErr error
 	decide, abandon := v.Decide, sync.OnceFunc(func() { abandonErr = a.Shard.Abandon(ctx, rq.QueueName) })
@@ -168,7 +169,7 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 			return driver.Stop
 		}
 		if action == driver.Redrive {
-			a.Shard.Redriving(rq.QueueName, m.Message.ID)
+			redriven[m.Message.ID] = m.Meta.Generation
 		}
 		if action == driver.Discard || action == driver.Redrive {
 			removed = append(removed, m.Message.ID)
@@ -181,6 +182,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	counter := ledger.Discarded
 	if action == driver.Redrive {
 		counter = ledger.Redriven
+	}
+	if len(redriven) > 0 && result.Changed > 0 {
+		a.Shard.Redriven(rq.QueueName, redriven, result.Changed < int64(len(redriven)))
 	}
 	end(counter, result.Changed, err != nil && action == driver.Discard)
 	if err == nil {

@@ -31,8 +31,8 @@ type MessageShard interface {
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
 	// Abandon durably records that a dead letter of the queue is about to be discarded.
 	Abandon(ctx context.Context, queue string) error
-	// Redriving reports that a dead letter on a remote broker is about to be redriven.
-	Redriving(queue string, id protocol.MessageID)
+	// Redriven reports the IDs and generations of redriven dead letters. If isPartial is set, some may still be dead.
+	Redriven(queue string, generations map[protocol.MessageID]uint32, isPartial bool)
 	// RecheckBlocks reports the removal of dead letters that may block FIFO groups. hasLeftBrokers is false for a redrive.
 	RecheckBlocks(queue string, hasLeftBrokers bool, ids ...protocol.MessageID)
 	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,

@@ -123,10 +123,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 // find returns the shard's entries of a message. Without a queue, it scans all entries.
 func (c *Canceler) find(step *CancelStep) (all []*broker.Entry) {
 	if step.Queue != "" {
-		if e := c.Stores.Find(step.Queue, step.ID); e != nil {
-			return []*broker.Entry{e}
-		}
-		return nil
+		return c.Stores.Find(step.Queue, step.ID)
 	}
 	for e := range c.Stores.EntriesIn(func(*ledger.Queue) bool { return true }) {
 		if e.ID == step.ID {

@@ -102,8 +102,8 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		}
 		em.lines[a.Queue] = l
 	}
-	if b.isDropped = !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
-		b.messages = nil
+	if b.isDropped = b.Count > 0 && !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
+		b.messages, b.Result = nil, nil
 		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
 			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
 		}

@@ -72,8 +72,8 @@ func newMessageID(dedup string) (protocol.MessageID, error) {
 		return uuid.NewV7()
 	}
 	id, err := uuid.Parse(text)
-	if err != nil || id.Version() != 7 {
-		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: a UUID of version 7 must follow %s", dedup, protocol.DedupMessageID)
+	if err != nil || id.Version() != 7 || time.Until(time.Unix(id.Time().UnixTime())) > time.Hour {
+		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: %s must be followed by a UUID of version 7 whose time is not in the future", dedup, protocol.DedupMessageID)
 	}
 	return id, nil
 }

@@ -163,6 +163,8 @@ func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ p
 // stateIfAbsent returns the state of a message that no ledger holds, or "" if it does not exist.
 func (l *lookup) stateIfAbsent() protocol.MessageState {
 	switch isRemote := l.Stores.IsOnRemote(l.Queue); {
+	case len(l.Stores.Placement.Pending) > 0: // a broker that has not connected yet may hold the message
+		return protocol.MessageUnknown
 	case !isRemote && l.WaitMs > 0 && time.Duration(l.Table.Clock.Wall-publishTime(l.MessageID)).Abs() < publishWait:
 		return protocol.MessageUnknown
 	case !isRemote:
@@ -184,7 +186,11 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 	result := l.Table.find(l.Queue, l.MessageID)
 	var e *broker.Entry
 	if result == nil || result.FinalState() != ledger.Acknowledged {
-		e = l.Stores.Find(l.Queue, l.MessageID)
+		for _, found := range l.Stores.Find(l.Queue, l.MessageID) {
+			if e == nil || isLeaving(e) {
+				e = found
+			}
+		}
 	}
 	switch {
 	case result != nil && (e == nil || isLeaving(e)):

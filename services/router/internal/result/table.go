@@ -180,11 +180,11 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 	return r
 }
 
-// Resumed must be called when a message joins the shard or is about to be redriven. It deletes an earlier result other
-// than a success.
-func (t *Table) Resumed(name string, id protocol.MessageID) {
+// Resumed must be called when a message joins the shard or has been redriven. It deletes a result, other than a success,
+// of the given or an earlier generation.
+func (t *Table) Resumed(name string, id protocol.MessageID, generation uint32) {
 	if r := t.byQueue[name]; r != nil {
-		if e := r.byID[id]; e != nil && e.FinalState() != ledger.Acknowledged {
+		if e := r.byID[id]; e != nil && e.FinalState() != ledger.Acknowledged && e.Generation <= generation {
 			t.delete(r, e)
 		}
 	}

@@ -134,11 +134,11 @@ func TestTable_OnlySuccessIsFinal(t *testing.T) {
 	q, id := f.define("r", time.Hour, 0), f.newID()
 	f.table.Cancelled(q.Name, id)
 	f.commit()
-	f.table.Resumed(q.Name, id)
+	f.table.Resumed(q.Name, id, 0)
 	shardtest.Equal(t, "kept after the message has returned", f.has(q, id), false)
 	f.succeed(q, id, 1)
 	first := f.stored[0]
-	f.table.Resumed(q.Name, id)
+	f.table.Resumed(q.Name, id, 0)
 	f.succeed(q, id, 2)
 	f.table.Cancelled(q.Name, id)
 	f.commit()

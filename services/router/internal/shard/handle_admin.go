@@ -204,7 +204,9 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 		return shardhost.AdminBatchResult{}, err
 	}
 	n, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
-		if step.Action == shardhost.OpCancel && (step.Queue == "" || step.ID == protocol.MessageID{}) { // the retry service stores no results
+		if step.Action == shardhost.OpCancel && step.Queue != "" { // the retry service stores no results
+			sh.results.MarkUncertain(step.Queue)
+		} else if step.Action == shardhost.OpCancel {
 			sh.results.MarkAllUncertain()
 		}
 		if err := sh.pausedAdmin.Apply(&step, func(n int64) { done(n, nil) }); err != nil {

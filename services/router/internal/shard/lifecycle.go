@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"math"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -54,7 +55,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	sh.expirer.Track(e, nil)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
 	if !e.Decided {
-		sh.results.Resumed(q.Name, e.ID)
+		sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	}
 	if e.Unique && !e.Decided {
 		sh.keys.Add(e)

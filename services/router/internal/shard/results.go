@@ -13,9 +13,16 @@ import (
 // Finder returns the component that reports the status of the open shard's messages.
 func (o *Handle) Finder() *result.Finder { return &o.shard.finder }
 
-// Redriving reports that a dead letter on a remote broker is about to be redriven.
-func (o *Handle) Redriving(queue string, id protocol.MessageID) {
-	o.send(funcEvent(func(sh *shard) { sh.results.Resumed(queue, id) }))
+// Redriven deletes the results of dead letters that a remote broker has redriven. If isPartial is set, some may still be dead.
+func (o *Handle) Redriven(queue string, generations map[protocol.MessageID]uint32, isPartial bool) {
+	o.send(funcEvent(func(sh *shard) {
+		for id, generation := range generations {
+			sh.results.Resumed(queue, id, generation)
+		}
+		if isPartial {
+			sh.results.MarkUncertain(queue)
+		}
+	}))
 }
 
 func (sh *shard) wireResults() {

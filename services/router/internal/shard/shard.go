@@ -3,6 +3,7 @@
 package shard
 
 import (
+	"math"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -171,7 +172,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	}
 	sh.executions.Start(q.Name)
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
-	sh.results.Resumed(q.Name, e.ID)
+	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.expirer.Track(e, m)
 	sh.blocks.SetLocation(e, true, false)
 	switch {

@@ -164,12 +164,12 @@ func (*Ledger) SetSettledBy(*ledger.Entry, *ledger.Worker, time.Duration) {}
 // WorkerEpoch returns l.Owner.
 func (l *Ledger) WorkerEpoch() uint64 { return l.Owner }
 
-// Find returns the entry of a message in a queue, or nil.
-func (l *Ledger) Find(queue string, id protocol.MessageID) *ledger.Entry {
+// Find returns the entries of a message in a queue.
+func (l *Ledger) Find(queue string, id protocol.MessageID) (all []*ledger.Entry) {
 	for e := range l.EntriesIn(func(q *ledger.Queue) bool { return q.Name == queue }) {
 		if e.ID == id {
-			return e
+			all = append(all, e)
 		}
 	}
-	return nil
+	return all
 }

@@ -83,11 +83,11 @@ func (t *producerTable) admit(stamp clientwire.PublishStamp, to *publish.Route, 
 func (t *producerTable) fail(stamp clientwire.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
 	noSlot := errors.Is(err, ledger.ErrNoPublishSlot) // the producer retries without a slot
-	retryable := noSlot || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
+	retryable := noSlot || errors.Is(err, ledger.ErrDedupFull) || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
 	if stamp.Sequence == 0 || !retryable {
 		return
 	}
-	if noSlot || code == protocol.CodeTimeout {
+	if code == protocol.CodeLimitExceeded || code == protocol.CodeTimeout {
 		err = errSequenceGap // the successors are certainly not stored
 	}
 	key := producerKey(stamp, to)

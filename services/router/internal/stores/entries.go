@@ -37,21 +37,21 @@ func (ss *Set) Entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
-// Find returns the live entry of a message in a queue, or nil. It scans only the entries that were received from remote
+// Find returns the live entries of a message in a queue. It scans only the entries that were received from remote
 // brokers, which their prefetch windows limit.
-func (ss *Set) Find(name string, id protocol.MessageID) *broker.Entry {
-	found := ss.Ledger.Find(name, id)
+func (ss *Set) Find(name string, id protocol.MessageID) []*broker.Entry {
+	all := ss.Ledger.Find(name, id)
 	for _, r := range ss.Remotes {
-		if found != nil || r.Store.LiveCount(name) == 0 {
+		if r.Store.LiveCount(name) == 0 {
 			continue
 		}
 		for e := range r.Store.Entries() {
 			if e.ID == id && e.Queue.Name == name {
-				return e
+				all = append(all, e)
 			}
 		}
 	}
-	return found
+	return all
 }
 
 // AddAlias makes Entry return the ledger entry e for the key that its message had on a remote broker,

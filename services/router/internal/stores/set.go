@@ -17,7 +17,7 @@ import (
 type Ledger interface {
 	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
-	Find(queue string, id protocol.MessageID) *ledger.Entry
+	Find(queue string, id protocol.MessageID) []*ledger.Entry
 	ReturnedAt(e *ledger.Entry) int64
 	TraceState(e *ledger.Entry) (spans string, lastFailure int64)
 }
