@@ -33,7 +33,7 @@ def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: 
 
     `cursor` is a DB-API cursor with `%s` placeholders, such as that of psycopg or Django. No connection to the mesh is
     needed. The message continues the current trace, and its `delay` and `ttl` count from the insert. Returns the
-    message's handle, which is empty for a topic and if `dedup_id` is set.
+    message's handle, which is empty for a topic, with `dedup_id`, and with `unique_key` unless it replaces.
 
     An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
     unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
@@ -67,6 +67,8 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
     if not dedup_id:
         message_id = _new_message_id()
         handle, dedup_id = handle_of(message.to, message_id), "waybill-id:" + message_id
+    if "Waybill-Unique-Key" in headers and "Waybill-Unique-Replace" not in headers:
+        handle = ""  # the holder of the key may take the message's place
     if function and message.data:
         _check_json(message.data)
     namespace = message.to._subject.split(".")[1] if function else None
