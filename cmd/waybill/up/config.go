@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -67,6 +68,10 @@ func keys(o *Options, dir string) []config.Key {
 		data,
 		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen"), Doc: "NATS listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.Listen)},
 		{Name: "http", Default: DefaultHTTP, Check: addressValidator("http"), Doc: "HTTP listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.HTTP)},
+		{
+			Name: "http_advertise", Check: validateHasPort, Set: into(&o.HTTPAdvertise),
+			Doc: "HOST:PORT of the console and API in the startup output, such as the published port of a container. Of several hosts, separated by commas, the first is used.",
+		},
 		{Name: "tls", Kind: config.Section, Doc: "TLS for NATS and HTTP. New connections use the current contents of the files.", Keys: []config.Key{
 			path("cert_file", "PEM file with the server's certificate chain.", &o.CertFile),
 			path("key_file", "PEM file with the certificate's private key.", &o.KeyFile),
@@ -156,6 +161,13 @@ func addressValidator(name string) func(string) error {
 		_, _, err := SplitAddress(name, s)
 		return err
 	}
+}
+
+func validateHasPort(s string) error {
+	if i := strings.LastIndexByte(s, ':'); i < 1 || i == len(s)-1 || strings.Contains(s, "://") {
+		return errors.New("must be HOST:PORT, such as localhost:8000")
+	}
+	return nil
 }
 
 func validateDuration(s string) error {

@@ -4,6 +4,7 @@ package up
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"math"
@@ -413,12 +414,17 @@ func (m *Mesh) NATS() string { return m.nats.URL() }
 
 // HTTP returns the gateway's URL, with the actual port and a host that clients can use.
 func (m *Mesh) HTTP() string {
-	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
-	host = m.o.publicHost(host)
-	if m.tls == nil {
-		return "http://" + net.JoinHostPort(bind.URLHost(host, nil), port)
+	scheme := "http://"
+	var cert *x509.Certificate
+	if m.tls != nil {
+		scheme, cert = "https://", m.tls.Leaf()
 	}
-	return "https://" + net.JoinHostPort(bind.URLHost(host, m.tls.Leaf()), port)
+	if i := strings.LastIndexByte(m.o.HTTPAdvertise, ':'); i >= 0 {
+		host, _, _ := strings.Cut(m.o.HTTPAdvertise[:i], ",")
+		return scheme + net.JoinHostPort(strings.Trim(host, "[]"), m.o.HTTPAdvertise[i+1:])
+	}
+	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
+	return scheme + net.JoinHostPort(bind.URLHost(m.o.publicHost(host), cert), port)
 }
 
 // InProcess returns the options for a connection with full access that needs no socket.

@@ -33,6 +33,9 @@ type Options struct {
 	// defaults are DefaultListen and DefaultHTTP.
 	Listen string
 	HTTP   string
+	// HTTPAdvertise is the <host>:<port> at which users reach the gateway, if it differs from HTTP. It
+	// affects only Mesh.HTTP. Of several hosts, separated by commas, the first is used.
+	HTTPAdvertise string
 	// Name is the name of the NATS server and of each service instance. A cluster node requires a
 	// unique name, which is fixed for its data directory. The default is generated and stored.
 	Name string

@@ -56,9 +56,9 @@ func (f *File) Convert(ctx context.Context, shards int, progress Progress) error
 func createTemp() (*File, error) {
 	content, err := os.CreateTemp("", "waybill-restore-*")
 	if err != nil {
-		return nil, fmt.Errorf("failed to create a temporary file for the conversion (set TMPDIR to a writable directory): %w", err)
+		return nil, fmt.Errorf("failed to create a temporary file (set TMPDIR to a writable directory): %w", err)
 	}
-	return &File{content: content, mustRemove: os.Remove(content.Name()) != nil}, nil
+	return &File{name: content.Name(), content: content, mustRemove: os.Remove(content.Name()) != nil}, nil
 }
 
 // converter holds the state of one call of File.Convert.

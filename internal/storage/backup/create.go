@@ -21,7 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// CreateOptions configures Create.
+// CreateOptions configures Create and Write.
 type CreateOptions struct {
 	// Overwrite allows replacing an existing file, which happens only once the new one is complete.
 	Overwrite bool
@@ -54,6 +54,16 @@ func Create(ctx context.Context, nc *nats.Conn, name string, o CreateOptions) (*
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "the backup failed %d times: %v (check the logs of the mesh, then try again)", attempt, err)
 		}
 	}
+}
+
+// Write is like Create, but writes the backup to out and never starts over. The checksum is written last, so
+// the output of a failed call cannot be restored.
+func Write(ctx context.Context, nc *nats.Conn, out io.Writer, o CreateOptions) (*Manifest, error) {
+	m, err := o.write(ctx, nc, out)
+	if errors.Is(err, ledger.ErrIncomplete) {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the backup failed: %v (discard the output and try again)", err)
+	}
+	return m, err
 }
 
 func (o CreateOptions) checkTarget(name string) error {

@@ -96,6 +96,7 @@ func (w *fileWriter) finish(m *Manifest) error {
 type File struct {
 	Manifest Manifest
 
+	name       string // identifies the backup in errors
 	content    *os.File
 	size       int64
 	mustRemove bool // content is a temporary file
@@ -112,8 +113,31 @@ func Open(ctx context.Context, name string, progress Progress) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &File{content: content}
+	f := &File{name: name, content: content}
 	if err := f.verify(ctx, progress); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// Read is like Open for a backup that is read from in. It copies the backup to a temporary file, because a restore
+// reads it more than once. name identifies the backup in errors.
+func Read(ctx context.Context, name string, in io.Reader, progress Progress) (*File, error) {
+	f, err := createTemp()
+	if err != nil {
+		return nil, err
+	}
+	f.name = name
+	for err == nil {
+		_, err = io.CopyN(f.content, in, batchBytes)
+		err = cmp.Or(context.Cause(ctx), err)
+	}
+	if errors.Is(err, io.EOF) {
+		err = f.verify(ctx, progress)
+	} else {
+		err = fmt.Errorf("failed to copy %s to a temporary file: %w", name, err)
+	}
+	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
@@ -152,11 +176,11 @@ func (f *File) verify(ctx context.Context, progress Progress) error {
 	}
 	if err = json.Unmarshal(manifest, &f.Manifest); f.Manifest.Format > formatVersion {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has backup format %d, but this version reads format %d: restore it with Waybill %s or later",
-			f.content.Name(), f.Manifest.Format, formatVersion, f.Manifest.Version)
+			f.name, f.Manifest.Format, formatVersion, f.Manifest.Version)
 	} else if err != nil {
 		return f.invalid(fmt.Errorf("invalid manifest: %w", err))
 	}
-	if err := f.Manifest.checkLevel(f.content.Name()); err != nil {
+	if err := f.Manifest.checkLevel(f.name); err != nil {
 		return err
 	}
 	if err := cmp.Or(flaw, found.check(&f.Manifest)); err != nil {
@@ -175,7 +199,7 @@ func (m *Manifest) checkLevel(subject string) error {
 }
 
 func (f *File) invalid(cause error) error {
-	return protocol.Errorf(protocol.CodeInvalidArgs, "%s is truncated, altered or not a Waybill backup (%v): use another copy of the file", f.content.Name(), cause)
+	return protocol.Errorf(protocol.CodeInvalidArgs, "%s is truncated, altered or not a Waybill backup (%v): use another copy of the file", f.name, cause)
 }
 
 // scan calls visit with every entry of the archive, and then verifies the file's hash.

@@ -293,6 +293,28 @@ func TestCreate_ReplacesFileOnlyOnRequestAndSuccess(t *testing.T) {
 	}
 }
 
+func TestWrite_OutputIsReadableOnlyAfterSuccess(t *testing.T) {
+	t.Parallel()
+	nc := startSource(t).Conn()
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	var out bytes.Buffer
+	if _, err := Write(ctx, nc, &out, CreateOptions{Progress: func(int64, int64) { interrupt() }}); err == nil {
+		t.Fatal("an interrupted backup succeeded")
+	}
+	_, err := Read(t.Context(), "the input", &out, ignoreProgress)
+	wantCode(t, err, protocol.CodeInvalidArgs)
+
+	want, err := Write(meshtest.Context(t), nc, &out, CreateOptions{Progress: ignoreProgress})
+	must(t, err)
+	f, err := Read(t.Context(), "the input", &out, ignoreProgress)
+	must(t, err)
+	defer f.Close()
+	if f.Manifest.Mesh.ID != want.Mesh.ID {
+		t.Errorf("got the mesh id %q, want %q", f.Manifest.Mesh.ID, want.Mesh.ID)
+	}
+}
+
 func TestRestore_KeepsLevelOfBackup(t *testing.T) {
 	t.Parallel()
 	f, target := createFile(t, startSource(t).Conn(), ignoreProgress), startJetStream(t)

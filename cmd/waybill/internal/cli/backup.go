@@ -15,8 +15,11 @@ import (
 
 const remoteBrokersNote = "messages on external brokers (RabbitMQ, Artemis, Pulsar and Redis) are not included"
 
+// standardStream is the file name that selects stdout for a backup and stdin for a restore.
+const standardStream = "-"
+
 type backupCmd struct {
-	File      string `arg:"" help:"File to create, such as mesh.tar.zst." type:"path"`
+	File      string `arg:"" help:"File to create, such as mesh.tar.zst, or - for stdout." type:"path"`
 	Overwrite bool   `help:"Replace the file if it exists, once the new backup is complete."`
 }
 
@@ -38,18 +41,33 @@ func newBackupResult(file string, m *backup.Manifest) backupResult {
 }
 
 func (c *backupCmd) Run(a *app) error {
+	switch {
+	case c.File != standardStream:
+	case c.Overwrite || a.flags.JSON:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--overwrite and --json do not apply to a backup on stdout: omit them, or name a file")
+	case isTerminal(a.stdout):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "stdout is a terminal: redirect it to a file or a pipe, and add -T to docker compose run")
+	}
 	nc, err := a.connect()
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	m, err := backup.Create(a.ctx, nc, c.File, backup.CreateOptions{Overwrite: c.Overwrite, Actor: actorName(), Progress: a.byteProgress("copying")})
+	o := backup.CreateOptions{Overwrite: c.Overwrite, Actor: actorName(), Progress: a.byteProgress("copying")}
+	var m *backup.Manifest
+	report, target := a.printf, c.File
+	if c.File == standardStream {
+		report, target = a.hintf, "stdout"
+		m, err = backup.Write(a.ctx, nc, a.stdout, o)
+	} else {
+		m, err = backup.Create(a.ctx, nc, c.File, o)
+	}
 	if err != nil {
 		return a.withServiceHint(err)
 	}
 	return a.show(newBackupResult(c.File, m), func() {
-		a.printf("backed up %s of data to %s", byteSize(m.Bytes()), c.File)
-		a.printf("the file contains payloads and secrets, and is not encrypted; %s", remoteBrokersNote)
+		report("backed up %s of data to %s", byteSize(m.Bytes()), target)
+		report("the file contains payloads and secrets, and is not encrypted; %s", remoteBrokersNote)
 	})
 }
 
@@ -66,7 +84,7 @@ func (a *app) byteProgress(activity string) backup.Progress {
 }
 
 type restoreCmd struct {
-	File     string `arg:"" help:"File that waybill backup created." type:"path"`
+	File     string `arg:"" help:"File that waybill backup created, or - for stdin." type:"path"`
 	Data     string `help:"Restore into this empty or missing data directory of a single node, instead of into the NATS servers at --nats." placeholder:"DIR" type:"path" xor:"target,replicas,insecure"`
 	Verify   bool   `help:"Only verify the file; restore nothing." xor:"target,replicas,insecure"`
 	Replicas int    `help:"Number of NATS servers that store each message of the restored mesh. Default 3 on a cluster, otherwise 1." placeholder:"N" xor:"replicas"`
@@ -78,7 +96,7 @@ func (c *restoreCmd) Run(a *app) error {
 	if err := cmp.Or(layout.CheckReplicas(c.Replicas), layout.CheckShards(c.Shards)); err != nil {
 		return err
 	}
-	f, err := backup.Open(a.ctx, c.File, a.byteProgress("verifying"))
+	f, err := c.open(a)
 	if err != nil {
 		return err
 	}
@@ -87,12 +105,12 @@ func (c *restoreCmd) Run(a *app) error {
 	if err := f.Convert(a.ctx, c.Shards, a.byteProgress("converting")); err != nil {
 		return err
 	}
-	outcome := c.File + " is intact"
+	outcome := c.source() + " is intact"
 	if !c.Verify {
 		if result.Replicas, err = c.restore(a, f); err != nil {
 			return err
 		}
-		outcome = "restored " + c.File
+		outcome = "restored " + c.source()
 	}
 	return a.show(result, func() {
 		a.printf("%s: %s of data from %s; %s", outcome, byteSize(result.Bytes), result.Began.Format(time.RFC3339), remoteBrokersNote)
@@ -106,6 +124,26 @@ func (c *restoreCmd) Run(a *app) error {
 			a.printf("next: waybill up --data %s", shellQuote(c.Data))
 		}
 	})
+}
+
+// source returns the name of the backup for messages.
+func (c *restoreCmd) source() string {
+	if c.File == standardStream {
+		return "the backup on stdin"
+	}
+	return c.File
+}
+
+func (c *restoreCmd) open(a *app) (*backup.File, error) {
+	progress := a.byteProgress("verifying")
+	switch {
+	case c.File != standardStream:
+		return backup.Open(a.ctx, c.File, progress)
+	case isTerminal(a.stdin):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "stdin is a terminal: redirect it from the backup file, and add -T to docker compose run")
+	default:
+		return backup.Read(a.ctx, c.source(), a.stdin, progress)
+	}
 }
 
 func (c *restoreCmd) restore(a *app, f *backup.File) (replicas int, err error) {

@@ -154,7 +154,7 @@ var examples = map[string]string{
 	"config rollback": "waybill config rollback 57",
 	"config schema":   "waybill config schema > waybill.schema.json",
 
-	"backup":                "waybill backup mesh.tar.zst\nwaybill backup latest.tar.zst --overwrite",
+	"backup":                "waybill backup mesh.tar.zst\nwaybill backup latest.tar.zst --overwrite\nwaybill backup - > mesh.tar.zst",
 	"restore":               "waybill restore mesh.tar.zst --verify\nwaybill restore mesh.tar.zst --data /var/lib/waybill\nwaybill restore mesh.tar.zst --nats tls://mq1.example.com:4222 --tlsca ca.pem --nkey service.nk",
 	"cluster status":        "waybill cluster status\nwaybill cluster status --json",
 	"mesh upgrade status":   "waybill mesh upgrade status\nwaybill mesh upgrade status --json",
@@ -181,7 +181,7 @@ var examples = map[string]string{
 var details = map[string]string{
 	"mesh audit":              "Lists failed requests too. The actor is the authenticated user, or local for a client that did not log in as a user. The log keeps the newest 5,000 entries of each actor and 50,000 in total.",
 	"backup":                  "Includes messages on the builtin broker, delayed messages, dead letters, the configuration, users, webhooks, schedules and the audit log. Messages on external brokers are not included. The mesh keeps running. On a secured mesh, the command requires the role admin.",
-	"restore":                 "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated.",
+	"restore":                 "Verifies the whole file first, and changes nothing if it is damaged or the target holds a mesh. To restore into a cluster, start its empty nodes with waybill up --await-restore, and log in with the role service. An interrupted restore can be repeated. A backup on stdin is first copied to $TMPDIR.",
 	"broker capabilities":     "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":            "The broker's backlog is still delivered.",
 	"cluster verify":          "Every node reads its streams, Raft logs and snapshots while the mesh keeps running. Progress is printed to standard error. The exit code is 9 if a replica is damaged, incomplete, missing or different from the others. Run this command before you replace a disk or delete a data directory.",

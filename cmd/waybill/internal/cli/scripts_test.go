@@ -6,7 +6,7 @@ package cli_test
 // starts a process, so `make test` has no time for all scripts. bench and exec also depend on the speed
 // of the machine.
 var excludedScripts = []string{
-	"all_executions", "audit", "bench", "completion", "confirm", "cron", "demo", "diagnose", "dlq_edit", "exec",
+	"all_executions", "audit", "backup", "bench", "completion", "confirm", "cron", "demo", "diagnose", "dlq_edit", "exec",
 	"execution", "execution_wait", "expiry", "filtered", "init", "json", "login", "message_ls", "names", "nats", "options",
 	"order", "queue_control", "queue_names", "rate-limit", "results", "revoked_worker", "routes", "schedule", "secrets",
 	"subscriptions", "tasks", "triage", "unique", "users", "watch",
