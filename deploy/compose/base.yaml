@@ -2,11 +2,11 @@
 #
 # In every deployment, containers reach NATS at tls://nats:4222 and the HTTP API at https://gateway:8000.
 services:
+  # Only the service init builds this image. With an image for each service, `up --build` would leave the services of
+  # inactive profiles, such as cli, on the previous version.
   common:
-    build:
-      context: ../..
-      dockerfile: deploy/Dockerfile
-      target: waybill
+    image: ${COMPOSE_PROJECT_NAME}-waybill
+    pull_policy: never
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
@@ -32,7 +32,8 @@ services:
     volumes: ["server-secrets:/etc/waybill:ro", "broker-secret:/etc/waybill-broker:ro"]
     healthcheck: {interval: 5s, timeout: 15s, retries: 5, start_period: 2m}
     depends_on:
-      init: {condition: service_completed_successfully}
+      # Compose stops a changed container before it runs init. If init fails, the server starts with its previous files.
+      init: {condition: service_completed_successfully, required: false}
       # After a restart, the routers need the broker that the stored configuration names.
       artemis: {condition: service_healthy, required: false}
       pulsar: {condition: service_healthy, required: false}
@@ -49,6 +50,7 @@ services:
       WAYBILL_DATA: /data
       WAYBILL_LISTEN: 0.0.0.0:4222
       WAYBILL_HTTP: 0.0.0.0:8000
+      WAYBILL_AWAIT_RESTORE: ${AWAIT_RESTORE:-false}
       WAYBILL_BROKER_SECRETS: /etc/waybill-broker
       NATS_URL: tls://localhost:4222 # for the health check
     healthcheck:

@@ -2,6 +2,8 @@
 #
 #   docker compose -f cluster.yaml up --build --wait
 #   docker compose -f cluster.yaml run --rm cli cluster status
+#
+# `up` replaces all changed nodes at once. To upgrade or reconfigure a running cluster, follow the guide.
 name: waybill-cluster
 include: [setup.yaml, brokers.yaml, monitoring.yaml]
 
@@ -17,6 +19,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node1
+      WAYBILL_HTTP_ADVERTISE: ${PUBLIC_HOST:-localhost}:8000
       WAYBILL_ADVERTISE: node1:4222
       WAYBILL_CLUSTER_ADVERTISE: node1:6222
     ports: ["${BIND:-127.0.0.1}:4222:4222", "${BIND:-127.0.0.1}:8000:8000"]
@@ -27,6 +30,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node2
+      WAYBILL_HTTP_ADVERTISE: ${PUBLIC_HOST:-localhost}:8001
       WAYBILL_ADVERTISE: node2:4222
       WAYBILL_CLUSTER_ADVERTISE: node2:6222
     ports: ["${BIND:-127.0.0.1}:4223:4222", "${BIND:-127.0.0.1}:8001:8000"]
@@ -37,6 +41,7 @@ services:
     environment:
       <<: *cluster
       WAYBILL_NAME: node3
+      WAYBILL_HTTP_ADVERTISE: ${PUBLIC_HOST:-localhost}:8002
       WAYBILL_ADVERTISE: node3:4222
       WAYBILL_CLUSTER_ADVERTISE: node3:6222
     ports: ["${BIND:-127.0.0.1}:4224:4222", "${BIND:-127.0.0.1}:8002:8000"]

@@ -10,6 +10,7 @@ services:
     extends: {file: base.yaml, service: node}
     environment:
       WAYBILL_NAME: waybill
+      WAYBILL_HTTP_ADVERTISE: ${PUBLIC_HOST:-localhost}:${HTTP_PORT:-8000}
     ports: ["${BIND:-127.0.0.1}:${NATS_PORT:-4222}:4222", "${BIND:-127.0.0.1}:${HTTP_PORT:-8000}:8000"]
     volumes: ["data:/data"]
 

@@ -1,6 +1,6 @@
 # A secured mesh with one NATS server and a container per service. See docs/how-to/deploy-with-compose.md.
 #
-#   docker compose -f services.yaml up --build --wait --scale router=3
+#   docker compose -f services.yaml up --build --wait
 #   docker compose -f services.yaml run --rm cli mesh stats
 name: waybill-services
 include: [setup.yaml, brokers.yaml, monitoring.yaml]
@@ -14,6 +14,9 @@ x-service: &service
   depends_on:
     nats: {condition: service_healthy}
 
+x-build: &build {context: ../.., dockerfile: deploy/Dockerfile, target: service}
+x-version: &version {VERSION: "${BUILD_VERSION:-dev}"}
+
 services:
   nats:
     extends: {file: base.yaml, service: server}
@@ -25,24 +28,34 @@ services:
 
   registry:
     <<: *service
-    build: {target: service, args: {PROGRAM: ./services/registry/cmd/waybill-registry}}
+    image: ${COMPOSE_PROJECT_NAME}-registry
+    build: {<<: *build, args: {<<: *version, PROGRAM: ./services/registry/cmd/waybill-registry}}
+    scale: ${REGISTRY_SCALE:-1}
 
   retry:
     <<: *service
-    build: {target: service, args: {PROGRAM: ./services/retry/cmd/waybill-retry}}
+    image: ${COMPOSE_PROJECT_NAME}-retry
+    build: {<<: *build, args: {<<: *version, PROGRAM: ./services/retry/cmd/waybill-retry}}
+    scale: ${RETRY_SCALE:-1}
 
   dlq:
     <<: *service
-    build: {target: service, args: {PROGRAM: ./services/dlq/cmd/waybill-dlq}}
+    image: ${COMPOSE_PROJECT_NAME}-dlq
+    build: {<<: *build, args: {<<: *version, PROGRAM: ./services/dlq/cmd/waybill-dlq}}
+    scale: ${DLQ_SCALE:-1}
 
   router:
     <<: *service
-    build: {target: service, args: {PROGRAM: ./services/router/cmd/waybill-router}}
+    image: ${COMPOSE_PROJECT_NAME}-router
+    build: {<<: *build, args: {<<: *version, PROGRAM: ./services/router/cmd/waybill-router}}
+    scale: ${ROUTER_SCALE:-1}
     command: [--broker-secrets, /etc/waybill-broker]
 
   gateway:
     <<: *service
-    build: {target: service, args: {PROGRAM: ./services/gateway/cmd/waybill-gateway}}
+    image: ${COMPOSE_PROJECT_NAME}-gateway
+    build: {<<: *build, args: {<<: *version, PROGRAM: ./services/gateway/cmd/waybill-gateway}}
+    scale: ${GATEWAY_SCALE:-1}
     command:
       - --http=0.0.0.0:8000
       - --auth

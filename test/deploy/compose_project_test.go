@@ -24,6 +24,7 @@ const composeDir = root + "/deploy/compose"
 // composeService is a service in the output of docker-compose config.
 type composeService struct {
 	Image string `json:"image"`
+	// Build is the service's own build or, if it uses the image of another service, the build of that service.
 	Build *struct {
 		Context    string            `json:"context"`
 		Dockerfile string            `json:"dockerfile"`
@@ -33,6 +34,8 @@ type composeService struct {
 	Entrypoint  []string          `json:"entrypoint"`
 	Command     []string          `json:"command"`
 	Environment map[string]string `json:"environment"`
+	PullPolicy  string            `json:"pull_policy"`
+	Scale       int               `json:"scale"`
 	WorkingDir  string            `json:"working_dir"`
 	ReadOnly    bool              `json:"read_only"`
 	NetworkMode string            `json:"network_mode"`
@@ -55,22 +58,34 @@ type composeService struct {
 	} `json:"healthcheck"`
 	DependsOn map[string]struct {
 		Condition string `json:"condition"`
+		Required  bool   `json:"required"`
 	} `json:"depends_on"`
 }
 
 // renderCompose returns the services of a file. No variable is set, as in a new shell.
 func renderCompose(t *testing.T, file string, profiles ...string) map[string]*composeService {
 	t.Helper()
+	return renderComposeWith(t, nil, file, profiles...)
+}
+
+// renderComposeWith is like renderCompose, with variables in the form NAME=VALUE.
+func renderComposeWith(t *testing.T, variables []string, file string, profiles ...string) map[string]*composeService {
+	t.Helper()
 	args := []string{"--env-file", os.DevNull, "--file", filepath.Join(composeDir, file)}
 	for _, profile := range profiles {
 		args = append(args, "--profile", profile)
 	}
 	cmd := exec.Command(harness.CondaProgram(t, "docker-compose", "docker-compose=5.5.1"), append(args, "config", "--format", "json")...)
-	cmd.Env = []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}
+	cmd.Env = append([]string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}, variables...)
 	var rendered struct {
 		Services map[string]*composeService `json:"services"`
 	}
 	must(t, json.Unmarshal([]byte(strings.ReplaceAll(output(t, cmd), "$$", "$")), &rendered)) // the output escapes each $
+	for _, s := range rendered.Services {
+		if builder := rendered.Services["init"]; s.Build == nil && s.Image == builder.Image {
+			s.Build = builder.Build
+		}
+	}
 	return rendered.Services
 }
 
@@ -124,7 +139,7 @@ func (p *project) create(name string, replica int) *container {
 		if v.Type != "volume" {
 			continue
 		}
-		if p.volumes[v.Source] == "" {
+		if v.Source == "" || p.volumes[v.Source] == "" { // an anonymous volume is not shared
 			p.volumes[v.Source] = p.t.TempDir()
 		}
 		c.mounts[v.Target] = p.volumes[v.Source]

@@ -3,6 +3,9 @@
 package deploy
 
 import (
+	"crypto/tls"
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -45,8 +48,8 @@ func checkImage(t *testing.T, name string, s *composeService) {
 		}
 		return
 	}
-	if s.Image != "" || !s.ReadOnly {
-		t.Errorf("%s: got image %q and read_only %t, want a local build with a read-only root", name, s.Image, s.ReadOnly)
+	if s.PullPolicy != "never" || !s.ReadOnly {
+		t.Errorf("%s: got pull_policy %q and read_only %t, want a local build with a read-only root", name, s.PullPolicy, s.ReadOnly)
 	}
 	for _, path := range []string{s.Build.Dockerfile, s.Build.Args["PROGRAM"]} {
 		if _, err := os.Stat(filepath.Join(s.Build.Context, path)); err != nil {
@@ -75,6 +78,9 @@ func checkLifecycle(t *testing.T, name string, s *composeService) {
 	if len(s.Healthcheck.Test) == 0 {
 		t.Errorf("%s has no health check", name)
 	}
+	if s.Build != nil && s.DependsOn["init"].Required {
+		t.Errorf("%s requires init, so it stays down if init fails while Compose replaces it", name)
+	}
 	if grace, _ := time.ParseDuration(s.GracePeriod); s.Build != nil && grace < 2*up.DefaultDrain {
 		t.Errorf("%s: got stop_grace_period %q, want at least twice the drain timeout of %v", name, s.GracePeriod, up.DefaultDrain)
 	}
@@ -83,7 +89,7 @@ func checkLifecycle(t *testing.T, name string, s *composeService) {
 // A volume on a directory that the image does not give to its user would belong to root.
 func checkVolumes(t *testing.T, name string, s *composeService) {
 	t.Helper()
-	owned := instruction(t, "waybill", "RUN") + " "
+	owned := instruction(t, "waybill", "RUN") + " /tmp "
 	for _, v := range s.Volumes {
 		if _, err := os.Stat(v.Source); v.Type == "bind" && err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -92,6 +98,91 @@ func checkVolumes(t *testing.T, name string, s *composeService) {
 			t.Errorf("%s: the Dockerfile does not create %s", name, v.Target)
 		}
 	}
+}
+
+// `up --build` builds only the images of active services.
+func TestCompose_BuildUpgradesEveryProfile(t *testing.T) {
+	for _, file := range composeFiles {
+		built := map[string]bool{}
+		for _, s := range renderCompose(t, file) {
+			built[s.Image] = s.Image != ""
+		}
+		for name, s := range renderCompose(t, file, "*") {
+			if s.Build != nil && !built[s.Image] {
+				t.Errorf("%s: %s has the image %q, want one of %v", file, name, s.Image, built)
+			}
+		}
+	}
+}
+
+func TestCompose_NodesAdvertisePublishedHTTPAddress(t *testing.T) {
+	for file, want := range map[string]map[string]string{
+		"compose.yaml": {"waybill": "mq.example:9000"},
+		"cluster.yaml": {"node1": "mq.example:8000", "node2": "mq.example:8001", "node3": "mq.example:8002"},
+	} {
+		services := renderComposeWith(t, []string{"PUBLIC_HOST=mq.example", "HTTP_PORT=9000"}, file)
+		for name, address := range want {
+			if got := services[name].Environment["WAYBILL_HTTP_ADVERTISE"]; got != address {
+				t.Errorf("%s: got %q, want %q", name, got, address)
+			}
+		}
+	}
+}
+
+func TestCompose_VariablesScaleServices(t *testing.T) {
+	var variables []string
+	for i, name := range harness.Services {
+		variables = append(variables, fmt.Sprintf("%s_SCALE=%d", strings.ToUpper(name), i+2))
+	}
+	services := renderComposeWith(t, variables, "services.yaml")
+	for i, name := range harness.Services {
+		if got := services[name].Scale; got != i+2 {
+			t.Errorf("%s: got scale %d, want %d", name, got, i+2)
+		}
+	}
+}
+
+func TestCompose_InitAddsPublicHost(t *testing.T) {
+	p := newProject(t, "compose.yaml", nil)
+	p.up("init")
+	c, servers := p.first("init"), p.volumes["server-secrets"]
+	authority := read(t, filepath.Join(servers, "ca.pem"))
+	for _, step := range []struct {
+		host  string
+		valid bool
+	}{{"mq.example", true}, {"", true}, {"other.example:4222", false}} {
+		c.env["HOSTS"] = renderComposeWith(t, []string{"PUBLIC_HOST=" + step.host}, "compose.yaml")["init"].Environment["HOSTS"]
+		c.env["HOSTS"] = strings.TrimPrefix(c.env["HOSTS"], "localhost,") // localize would make it a new host
+		if err := c.exec(c.argv...); (err == nil) != step.valid {
+			t.Fatalf("PUBLIC_HOST=%s: got %v, want success: %t", step.host, err, step.valid)
+		}
+		pair, err := tls.LoadX509KeyPair(filepath.Join(servers, "server.pem"), filepath.Join(servers, "server-key.pem"))
+		must(t, err)
+		must(t, errors.Join(pair.Leaf.VerifyHostname("mq.example"), pair.Leaf.VerifyHostname("nats")))
+		if read(t, filepath.Join(servers, "ca.pem")) != authority || !strings.Contains(read(t, filepath.Join(servers, "waybill.yaml")), `"mq.example"`) {
+			t.Errorf("PUBLIC_HOST=%s: want the first CA, and mq.example in allowed_hosts", step.host)
+		}
+	}
+}
+
+func TestCompose_RestoresBackupFromStdin(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, "compose.yaml", nil)
+	p.up("waybill")
+	cli, node, restore := p.first("cli"), p.first("waybill"), p.first("restore")
+	publish(t, cli, "backed up")
+	backup := output(t, cli.command("waybill", "backup", "-"))
+	node.stop()
+
+	node.mounts["/data"], node.env = t.TempDir(), renderComposeWith(t, []string{"AWAIT_RESTORE=true"}, "compose.yaml")["waybill"].Environment
+	node.start()
+	node.process.AwaitOutput(regexp.MustCompile("waiting for a restore"))
+	cmd := restore.command(restore.argv...)
+	cmd.Stdin = strings.NewReader(backup)
+	output(t, cmd)
+	p.await("waybill")
+	consume(t, cli, "backed up")
+	node.process.AwaitOutput(regexp.MustCompile(regexp.QuoteMeta(node.localize("open the console at https://localhost:8000/"))))
 }
 
 func TestCompose_BrokerProfilesConfigureTheirBroker(t *testing.T) {

@@ -143,8 +143,8 @@ func (c *container) command(argv ...string) *exec.Cmd {
 	}
 	cmd := exec.Command(local[0], local[1:]...)
 	cmd.Dir = cmp.Or(c.mounts[c.workDir], c.workDir)
-	// The root file system is read-only, so there is no directory for temporary files.
-	cmd.Env = []string{"PATH=" + filepath.Dir(waybill) + ":" + os.Getenv("PATH"), "TMPDIR=/nonexistent", "HOME=/nonexistent"}
+	// The root file system is read-only, so temporary files need a volume.
+	cmd.Env = []string{"PATH=" + filepath.Dir(waybill) + ":" + os.Getenv("PATH"), "TMPDIR=" + cmp.Or(c.mounts["/tmp"], "/nonexistent"), "HOME=/nonexistent"}
 	for _, name := range slices.Sorted(maps.Keys(c.env)) {
 		cmd.Env = append(cmd.Env, name+"="+c.localize(c.env[name]))
 	}
